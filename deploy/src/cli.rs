@@ -10,7 +10,7 @@ use crate::node::NodeArgs;
 use crate::role::{FrontendArgs, WorkerArgs};
 use crate::status::StatusArgs;
 use crate::up::args::UpArgs;
-use crate::{doctor, failover, manual, shards, top, transfer};
+use crate::{doctor, failover, manual, scrub, shards, top, transfer};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -101,6 +101,7 @@ Examples:
     Failover(failover::FailoverArgs),
     Shards(shards::ShardsArgs),
     Doctor(doctor::DoctorArgs),
+    Scrub(scrub::ScrubArgs),
     Top(top::TopArgs),
     Backup(transfer::backup::BackupArgs),
     Restore(transfer::restore::RestoreArgs),

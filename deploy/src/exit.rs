@@ -6,6 +6,8 @@ use std::process::ExitCode;
 pub(crate) const FAILED: u8 = 1;
 /// Bad usage or settings (clap's exit code for that), or the server is unreachable.
 pub(crate) const UNUSABLE: u8 = 2;
+/// `tercet scrub` has found damage, and all of it is repaired.
+pub(crate) const REPAIRED: u8 = 3;
 
 /// Error context that selects the exit code [`UNUSABLE`].
 #[derive(Debug, thiserror::Error)]

@@ -6,6 +6,7 @@
 //! | `tercet node list\|stop\|kill\|start\|add\|replace` | acts on the parts of the cluster that `up` runs |
 //! | `tercet status` | workers, ring, epoch and health of any cluster |
 //! | `tercet failover` | makes a standby the active frontend |
+//! | `tercet scrub` | checks every copy, and repairs the damaged ones |
 //! | `tercet shards N` | changes the number of shards |
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
 //! | `tercet certs DIR` | a private authority and certificates for TLS |
@@ -35,7 +36,7 @@
 //!   not; 2: not reached.
 //! - With `--json` standard output holds only JSON. Errors stay text, on standard error.
 //! - Logs are in `DATA/logs/ID.log`.
-//! - Exit codes: 0 success, 1 failed or not ready, 2 bad usage, bad settings or unreachable.
+//! - Exit codes: 0 success, 1 failed or not ready, 2 bad usage, bad settings or unreachable, 3 damage repaired.
 
 mod address;
 mod allocator;
@@ -59,6 +60,7 @@ mod output;
 mod progress;
 mod role;
 mod rollout;
+mod scrub;
 mod settings;
 mod shards;
 mod signals;
@@ -92,6 +94,7 @@ fn main() -> ExitCode {
         Command::Failover(args) => failover::run(&args).map(done),
         Command::Shards(args) => shards::run(&args).map(done),
         Command::Drain(args) => drain::run(&args),
+        Command::Scrub(args) => scrub::run(&args),
         Command::Doctor(args) => doctor::run(args),
         Command::Top(args) => top::run(&args).map(done),
         Command::Backup(args) => transfer::backup::run(&args).map(output::report),

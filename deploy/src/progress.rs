@@ -1,4 +1,4 @@
-//! The output of `tercet up` and `tercet drain`: a spinner with the current step on a terminal, plain
+//! The output of `tercet up`, `drain` and `scrub`: a spinner with the current step on a terminal, plain
 //! lines elsewhere.
 //!
 //! Write errors are ignored, so that a closed pipe (`tercet up | head`) does not stop the cluster.
@@ -54,10 +54,16 @@ impl Progress {
     /// Shows a ring change's progress: as a bar on a terminal, otherwise as a line per advance.
     pub(crate) fn change(&self, change: &ChangeStatus) {
         let text = format!("{}: {} of {} partitions copied", change.what, change.copied, change.copies);
+        let obstacle = change.obstacle().map(|obstacle| format!("; {obstacle}")).unwrap_or_default();
+        self.advance(text + &obstacle, change.copied, change.copies);
+    }
+
+    /// Like [`Self::news`], with a bar on a terminal.
+    pub(crate) fn advance(&self, text: String, done: usize, total: usize) {
         match self.bar(CHANGE) {
             Some(bar) => {
-                bar.set_length(change.copies as u64);
-                bar.set_position(change.copied as u64);
+                bar.set_length(total as u64);
+                bar.set_position(done as u64);
                 bar.set_message(text);
             }
             None => self.news(&text),

@@ -70,7 +70,7 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("cluster", status.cluster_id.clone()),
         (
             "health",
-            if status.ready && status.damaged.count > 0 {
+            if status.ready && (status.damaged.count > 0 || p.impaired > 0) {
                 "ready, but some keys are DAMAGED".to_owned()
             } else if status.ready {
                 "ready: every key can be read and written".to_owned()
@@ -99,7 +99,12 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("standbys", standbys(status)),
     ];
     let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
-    let damage = (status.damaged.count > 0).then(|| ("damage", status.damaged.to_string()));
+    let damage = (status.damaged.count > 0)
+        .then(|| status.damaged.to_string())
+        .into_iter()
+        .chain(status.damaged_workers().map(|(worker, damage)| format!("{worker}: {damage}")))
+        .chain(status.damage_obstacles())
+        .map(|text| ("damage", text));
     let obstacles = status.start_obstacles.iter().map(|obstacle| ("start", obstacle.clone()));
     let obstacles = obstacles.chain(status.stalls.iter().map(|stall| ("stalled", stall.clone())));
     for (name, value) in head.into_iter().chain(shards(status)).chain(archive).chain(damage).chain(obstacles)
@@ -204,6 +209,10 @@ fn next_failure(status: &ClusterStatus) -> String {
     match &status.next_failure.worker {
         None if !status.ready => "the cluster has to become ready first".to_owned(),
         None => "any one worker may fail, and every key can still be read and written".to_owned(),
+        Some(worker) if status.next_failure.partitions == 0 => format!(
+            "if {worker} failed, keys with a damaged copy in {} partitions could not be read",
+            status.next_failure.impaired
+        ),
         Some(worker) => {
             format!(
                 "if {worker} failed, {} more partitions would be unavailable",

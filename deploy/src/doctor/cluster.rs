@@ -58,6 +58,7 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
     let advice = "bring back the workers named below; `tercet status` shows the progress of repairs";
     match status.partitions.under_replicated {
         _ if !status.ready => report.problem("cluster", "some keys cannot be read or written", advice),
+        0 if status.damaged_workers().any(|(_, damage)| damage.is_unrepaired()) => {}
         0 => report.ok("cluster", format!("every key has {} replicas", status.replicas)),
         count => report.warning("cluster", format!("{count} partitions lack a replica"), advice),
     }
@@ -84,6 +85,7 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
             "save the stored bytes as the runbook says under DamagedKeys, then DEL or SET each key",
         );
     }
+    judge_damage(report, status);
     match &status.archive {
         Some(archive) if archive.problem.is_some() => report.problem(
             "archive",
@@ -104,6 +106,24 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
         report.warning("cluster", format!("versions are {versions}"), "finish the upgrade");
     }
     status.workers.iter().for_each(|worker| judge_worker(report, worker));
+}
+
+fn judge_damage(report: &mut Report, status: &ClusterStatus) {
+    for obstacle in status.damage_obstacles() {
+        report.problem(
+            "data",
+            obstacle,
+            "bring missing workers back, or see the runbook under DamageUnrepaired",
+        );
+    }
+    for (worker, damage) in status.damaged_workers() {
+        if damage.is_unrepaired() {
+            let advice = "keep all workers running; if it stays, see the runbook under DamageUnrepaired";
+            report.problem(worker.as_str(), damage, advice);
+        } else {
+            report.warning(worker.as_str(), damage, "check its disk and memory, and run `tercet scrub`");
+        }
+    }
 }
 
 fn judge_worker(report: &mut Report, worker: &WorkerStatus) {

@@ -67,7 +67,18 @@ fn judge(report: &mut Report, subject: &str, found: &Inspection) {
     }
     if setting("data_checksums") == "off" {
         let advice = "stop PostgreSQL and run `pg_checksums --enable`";
-        report.warning(subject, "without data checksums a damaged page goes unnoticed", advice);
+        report.warning(
+            subject,
+            "without data checksums a damaged block or index can hide rows unnoticed",
+            advice,
+        );
+    }
+    if found.checksum_failures > 0 {
+        let finding = format!(
+            "PostgreSQL has counted {} checksum failures, the last within a day",
+            found.checksum_failures
+        );
+        report.warning(subject, finding, "check its disk, and run `tercet scrub`");
     }
     machine::clock(report, subject, found.clock_ahead_ms);
     match &found.disk {
@@ -101,6 +112,7 @@ mod tests {
             connections_max: 12,
             connection_limits: vec![("ROLE kv".to_owned(), 3), ("DATABASE kv".to_owned(), 12)],
             clock_ahead_ms: -2_500,
+            checksum_failures: 7,
             disk: Some(Disk { free_bytes: 1 << 20, total_bytes: 1 << 40 }),
         };
         let mut report = Report::default();
@@ -113,12 +125,13 @@ mod tests {
             "ALTER ROLE kv CONNECTION LIMIT 14",
             "autovacuum",
             "pg_checksums",
+            "7 checksum failures",
             "-2.5 s",
             "1.00 MiB",
         ] {
             assert!(text.contains(part), "{part} is not in:\n{text}");
         }
-        assert!(text.ends_with("problems: 5, warnings: 3"), "{text}");
+        assert!(text.ends_with("problems: 5, warnings: 4"), "{text}");
         judge(&mut report, "w1-db", &Inspection { refusal: None, ..found });
         assert!(report.to_string().contains("fsync_writethrough"));
     }

@@ -136,6 +136,12 @@ impl Role for FrontendRole {
         ),
         Setting::new("heartbeat-timeout", "DURATION", "6s", "Silence after which a worker counts as dead"),
         Setting::new(
+            "scrub-interval",
+            "DURATION",
+            "7d",
+            "Time within which every stored byte is read, checked and repaired; 0 turns that off",
+        ),
+        Setting::new(
             "trace-sample",
             "SHARE",
             "",
@@ -223,6 +229,7 @@ pub(crate) fn read(
     r.apply("operations-max", &mut c.operations_max, count);
     r.apply("operation-bytes-max", &mut c.operation_bytes_max, size);
     r.apply("heartbeat-timeout", &mut c.heartbeat_timeout, timeout);
+    r.apply("scrub-interval", &mut c.scrub_interval, crate::units::duration);
     r.apply("sweep-interval", &mut c.sweep_interval, timeout);
     r.apply("notify-keyspace-events", &mut c.keyspace_events, |text| text.parse().map_err(str::to_owned));
     r.apply("debug-commands", &mut c.debug_commands, str::parse);
@@ -431,6 +438,7 @@ mod tests {
             ("operations-max", "10"),
             ("operation-bytes-max", "11kB"),
             ("heartbeat-timeout", "12s"),
+            ("scrub-interval", "0"),
             ("sweep-interval", "13s"),
             ("trace-sample", "0.5"),
             ("notify-keyspace-events", "Ex"),

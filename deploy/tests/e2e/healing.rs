@@ -57,11 +57,11 @@ async fn a_worker_is_ready_for_the_next_restart_only_once_it_has_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deletions_have_tombstones_collected_without_waiting_for_the_scrub() {
+async fn deletions_have_tombstones_collected_without_waiting_for_a_comparison() {
     let _turn = turn().await;
     let cluster = Cluster::start(&["--workers=3"]).await;
     let mut redis = cluster.redis().await;
-    // The keys share one partition, so the scrub alone would cause one collection an hour.
+    // The keys share one partition, so routine comparisons alone would cause one collection an hour.
     for batch in 0..50 {
         let keys: Vec<String> = (0..256).map(|n| format!("{{job}}{batch}:{n}")).collect();
         let mut commands = redis::pipe();

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tercet_common::{Database, Databases, Key, KeyFilter, PARTITIONS, Row};
+use tercet_common::{Database, Databases, Key, KeyFilter, PARTITIONS, PartitionId, Row};
 use tercet_coordinator::api::{
     Accuracy, Busy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
 use tercet_coordinator::hub::Hub;
+use tercet_coordinator::scrub::ScrubState;
 use tercet_coordinator::status::ClusterStatus;
 use tercet_coordinator::transaction::{Intent, Locked, Need};
 use tercet_core::op::ReadLevel;
@@ -160,6 +161,11 @@ impl Admin for ClusterEngine {
             let _ = cluster.transactor.applied().await;
             scan::worker_page(&cluster, worker, from, limit, database).await
         })
+    }
+
+    fn scrub(&self, partition: PartitionId) -> BoxFuture<'static, ScrubState> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.scrub(partition).await })
     }
 
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {

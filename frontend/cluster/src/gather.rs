@@ -3,9 +3,12 @@
 use std::collections::HashSet;
 
 use tercet_common::breaker::BreakerState;
+use tercet_common::quorum::majority;
 use tercet_common::ring_config::Assignment;
 use tercet_common::{Member, PARTITIONS, PartitionId, RingConfig};
-use tercet_coordinator::status::{Breaker, ClusterStatus, NextFailure, PartitionStatus, Role, WorkerStatus};
+use tercet_coordinator::status::{
+    Breaker, ClusterStatus, DamageStatus, NextFailure, PartitionStatus, Role, WorkerStatus,
+};
 use tercet_core::transactions::names;
 use tercet_core::{Group, WorkerIx};
 use tercet_membership::beat::Identity;
@@ -17,11 +20,17 @@ use crate::{Cluster, Formed};
 pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
     let formed = cluster.formed();
     let ring = formed.map(Formed::ring);
-    let mut workers: Vec<WorkerStatus> =
-        cluster.membership.members_now().workers.into_iter().map(worker).collect();
+    let members = cluster.membership.members_now();
+    let mut workers: Vec<WorkerStatus> = members.workers.iter().cloned().map(worker).collect();
     let mut survey = Survey::default();
     if let (Some(formed), Some(ring)) = (formed, &ring) {
         survey = Survey::of(formed, ring);
+        let damage = |member: &Member| members.get(&member.id)?.seen.as_ref()?.report.damage;
+        let damage: Vec<_> = ring.config.members.iter().map(damage).collect();
+        if damage.iter().flatten().any(|damage| damage.partitions() > 0) {
+            let is_damaged = |ix: usize, id| damage[ix].is_some_and(|damage| damage.is_in(id));
+            survey.add_damage(&ring.config, &formed.up(ring), is_damaged);
+        }
         let ownership = ring.config.ownership();
         for worker in &mut workers {
             let Some(member) = ring.config.index_of(&worker.id) else { continue };
@@ -151,10 +160,43 @@ impl Survey {
         }
         let worst = (0..lost.len()).max_by_key(|ix| (lost[*ix], std::cmp::Reverse(*ix)));
         let next_failure = match worst.filter(|ix| lost[*ix] > 0) {
-            Some(ix) => NextFailure { worker: Some(config.members[ix].id.clone()), partitions: lost[ix] },
+            Some(ix) => {
+                NextFailure { worker: Some(config.members[ix].id.clone()), partitions: lost[ix], impaired: 0 }
+            }
             None => NextFailure::default(),
         };
         Self { partitions: status, next_failure }
+    }
+
+    /// Counts the impaired partitions. A failure that costs whole partitions remains the worst one.
+    fn add_damage(
+        &mut self,
+        config: &RingConfig,
+        up: &[bool],
+        is_damaged: impl Fn(usize, PartitionId) -> bool,
+    ) {
+        let mut impaired = vec![0; config.members.len()];
+        for id in PartitionId::all() {
+            let replicas = || config.assignment(id).replicas.iter().map(|ix| usize::from(*ix));
+            let (all, quorum) = (replicas().count(), majority(replicas().count()));
+            let is_impaired = |failed: Option<usize>| {
+                let left = || replicas().filter(|ix| up[*ix] && Some(*ix) != failed);
+                (quorum..all).contains(&left().count())
+                    && left().filter(|ix| !is_damaged(*ix, id)).count() < quorum
+            };
+            match is_impaired(None) {
+                true => self.partitions.impaired += 1,
+                false => replicas().for_each(|ix| impaired[ix] += usize::from(is_impaired(Some(ix)))),
+            }
+        }
+        let worst = match &self.next_failure.worker {
+            Some(worker) => config.index_of(worker),
+            None => (0..impaired.len()).rev().filter(|ix| impaired[*ix] > 0).max_by_key(|ix| impaired[*ix]),
+        };
+        if let Some(ix) = worst {
+            self.next_failure.worker = Some(config.members[ix].id.clone());
+            self.next_failure.impaired = impaired[ix];
+        }
     }
 }
 
@@ -177,6 +219,13 @@ fn worker(worker: WorkerView) -> WorkerStatus {
         role: role(worker.standing),
         partitions: 0,
         primary_partitions: 0,
+        damage: seen.and_then(|s| s.report.damage).map(|damage| DamageStatus {
+            partitions: damage.partitions(),
+            copies: damage.copies,
+            found: damage.found,
+            rebuilds: damage.rebuilds,
+            last_found_seconds: damage.last_found_seconds,
+        }),
         id: worker.id,
     }
 }
@@ -231,5 +280,21 @@ mod tests {
         assert_eq!(survey.partitions.moving, 1);
         assert_eq!(alone(&[true, true, false, false]), 0);
         assert_eq!(alone(&[true, false, true, false]), 1, "one of the new set is not enough");
+    }
+
+    #[test]
+    fn a_damaged_replica_is_not_a_full_copy() {
+        let mut config = config();
+        config.partitions[0].replicas = [0, 1, 2].into_iter().collect();
+        let survey = |up: [bool; 4]| {
+            let mut survey = Survey::count(&config, &up);
+            survey.add_damage(&config, &up, |ix, id| ix == 0 && id == PartitionId::MIN);
+            survey
+        };
+        let (all_up, worker) = (survey([true; 4]), WorkerId::new("w2").ok());
+        assert_eq!(all_up.partitions.impaired, 0);
+        assert_eq!(all_up.next_failure, NextFailure { worker, partitions: 0, impaired: 1 });
+        assert_eq!(survey([true, false, true, true]).partitions.impaired, 1);
+        assert_eq!(survey([false, true, true, true]).partitions.impaired, 0);
     }
 }

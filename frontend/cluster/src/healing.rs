@@ -2,6 +2,7 @@
 //! Orders, missed writes and deletions go in; progress comes out.
 
 pub(crate) mod progress;
+mod scrub_orders;
 pub mod shell;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ use tercet_core::WorkerIx;
 use tokio::sync::{mpsc, oneshot};
 
 use self::progress::Progress;
+use self::scrub_orders::ScrubOrders;
 use super::Cluster;
 
 /// Orders that may wait.
@@ -44,6 +46,7 @@ type Settle = fn(Arc<Cluster>, Settling) -> BoxFuture<'static, Result<(), OpErro
 /// The interface of healing to the rest of the frontend.
 pub struct Healing {
     pub(crate) progress: Progress,
+    scrubs: ScrubOrders,
     /// Settles leftovers. Set before the cluster serves.
     pub(crate) settle: OnceLock<Settle>,
     /// Of this shard, if it is not the first. `None` until it is known.
@@ -64,6 +67,7 @@ impl Healing {
         let (orders, queue) = mpsc::channel(ORDERS);
         Self {
             progress: Progress::new(),
+            scrubs: ScrubOrders::default(),
             settle: OnceLock::new(),
             own: Mutex::default(),
             others: Mutex::default(),

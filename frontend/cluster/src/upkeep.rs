@@ -73,6 +73,10 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn operations_per_second(&self) -> u64 {
+        self.traffic.per_second.load(Ordering::Relaxed)
+    }
+
     pub(super) fn shard_load(&self) -> ShardLoad {
         let (mut total, retired) = (KeyCount::default(), self.numbering.layout().retired);
         let counts = self.census.last().into_iter().flatten();
@@ -81,7 +85,7 @@ impl Cluster {
             first_slot: *self.partitions.slots().start(),
             keys: total.live,
             bytes: total.bytes,
-            operations_per_second: self.traffic.per_second.load(Ordering::Relaxed),
+            operations_per_second: self.operations_per_second(),
         }
     }
 }

@@ -78,6 +78,8 @@ pub struct Config {
     pub heartbeat_timeout: Duration,
     /// How often the sweeper looks for expired keys.
     pub sweep_interval: Duration,
+    /// Every partition is scrubbed once within this time. Zero: only for damage, or when ordered.
+    pub scrub_interval: Duration,
     /// The share of commands to trace, from 0 to 1. `None` also ignores `traceparent` headers.
     pub trace_sample: Option<f64>,
     /// `notify-keyspace-events`, until CONFIG SET changes it.
@@ -175,6 +177,7 @@ impl Config {
             operation_bytes_max: 1024 * 1024 * 1024,
             heartbeat_timeout: Duration::from_secs(6),
             sweep_interval: Duration::from_secs(1),
+            scrub_interval: Duration::from_secs(7 * 24 * 3_600),
             trace_sample: None,
             keyspace_events: EventClasses::default(),
             debug_commands: DebugCommands::Sleep,

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use tercet_common::RowId;
-use tercet_common::{Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, Row, UnixMillis};
+use tercet_common::{
+    Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
+};
 use tercet_core::op::is_provisional;
 pub use tercet_core::op::{
     Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
@@ -28,6 +30,7 @@ use crate::databases::locks::Exclusive;
 use crate::databases::numbering::{CurrentNumbering, Numbering};
 use crate::databases::renumbered::Renumbered;
 use crate::hub::{Caller, Hub};
+use crate::scrub::ScrubState;
 use crate::snapshot::Snapshots;
 use crate::waiters::Waiters;
 
@@ -384,6 +387,11 @@ impl Coordinator {
         database: Database,
     ) -> Result<ScanPage, WorkerReadError> {
         self.engine.worker_page(worker, from, limit, database).await
+    }
+
+    /// See [`super::engine::Admin::scrub`].
+    pub async fn scrub(&self, partition: PartitionId) -> ScrubState {
+        self.engine.stored.admin.scrub(partition).await
     }
 
     pub async fn drain(&self, worker: &str, leaving: bool) -> Result<(), DrainError> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tercet_common::{Database, Databases, Key, KeyFilter, Row};
+use tercet_common::{Database, Databases, Key, KeyFilter, PartitionId, Row};
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
 
@@ -21,6 +21,7 @@ use super::inspect::Inspect;
 use super::status::ClusterStatus;
 use super::transaction::{Intent, Locked, Need};
 use crate::hub::Hub;
+use crate::scrub::ScrubState;
 
 /// The parts are usually one object. A test may replace some of them.
 #[derive(Clone)]
@@ -139,6 +140,9 @@ pub trait Admin: Send + Sync {
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>>;
+    /// Orders a scrub, or joins the one that is ordered, and waits a moment for its result. Once that has been
+    /// returned, the next call orders another.
+    fn scrub(&self, partition: PartitionId) -> BoxFuture<'static, ScrubState>;
     /// Starts (`leaving`) or cancels draining a worker. Returns once that is decided;
     /// [`ClusterStatus`] shows the progress.
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>>;

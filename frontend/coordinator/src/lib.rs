@@ -21,6 +21,7 @@ mod pages;
 pub(crate) mod progress;
 pub mod receipts;
 mod responder;
+pub mod scrub;
 pub mod shards;
 pub mod snapshot;
 pub mod stall;

@@ -32,6 +32,7 @@ use super::inspect::Inspect;
 use super::status::{ClusterStatus, DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 use super::transaction::{Intent, Locked, Need};
 use crate::hub::Hub;
+use crate::scrub::{Findings, ScrubState};
 
 /// An engine that keeps all keys in one map.
 pub struct MemoryEngine {
@@ -345,6 +346,10 @@ impl Admin for MemoryEngine {
         let page = self.page(from, ScanFilter { limit, with_data: true, expired_by: None, databases });
         let worker = worker.to_owned();
         Box::pin(async move { if known { Ok(page) } else { Err(WorkerReadError::Unknown(worker)) } })
+    }
+
+    fn scrub(&self, _: PartitionId) -> BoxFuture<'static, ScrubState> {
+        Box::pin(async { ScrubState::Done(Findings::default()) })
     }
 
     fn drain(&self, worker: &str, _leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {

@@ -79,6 +79,22 @@ impl ClusterStatus {
         (slots == usize::from(SLOTS)).then_some(shards.len())
     }
 
+    /// The workers whose damage needs attention. The last report of one that is gone for good does not count.
+    pub fn damaged_workers(&self) -> impl Iterator<Item = (&WorkerId, DamageStatus)> {
+        let present =
+            self.workers.iter().filter(|worker| worker.health != Health::Dead || worker.partitions > 0);
+        present.filter_map(|worker| Some((&worker.id, worker.damage.filter(DamageStatus::needs_attention)?)))
+    }
+
+    /// What damaged copies prevent at present, one sentence each.
+    pub fn damage_obstacles(&self) -> impl Iterator<Item = String> {
+        let impaired = (self.partitions.impaired > 0).then(|| {
+            let partitions = counted(self.partitions.impaired as u64, "partition", "partitions");
+            format!("some keys in {partitions} cannot be read: one replica is damaged and another is away")
+        });
+        impaired.into_iter().chain(self.ring.change.as_ref().and_then(ChangeStatus::obstacle))
+    }
+
     pub fn versions(&self) -> Versions<'_> {
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for frontend in &self.frontends {
@@ -264,10 +280,25 @@ pub struct ChangeStatus {
     /// Partition copies: the total, and those finished.
     pub copies: usize,
     pub copied: usize,
+    /// Those that wait because some key has too few intact copies.
+    #[serde(default)]
+    pub blocked: usize,
     /// Sent for them so far.
     pub rows: u64,
     pub bytes: u64,
     pub since_seconds: u64,
+}
+
+impl ChangeStatus {
+    /// Why it cannot finish, if it cannot.
+    pub fn obstacle(&self) -> Option<String> {
+        (self.blocked > 0).then(|| {
+            format!(
+                "re-replication of {} waits, because too few replicas have an intact copy of some key",
+                counted(self.blocked as u64, "partition", "partitions")
+            )
+        })
+    }
 }
 
 /// Pending repairs and comparisons.
@@ -289,6 +320,9 @@ pub struct NextFailure {
     pub worker: Option<WorkerId>,
     /// Partitions that would have no quorum then and have one now.
     pub partitions: usize,
+    /// Partitions that would become [impaired](PartitionStatus::impaired).
+    #[serde(default)]
+    pub impaired: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -316,6 +350,51 @@ pub struct WorkerStatus {
     /// Partitions of which it is a replica, and of those the ones where it comes first.
     pub partitions: usize,
     pub primary_partitions: usize,
+    /// `None` also before release 0.4.
+    pub damage: Option<DamageStatus>,
+}
+
+/// Damage to one worker's storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct DamageStatus {
+    /// The partitions with damaged copies or holes that are not repaired yet, and the copies in them.
+    pub partitions: usize,
+    pub copies: u64,
+    /// Since the worker's start: all damaged copies, and how often it has rebuilt its tables.
+    pub found: u64,
+    pub rebuilds: u64,
+    /// How long ago either last grew.
+    pub last_found_seconds: Option<u64>,
+}
+
+impl DamageStatus {
+    pub fn is_unrepaired(&self) -> bool {
+        self.partitions > 0
+    }
+
+    /// Whether it is unrepaired, or was found within a day.
+    pub fn needs_attention(&self) -> bool {
+        self.is_unrepaired() || self.last_found_seconds.is_some_and(|seconds| seconds < 24 * 3_600)
+    }
+}
+
+impl std::fmt::Display for DamageStatus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.found > 0 {
+            write!(f, "{} found, ", counted(self.found, "damaged copy", "damaged copies"))?;
+        }
+        if self.rebuilds > 0 {
+            write!(f, "{} of damaged tables, ", counted(self.rebuilds, "rebuild", "rebuilds"))?;
+        }
+        match self.partitions as u64 {
+            0 => f.write_str("all repaired"),
+            count => write!(f, "{} still damaged", counted(count, "partition", "partitions")),
+        }
+    }
+}
+
+fn counted(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
 }
 
 /// A worker's role in the ring.
@@ -360,4 +439,7 @@ pub struct PartitionStatus {
     pub moving: usize,
     /// Partitions without a reachable quorum: their keys cannot be read or written now.
     pub unavailable: usize,
+    /// Partitions that lack a replica, and whose quorum needs one with damage: some keys cannot be read now.
+    #[serde(default)]
+    pub impaired: usize,
 }

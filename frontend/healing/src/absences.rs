@@ -28,7 +28,7 @@ pub struct Presence {
 pub enum Compare {
     /// It lacks keys.
     AtOnce,
-    /// It should lack nothing, so it only goes first in the background scrub.
+    /// It should lack nothing, so it only goes first in the routine comparisons.
     InPassing,
 }
 

@@ -1,6 +1,6 @@
 //! Paces the collection of tombstones.
 //!
-//! The scrub has a partition's tombstones collected once an hour, by when a queue or a cache has many
+//! The routine comparison has a partition's tombstones collected once an hour, by when a queue or a cache has many
 //! times more of them than keys. But a collection reads the digests of its whole partition. So
 //! partitions take turns, at a pace that follows the deletions: tombstones stay a share of the rows,
 //! and each costs a constant number of digests.

@@ -2,10 +2,12 @@
 //!
 //! ```text
 //! copies of ring changes   a partition is one failure from losing its quorum until they are done
+//! repairs of damage        scrubs of the partitions that heartbeats name
 //! partitions touched       by a fault: replicas may differ, and reads pay for it
 //! delta syncs              of workers that were away
 //! collections              of tombstones that a comparison has counted, or that deletions have piled up
-//! scrub                    the partition compared longest ago, for good, at a low rate; at a higher one while
+//! scrubs                   that an operator has ordered, and then those whose turn has come
+//! routine comparisons      the partition compared longest ago, for good, at a low rate; at a higher one while
 //!                          there are some whose replicas have started since
 //! ```
 //!
@@ -24,22 +26,28 @@ use super::HealError;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Kind {
     Copy,
+    Damage,
     Touched,
     Delta,
     Collect,
     Scrub,
+    Routine,
 }
 
 impl Kind {
-    pub const ALL: [Self; 5] = [Self::Copy, Self::Touched, Self::Delta, Self::Collect, Self::Scrub];
+    pub const ALL: [Self; 7] =
+        [Self::Copy, Self::Damage, Self::Touched, Self::Delta, Self::Collect, Self::Scrub, Self::Routine];
 
     pub const fn name(self) -> &'static str {
         match self {
             Self::Copy => "copy",
+            Self::Damage => "damage",
             Self::Touched => "touched",
             Self::Delta => "delta",
             Self::Collect => "collect",
-            Self::Scrub => "scrub",
+            Self::Scrub => "verify",
+            // The released name of this label.
+            Self::Routine => "scrub",
         }
     }
 }
@@ -56,6 +64,9 @@ pub enum Work {
     Collect {
         partition: PartitionId,
     },
+    Scrub {
+        partition: PartitionId,
+    },
     /// One sync serves all workers that need one.
     Delta,
 }
@@ -63,9 +74,10 @@ pub enum Work {
 impl Work {
     fn partition(self) -> Option<PartitionId> {
         match self {
-            Self::Copy { partition, .. } | Self::Compare { partition } | Self::Collect { partition } => {
-                Some(partition)
-            }
+            Self::Copy { partition, .. }
+            | Self::Compare { partition }
+            | Self::Collect { partition }
+            | Self::Scrub { partition } => Some(partition),
             Self::Delta => None,
         }
     }
@@ -108,9 +120,16 @@ impl Ended {
 const URGENT: usize = 2;
 /// ... while a copy that a person has ordered can wait: it gets the usual number divided by this.
 const PLANNED: usize = 2;
-/// After the scrub of a partition with a restarted replica, the next scrub waits this many times as
+/// After the routine comparison of a partition with a restarted replica, the next one waits this many times as
 /// long as that one took.
 const PAUSE_FACTOR: u32 = 4;
+/// Scrubs of [`Kind::Scrub`] mostly pause while clients are active. So they have a limit of their own, and take
+/// none of a worker's tasks.
+const SCRUBS_AT_ONCE: usize = 4;
+/// A heartbeat that arrives this soon after a scrub may describe the time before it. The wait doubles with each
+/// scrub that leaves damage, because such a scrub renews the partition's term.
+const RESCRUB_AFTER: Duration = Duration::from_secs(2);
+const RESCRUB_AFTER_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Tuning {
@@ -118,10 +137,10 @@ pub struct Tuning {
     /// copies.
     pub at_once: usize,
     pub at_once_per_worker: usize,
-    /// Time between two scrubs. Scrubbing the whole ring takes 1024 times as long.
-    pub scrub_every: Duration,
-    /// No scrub begins before this time.
-    pub first_scrub: Duration,
+    /// Time between two routine comparisons. Comparing the whole ring takes 1024 times as long.
+    pub routine_every: Duration,
+    /// No routine comparison begins before this time.
+    pub first_routine: Duration,
     /// How long a task waits after its first failure; the wait doubles up to `retry_after_max`.
     pub retry_after: Duration,
     pub retry_after_max: Duration,
@@ -131,9 +150,11 @@ pub struct Tuning {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Backlog {
     pub copies: usize,
+    pub damaged: usize,
     pub touched: usize,
     pub deltas: usize,
     pub collections: usize,
+    pub scrubs: usize,
     pub under_way: usize,
     /// Partitions that were not compared since this frontend or one of their replicas started.
     pub uncompared: usize,
@@ -145,10 +166,12 @@ impl Backlog {
     pub fn of(&self, kind: Kind) -> usize {
         match kind {
             Kind::Copy => self.copies,
+            Kind::Damage => self.damaged,
             Kind::Touched => self.touched,
             Kind::Delta => self.deltas,
             Kind::Collect => self.collections,
-            Kind::Scrub => self.uncompared,
+            Kind::Scrub => self.scrubs,
+            Kind::Routine => self.uncompared,
         }
     }
 }
@@ -162,6 +185,8 @@ struct Place {
     compared: Option<Duration>,
     /// A replica has restarted since the running task began.
     outdated: bool,
+    /// How many scrubs in a row have left damage, and from when on heartbeats count again.
+    rescrub: Waiting,
 }
 
 /// A task that waits.
@@ -179,16 +204,18 @@ pub struct Schedule {
     under_way: usize,
     by_worker: BTreeMap<WorkerIx, usize>,
     syncing: bool,
-    next_scrub: Duration,
-    scrubbing: bool,
-    /// The partition that goes first among those that are equally due for a scrub.
-    scrub_from: usize,
+    /// The running tasks of [`Kind::Scrub`].
+    scrubs: usize,
+    next_routine: Duration,
+    routine_runs: bool,
+    /// The partition that goes first among those that are equally due for a routine comparison.
+    routine_from: usize,
 }
 
 impl Schedule {
-    /// The scrub begins at partition number `scrub_from`. Choose it at random, so that frequent
-    /// failovers do not keep the scrub among the same partitions.
-    pub fn new(tuning: Tuning, scrub_from: usize) -> Self {
+    /// The routine comparison begins at partition number `routine_from`. Choose it at random, so that frequent
+    /// failovers do not keep the routine comparison among the same partitions.
+    pub fn new(tuning: Tuning, routine_from: usize) -> Self {
         Self {
             tuning,
             places: (0..PARTITIONS).map(|_| Place::default()).collect(),
@@ -196,9 +223,10 @@ impl Schedule {
             under_way: 0,
             by_worker: BTreeMap::new(),
             syncing: false,
-            next_scrub: Duration::ZERO,
-            scrubbing: false,
-            scrub_from,
+            scrubs: 0,
+            next_routine: Duration::ZERO,
+            routine_runs: false,
+            routine_from,
         }
     }
 
@@ -235,7 +263,7 @@ impl Schedule {
         self.partitions_of(worker).into_iter().for_each(|partition| self.touched(partition));
     }
 
-    /// The worker has started again. It should lack nothing, so its partitions are only scrubbed
+    /// The worker has started again. It should lack nothing, so its partitions are only compared
     /// sooner.
     pub fn started(&mut self, worker: WorkerIx) {
         for partition in self.partitions_of(worker) {
@@ -243,7 +271,7 @@ impl Schedule {
             (place.compared, place.outdated) = (None, place.busy);
         }
         // Begin with the first of them now.
-        self.next_scrub = Duration::ZERO;
+        self.next_routine = Duration::ZERO;
     }
 
     fn partitions_of(&self, worker: WorkerIx) -> Vec<PartitionId> {
@@ -263,6 +291,28 @@ impl Schedule {
         self.wait(Kind::Collect, Work::Collect { partition });
     }
 
+    /// A heartbeat that arrived at `heard` names the partition as damaged.
+    pub fn damaged(&mut self, partition: PartitionId, heard: Duration) {
+        if heard >= self.places[partition.index()].rescrub.not_before {
+            self.wait(Kind::Damage, Work::Scrub { partition });
+        }
+    }
+
+    /// Schedules a scrub. The one that has been due for longest goes first.
+    pub fn scrub(&mut self, partition: PartitionId, due: Duration) {
+        let new = Waiting { failures: 0, not_before: due };
+        let waiting = self.waiting.entry((Kind::Scrub, Work::Scrub { partition })).or_insert(new);
+        waiting.not_before = waiting.not_before.min(due);
+    }
+
+    /// A scrub has reached the end of the partition, which settles all reports of damage so far.
+    pub fn scrubbed(&mut self, partition: PartitionId, has_left_damage: bool, now: Duration) {
+        self.waiting.remove(&(Kind::Damage, Work::Scrub { partition }));
+        let rescrub = &mut self.places[partition.index()].rescrub;
+        rescrub.failures = if has_left_damage { rescrub.failures.saturating_add(1) } else { 0 };
+        rescrub.not_before = now + (RESCRUB_AFTER * (1 << rescrub.failures.min(16))).min(RESCRUB_AFTER_MAX);
+    }
+
     fn wait(&mut self, kind: Kind, work: Work) {
         self.waiting.entry((kind, work)).or_default();
     }
@@ -275,23 +325,24 @@ impl Schedule {
         }
         // Sorted by kind first.
         let ready = self.waiting.iter().filter(|(_, waiting)| waiting.not_before <= now);
-        let startable = ready.map(|((kind, work), waiting)| (*kind, *work, waiting.failures));
-        let found = startable.into_iter().find(|(_, work, _)| self.may_begin(*work, &usable));
+        let mut startable = ready
+            .filter(|((kind, work), _)| {
+                (*kind != Kind::Scrub || self.scrubs < SCRUBS_AT_ONCE) && self.may_begin(*work, &usable)
+            })
+            .peekable();
+        let found = startable
+            .next_if(|((kind, _), _)| *kind != Kind::Scrub)
+            .or_else(|| startable.min_by_key(|(_, waiting)| waiting.not_before));
         let (kind, work, failures) = match found {
-            Some(found) => found,
-            None => (Kind::Scrub, self.scrub(now, &usable)?, 0),
+            Some((&(kind, work), waiting)) => (kind, work, waiting.failures),
+            None => (Kind::Routine, self.routine(now, &usable)?, 0),
         };
         self.waiting.remove(&(kind, work));
         Some(self.begin(kind, work, failures, now))
     }
 
     fn workers_of(&self, work: Work) -> &[WorkerIx] {
-        match work {
-            Work::Delta => &[],
-            Work::Copy { partition, .. } | Work::Compare { partition } | Work::Collect { partition } => {
-                &self.places[partition.index()].workers
-            }
-        }
+        work.partition().map_or(&[], |partition| &self.places[partition.index()].workers)
     }
 
     fn may_begin(&self, work: Work, usable: &impl Fn(WorkerIx) -> bool) -> bool {
@@ -325,13 +376,14 @@ impl Schedule {
 
     /// The partition that was compared longest ago. Those that are not compared take turns, however
     /// often their replicas restart.
-    fn scrub(&self, now: Duration, usable: &impl Fn(WorkerIx) -> bool) -> Option<Work> {
-        if self.scrubbing || now < self.next_scrub.max(self.tuning.first_scrub) {
+    fn routine(&self, now: Duration, usable: &impl Fn(WorkerIx) -> bool) -> Option<Work> {
+        if self.routine_runs || now < self.next_routine.max(self.tuning.first_routine) {
             return None;
         }
-        let ring = PartitionId::all().skip(self.scrub_from).chain(PartitionId::all().take(self.scrub_from));
+        let ring =
+            PartitionId::all().skip(self.routine_from).chain(PartitionId::all().take(self.routine_from));
         let works = ring.map(|partition| Work::Compare { partition });
-        // A failed comparison waits among the other tasks; the scrub goes on with the next
+        // A failed comparison waits among the other tasks; the routine comparison goes on with the next
         // partition.
         let in_turn = works.filter(|work| !self.waiting.contains_key(&(Kind::Touched, *work)));
         let startable = in_turn.filter(|work| self.may_begin(*work, usable));
@@ -339,7 +391,8 @@ impl Schedule {
     }
 
     fn begin(&mut self, kind: Kind, work: Work, failures: u32, now: Duration) -> Task {
-        let workers = self.workers_of(work).to_vec();
+        let workers = if kind == Kind::Scrub { Vec::new() } else { self.workers_of(work).to_vec() };
+        self.scrubs += usize::from(kind == Kind::Scrub);
         self.under_way += 1;
         for worker in &workers {
             *self.by_worker.entry(*worker).or_default() += 1;
@@ -348,10 +401,10 @@ impl Schedule {
             self.places[partition.index()].busy = true;
         }
         self.syncing |= work == Work::Delta;
-        if kind == Kind::Scrub {
-            self.scrubbing = true;
-            self.scrub_from = work.partition().map_or(0, |partition| partition.index() + 1);
-            self.next_scrub = now + self.tuning.scrub_every;
+        if kind == Kind::Routine {
+            self.routine_runs = true;
+            self.routine_from = work.partition().map_or(0, |partition| partition.index() + 1);
+            self.next_routine = now + self.tuning.routine_every;
         }
         Task { kind, work, began: now, workers, failures }
     }
@@ -359,6 +412,7 @@ impl Schedule {
     /// Records the end of a task, and schedules a retry if it failed.
     pub fn ended(&mut self, task: Task, how: Ended, now: Duration) {
         self.under_way = self.under_way.saturating_sub(1);
+        self.scrubs -= usize::from(task.kind == Kind::Scrub);
         for worker in &task.workers {
             if let Some(tasks) = self.by_worker.get_mut(worker) {
                 *tasks -= 1;
@@ -371,11 +425,11 @@ impl Schedule {
             let place = &mut self.places[partition.index()];
             place.busy = false;
             let outdated = std::mem::take(&mut place.outdated);
-            if task.kind == Kind::Scrub {
-                self.scrubbing = false;
+            if task.kind == Kind::Routine {
+                self.routine_runs = false;
                 if place.compared.is_none() {
-                    self.next_scrub =
-                        self.next_scrub.min(now + PAUSE_FACTOR * now.saturating_sub(task.began));
+                    self.next_routine =
+                        self.next_routine.min(now + PAUSE_FACTOR * now.saturating_sub(task.began));
                 }
             }
             if how == Ended::Done && matches!(task.work, Work::Compare { .. }) && !outdated {
@@ -384,7 +438,7 @@ impl Schedule {
         }
         self.syncing &= task.work != Work::Delta;
         if how == Ended::Failed {
-            let kind = if task.kind == Kind::Scrub { Kind::Touched } else { task.kind };
+            let kind = if task.kind == Kind::Routine { Kind::Touched } else { task.kind };
             let failures = task.failures.saturating_add(1);
             let wait = self.tuning.retry_after.saturating_mul(1 << task.failures.min(16));
             let not_before = now + wait.min(self.tuning.retry_after_max);
@@ -409,9 +463,11 @@ impl Schedule {
         let known = || self.places.iter().filter(|place| !place.workers.is_empty());
         Backlog {
             copies: waiting(Kind::Copy),
+            damaged: waiting(Kind::Damage),
             touched: waiting(Kind::Touched),
             deltas: waiting(Kind::Delta),
             collections: waiting(Kind::Collect),
+            scrubs: waiting(Kind::Scrub),
             under_way: self.under_way,
             uncompared: known().filter(|place| place.compared.is_none()).count(),
             oldest_compare: known().filter_map(|place| place.compared).min().map(|at| now.saturating_sub(at)),
@@ -426,8 +482,8 @@ mod tests {
     const TUNING: Tuning = Tuning {
         at_once: 8,
         at_once_per_worker: 4,
-        scrub_every: Duration::from_secs(10),
-        first_scrub: Duration::ZERO,
+        routine_every: Duration::from_secs(10),
+        first_routine: Duration::ZERO,
         retry_after: Duration::from_millis(250),
         retry_after_max: Duration::from_secs(15),
     };
@@ -440,11 +496,11 @@ mod tests {
         PartitionId::new(n).unwrap()
     }
 
-    /// Ten partitions on workers 0, 1, 2; the scrub is far away.
+    /// Ten partitions on workers 0, 1, 2; the routine comparison is far away.
     fn schedule() -> Schedule {
         let mut schedule = Schedule::new(TUNING, 0);
         (0..10).for_each(|n| schedule.place(p(n), vec![0, 1, 2], &[]));
-        schedule.next_scrub = at(1_000_000);
+        schedule.next_routine = at(1_000_000);
         schedule
     }
 
@@ -578,12 +634,12 @@ mod tests {
         assert_eq!(works(&mut other, at(0)), []);
     }
 
-    /// The partitions of scrubs that take ten milliseconds each, and when they begin.
-    fn scrubs(schedule: &mut Schedule, from: Duration, count: usize) -> Vec<(u16, Duration)> {
+    /// The partitions of routine comparisons that take ten milliseconds each, and when they begin.
+    fn routines(schedule: &mut Schedule, from: Duration, count: usize) -> Vec<(u16, Duration)> {
         let mut now = from;
-        let mut scrub = |_| loop {
+        let mut routine = |_| loop {
             if let Some(task) = schedule.next(now, |_| true) {
-                assert_eq!((task.kind, schedule.next(now, |_| true)), (Kind::Scrub, None), "one at a time");
+                assert_eq!((task.kind, schedule.next(now, |_| true)), (Kind::Routine, None), "one at a time");
                 let begun = (task.work.partition().unwrap().get(), now);
                 now += at(10);
                 schedule.ended(task, Ended::Done, now);
@@ -591,22 +647,23 @@ mod tests {
             }
             now += at(1);
         };
-        (0..count).map(&mut scrub).collect()
+        (0..count).map(&mut routine).collect()
     }
 
     #[test]
-    fn the_scrub_goes_round_for_good_at_its_rate_once_all_was_compared() {
+    fn the_routine_comparison_goes_round_for_good_at_its_rate_once_all_was_compared() {
         let mut schedule = schedule();
-        schedule.next_scrub = at(0);
-        let first = scrubs(&mut schedule, at(0), 10);
+        schedule.next_routine = at(0);
+        let first = routines(&mut schedule, at(0), 10);
         assert!(first.windows(2).all(|pair| pair[1].1 - pair[0].1 == at(50)), "a fifth of the time");
-        let then = scrubs(&mut schedule, at(1_000), 20);
-        assert!(then.windows(2).all(|pair| pair[1].1 - pair[0].1 == TUNING.scrub_every));
-        let partitions = |scrubs: &[(u16, Duration)]| scrubs.iter().map(|scrub| scrub.0).collect::<Vec<_>>();
+        let then = routines(&mut schedule, at(1_000), 20);
+        assert!(then.windows(2).all(|pair| pair[1].1 - pair[0].1 == TUNING.routine_every));
+        let partitions =
+            |routines: &[(u16, Duration)]| routines.iter().map(|routine| routine.0).collect::<Vec<_>>();
         assert_eq!(partitions(&first), partitions(&then[..10]));
         assert_eq!(partitions(&first), partitions(&then[10..]));
         let last = then[19].1 + at(10);
-        assert_eq!(schedule.backlog(last).oldest_compare, Some(9 * TUNING.scrub_every));
+        assert_eq!(schedule.backlog(last).oldest_compare, Some(9 * TUNING.routine_every));
     }
 
     /// Comparing all of them at once would cost clients about half their throughput.
@@ -614,26 +671,26 @@ mod tests {
     fn the_partitions_of_a_worker_that_has_started_come_before_others_and_in_passing() {
         let mut schedule = schedule();
         schedule.place(p(20), vec![4, 5, 6], &[]);
-        schedule.next_scrub = at(0);
-        scrubs(&mut schedule, at(0), 11);
+        schedule.next_routine = at(0);
+        routines(&mut schedule, at(0), 11);
         schedule.started(4);
         assert_eq!((schedule.backlog(at(1_000)).uncompared, schedule.backlog(at(1_000)).touched), (1, 0));
-        let next = scrubs(&mut schedule, at(1_000), 2);
+        let next = routines(&mut schedule, at(1_000), 2);
         assert_eq!(next[0], (20, at(1_000)));
         assert_eq!(next[1], (0, at(1_050)));
     }
 
     /// Tombstones are collected only after a comparison, so a partition that is left out grows for ever.
     #[test]
-    fn the_scrub_comes_to_every_partition_although_workers_keep_restarting() {
+    fn the_routine_comparison_comes_to_every_partition_although_workers_keep_restarting() {
         let mut schedule = schedule();
-        schedule.scrub_from = 7;
-        let mut scrubbed = Vec::new();
+        schedule.routine_from = 7;
+        let mut compared = Vec::new();
         for round in 0..5 {
             schedule.started(1);
-            scrubbed.extend(scrubs(&mut schedule, at(1_000 * round), 2).iter().map(|scrub| scrub.0));
+            compared.extend(routines(&mut schedule, at(1_000 * round), 2).iter().map(|routine| routine.0));
         }
-        assert_eq!(scrubbed, [7, 8, 9, 0, 1, 2, 3, 4, 5, 6]);
+        assert_eq!(compared, [7, 8, 9, 0, 1, 2, 3, 4, 5, 6]);
     }
 
     #[test]
@@ -651,9 +708,9 @@ mod tests {
     }
 
     #[test]
-    fn a_scrub_that_fails_does_not_keep_the_turn() {
+    fn a_routine_comparison_that_fails_does_not_keep_the_turn() {
         let mut schedule = schedule();
-        schedule.next_scrub = at(0);
+        schedule.next_routine = at(0);
         let first = schedule.next(at(0), |_| true).unwrap();
         let work = first.work;
         schedule.ended(first, Ended::Failed, at(10));
@@ -673,5 +730,40 @@ mod tests {
         assert_eq!((backlog.touched, backlog.uncompared, backlog.oldest_compare), (10, 11, None));
         assert_eq!(schedule.pending(p(3)).collect::<Vec<_>>(), [Kind::Touched]);
         assert_eq!(schedule.pending(p(20)).count(), 0);
+    }
+
+    #[test]
+    fn damage_that_stays_is_scrubbed_ever_less_often() {
+        let (mut schedule, mut began) = (schedule(), Vec::new());
+        for now in (0..900).map(Duration::from_secs) {
+            schedule.damaged(p(1), now);
+            if let Some(task) = schedule.next(now, |_| true) {
+                began.push(now.as_secs());
+                schedule.damaged(p(1), now);
+                schedule.scrubbed(p(1), true, now);
+                schedule.ended(task, Ended::Done, now);
+            }
+        }
+        assert_eq!(began, [0, 4, 12, 28, 60, 124, 252, 508, 808]);
+    }
+
+    #[test]
+    fn a_stale_heartbeat_does_not_repeat_a_repair() {
+        let mut schedule = schedule();
+        schedule.scrubbed(p(1), false, at(5_000));
+        schedule.damaged(p(1), at(5_100));
+        assert_eq!(works(&mut schedule, at(9_000)), []);
+        schedule.damaged(p(1), at(7_100));
+        assert_eq!(works(&mut schedule, at(9_000)), [Work::Scrub { partition: p(1) }]);
+    }
+
+    #[test]
+    fn the_oldest_scrubs_go_first_and_leave_the_workers_to_repairs() {
+        let mut schedule = schedule();
+        let scrubs = |numbers: [u16; 4]| numbers.map(|n| Work::Scrub { partition: p(n) });
+        (0..10).for_each(|n| schedule.scrub(p(n), at(10 - u64::from(n))));
+        assert_eq!(works(&mut schedule, at(10)), scrubs([9, 8, 7, 6]));
+        (0..10).for_each(|n| schedule.damaged(p(n), at(10)));
+        assert_eq!(works(&mut schedule, at(10)), scrubs([0, 1, 2, 3]));
     }
 }

@@ -7,7 +7,7 @@ use http::uri::Authority;
 use tercet_common::release::{self, TooOld};
 use tercet_common::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
 use tercet_common::worker_id::InvalidWorkerId;
-use tercet_common::{RingConfig, WorkerId};
+use tercet_common::{PARTITIONS, PartitionId, RingConfig, WorkerId};
 use tercet_proto::v1;
 
 /// The longest uuid and version text.
@@ -61,6 +61,40 @@ pub struct Report {
     pub hears_active: bool,
     /// It sends heartbeats to no other frontend.
     pub has_one_frontend: bool,
+    /// `None` before release 0.4.
+    pub damage: Option<Damage>,
+}
+
+/// What a worker knows of damage to its storage: see `WorkerDamage` in `tercet.proto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct Damage {
+    /// One bit for each partition.
+    bitmap: [u64; PARTITIONS.div_ceil(64) as usize],
+    pub copies: u64,
+    pub found: u64,
+    pub rebuilds: u64,
+    pub last_found_seconds: Option<u64>,
+}
+
+impl Damage {
+    fn from_wire(message: &v1::WorkerDamage) -> Self {
+        let v1::WorkerDamage { copies, found, rebuilds, last_found_seconds, .. } = *message;
+        let mut damage = Self { copies, found, rebuilds, last_found_seconds, ..Self::default() };
+        for id in message.partitions.iter().filter(|id| **id < u32::from(PARTITIONS)) {
+            damage.bitmap[*id as usize / 64] |= 1 << (id % 64);
+        }
+        damage
+    }
+
+    /// Whether the partition has damaged copies or holes.
+    pub fn is_in(&self, partition: PartitionId) -> bool {
+        self.bitmap[partition.index() / 64] & (1 << (partition.index() % 64)) != 0
+    }
+
+    /// How many partitions have.
+    pub fn partitions(&self) -> usize {
+        self.bitmap.iter().map(|word| word.count_ones() as usize).sum()
+    }
 }
 
 /// Why a heartbeat is invalid.
@@ -124,6 +158,7 @@ impl Beat {
                 features: message.features,
                 hears_active: message.hears_active,
                 has_one_frontend: message.frontends == 1,
+                damage: message.damage.as_ref().map(Damage::from_wire),
             },
         })
     }

@@ -34,6 +34,7 @@ mod page;
 mod path;
 mod problem;
 mod routes;
+mod scrub;
 mod server;
 mod socket;
 mod spread;

@@ -30,6 +30,7 @@ pub(super) enum Endpoint {
     AdminStatus,
     AdminDrain,
     AdminFailover,
+    AdminScrub,
     AdminShards,
     Help,
     /// No such path, or not with this method.
@@ -37,7 +38,7 @@ pub(super) enum Endpoint {
 }
 
 impl Endpoint {
-    const ALL: [(Self, &'static str); 22] = [
+    const ALL: [(Self, &'static str); 23] = [
         (Self::Get, "v1_get"),
         (Self::Put, "v1_put"),
         (Self::Delete, "v1_delete"),
@@ -57,6 +58,7 @@ impl Endpoint {
         (Self::AdminStatus, "admin_status"),
         (Self::AdminDrain, "admin_drain"),
         (Self::AdminFailover, "admin_failover"),
+        (Self::AdminScrub, "admin_scrub"),
         (Self::AdminShards, "admin_shards"),
         (Self::Help, "help"),
         (Self::Unknown, "unknown"),

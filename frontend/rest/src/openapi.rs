@@ -11,7 +11,7 @@ use utoipa::OpenApi;
 use super::problem::ProblemDocument;
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, frontends, help, idempotency, kv, listing, upstash, workers};
+use super::{App, frontends, help, idempotency, kv, listing, scrub, upstash, workers};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -38,6 +38,7 @@ use super::{App, frontends, help, idempotency, kv, listing, upstash, workers};
         kv::read, kv::write, kv::delete, listing::list, workers::list, workers::drain, workers::stay,
         help::index, help::healthz, help::readyz, help::metrics, help::admin_status, frontends::failover,
         frontends::reshard,
+        scrub::scrub,
     ),
     components(schemas(ProblemDocument)),
 )]

@@ -22,7 +22,7 @@ use super::observe::{Endpoint, Outcome};
 use super::problem::{Kind, Problem};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, frontends, help, kv, listing, openapi, page, spread, upstash, workers};
+use super::{App, frontends, help, kv, listing, openapi, page, scrub, spread, upstash, workers};
 
 #[rustfmt::skip] // A table.
 fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
@@ -66,6 +66,7 @@ fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
         ("/metrics", E::Metrics, get(help::metrics)),
         ("/admin/status", E::AdminStatus, get(help::admin_status)),
         ("/admin/failover", E::AdminFailover, post(frontends::failover)),
+        ("/admin/scrub", E::AdminScrub, post(scrub::scrub)),
         ("/admin/shards", E::AdminShards, post(frontends::reshard)),
         ("/admin/workers/{id}/drain", E::AdminDrain, post(workers::drain).delete(workers::stay)),
 

@@ -22,7 +22,7 @@ use super::headers::accepts;
 use super::observe::Endpoint;
 use super::problem::{Kind, Problem};
 use super::v1::{batch, keys, resume};
-use super::{App, listing, path, upstash};
+use super::{App, listing, path, scrub, upstash};
 
 /// After this long without a leader, a frontend shows the cluster as it sees it.
 const STATUS_PATIENCE: Duration = Duration::from_secs(1);
@@ -81,6 +81,7 @@ pub(super) async fn serve(
         E::KvGet | E::KvPut | E::KvDelete => app.key(path::KV, target)?.partition(),
         E::Elements => path::key(Database::ZERO, path::segment(target, 3)?)?.partition(),
         E::List => listing::partition_of_cursor(target),
+        E::AdminScrub => scrub::partition(target)?,
         E::Worker => return listing::sharded::serve(spread).await,
         E::Batch => return batch::sharded::serve(&spread).await,
         E::Upstash => return upstash::sharded::serve(spread).await,

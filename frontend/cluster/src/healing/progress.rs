@@ -21,6 +21,7 @@ struct Change {
     since: Instant,
     copies: usize,
     copied: usize,
+    blocked: usize,
     sent: Copied,
 }
 
@@ -35,6 +36,7 @@ impl Progress {
             what: change.what.clone(),
             copies: change.copies,
             copied: change.copied,
+            blocked: change.blocked,
             rows: change.sent.rows,
             bytes: change.sent.bytes,
             since_seconds: change.since.elapsed().as_secs(),
@@ -44,7 +46,8 @@ impl Progress {
 
     /// Records that a ring change has begun, or was found in progress.
     pub(crate) fn began(&self, what: String, copies: usize) {
-        let change = Change { what, since: Instant::now(), copies, copied: 0, sent: Copied::default() };
+        let change =
+            Change { what, since: Instant::now(), copies, copied: 0, blocked: 0, sent: Copied::default() };
         self.0.lock().change = Some(change);
     }
 
@@ -56,6 +59,13 @@ impl Progress {
     pub(crate) fn copied(&self) {
         if let Some(change) = &mut self.0.lock().change {
             change.copied += 1;
+        }
+    }
+
+    /// See [`ChangeStatus::blocked`].
+    pub(crate) fn blocked(&self, copies: usize) {
+        if let Some(change) = &mut self.0.lock().change {
+            change.blocked = copies;
         }
     }
 

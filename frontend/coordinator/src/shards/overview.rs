@@ -81,9 +81,11 @@ fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.partitions.owned += more.partitions.owned;
     all.partitions.unavailable = all.partitions.unavailable.max(more.partitions.unavailable);
     all.partitions.under_replicated = all.partitions.under_replicated.max(more.partitions.under_replicated);
+    all.partitions.impaired = all.partitions.impaired.max(more.partitions.impaired);
     if let (Some(change), Some(more)) = (&mut all.ring.change, more.ring.change) {
         change.copies += more.copies;
         change.copied += more.copied;
+        change.blocked += more.blocked;
         change.rows += more.rows;
         change.bytes += more.bytes;
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
-use tercet_common::{Database, Databases, Key, KeyFilter, Row, UnixMillis};
+use tercet_common::{Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tercet_core::op::Versions;
 use tercet_core::transactions::{Committed, KeyChange, Unapplied};
 
@@ -21,6 +21,7 @@ use crate::databases::renumbered::Renumbered;
 use crate::engine::{Admin, Engine, Flushes, Listings, Operations, Properties, Settling, Values};
 use crate::hub::Hub;
 use crate::inspect::Inspect;
+use crate::scrub::ScrubState;
 use crate::status::ClusterStatus;
 use crate::transaction::{Intent, Locked, Locks};
 use crate::{
@@ -191,6 +192,13 @@ impl Admin for Router {
         match self.shards.map().own().find(|(range, _)| range.has(from.partition)) {
             Some((_, shard)) => shard.coordinator.engine.worker_page(worker, from, limit, database),
             None => self.idle.admin.worker_page(worker, from, limit, database),
+        }
+    }
+
+    fn scrub(&self, partition: PartitionId) -> BoxFuture<'static, ScrubState> {
+        match self.shards.map().own().find(|(range, _)| range.has(partition)) {
+            Some((_, shard)) => shard.coordinator.engine.stored.admin.scrub(partition),
+            None => self.idle.admin.scrub(partition),
         }
     }
 

@@ -77,16 +77,22 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
         false if status.epoch == 0 => ("warn", "Waiting for workers"),
         false => ("bad", "Keys are unavailable"),
         true if status.damaged.count > 0 => ("bad", "Keys are damaged"),
+        true if partitions.impaired > 0 => ("bad", "Keys are unavailable"),
+        true if status.damaged_workers().any(|(_, damage)| damage.is_unrepaired()) => {
+            ("warn", "Copies are damaged")
+        }
         true if partitions.under_replicated > 0 => ("warn", "Copies are missing"),
         true if !down.is_empty() => ("warn", "Serving with fewer workers"),
         true if status.archive.iter().any(|archive| archive.problem.is_some()) => {
             ("warn", "The archive is failing")
         }
+        true if status.damaged_workers().next().is_some() => ("warn", "Damage was repaired"),
         true => ("good", "Healthy"),
     };
     html!(out, "<section id='summary' aria-live='polite' data-live>");
     html!(out, "<div class='card banner {}'><h1>{}</h1><p>", tone, headline);
     match status.ready {
+        true if partitions.impaired > 0 => html!(out, "Every partition has a quorum."),
         true if status.damaged.count > 0 => html!(out, "Every other key can be read and written."),
         true => html!(out, "Every key can be read and written."),
         false => html!(
@@ -103,13 +109,18 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
     if status.damaged.count > 0 {
         html!(out, "<p>{}. DEL or SET makes a damaged key usable again.</p>", status.damaged);
     }
+    for (worker, damage) in status.damaged_workers() {
+        html!(out, "<p>Check the disk and memory of <b>{}</b>: {}.</p>", worker, damage);
+    }
     for pressure in pressure.iter().filter(|pressure| pressure.limited_by.is_some()) {
         html!(out, "<p>Clients queue for {}.</p>", pressure);
     }
     if let Some(archive) = &status.archive {
         html!(out, "<p>Archive: {}.</p>", archive);
     }
-    for obstacle in status.start_obstacles.iter().chain(&status.stalls) {
+    for obstacle in
+        status.start_obstacles.iter().chain(&status.stalls).cloned().chain(status.damage_obstacles())
+    {
         html!(out, "<p>At present {}.</p>", obstacle);
     }
     if let Some(change) = &status.ring.change {
@@ -159,10 +170,12 @@ fn safety(out: &mut Html, status: &ClusterStatus, has_standby: bool) {
 
     let next = &status.next_failure;
     let note = match &next.worker {
+        Some(worker) if next.partitions == 0 => format!("would have unreadable keys if {worker} failed"),
         Some(worker) => format!("would be unavailable if {worker} failed"),
         None => "no partition would lose its quorum".to_owned(),
     };
-    let (cost, note) = match (has_standby, next.partitions) {
+    let affected = if next.partitions > 0 { next.partitions } else { next.impaired };
+    let (cost, note) = match (has_standby, affected) {
         (true, count) => (partitions(count, "Nothing"), note),
         (false, 0) => (
             "All access".to_owned(),
@@ -172,7 +185,7 @@ fn safety(out: &mut Html, status: &ClusterStatus, has_standby: bool) {
             (partitions(count, ""), format!("{note}, and all if the frontend did: no standby is ready"))
         }
     };
-    tile("One more failure costs", has_standby && next.partitions == 0, cost, note);
+    tile("One more failure costs", has_standby && affected == 0, cost, note);
 }
 
 fn is_up(worker: &WorkerStatus) -> bool {
@@ -188,6 +201,7 @@ fn state(worker: &WorkerStatus) -> (&'static str, &'static str) {
         (_, Role::Member) if worker.breaker != Breaker::Closed => ("bad", "unreachable"),
         (_, Role::Replaced) => ("bad", "lost its data"),
         (Health::Suspect, _) => ("warn", "suspect"),
+        _ if worker.damage.is_some_and(|damage| damage.is_unrepaired()) => ("warn", "damaged"),
         (_, Role::Joining) => ("warn", "joining"),
         (_, Role::Leaving) => ("warn", "leaving"),
         (_, Role::Spare) => ("good", "spare"),

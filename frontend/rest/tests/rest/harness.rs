@@ -14,11 +14,12 @@ use hyper::body::{Body, Incoming};
 use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::Mutex;
-use tercet_common::{Database, Key, WorkerId};
+use tercet_common::{Database, Key, PartitionId, WorkerId};
 use tercet_config::Config;
 use tercet_coordinator::engine::{Admin, Engine, Operations};
 use tercet_coordinator::inspect::Inspect;
 use tercet_coordinator::memory::MemoryEngine;
+use tercet_coordinator::scrub::ScrubState;
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 use tercet_coordinator::transaction::{Intent, Locked, Need};
 use tercet_coordinator::{Coordinator, DrainError, Op, OpError, RowId, ScanPage, WorkerReadError};
@@ -85,6 +86,10 @@ impl Admin for TestEngine {
         Box::pin(async move { Err(error) })
     }
 
+    fn scrub(&self, partition: PartitionId) -> BoxFuture<'static, ScrubState> {
+        self.memory.scrub(partition)
+    }
+
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
         self.memory.drain(worker, leaving)
     }
@@ -120,6 +125,7 @@ pub(crate) fn worker(
         commit_micros: None,
         write_backlog: None,
         disk_free_bytes: None,
+        damage: None,
         keys: None,
         version: None,
         role: Role::Member,

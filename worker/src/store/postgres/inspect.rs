@@ -25,6 +25,8 @@ pub struct Inspection {
     pub settings: BTreeMap<String, String>,
     /// By how many milliseconds the server's clock is at least ahead of this machine's.
     pub clock_ahead_ms: i64,
+    /// Reads of blocks that failed PostgreSQL's data checksum, in the databases where one did within a day.
+    pub checksum_failures: i64,
     pub disk: Option<Disk>,
 }
 
@@ -35,6 +37,8 @@ pub async fn inspect(config: &Config) -> Result<Inspection, StoreError> {
            SELECT format('ROLE %I', rolname), rolconnlimit AS max FROM pg_roles WHERE rolname = session_user UNION ALL \
            SELECT format('DATABASE %I', datname), datconnlimit FROM pg_database WHERE datname = current_database() \
          ) AS limits WHERE max >= 0 AND current_setting('is_superuser') = 'off'";
+    const FAILURES: &str = "SELECT coalesce(sum(checksum_failures), 0)::bigint FROM pg_catalog.pg_stat_database \
+         WHERE checksum_last_failure > now() - interval '1 day'";
     let target = Target::new(config)?;
     let timeout = target.statement_timeout;
     let (client, _driver) = connect_within(&target, drop).await?;
@@ -50,6 +54,7 @@ pub async fn inspect(config: &Config) -> Result<Inspection, StoreError> {
             .err()
             .map(|error| error.to_string()),
         stops_at_drive_cache: checks::stops_at_drive_cache(&client, timeout).await?,
+        checksum_failures: within(timeout, client.query_one(FAILURES, &[])).await?.get(0),
         connections_max: target.connections_max(),
         connection_limits: limits.iter().map(|row| (row.get(0), row.get::<_, i32>(1) as usize)).collect(),
         settings: settings.iter().map(|row| (row.get(0), row.get(1))).collect(),

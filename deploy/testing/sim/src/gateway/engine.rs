@@ -16,6 +16,7 @@ use tercet_coordinator::engine::{Admin, Flushes, Listings, Operations, Propertie
 use tercet_coordinator::hub::Hub;
 use tercet_coordinator::inspect::Inspect;
 use tercet_coordinator::locking::{self, ask};
+use tercet_coordinator::scrub::ScrubState;
 use tercet_coordinator::status::{ClusterStatus, PartitionStatus};
 use tercet_coordinator::transaction::{Intent, Locked};
 use tercet_coordinator::{
@@ -127,6 +128,10 @@ impl Flushes for SimEngine {
 impl Admin for SimEngine {
     fn worker_page(&self, _: &str, _: RowId, _: usize, _: Database) -> Asked<ScanPage, WorkerReadError> {
         unreachable!("simulated clients do not list keys")
+    }
+
+    fn scrub(&self, _: PartitionId) -> BoxFuture<'static, ScrubState> {
+        unreachable!("the simulation scrubs by itself")
     }
 
     fn drain(&self, _: &str, _: bool) -> Asked<(), DrainError> {

@@ -101,6 +101,7 @@ pub async fn run(
                 }
             }
             Some(order) = orders.recv(), if driver.deciding.is_none() => driver.obey(order),
+            partitions = cluster.healing.scrubs.take_new() => driver.healer.order_scrubs(partitions),
             finished = driver.healer.finished() => finished.into_iter().for_each(|done| driver.healer.ended(done)),
             outcome = decision(&mut driver.deciding) => driver.decided(outcome),
             _ = starting.tick(), if !driver.not_taken.is_empty() => driver.take_over(),

@@ -34,10 +34,20 @@ impl Cluster {
         worker: WorkerIx,
         request: ReplicaRequest,
     ) -> Result<ReplicaReply, Unanswered> {
+        let began = Instant::now();
+        let reply = self.order_without_pause(worker, request).await;
+        self.yield_to_clients(began).await;
+        reply
+    }
+
+    pub(super) async fn order_without_pause(
+        &self,
+        worker: WorkerIx,
+        request: ReplicaRequest,
+    ) -> Result<ReplicaReply, Unanswered> {
         let bodies: Vec<(Key, Body)> =
             request.bodies().into_iter().map(|(key, body)| (key.clone(), body)).collect();
         let again = (!bodies.is_empty()).then(|| request.clone());
-        let began = Instant::now();
         let mut reply = self.ask(worker, request, SYNC_TIMEOUT).await;
         if let (Some(ReplicaReply::Refused(Refusal::NoBody)), Some(request)) = (&reply, again) {
             // One after the other: clients come first.
@@ -46,7 +56,6 @@ impl Cluster {
             }
             reply = self.ask(worker, request, SYNC_TIMEOUT).await;
         }
-        self.yield_to_clients(began).await;
         match reply {
             Some(ReplicaReply::Refused(refusal)) => Err(Unanswered::Refused(refusal)),
             Some(reply) => Ok(reply),

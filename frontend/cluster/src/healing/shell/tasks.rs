@@ -1,11 +1,12 @@
-//! Runs scheduled work as tokio tasks: copies, comparisons, delta syncs and tombstone collections.
+//! Runs scheduled work as tokio tasks: copies, comparisons, delta syncs, scrubs and tombstone collections.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tercet_common::sync::RecoveryNotes;
-use tercet_common::{Epoch, PARTITIONS, PartitionId, Partitions, SyncRequest};
+use tercet_common::{Epoch, PARTITIONS, PartitionId, Partitions, SyncRequest, UnixMillis};
+use tercet_coordinator::scrub::Findings;
 use tercet_coordinator::status::HealingStatus;
 use tercet_core::{WorkerIx, put_life};
 use tercet_healing::absences::{Absences, Compare, Presence};
@@ -14,13 +15,17 @@ use tercet_healing::compare::{self, Compared};
 use tercet_healing::copy::{self, Copied, CopyJob};
 use tercet_healing::delta::{self, Delta, DeltaJob, Peer};
 use tercet_healing::instruments::Instruments;
+use tercet_healing::leftovers::Owner;
 use tercet_healing::pace::CollectionPace;
 use tercet_healing::positions::Positions;
-use tercet_healing::schedule::{Ended, Schedule, Task, Tuning, Work};
+use tercet_healing::rotation::Rotation;
+use tercet_healing::schedule::{Ended, Kind, Schedule, Task, Tuning, Work};
+use tercet_healing::scrub::{self, Scrubbed};
 use tercet_healing::{HealError, Peers};
 use tercet_membership::{MembersView, Seen};
 use tokio::task::JoinSet;
 
+use super::paced::Paced;
 use crate::Cluster;
 use crate::healing::ShardHealing;
 
@@ -29,8 +34,8 @@ const TUNING: Tuning = Tuning {
     at_once: 16,
     at_once_per_worker: 8,
     // All partitions within an hour.
-    scrub_every: Duration::from_millis(3_500),
-    first_scrub: super::HEAD_START,
+    routine_every: Duration::from_millis(3_500),
+    first_routine: super::HEAD_START,
     retry_after: Duration::from_millis(250),
     retry_after_max: Duration::from_secs(15),
 };
@@ -47,6 +52,8 @@ pub(super) struct Tasks {
     instruments: Arc<Instruments>,
     schedule: Schedule,
     pace: CollectionPace,
+    rotation: Option<Rotation>,
+    paced: Arc<Paced>,
     positions: Positions,
     /// This frontend has owned all partitions, so no further put of an earlier frontend can be
     /// chosen.
@@ -58,6 +65,8 @@ pub(super) struct Tasks {
     /// The copies of this ring change that were scheduled, and those that are done.
     called_for: BTreeSet<CopyName>,
     copied: BTreeSet<CopyName>,
+    /// The copies that have failed for damage, and are not done yet.
+    blocked: BTreeSet<CopyName>,
     /// All replicas, old and new.
     workers: BTreeSet<WorkerIx>,
     absences: Absences,
@@ -75,6 +84,7 @@ enum Found {
     Copy(Epoch),
     Compare(Compared),
     Collect(Collected),
+    Scrub(Scrubbed),
     /// With its targets.
     Delta(Vec<WorkerIx>, Delta),
     /// The ring has changed before it could begin.
@@ -86,7 +96,7 @@ fn tuning_of(partitions: Partitions) -> Tuning {
     let shards = (f64::from(PARTITIONS) / partitions.count() as f64).round() as usize;
     Tuning {
         at_once_per_worker: TUNING.at_once_per_worker.div_ceil(shards),
-        scrub_every: TUNING.scrub_every * shards as u32,
+        routine_every: TUNING.routine_every * shards as u32,
         ..TUNING
     }
 }
@@ -103,6 +113,8 @@ impl Tasks {
         let any_partition = || rand::random_range(..usize::from(PARTITIONS));
         Self {
             pace: CollectionPace::new(cluster.partitions, any_partition()),
+            rotation: Rotation::new(config.scrub_interval),
+            paced: Arc::new(Paced::new(cluster.clone())),
             cluster,
             instruments: Arc::default(),
             schedule: Schedule::new(tuning, any_partition()),
@@ -113,6 +125,7 @@ impl Tasks {
             began: Instant::now(),
             called_for: BTreeSet::new(),
             copied: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             workers: BTreeSet::new(),
             absences: Absences::default(),
         }
@@ -207,6 +220,9 @@ impl Tasks {
             true => self.remember(),
             false => *self.cluster.healing.own.lock() = Some(self.summary()),
         }
+        self.schedule_scrubs(&seen);
+        self.blocked.retain(|name| self.called_for.contains(name) && !self.copied.contains(name));
+        self.cluster.healing.progress.blocked(self.blocked.len());
         let backlog = self.schedule.backlog(now);
         for partition in self.pace.due(self.cluster.healing.take_deletions(), backlog.collections) {
             self.schedule.collect(partition);
@@ -218,6 +234,44 @@ impl Tasks {
             oldest_compare_seconds: (backlog.uncompared == 0)
                 .then(|| backlog.oldest_compare.unwrap_or_default().as_secs()),
         });
+    }
+
+    /// Schedules the partitions that heartbeats name as damaged, and those whose turn has come.
+    fn schedule_scrubs(&mut self, seen: &BTreeMap<WorkerIx, &Seen>) {
+        let (now, own) = (self.now(), self.cluster.partitions);
+        for seen in seen.values() {
+            let Some(damage) = seen.report.damage.filter(|damage| damage.partitions() > 0) else { continue };
+            for partition in own.iter().filter(|id| damage.is_in(*id)) {
+                self.schedule.damaged(partition, now.saturating_sub(seen.age));
+            }
+        }
+        let due = self.rotation.iter_mut().flat_map(|rotation| rotation.due(now, UnixMillis::now()));
+        due.filter(|id| own.has(*id)).for_each(|partition| self.schedule.scrub(partition, now));
+    }
+
+    /// An operator waits for these, so they go before those of the rotation.
+    pub(super) fn order_scrubs(&mut self, partitions: Vec<PartitionId>) {
+        partitions.into_iter().for_each(|partition| self.schedule.scrub(partition, Duration::ZERO));
+    }
+
+    fn scrub_ended(&mut self, partition: PartitionId, scrubbed: Scrubbed, error: Option<&HealError>) {
+        let Scrubbed { compared, found, left } = scrubbed;
+        self.instruments.repaired(&compared);
+        if error.is_none() {
+            self.schedule.scrubbed(partition, left > 0, self.now());
+        }
+        let named = |(worker, count)| Some((self.cluster.worker_id(worker)?, count));
+        let found: BTreeMap<_, _> = found.into_iter().filter_map(named).collect();
+        if !found.is_empty() {
+            tracing::warn!(partition = partition.get(), ?found, left, "a scrub has found damaged copies");
+        }
+        let failure = error.map(|error| {
+            match (error, error.worker().and_then(|worker| self.cluster.worker_id(worker))) {
+                (HealError::Worker { why, .. }, Some(worker)) => format!("{worker}: {why}"),
+                _ => error.to_string(),
+            }
+        });
+        self.cluster.healing.scrubs.ended(partition, Findings { rows: compared.rows, found, left }, failure);
     }
 
     fn summary(&self) -> ShardHealing {
@@ -267,6 +321,13 @@ impl Tasks {
                 Work::Collect { partition } => {
                     let run = run_collect(cluster, instruments, task.clone(), partition);
                     self.run(task, run);
+                }
+                Work::Scrub { partition } => {
+                    cluster.healing.scrubs.began(partition);
+                    match task.kind {
+                        Kind::Damage => self.run(task.clone(), run_scrub(cluster, task, partition)),
+                        _ => self.run(task.clone(), run_scrub(self.paced.clone(), task, partition)),
+                    }
                 }
                 Work::Delta => {
                     let is_due = |worker: &WorkerIx| self.positions.is_due(*worker, now);
@@ -323,6 +384,16 @@ impl Tasks {
                 if how == Ended::Done && self.copied.insert((partition, epoch, newcomer)) =>
             {
                 self.cluster.healing.progress.copied();
+            }
+            (Found::Copy(epoch), Work::Copy { partition, newcomer })
+                if outcome == Err(HealError::Damaged) =>
+            {
+                self.blocked.insert((partition, epoch, newcomer));
+            }
+            (found, Work::Scrub { partition }) => {
+                let scrubbed =
+                    if let Found::Scrub(scrubbed) = found { scrubbed } else { Scrubbed::default() };
+                self.scrub_ended(partition, scrubbed, outcome.as_ref().err());
             }
             (Found::Compare(compared), Work::Compare { partition }) => {
                 if how == Ended::Done {
@@ -415,6 +486,15 @@ async fn run_collect(
     Finished { task, outcome, found: Found::Collect(done) }
 }
 
+async fn run_scrub(owner: Arc<impl Owner>, task: Task, partition: PartitionId) -> Finished {
+    let mut done = Scrubbed::default();
+    let outcome = match owner.stable(partition) {
+        Some(group) => Box::pin(scrub::scrub(&*owner, &group, &mut done)).await,
+        None => Err(HealError::Moved),
+    };
+    Finished { task, outcome, found: Found::Scrub(done) }
+}
+
 async fn run_delta(
     cluster: Arc<Cluster>,
     instruments: Arc<Instruments>,
@@ -436,8 +516,8 @@ mod tests {
         for (shards, tasks) in [(1, 8), (2, 4), (3, 3), (8, 1), (64, 1)] {
             for tuning in Partitions::split(shards).map(tuning_of) {
                 assert_eq!(
-                    (tuning.at_once_per_worker, tuning.scrub_every),
-                    (tasks, TUNING.scrub_every * shards as u32)
+                    (tuning.at_once_per_worker, tuning.routine_every),
+                    (tasks, TUNING.routine_every * shards as u32)
                 );
             }
         }

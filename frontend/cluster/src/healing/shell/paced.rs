@@ -1,0 +1,104 @@
+//! The cluster for scrubs that can wait: all their calls share one [`DutyCycle`].
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tercet_common::{
+    Body, Epoch, Key, PartitionId, Promise, ReplicaReply, ReplicaRequest, Row, SyncReply, SyncRequest,
+};
+use tercet_coordinator::OpError;
+use tercet_core::{Core, WorkerIx};
+use tercet_healing::duty_cycle::DutyCycle;
+use tercet_healing::leftovers::Owner;
+use tercet_healing::{ChosenFlush, OwnerView, Peers, Stable, Unanswered};
+
+use crate::Cluster;
+
+/// From this rate on, clients count as active even at a moment when none of them waits.
+const ACTIVE_OPERATIONS_PER_SECOND: u64 = 200;
+
+pub(super) struct Paced {
+    cluster: Arc<Cluster>,
+    cycle: Mutex<DutyCycle>,
+    origin: Instant,
+}
+
+/// A call that is under way until this is dropped.
+struct Call<'a>(&'a Paced);
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        let Paced { cluster, cycle, origin } = self.0;
+        let has_clients =
+            cluster.load() > 0 || cluster.operations_per_second() >= ACTIVE_OPERATIONS_PER_SECOND;
+        cycle.lock().end(origin.elapsed(), has_clients);
+    }
+}
+
+impl Paced {
+    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
+        Self { cluster, cycle: Mutex::default(), origin: Instant::now() }
+    }
+
+    async fn run<F: Future>(&self, call: F) -> F::Output {
+        let pause = || self.cycle.lock().pause(self.origin.elapsed());
+        while let Some(pause) = pause() {
+            tokio::time::sleep(pause).await;
+        }
+        self.cycle.lock().begin(self.origin.elapsed());
+        let _call = Call(self);
+        call.await
+    }
+}
+
+impl Peers for Paced {
+    async fn ask(&self, worker: WorkerIx, request: SyncRequest) -> Result<SyncReply, Unanswered> {
+        match self.request(worker, ReplicaRequest::Sync(Box::new(request))).await? {
+            ReplicaReply::Synced(reply) => Ok(*reply),
+            _ => Err(Unanswered::Lost),
+        }
+    }
+
+    async fn replicate(&self, worker: WorkerIx, row: Row, epoch: Epoch) -> Result<(), Unanswered> {
+        self.run(self.cluster.replicate(worker, row, epoch)).await
+    }
+
+    async fn replicate_flush(&self, worker: WorkerIx, flush: ChosenFlush) -> Result<(), Unanswered> {
+        self.run(self.cluster.replicate_flush(worker, flush)).await
+    }
+
+    async fn rewrite(&self, key: Key) -> Result<(), OpError> {
+        self.run(self.cluster.rewrite(key)).await
+    }
+
+    fn owner_view(&self, partition: PartitionId) -> Option<OwnerView> {
+        self.cluster.owner_view(partition)
+    }
+
+    fn passed(&self, partition: PartitionId, promise: Promise) {
+        self.cluster.passed(partition, promise);
+    }
+
+    fn stable(&self, partition: PartitionId) -> Option<Stable> {
+        self.cluster.stable(partition)
+    }
+}
+
+impl Owner for Paced {
+    async fn in_core<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        event: impl FnOnce(&mut Core) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        self.cluster.in_core(partition, event).await
+    }
+
+    async fn request(&self, worker: WorkerIx, request: ReplicaRequest) -> Result<ReplicaReply, Unanswered> {
+        self.run(self.cluster.order_without_pause(worker, request)).await
+    }
+
+    async fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> bool {
+        self.run(self.cluster.provide(worker, key, body)).await
+    }
+}
