@@ -147,7 +147,7 @@ metrics! {
 
     // Frontend: healing.
     HEALING_TASKS = Counter "tercet_healing_tasks_total" ["kind", "outcome"]
-        "Healing tasks that ended, by kind (copy, touched, delta, collect, scrub) and outcome (done, failed, obsolete).";
+        "Healing tasks that ended, by kind (copy, damage, touched, delta, collect, verify, scrub) and outcome (done, failed, obsolete). Scrubs count as damage or verify; scrub is the hourly comparison.";
     HEALING_BACKLOG = Gauge "tercet_healing_backlog" ["kind"]
         "Waiting healing tasks by kind. For scrub: partitions not compared since a replica restarted.";
     HEALING_UNDER_WAY = Gauge "tercet_healing_tasks_under_way" [] "Healing tasks under way.";
@@ -190,6 +190,9 @@ metrics! {
     CACHE_ROWS = Gauge "tercet_worker_cache_rows" [] "Rows in the cache.";
     JOURNAL_SEQ = Gauge "tercet_worker_journal_seq" [] "Last durable journal seq.";
     DISK_FREE_BYTES = Gauge "tercet_worker_disk_free_bytes" [] "Free bytes where PostgreSQL keeps its data or its write-ahead log, whichever has less, if the worker can see it.";
+    DAMAGE_FOUND = Counter "tercet_worker_damage_found_total" ["kind"]
+        "Damage to the worker's storage, by kind: copy (it failed its checksum), rebuild (of tables that could not be read).";
+    DAMAGED_PARTITIONS = Gauge "tercet_worker_damaged_partitions" [] "Partitions in which the worker has damage that is not repaired yet.";
     READ_ONLY = Gauge "tercet_worker_read_only" [] "1 while the worker refuses writes (disk full).";
 
     // Both.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::{Stream, stream};
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::message::KNOWS_SHARDS;
+use tercet_common::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
 use tercet_proto::v1;
 use tercet_proto::v1::controller_client::ControllerClient;
 use tercet_tls::{Tls, grpc};
@@ -57,6 +58,9 @@ impl DamageWatch {
         DamageReport { partitions, copies, found }: DamageReport,
         rebuilds: u64,
     ) -> v1::WorkerDamage {
+        DAMAGE_FOUND.counter(&["copy"]).increment(found.saturating_sub(self.found));
+        DAMAGE_FOUND.counter(&["rebuild"]).absolute(rebuilds);
+        DAMAGED_PARTITIONS.gauge(&[]).set(partitions.len() as f64);
         if found > self.found {
             warn!(copies = found - self.found, "found damaged copies: check this worker's disk and memory");
         }

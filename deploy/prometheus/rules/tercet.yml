@@ -182,6 +182,28 @@ groups:
 
   - name: tercet-workers
     rules:
+      - alert: DamageFound
+        # increase() would miss what a worker finds before it is first scraped.
+        expr: |
+          sum without (kind) (
+            tercet_worker_damage_found_total > 0
+              unless tercet_worker_damage_found_total == tercet_worker_damage_found_total offset 1d
+          )
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found damage in its storage"
+          description: "The other replicas repair it. Check this worker's disk and memory."
+          runbook: deploy/prometheus/RUNBOOK.md#damagefound
+      - alert: DamageUnrepaired
+        expr: tercet_worker_damaged_partitions > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has unrepaired damage in {{ $value }} partitions"
+          description: "Some keys cannot be read, or could not after one more failure."
+          runbook: deploy/prometheus/RUNBOOK.md#damageunrepaired
       - alert: DiskFilling
         expr: |
           tercet_worker_disk_free_bytes < 2 * 2^30

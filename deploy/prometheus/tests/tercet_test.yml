@@ -348,3 +348,30 @@ tests:
               summary: w1 waits 235ms for a database connection
               description: The 95th percentile over five minutes. Requests queue behind too few connections, or behind slow ones.
               runbook: deploy/prometheus/RUNBOOK.md#poolexhausted
+
+  - name: a worker with damaged copies
+    interval: 5m
+    input_series:
+      - { series: 'tercet_worker_damage_found_total{cluster="t",instance="w1",kind="copy"}', values: '0 3x300' }
+      - { series: 'tercet_worker_damage_found_total{cluster="t",instance="w1",kind="rebuild"}', values: '1x301' }
+      - { series: 'tercet_worker_damage_found_total{cluster="t",instance="w2",kind="copy"}', values: '0x301' }
+      - { series: 'tercet_worker_damaged_partitions{cluster="t",instance="w1"}', values: '2x5 0' }
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: DamageFound
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t, instance: w1 }
+            exp_annotations:
+              summary: w1 has found damage in its storage
+              description: The other replicas repair it. Check this worker's disk and memory.
+              runbook: deploy/prometheus/RUNBOOK.md#damagefound
+      - { eval_time: 24h10m, alertname: DamageFound }
+      - { eval_time: 10m, alertname: DamageUnrepaired }
+      - eval_time: 20m
+        alertname: DamageUnrepaired
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t, instance: w1 }
+            exp_annotations:
+              summary: w1 has unrepaired damage in 2 partitions
+              description: Some keys cannot be read, or could not after one more failure.
+              runbook: deploy/prometheus/RUNBOOK.md#damageunrepaired
