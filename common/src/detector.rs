@@ -135,7 +135,7 @@ impl Detector {
         &self.config
     }
 
-    /// Records a heartbeat. `commits` says whether its commit probe succeeded.
+    /// Records a heartbeat. `commits` says whether its test commit succeeded.
     pub fn heartbeat(&mut self, id: &WorkerId, now: Duration, commits: bool) {
         let Some(beats) = self.workers.get_mut(id) else {
             let first =

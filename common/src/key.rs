@@ -54,7 +54,7 @@ impl Database {
     /// Data that all frontends must agree on, such as users.
     pub const SHARED: Self = Self(Self::CLIENTS_MAX + 2);
     /// Values that are too large for the transaction log.
-    pub const ATTACHMENTS: Self = Self(Self::CLIENTS_MAX + 3);
+    pub const OVERFLOW_ROWS: Self = Self(Self::CLIENTS_MAX + 3);
     /// The pages of large values.
     pub const PAGES: Self = Self(Self::CLIENTS_MAX + 4);
     /// The `Content-Type` of values that were stored over REST.
@@ -352,7 +352,7 @@ mod tests {
             Database::TRANSACTIONS,
             Database::SCRIPTS,
             Database::SHARED,
-            Database::ATTACHMENTS,
+            Database::OVERFLOW_ROWS,
             Database::MEDIA_TYPES,
         ];
         assert_eq!(hidden.map(Database::get), [16_384, 16_385, 16_386, 16_387, 16_392]);

@@ -143,9 +143,9 @@ pub struct Held {
     /// The row at `ballot`; absent for a key never seen, for one below the flush, and for a digest
     /// of a row that has a checksum.
     pub row: Option<Row>,
-    /// The partition's floor if there is no row, or else zero. A version at or below it may have
+    /// The partition's GC threshold if there is no row, or else zero. A version at or below it may have
     /// been deleted and its tombstone collected.
-    pub floor: Ballot,
+    pub gc_threshold: Ballot,
 }
 
 impl Held {
@@ -167,9 +167,9 @@ pub enum Refusal {
     /// A higher term owns the partition.
     #[error("a higher promise is held")]
     Promise { promised: Promise },
-    /// The row is absent and its ballot is not above the floor of collected tombstones.
-    #[error("the ballot is at or below the floor {floor}")]
-    Floor { floor: Ballot },
+    /// The row is absent and its ballot is not above the GC threshold.
+    #[error("the ballot is at or below the floor {gc_threshold}")]
+    GcThreshold { gc_threshold: Ballot },
     /// A version of a higher term is stored already.
     #[error("a version of a higher term is stored at {ballot}")]
     Superseded { ballot: Ballot },

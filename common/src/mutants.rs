@@ -29,7 +29,7 @@ macro_rules! mutants {
 
 mutants! {
     /// A read that waits behind the owner's put is answered from the owner's cache, without a
-    /// proof.
+    /// read-index check.
     GetFromOwnerMemory => "get-from-owner-memory",
     /// A read answers the highest version that it met, although only a minority holds it.
     GetUnrewritten => "get-unrewritten",
@@ -62,7 +62,7 @@ mutants! {
     UncheckedFromOne => "unchecked-from-one",
     /// A worker whose promises are damaged keeps its identity.
     DamagedPromisesKept => "damaged-promises-kept",
-    /// A newcomer copies from one old replica.
+    /// A joining replica copies from one old replica.
     CopyFromOne => "copy-from-one",
     /// The base of a read-modify-write is read without a promise.
     BaseWithoutPromise => "base-without-promise",
@@ -72,17 +72,17 @@ mutants! {
     PrepareWithoutBarrier => "prepare-without-barrier",
     /// A store opens a database while transactions of an earlier life may still land.
     OrphansNotEnded => "orphans-not-ended",
-    /// A put at or below the floor comes in, although the key has no row.
+    /// A put at or below the GC threshold comes in, although the key has no row.
     NoFloorCheck => "no-floor-check",
     /// Tombstones are deleted without waiting for puts accepted before.
     CollectWithoutBarrier => "collect-without-barrier",
     /// Tombstones are collected that one replica lacks.
     CollectWithoutAll => "collect-without-all",
-    /// A newcomer shows what it held before the copy.
+    /// A joining replica shows what it held before the copy.
     NewcomerShowsHidden => "newcomer-shows-hidden",
-    /// A newcomer keeps old rows that its sources do not have.
+    /// A joining replica keeps old rows that its sources do not have.
     StaleRowsKept => "stale-rows-kept",
-    /// A copy begins in a newcomer whose copy has finished.
+    /// A copy begins in a joining replica whose copy has finished.
     CopyAfterFinish => "copy-after-finish",
     /// An expired value is answered as gone without a tombstone.
     ExpiryWithoutTombstone => "expiry-without-tombstone",
@@ -96,19 +96,19 @@ mutants! {
     ProofOfOne => "proof-of-one",
     /// A read is cached although the replicas that answered have not promised the owner's term.
     RememberUnpromised => "remember-unpromised",
-    /// A key filter answers for hashes that its build has not reached.
+    /// A Bloom filter answers for hashes that its build has not reached.
     FilterIncomplete => "filter-incomplete",
-    /// A key filter survives a take-over.
+    /// A Bloom filter survives a take-over.
     FilterOverTerms => "filter-over-terms",
-    /// A key filter is built from one replica.
+    /// A Bloom filter is built from one replica.
     FilterFromOne => "filter-from-one",
-    /// A key filter that is being built is not told of puts.
+    /// A Bloom filter that is being built is not told of puts.
     FilterMissesPuts => "filter-misses-puts",
-    /// A key filter is built from replicas that have not answered the owner's prepare.
+    /// A Bloom filter is built from replicas that have not answered the owner's prepare.
     FilterUnpromised => "filter-unpromised",
-    /// A key filter leaves out keys for which it finds only a tombstone.
+    /// A Bloom filter leaves out keys for which it finds only a tombstone.
     FilterSkipsTombstones => "filter-skips-tombstones",
-    /// A key filter is built from replicas with different flush ballots.
+    /// A Bloom filter is built from replicas with different flush ballots.
     FilterOverMinorityFlush => "filter-over-minority-flush",
     /// Commands start in a database that is being flushed or swapped.
     DatabaseLeftOpen => "database-left-open",
@@ -141,7 +141,7 @@ mutants! {
     PagesShared => "pages-shared",
     /// A sweep deletes pages whose root has yet to be put.
     SweepAmidWrite => "sweep-amid-write",
-    /// A sweep trusts a version that a leftover on a minority may outrank.
+    /// A sweep trusts a version that an in-doubt write on a minority may outrank.
     SweepUnsealed => "sweep-unsealed",
     /// A sweep ignores the versions that readers and the log hold.
     SweepPastReaders => "sweep-past-readers",
@@ -149,7 +149,7 @@ mutants! {
     FlushWithoutHold => "flush-without-hold",
     /// A flush puts nothing although the owner has written since the last one.
     FlushSparedAfterPut => "flush-spared-after-put",
-    /// A flush of an empty partition is answered without a proof that the partition is still owned.
+    /// A flush of an empty partition is answered without checking that the partition is still owned.
     FlushSparedUnproven => "flush-spared-unproven",
     /// A write is marked as known while a change may replace its row.
     KnownWhileChanging => "known-while-changing",
@@ -185,7 +185,7 @@ mutants! {
     LogNotReplayed => "log-not-replayed",
     /// Recovery accepts a batch that an earlier frontend left behind a gap in the log.
     LogUnsealed => "log-unsealed",
-    /// Edits are logged against a version that a leftover on a minority may outrank.
+    /// Edits are logged against a version that an in-doubt write on a minority may outrank.
     EditUnsealed => "edit-unsealed",
     /// A batch of the log counts although an earlier one is not on a quorum.
     BatchPastGap => "batch-past-gap",
@@ -199,7 +199,7 @@ mutants! {
     RecoveredAsSealed => "recovered-as-sealed",
     /// Recovery puts a key's whole value first, and its edits afterwards.
     ReplayInParts => "replay-in-parts",
-    /// A read of several keys is answered without a proof that the frontend is still active.
+    /// A read of several keys is answered without checking that the frontend is still active.
     MultiReadUnproven => "multi-read-unproven",
     /// A read of several keys is answered before the changes that it saw are durable.
     ReadUncommitted => "read-uncommitted",

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! stable ── a worker is dead, leaves or comes ──▶ joint (all partitions that are to move)
-//! joint  ── newcomers have copied, or have died ─▶ joint (fewer) … ─▶ stable
+//! joint  ── joining replicas finish, or die ───▶ joint (fewer) … ─▶ stable
 //! ```
 //!
 //! Workers join or drain one at a time. Dead workers are removed together and first, because
@@ -36,7 +36,7 @@ pub const JOIN_AFTER_MAX: Duration = Duration::from_secs(600);
 /// A member that this frontend has never heard of counts as dead after this long.
 pub const UNHEARD_AFTER: Duration = Duration::from_secs(30);
 
-/// A newcomer that cannot be called is given up after this long, whatever its heartbeats say: it
+/// A joining replica that cannot be called is given up after this long, whatever its heartbeats say: it
 /// copies nothing.
 pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 
@@ -65,7 +65,7 @@ pub struct Situation<'a> {
     pub workers: &'a [Sighting],
     /// How long this frontend has been receiving heartbeats. Also serves as the planner's clock.
     pub listening_for: Duration,
-    /// Whether a newcomer (an index into the members) has copied a joint partition in its present
+    /// Whether a joining replica (an index into the members) has copied a joint partition in its present
     /// epoch.
     pub copied: &'a dyn Fn(PartitionId, u16) -> bool,
 }
@@ -98,9 +98,9 @@ pub enum ChangeKind {
     In(WorkerId),
     /// A worker returned with different data, and no other worker can take its place.
     Replace(WorkerId),
-    /// Newcomers have finished copying and become full replicas.
+    /// Joining replicas have finished copying and become full replicas.
     Complete,
-    /// Newcomers have died, so their partitions stay with the old replicas.
+    /// Joining replicas have died, so their partitions stay with the old replicas.
     Abort,
     /// Partitions go where they belong after a change that was given up half-way.
     Tidy,
@@ -139,10 +139,10 @@ enum State {
     Dead,
 }
 
-/// Plans one step at a time. Replacing it loses only the record of unreachable newcomers.
+/// Plans one step at a time. Replacing it loses only the record of unreachable joining replicas.
 #[derive(Debug, Default)]
 pub struct Planner {
-    /// Newcomers that could not be reached. No more than there are workers.
+    /// Joining replicas that could not be reached. No more than there are workers.
     given_up: BTreeMap<WorkerId, GivenUp>,
     /// The last wanted ring: building one takes a hash per virtual node.
     ring: Option<Placement>,
@@ -153,7 +153,7 @@ struct GivenUp {
     times: u32,
     /// By [`Situation::listening_for`].
     at: Duration,
-    /// The configuration in which it was a newcomer.
+    /// The configuration in which it was a joining replica.
     epoch: Epoch,
 }
 
@@ -175,7 +175,7 @@ impl Planner {
         self.given_up.retain(|id, _| situation.workers.iter().any(|w| w.id == *id));
         let states: Vec<State> = config.members.iter().map(|m| state(situation, m)).collect();
         if !config.is_stable() {
-            return go_on(situation, &states, |newcomer| self.give_up(situation, newcomer));
+            return go_on(situation, &states, |joining| self.give_up(situation, joining));
         }
         let candidates = self.candidates(situation);
         let (wanted, what) = wanted_members(config, &candidates, &states);
@@ -189,11 +189,11 @@ impl Planner {
         }
     }
 
-    /// Records that a newcomer was unreachable in this configuration.
-    fn give_up(&mut self, situation: &Situation<'_>, newcomer: &Member) {
+    /// Records that a joining replica was unreachable in this configuration.
+    fn give_up(&mut self, situation: &Situation<'_>, joining: &Member) {
         let (epoch, at) = (situation.config.epoch, situation.listening_for);
         let fresh = || GivenUp { times: 0, at, epoch: Epoch(0) };
-        let given_up = self.given_up.entry(newcomer.id.clone()).or_insert_with(fresh);
+        let given_up = self.given_up.entry(joining.id.clone()).or_insert_with(fresh);
         if given_up.epoch != epoch {
             *given_up = GivenUp { times: given_up.times.saturating_add(1), at, epoch };
         }
@@ -292,7 +292,7 @@ fn wanted_members(
         let stays = current.iter().filter(|ix| Some(**ix) != out && states[**ix] != State::Dead);
         stays.map(|ix| config.members[*ix].clone()).collect()
     };
-    let newcomer = |s: &Sighting| Member {
+    let joining = |s: &Sighting| Member {
         id: s.id.clone(),
         uuid: s.uuid.clone(),
         virtual_nodes: s.virtual_nodes,
@@ -308,7 +308,7 @@ fn wanted_members(
         if !enough(wanted.len())
             && let Some(other) = waiting.next()
         {
-            wanted.push(newcomer(other));
+            wanted.push(joining(other));
             return (wanted, ChangeKind::Replace(id));
         }
         return (wanted, ChangeKind::Out(id));
@@ -320,7 +320,7 @@ fn wanted_members(
     }
     if let Some(next) = next {
         let mut wanted = placed(None);
-        wanted.push(newcomer(next));
+        wanted.push(joining(next));
         return (wanted, ChangeKind::In(next.id.clone()));
     }
     let idle = current.iter().find(|ix| !holds[**ix]);
@@ -462,26 +462,27 @@ enum JointOutcome {
 /// Plans the next step of a joint configuration: completes copied partitions and aborts those that
 /// cannot be copied.
 ///
-/// Partitions usually complete independently. When a newcomer replaces a dead worker in a small
+/// Partitions usually complete independently. When a joining replica replaces a dead worker in a small
 /// ring, they complete together. Otherwise both would be voters halfway through, and in a ring of
-/// three the newcomer's death would leave two of four, too few to decide anything.
+/// three the joining replica's death would leave two of four, too few to decide anything.
 fn go_on(situation: &Situation<'_>, states: &[State], mut give_up: impl FnMut(&Member)) -> Decision {
     let config = situation.config;
     let mut states = states.to_vec();
-    let newcomers: Vec<Replicas> = config.partitions.iter().map(Assignment::newcomers).collect();
-    for newcomer in newcomers.iter().flatten().copied().collect::<BTreeSet<u16>>() {
-        let (member, state) = (&config.members[usize::from(newcomer)], &mut states[usize::from(newcomer)]);
+    let joining_replicas: Vec<Replicas> =
+        config.partitions.iter().map(Assignment::joining_replicas).collect();
+    for joining in joining_replicas.iter().flatten().copied().collect::<BTreeSet<u16>>() {
+        let (member, state) = (&config.members[usize::from(joining)], &mut states[usize::from(joining)]);
         if *state != State::Dead && unreachable_for(situation, member) >= UNREACHABLE_AFTER {
             give_up(member);
             *state = State::Dead;
         }
     }
-    let dead = |newcomer: &u16| states[usize::from(*newcomer)] == State::Dead;
+    let dead = |joining: &u16| states[usize::from(*joining)] == State::Dead;
     let joint_outcome = |partition: PartitionId| {
-        let newcomers = &newcomers[partition.index()];
-        if newcomers.iter().any(dead) {
+        let joining_replicas = &joining_replicas[partition.index()];
+        if joining_replicas.iter().any(dead) {
             JointOutcome::Abort
-        } else if newcomers.iter().all(|m| (situation.copied)(partition, *m)) {
+        } else if joining_replicas.iter().all(|m| (situation.copied)(partition, *m)) {
             JointOutcome::Complete
         } else {
             JointOutcome::Copy
@@ -518,14 +519,14 @@ fn go_on(situation: &Situation<'_>, states: &[State], mut give_up: impl FnMut(&M
     Decision::Change(Box::new(Change { next, what, partitions: completed + aborted }))
 }
 
-/// Whether newcomers that get a vote with some of their partitions could, by dying, leave too few
+/// Whether joining replicas that get a vote with some of their partitions could, by dying, leave too few
 /// voters to decide on giving up the others.
 fn goes_together(config: &RingConfig, states: &[State]) -> bool {
     let (votes, holds) = (config.voters(), holders(config));
     let voters = votes.iter().filter(|votes| **votes).count();
-    let newcomers = holds.iter().filter(|holds| **holds).count() - voters;
+    let joining_replicas = holds.iter().filter(|holds| **holds).count() - voters;
     let alive = votes.iter().zip(states).filter(|(votes, s)| **votes && **s == State::Alive).count();
-    newcomers > 0 && alive < majority(voters + newcomers)
+    joining_replicas > 0 && alive < majority(voters + joining_replicas)
 }
 
 /// Removes dead members that hold no partition.
@@ -664,7 +665,7 @@ mod tests {
 
         fn copy_all(&mut self) {
             for partition in PartitionId::all() {
-                for member in self.config.assignment(partition).newcomers() {
+                for member in self.config.assignment(partition).joining_replicas() {
                     let uuid = self.config.members[usize::from(member)].uuid.clone();
                     self.copied.insert((partition, uuid));
                 }
@@ -760,7 +761,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_that_cannot_be_reached_is_given_up_and_waits_longer_each_time() {
+    fn a_joining_replica_that_cannot_be_reached_is_given_up_and_waits_longer_each_time() {
         let mut rig = Rig::of(&["w1", "w2", "w3"]);
         rig.worker("w2").verdict = Verdict::Dead;
         rig.workers.push(alive("w9"));
@@ -853,7 +854,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_gets_partition_after_partition_while_enough_others_are_well() {
+    fn a_joining_replica_gets_partition_after_partition_while_enough_others_are_well() {
         let mut rig = Rig::of(&["w1", "w2", "w3"]);
         rig.workers.push(alive("w4"));
         let Decision::Change(change) = rig.plan() else { panic!() };
@@ -993,7 +994,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_that_dies_leaves_its_partitions_where_they_were() {
+    fn a_joining_replica_that_dies_leaves_its_partitions_where_they_were() {
         let mut rig = Rig::of(&["w1", "w2", "w3", "w4"]);
         rig.workers.push(alive("w5"));
         let Decision::Change(change) = rig.plan() else { panic!() };

@@ -84,7 +84,7 @@ impl Assignment {
     }
 
     /// The replicas that come new with the change: they have to copy the partition.
-    pub fn newcomers(&self) -> Replicas {
+    pub fn joining_replicas(&self) -> Replicas {
         self.next.iter().flatten().filter(|m| !self.replicas.contains(m)).copied().collect()
     }
 }
@@ -233,7 +233,7 @@ impl RingConfig {
     /// Which members decide what follows, in the order of [`RingConfig::members`]: those that
     /// replicate a partition already.
     ///
-    /// A pure newcomer has no vote, so that its death cannot block its removal. Neither has a
+    /// A worker that is only joining has no vote, so that its death cannot block its removal. Neither has a
     /// member that holds nothing, since it may be stopped at any time.
     pub fn voters(&self) -> Vec<bool> {
         let mut voters = vec![false; self.members.len()];
@@ -243,7 +243,7 @@ impl RingConfig {
         voters
     }
 
-    /// Each member's share, in the order of [`RingConfig::members`]. Newcomers hold what they
+    /// Each member's share, in the order of [`RingConfig::members`]. Joining replicas hold what they
     /// copy.
     pub fn ownership(&self) -> Vec<Ownership> {
         let mut owned = vec![Ownership::default(); self.members.len()];

@@ -7,7 +7,7 @@
 //! - A request for a partition carries its epoch, and is answered only after that epoch is durable
 //!   and all earlier writes have ended. So a digest shows everything that older epochs can still
 //!   acknowledge: see `docs/protocol.md#copies`.
-//! - A **newcomer** (in the new set of a joint epoch, not in the old one) shows no row of its own
+//! - A **joining replica** (in the new set of a joint epoch, not in the old one) shows no row of its own
 //!   from before that epoch until the copy has passed it: see [`SyncRequest::Begin`]. What it holds
 //!   may be a value that was deleted, and whose tombstone was collected, while it was no replica.
 
@@ -39,7 +39,7 @@ pub enum SyncRequest {
     Mend { partition: PartitionId, epoch: Epoch, mending: Mending },
     /// The rows of these hashes. → [`SyncReply::Rows`]
     Fetch { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
-    /// Begins a copy at a newcomer. This flush replaces its own, which may never have been chosen,
+    /// Begins a copy at a joining replica. This flush replaces its own, which may never have been chosen,
     /// and its rows from earlier epochs are hidden until the copy passes them. →
     /// [`SyncReply::Done`]. If a copy has already finished in this epoch, the cluster may rely on
     /// it, so nothing changes. → [`SyncReply::Whole`]
@@ -48,9 +48,9 @@ pub enum SyncRequest {
     /// A second copy in one epoch never lowers the first one's flush, because the first skipped the
     /// rows below it.
     Begin { partition: PartitionId, epoch: Epoch, copy: u64, flush: Ballot, flush_clock: VectorClock },
-    /// To a newcomer: stores rows over lower ballots, without promise and floor check; deletes rows
-    /// that stand at exactly the given ballots; from then on, shows all rows below `copied_to`
-    /// (`None`: as far as before). → [`SyncReply::Done`]
+    /// To a joining replica: stores rows over lower ballots, without promise and GC threshold check; deletes
+    /// rows that stand at exactly the given ballots; from then on, shows all rows below `copied_to` (`None`:
+    /// as far as before). → [`SyncReply::Done`]
     Install {
         partition: PartitionId,
         epoch: Epoch,
@@ -59,25 +59,30 @@ pub enum SyncRequest {
         evict: Vec<(KeyHash, Ballot)>,
         copied_to: Option<KeyHash>,
     },
-    /// Durably completes the copy at a newcomer: raises its floor, vector and highest ballot, and
-    /// shows all rows. → [`SyncReply::Done`]
+    /// Durably completes the copy at a joining replica: raises its GC threshold, vector and highest ballot,
+    /// and shows all rows. → [`SyncReply::Done`]
     Finish {
         partition: PartitionId,
         epoch: Epoch,
         copy: u64,
-        floor: Ballot,
+        gc_threshold: Ballot,
         vector: VectorClock,
         highest: Ballot,
     },
-    /// Deletes tombstones that stand at exactly these ballots, and raises the floor. Obeys the
+    /// Deletes tombstones that stand at exactly these ballots, and raises the GC threshold. Obeys the
     /// promise. Only in a stable epoch. → [`SyncReply::Done`]
-    Collect { partition: PartitionId, promise: Promise, floor: Ballot, tombstones: Vec<(KeyHash, Ballot)> },
+    Collect {
+        partition: PartitionId,
+        promise: Promise,
+        gc_threshold: Ballot,
+        tombstones: Vec<(KeyHash, Ballot)>,
+    },
     /// The journal entries after `since`, up to the first commit still in flight. →
     /// [`SyncReply::Changed`]
     Changes { since: u64, limit: u32 },
-    /// Stores recovery notes. Their numbers never decrease. → [`SyncReply::Done`]
-    Remember { memory: RecoveryNotes },
-    /// Reads the recovery notes. → [`SyncReply::Remembered`]
+    /// Stores peer progress. Its numbers never decrease. → [`SyncReply::Done`]
+    Remember { memory: PeerProgress },
+    /// Reads the peer progress. → [`SyncReply::Remembered`]
     Recall,
 }
 
@@ -90,8 +95,8 @@ pub struct Mending {
     /// that may have been put under `fence` or later stays.
     pub discard: Vec<(KeyHash, Ballot)>,
     pub fence: Promise,
-    /// Raises the floor: a lost row may have been a tombstone that the others have collected.
-    pub floor: Ballot,
+    /// Raises the GC threshold: a lost row may have been a tombstone that the others have collected.
+    pub gc_threshold: Ballot,
     /// Closes the partition's holes if they are of this generation.
     pub closes: Option<u64>,
 }
@@ -144,10 +149,10 @@ pub enum SyncReply {
     Rows(Vec<Option<Row>>),
     /// Durable.
     Done,
-    /// A copy of this epoch has finished before: the newcomer has all that it needs.
+    /// A copy of this epoch has finished before: the joining replica has all that it needs.
     Whole,
     Changed(Changes),
-    Remembered(RecoveryNotes),
+    Remembered(PeerProgress),
 }
 
 /// A replica's state of a partition beside its rows.
@@ -155,7 +160,7 @@ pub enum SyncReply {
 pub struct PartitionState {
     pub flush: Ballot,
     pub flush_clock: VectorClock,
-    pub floor: Ballot,
+    pub gc_threshold: Ballot,
     pub vector: VectorClock,
     pub highest: Ballot,
     pub holes: Holes,
@@ -219,13 +224,14 @@ pub struct Changes {
     pub pruned: bool,
 }
 
-/// Notes that a worker keeps for crash recovery: see `docs/protocol.md#delta-sync` and `#lost-data`.
+/// What a worker stores about its peers for crash recovery: see `docs/protocol.md#delta-sync` and
+/// `#lost-data`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct RecoveryNotes {
+pub struct PeerProgress {
     /// Up to where this worker has caught up with each peer's journal.
     pub positions: Vec<Position>,
-    /// The journal marks of the other workers.
-    pub witnesses: Vec<JournalMark>,
+    /// The high-water marks of the other workers.
+    pub witnesses: Vec<HighWaterMark>,
 }
 
 /// A place in a peer's journal.
@@ -239,7 +245,7 @@ pub struct Position {
 /// How far a worker's data is known to have advanced. A worker that returns with a lower mark has
 /// lost data.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct JournalMark {
+pub struct HighWaterMark {
     pub worker: WorkerId,
     pub uuid: String,
     pub boot_generation: u64,

@@ -311,15 +311,19 @@ fn get_for_write_from_wire(promise: Option<v1::Promise>, key: Key) -> Result<Rep
     Ok(ReplicaRequest::GetForWrite { promise, key })
 }
 
-fn held_to_wire(Held { ballot, row, floor }: Held) -> Box<v1::Version> {
-    Box::new(v1::Version { ballot: Some(ballot.into()), row: row.map(Into::into), floor: Some(floor.into()) })
+fn held_to_wire(Held { ballot, row, gc_threshold }: Held) -> Box<v1::Version> {
+    Box::new(v1::Version {
+        ballot: Some(ballot.into()),
+        row: row.map(Into::into),
+        gc_threshold: Some(gc_threshold.into()),
+    })
 }
 
 fn held_from_wire(version: v1::Version) -> Result<Box<Held>, WireError> {
     Ok(Box::new(Held {
         ballot: version.ballot.unwrap_or_default().try_into()?,
         row: version.row.map(TryInto::try_into).transpose()?,
-        floor: version.floor.unwrap_or_default().try_into()?,
+        gc_threshold: version.gc_threshold.unwrap_or_default().try_into()?,
     }))
 }
 
@@ -354,7 +358,7 @@ pub fn reply_to_wire(id: u64, reply: ReplicaReply) -> v1::Reply {
             flawed: None,
             reason: Some(match refusal {
                 Refusal::Promise { promised } => Reason::Promised(promised.into()),
-                Refusal::Floor { floor } => Reason::Floor(floor.into()),
+                Refusal::GcThreshold { gc_threshold } => Reason::GcThreshold(gc_threshold.into()),
                 Refusal::Superseded { ballot } => Reason::Superseded(ballot.into()),
                 Refusal::Epoch { current } => Reason::Epoch(v1::Epoch { value: current.0 }),
                 Refusal::NotMember => Reason::NotMember(nothing),
@@ -400,7 +404,7 @@ fn result_from_wire(result: v1::reply::Result) -> Result<ReplicaReply, WireError
         R::Refused(refused) => {
             ReplicaReply::Refused(match refused.reason.ok_or(WireError::Missing("reason"))? {
                 Reason::Promised(p) => Refusal::Promise { promised: p.try_into()? },
-                Reason::Floor(b) => Refusal::Floor { floor: b.try_into()? },
+                Reason::GcThreshold(b) => Refusal::GcThreshold { gc_threshold: b.try_into()? },
                 Reason::Superseded(b) => Refusal::Superseded { ballot: b.try_into()? },
                 Reason::Epoch(e) => Refusal::Epoch { current: Epoch(bounded(e.value)?) },
                 Reason::NotMember(_) => Refusal::NotMember,

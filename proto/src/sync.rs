@@ -5,7 +5,7 @@ use std::mem::discriminant;
 use bytes::{BufMut, Bytes, BytesMut};
 use tercet_common::damage::{Condition, Holes};
 use tercet_common::sync::{
-    Changes, Digest, DigestEntry, JournalMark, Mending, PartitionState, Position, RecoveryNotes,
+    Changes, Digest, DigestEntry, HighWaterMark, Mending, PartitionState, PeerProgress, Position,
     SYNC_ENTRIES_MAX, Summary,
 };
 use tercet_common::{
@@ -15,7 +15,7 @@ use tercet_common::{
 use crate::convert::{UUID_BYTES_MAX, WireError, bounded, partition_from_wire};
 use crate::v1;
 
-/// The most workers in one set of recovery notes; more than any ring has.
+/// The most workers in one record of peer progress; more than any ring has.
 const MEMORY_ENTRIES_MAX: usize = 2_048;
 /// The most journal entries in one reply. Commits are never split, so a reply may exceed the
 /// requested limit.
@@ -117,7 +117,7 @@ impl From<SyncRequest> for v1::Sync {
                     discard_hashes,
                     discard_ballots,
                     fence: Some(mending.fence.into()),
-                    floor: Some(mending.floor.into()),
+                    gc_threshold: Some(mending.gc_threshold.into()),
                     closes: mending.closes,
                 })
             }
@@ -140,22 +140,22 @@ impl From<SyncRequest> for v1::Sync {
                     copied_to: place_to_wire(copied_to),
                 })
             }
-            SyncRequest::Finish { partition, epoch, copy, floor, vector, highest } => {
+            SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest } => {
                 Op::Finish(v1::SyncFinish {
                     copy,
                     partition: p(partition),
                     epoch: epoch.0,
-                    floor: Some(floor.into()),
+                    gc_threshold: Some(gc_threshold.into()),
                     vector: Some((&vector).into()),
                     highest: Some(highest.into()),
                 })
             }
-            SyncRequest::Collect { partition, promise, floor, tombstones } => {
+            SyncRequest::Collect { partition, promise, gc_threshold, tombstones } => {
                 let (hashes, ballots) = versions_to_wire(&tombstones);
                 Op::Collect(v1::SyncCollect {
                     partition: p(partition),
                     promise: Some(promise.into()),
-                    floor: Some(floor.into()),
+                    gc_threshold: Some(gc_threshold.into()),
                     hashes,
                     ballots,
                 })
@@ -220,13 +220,20 @@ impl TryFrom<v1::Sync> for SyncRequest {
             }
             Op::Finish(f) => {
                 let (partition, epoch) = scope(f.partition, f.epoch)?;
-                let (floor, highest) = (ballot(f.floor)?, ballot(f.highest)?);
-                Self::Finish { partition, epoch, copy: f.copy, floor, vector: clock(f.vector)?, highest }
+                let (gc_threshold, highest) = (ballot(f.gc_threshold)?, ballot(f.highest)?);
+                Self::Finish {
+                    partition,
+                    epoch,
+                    copy: f.copy,
+                    gc_threshold,
+                    vector: clock(f.vector)?,
+                    highest,
+                }
             }
             Op::Collect(c) => Self::Collect {
                 partition: partition_from_wire(c.partition)?,
                 promise: c.promise.ok_or(WireError::Missing("promise"))?.try_into()?,
-                floor: ballot(c.floor)?,
+                gc_threshold: ballot(c.gc_threshold)?,
                 tombstones: versions_from_wire(&c.hashes, c.ballots)?,
             },
             Op::Changes(c) => Self::Changes { since: bounded(c.since)?, limit: c.limit },
@@ -246,7 +253,7 @@ fn mending(wire: v1::SyncMend) -> Result<Mending> {
         checksums: checksums.map(|((hash, ballot), sum)| (hash, ballot, Checksum(sum))).collect(),
         discard: versions_from_wire(&wire.discard_hashes, wire.discard_ballots)?,
         fence: wire.fence.unwrap_or_default().try_into()?,
-        floor: ballot(wire.floor)?,
+        gc_threshold: ballot(wire.gc_threshold)?,
         closes: wire.closes,
     })
 }
@@ -261,10 +268,10 @@ pub fn holes_from_wire(bytes: &[u8]) -> Result<Holes> {
     Ok(Holes { ranges: pairs.iter().map(|&[first, last]| first..=last).collect(), ..Holes::default() })
 }
 
-impl From<RecoveryNotes> for v1::SyncMemory {
-    fn from(memory: RecoveryNotes) -> Self {
+impl From<PeerProgress> for v1::SyncMemory {
+    fn from(memory: PeerProgress) -> Self {
         let position = |p: Position| v1::SyncPosition { peer: p.peer, seq: p.seq };
-        let witness = |w: JournalMark| v1::SyncWitness {
+        let witness = |w: HighWaterMark| v1::SyncWitness {
             worker: w.worker.as_str().to_owned(),
             uuid: w.uuid,
             boot_generation: w.boot_generation,
@@ -277,7 +284,7 @@ impl From<RecoveryNotes> for v1::SyncMemory {
     }
 }
 
-impl TryFrom<v1::SyncMemory> for RecoveryNotes {
+impl TryFrom<v1::SyncMemory> for PeerProgress {
     type Error = WireError;
     fn try_from(memory: v1::SyncMemory) -> Result<Self> {
         if memory.positions.len().max(memory.witnesses.len()) > MEMORY_ENTRIES_MAX {
@@ -285,7 +292,7 @@ impl TryFrom<v1::SyncMemory> for RecoveryNotes {
         }
         let position = |p: v1::SyncPosition| Ok(Position { peer: uuid(p.peer)?, seq: bounded(p.seq)? });
         let witness = |w: v1::SyncWitness| {
-            Ok(JournalMark {
+            Ok(HighWaterMark {
                 worker: WorkerId::new(&w.worker)?,
                 uuid: uuid(w.uuid)?,
                 boot_generation: bounded(w.boot_generation)?,
@@ -304,7 +311,7 @@ impl From<PartitionState> for v1::SyncState {
         Self {
             flush: Some(state.flush.into()),
             flush_clock: Some((&state.flush_clock).into()),
-            floor: Some(state.floor.into()),
+            gc_threshold: Some(state.gc_threshold.into()),
             vector: Some((&state.vector).into()),
             highest: Some(state.highest.into()),
             holes: holes_to_wire(&state.holes),
@@ -320,7 +327,7 @@ impl TryFrom<v1::SyncState> for PartitionState {
         Ok(Self {
             flush: ballot(state.flush)?,
             flush_clock: clock(state.flush_clock)?,
-            floor: ballot(state.floor)?,
+            gc_threshold: ballot(state.gc_threshold)?,
             vector: clock(state.vector)?,
             highest: ballot(state.highest)?,
             holes: Holes {

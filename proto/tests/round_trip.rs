@@ -115,7 +115,7 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
 fn refusal() -> impl Strategy<Value = Refusal> {
     prop_oneof![
         promise().prop_map(|promised| Refusal::Promise { promised }),
-        ballot().prop_map(|floor| Refusal::Floor { floor }),
+        ballot().prop_map(|gc_threshold| Refusal::GcThreshold { gc_threshold }),
         ballot().prop_map(|ballot| Refusal::Superseded { ballot }),
         number().prop_map(|current| Refusal::Epoch { current: Epoch(current) }),
         Just(Refusal::NotMember),
@@ -128,8 +128,9 @@ fn refusal() -> impl Strategy<Value = Refusal> {
 }
 
 fn reply() -> impl Strategy<Value = ReplicaReply> {
-    let held = (ballot(), prop::option::of(row()), ballot())
-        .prop_map(|(ballot, row, floor)| ReplicaReply::Version(Box::new(Held { ballot, row, floor })));
+    let held = (ballot(), prop::option::of(row()), ballot()).prop_map(|(ballot, row, gc_threshold)| {
+        ReplicaReply::Version(Box::new(Held { ballot, row, gc_threshold }))
+    });
     prop_oneof![
         (clock(), ballot()).prop_map(|(vector, highest)| ReplicaReply::Prepared { vector, highest }),
         Just(ReplicaReply::Stored),
@@ -279,7 +280,7 @@ fn malformed_replies_are_refused() {
     let refused = v1::reply::Result::Refused(v1::Refused::default());
     assert_eq!(error(Some(refused)), WireError::Missing("reason"));
     let row = v1::Row { ballot: None, ..some_row() };
-    let version = v1::Version { ballot: None, row: Some(row), floor: None };
+    let version = v1::Version { ballot: None, row: Some(row), gc_threshold: None };
     assert_eq!(error(Some(v1::reply::Result::Version(version.into()))), WireError::Missing("ballot"));
 }
 

@@ -575,7 +575,7 @@ impl Engine {
         gate.ok_or_else(|| StoreError::Unreachable("the store is being opened".to_owned()))
     }
 
-    /// Runs a commit probe and returns its duration. Not cancel-safe: dropping it leaves the
+    /// Runs a test commit and returns its duration. Not cancel-safe: dropping it leaves the
     /// store's reserved connection in the middle of a commit.
     pub async fn probe_commit(&self) -> Result<Duration, StoreError> {
         let _gate = self.pass()?;

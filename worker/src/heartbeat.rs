@@ -1,6 +1,6 @@
 //! Heartbeats: the worker checks that its database commits, and reports that to every frontend.
 //!
-//! One task runs a commit probe per interval, and every stream sends a heartbeat with its result.
+//! One task runs a test commit per interval, and every stream sends a heartbeat with its result.
 //! If the database hangs, heartbeats continue and say for how long the probe has been running.
 
 use std::future::Future;

@@ -236,7 +236,7 @@ impl Receiver {
         };
         tokio::select! {
             () = take_in => {}
-            () = self.replies.give_signs_of_life() => {}
+            () = self.replies.send_keepalives() => {}
             () = stop.cancelled() => {}
             () = gone.cancelled() => {}
         }

@@ -255,7 +255,7 @@ fn replacing() -> Arc<RingConfig> {
 }
 
 #[test]
-fn a_newcomer_that_dies_too_can_be_given_up() {
+fn a_joining_replica_that_dies_too_can_be_given_up() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[1, 2, 3, 9]);
     cluster.settle();
     let _dead = cluster.leave(2);
@@ -271,13 +271,13 @@ fn a_newcomer_that_dies_too_can_be_given_up() {
 }
 
 #[test]
-fn a_joint_configuration_is_found_again_without_the_dead_and_the_newcomer() {
+fn a_joint_configuration_is_found_again_without_the_dead_and_the_joining_replica() {
     let known = || RegisterState { decided: Some(replacing()), ..RegisterState::default() };
     let mut cluster = Cluster::without_workers(1, &[1, 2, 3]);
     cluster.join(1, known());
     cluster.join(9, known());
     cluster.settle();
-    assert_eq!(cluster.in_force(), None, "a newcomer does not make it two");
+    assert_eq!(cluster.in_force(), None, "a joining replica does not make it two");
     assert_eq!(cluster.proposer.progress().missing, [voter(2).id, voter(3).id]);
     cluster.leave(9);
     cluster.join(3, known());

@@ -55,8 +55,8 @@ Register head;
 #define APPLYING(marker)          ((marker) >> 4 & 15)
 Register marker;
 
-/* Any whole value may lie in an attachment. Those of these writes may be gone although the log names them. */
-byte deleted_attachments;
+/* Any whole value may lie in an overflow row. Those of these writes may be gone although the log names them. */
+byte deleted_overflow_rows;
 
 /* ---- The frontend's memory ---- */
 
@@ -65,9 +65,9 @@ byte tenure = 1;
 #define IS_OLD  (tenure <= OLD_TENURES)
 
 /* An old frontend does not put a key whose steps are void, and puts a whole value ahead of its edits.
- * Beside a leftover, either does damage that no successor can detect, so those cases are left out. */
-#define SKIPS_PUT  (IS_OLD && key.leftover == NONE || broken == recovered_as_sealed)
-#define SPLITS_PUT (IS_OLD && marker.leftover == NONE || broken == replay_in_parts)
+ * Beside an in-doubt write, either does damage that no successor can detect, so those cases are left out. */
+#define SKIPS_PUT  (IS_OLD && key.in_doubt == NONE || broken == recovered_as_sealed)
+#define SPLITS_PUT (IS_OLD && marker.in_doubt == NONE || broken == replay_in_parts)
 
 #define IN_FLIGHT_MAX 3
 chan in_flight = [IN_FLIGHT_MAX] of { byte, short };   /* slot and batch */
@@ -112,16 +112,16 @@ inline put(content) {
 inline read_base() {
     if
     :: value = VALUE_OF(key.chosen); found = BALLOT(key.chosen)
-    :: key.leftover != NONE ->
-        value = VALUE_OF(key.leftover); found = BALLOT(key.leftover);
-        printf("a leftover of the key surfaces\n")
+    :: key.in_doubt != NONE ->
+        value = VALUE_OF(key.in_doubt); found = BALLOT(key.in_doubt);
+        printf("an in-doubt write of the key surfaces\n")
     fi
 }
 
 inline load() {
     if
     :: value = VALUE_OF(key.chosen); succeeded = true
-    :: key.leftover != NONE -> read_base(); put(value)
+    :: key.in_doubt != NONE -> read_base(); put(value)
     fi;
     if
     :: succeeded -> d_step { client_reads(value); version = value }
@@ -245,8 +245,8 @@ inline replay() {
     if
     :: nth != 0 -> value = result[nth]
     :: nth == 0 -> read_base()
-    :: HAS(deleted_attachments, nth) ->
-        printf("the attachment of write %d is gone\n", nth);
+    :: HAS(deleted_overflow_rows, nth) ->
+        printf("the overflow row of write %d is gone\n", nth);
         read_base();
         found = (broken == lost_attachment_as_whole -> 0 : found)
     fi;
@@ -291,7 +291,7 @@ inline end_checkpoint() {
     printf("segment %d is trimmed\n", OPEN_SEGMENT - 1);
     choose(head, TRIMMED_HEAD);
     checkpoint = Idle;
-    deleted_attachments = deleted_attachments | named_twice;
+    deleted_overflow_rows = deleted_overflow_rows | named_twice;
     named_twice = 0;
     named_in = (named_in < OPEN_SEGMENT -> NONE : named_in);
     if
@@ -386,7 +386,7 @@ inline read_marker() {
 inline put_without_edits() {
     find_whole();
     if
-    :: nth != 0 && !HAS(deleted_attachments, nth) ->
+    :: nth != 0 && !HAS(deleted_overflow_rows, nth) ->
         printf("write %d is replayed without its edits\n", nth); put(result[nth])
     :: else
     fi

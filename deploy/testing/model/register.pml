@@ -1,7 +1,7 @@
 /* A key on three replicas, as its owner sees it (docs/protocol.md#bases).
  *
- * A put that has not reached a quorum is a leftover. Any later read may find it or miss it, until a
- * later put is chosen. Of several leftovers at most one is ever chosen, so the register keeps one,
+ * A put that has not reached a quorum is an in-doubt write. Any later read may find it or miss it, until a
+ * later put is chosen. Of several in-doubt writes at most one is ever chosen, so the register keeps one,
  * and the search tries each.
  */
 
@@ -9,27 +9,27 @@
 
 typedef Register {
     short chosen;
-    short leftover = NONE
+    short in_doubt = NONE
 }
 
 /* A put that is in flight, or whose outcome is uncertain. */
 inline send(register, content) {
     if
-    :: register.leftover = content
-    :: register.leftover != NONE
+    :: register.in_doubt = content
+    :: register.in_doubt != NONE
     fi
 }
 
 /* A put that a quorum has acknowledged. */
 inline choose(register, content) {
     register.chosen = content;
-    register.leftover = NONE
+    register.in_doubt = NONE
 }
 
-/* A read, whose result is `register.chosen`. It puts a leftover again if it finds one. */
+/* A read, whose result is `register.chosen`. It puts an in-doubt write again if it finds one. */
 inline read(register) {
     if
-    :: register.leftover != NONE -> choose(register, register.leftover)
+    :: register.in_doubt != NONE -> choose(register, register.in_doubt)
     :: true
     fi
 }

@@ -15,7 +15,7 @@ use super::repair::RepairQueue;
 use super::roster::{Peer, RingState, Roster};
 use super::{Cluster, CoreCell, Formed, OPENED_SHARE, gather};
 
-/// Key filters may take this fraction of `owner-cache-bytes`, in addition to the owner cache.
+/// Bloom filters may take this fraction of `owner-cache-bytes`, in addition to the owner cache.
 const FILTER_SHARE: usize = 2;
 
 /// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
@@ -111,7 +111,7 @@ impl Cluster {
         CoreCell {
             core: Mutex::new(Some(core)),
             next_timer: AtomicU64::new(u64::MAX),
-            proof_due: AtomicBool::new(false),
+            read_index_due: AtomicBool::new(false),
             replies: Mutex::default(),
         }
     }

@@ -84,8 +84,8 @@ impl Cluster {
             if before == u64::MAX && next != u64::MAX {
                 self.timers_set.notify_one();
             }
-            if std::mem::take(&mut core.out.proof_due)
-                && !formed.cells[cell].proof_due.swap(true, Ordering::Relaxed)
+            if std::mem::take(&mut core.out.read_index_due)
+                && !formed.cells[cell].read_index_due.swap(true, Ordering::Relaxed)
             {
                 self.core_due[cell].notify_one();
             }

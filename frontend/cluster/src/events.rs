@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
-use tercet_common::sync::JournalMark;
+use tercet_common::sync::HighWaterMark;
 use tercet_common::{Refusal, ReplicaReply};
 use tercet_core::{CallId, Core, WorkerIx};
 use tercet_links::link::Events;
@@ -53,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// One task for each core, which handles its replies and begins its rounds of proofs.
+    /// One task for each core, which handles its replies and begins its rounds of read-index checks.
     pub fn core_tasks(self: &Arc<Self>) -> impl Iterator<Item = impl Future<Output = ()> + use<>> {
         (0..self.cores).map(|cell| self.clone().run_core(cell))
     }
@@ -64,10 +64,10 @@ impl Cluster {
             let Some(formed) = self.formed() else { continue };
             let replies = std::mem::take(&mut *formed.cells[cell].replies.lock());
             self.handle_replies(formed, cell, replies);
-            if formed.cells[cell].proof_due.load(Ordering::Relaxed) {
+            if formed.cells[cell].read_index_due.load(Ordering::Relaxed) {
                 // Yield, so that other ready tasks can add their reads to the round.
                 tokio::task::yield_now().await;
-                formed.cells[cell].proof_due.store(false, Ordering::Relaxed);
+                formed.cells[cell].read_index_due.store(false, Ordering::Relaxed);
                 self.with_core(formed, cell, Core::prove);
             }
         }
@@ -118,8 +118,8 @@ impl Events for Cluster {
         }
     }
 
-    fn sign_of_life(&self, worker: WorkerIx) {
-        self.each_core(|core| core.sign_of_life(worker));
+    fn keepalive(&self, worker: WorkerIx) {
+        self.each_core(|core| core.keepalive(worker));
     }
 
     fn lost(&self, worker: WorkerIx) {
@@ -135,7 +135,7 @@ impl Events for Cluster {
         }
     }
 
-    fn left(&self, last: JournalMark) {
+    fn left(&self, last: HighWaterMark) {
         self.membership.answered(last);
     }
 }

@@ -110,11 +110,12 @@ fn start_obstacles(cluster: &Cluster, formed: &Formed, ring: &RingState) -> Vec<
 
 /// The workers that vote, are copying nothing, and lack no write that this frontend knows of.
 pub(super) fn caught_up(cluster: &Cluster, ring: &RingState, members: &MembersView) -> Vec<Identity> {
-    let newcomers: HashSet<u16> = ring.config.partitions.iter().flat_map(Assignment::newcomers).collect();
+    let joining_replicas: HashSet<u16> =
+        ring.config.partitions.iter().flat_map(Assignment::joining_replicas).collect();
     let identity = |(nth, (member, worker)): (u16, (&Member, &WorkerIx))| {
         let view = members.get(&member.id).filter(|view| view.standing == Standing::Member)?;
         let seen = view.seen.as_ref().filter(|seen| member.is(&view.id, &seen.identity.uuid))?;
-        (!newcomers.contains(&nth)
+        (!joining_replicas.contains(&nth)
             && cluster.is_available(*worker)
             && cluster.repairs_of(*worker).is_done
             && !cluster.healing.others.lock().behind.contains(&member.id))

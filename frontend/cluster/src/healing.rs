@@ -35,7 +35,7 @@ pub(crate) struct Order {
 /// The state of healing in some shards, as far as the leader needs it.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct ShardHealing {
-    /// The partitions that all newcomers have copied, each with its joint epoch.
+    /// The partitions that all joining replicas have copied, each with its joint epoch.
     pub copied: BTreeSet<(PartitionId, Epoch)>,
     /// The workers that may lack a write.
     pub behind: BTreeSet<WorkerId>,
@@ -47,7 +47,7 @@ type Settle = fn(Arc<Cluster>, Settling) -> BoxFuture<'static, Result<(), OpErro
 pub struct Healing {
     pub(crate) progress: Progress,
     scrubs: ScrubOrders,
-    /// Settles leftovers. Set before the cluster serves.
+    /// Settles in-doubt writes. Set before the cluster serves.
     pub(crate) settle: OnceLock<Settle>,
     /// Of this shard, if it is not the first. `None` until it is known.
     pub own: Mutex<Option<ShardHealing>>,

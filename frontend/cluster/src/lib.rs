@@ -76,8 +76,8 @@ struct CoreCell {
     core: Mutex<Option<Core>>,
     /// Microseconds since the origin; `u64::MAX`: no timer.
     next_timer: AtomicU64,
-    /// Reads wait for a proof.
-    proof_due: AtomicBool,
+    /// Reads wait for a read-index check.
+    read_index_due: AtomicBool,
     /// Replies that wait for the core's task.
     replies: Mutex<Vec<(CallId, ReplicaReply)>>,
 }

@@ -27,7 +27,7 @@ use super::{CORES_MAX, Cluster, Formed};
 const TURN_EVENTS_MAX: usize = 4_096;
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Attachments listed at once.
+/// Overflow rows listed at once.
 const PAGE_KEYS: usize = 1_000;
 
 /// The way into the task. Every event belongs to a command or an operation that is under way, so
@@ -363,17 +363,17 @@ impl Cluster {
         }
     }
 
-    /// Deletes the attachments that earlier frontends have left behind. None is needed once the
+    /// Deletes the overflow rows that earlier frontends have left behind. None is needed once the
     /// recovered steps are applied.
-    pub async fn delete_old_attachments(&self, coordinator: &Coordinator) -> Result<(), OpError> {
+    pub async fn delete_old_overflow_rows(&self, coordinator: &Coordinator) -> Result<(), OpError> {
         self.recovered().await;
         self.transactor.applied().await?;
-        let filter = KeyFilter { database: Database::ATTACHMENTS, ..KeyFilter::default() };
+        let filter = KeyFilter { database: Database::OVERFLOW_ROWS, ..KeyFilter::default() };
         let mut from = Some(RowId::start_of(self.names().partition()));
         while let Some(at) = from {
             let page = coordinator.keys(at, PAGE_KEYS, filter.clone()).await?;
             for listed in
-                page.keys.into_iter().filter(|listed| !self.names().is_attachment_of(&listed.key, self.me))
+                page.keys.into_iter().filter(|listed| !self.names().is_overflow_row_of(&listed.key, self.me))
             {
                 coordinator.set(listed.key, Content::Tombstone).await?;
             }

@@ -56,7 +56,7 @@ struct State {
     /// How many more writes, commits and flushes succeed. `None`: all.
     writes_left: Option<usize>,
     /// Uncertain writes, which take effect when they are settled, each with the time that this takes.
-    leftovers: Vec<(Key, Content, Option<Duration>)>,
+    in_doubt: Vec<(Key, Content, Option<Duration>)>,
     /// Keys of transactions, and who waits for each.
     locked: HashMap<Key, VecDeque<Waiting>>,
 }
@@ -101,7 +101,7 @@ impl MemoryEngine {
 
     /// Simulates an uncertain write of a stored key. Settling it `takes` this long, or fails if that is `None`.
     pub fn leave(&self, key: Key, content: Content, takes: Option<Duration>) {
-        self.state.lock().leftovers.push((key, content, takes));
+        self.state.lock().in_doubt.push((key, content, takes));
     }
 
     /// Stops the clock at `now`.
@@ -293,13 +293,13 @@ impl Listings for MemoryEngine {
 impl Flushes for MemoryEngine {
     fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
         let this = self.this.upgrade().expect("the engine is in use");
-        let mut leftovers = self.state.lock().leftovers.clone();
-        leftovers.retain(|(key, ..)| job.databases.iter().any(|range| range.has(key.database())));
+        let mut in_doubt = self.state.lock().in_doubt.clone();
+        in_doubt.retain(|(key, ..)| job.databases.iter().any(|range| range.has(key.database())));
         Box::pin(async move {
-            for (key, content, takes) in leftovers {
+            for (key, content, takes) in in_doubt {
                 tokio::time::sleep(takes.ok_or(OpError::Unsettled)?).await;
                 let mut state = this.state.lock();
-                state.leftovers.retain(|(other, ..)| *other != key);
+                state.in_doubt.retain(|(other, ..)| *other != key);
                 state.put(key, content);
             }
             Ok(())

@@ -259,10 +259,10 @@ impl Core {
             return self.put_again(id, batch, row);
         }
         // If no row is found, the put may have been applied, deleted and collected.
-        let collected = base.answers.iter().map(|(_, held)| held.floor).max().unwrap_or_default();
+        let collected = base.answers.iter().map(|(_, held)| held.gc_threshold).max().unwrap_or_default();
         let again = mutants::on(Mutant::RetryOverCollected);
         if !again && sent().any(|ballot| collected >= *ballot) {
-            Branch::PutBelowFloor.reached();
+            Branch::PutBelowGcThreshold.reached();
             return self.judge_uncertain(id, batch);
         }
         let again = mutants::on(Mutant::RetryUncertain);
@@ -278,7 +278,7 @@ impl Core {
     }
 
     /// Handles a batch whose puts have an unknown outcome. Operations whose changes were sent fail
-    /// as uncertain. Reads and no-ops start over, since an identity put has no effect of its own.
+    /// as uncertain. Reads and no-ops start over, since a write-back has no effect of its own.
     fn judge_uncertain(&mut self, id: Id, mut batch: Batch) {
         let uncertain = batch.ops.extract_if(.., |op| op.sent).collect();
         let fresh = std::mem::replace(&mut batch.ops, uncertain);

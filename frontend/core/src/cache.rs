@@ -6,8 +6,8 @@
 //! ```
 //!
 //! An owner knows the last chosen version of each key that it has put or read in its term. But
-//! another frontend may have taken over and written since. So a cached answer needs a proof
-//! (`proof`) that the partition was still owned after the read arrived.
+//! another frontend may have taken over and written since. So a cached answer needs a read-index check
+//! (`read_index`) that the partition was still owned after the read arrived.
 //! `docs/protocol.md#from-the-owners-cache` says what may be cached and when it becomes void.
 
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl Core {
             return Some(op);
         }
         self.cache.arrived.push(Arrived { op, since: self.now, deadline });
-        self.out.proof_due = true;
+        self.out.read_index_due = true;
         None
     }
 
@@ -136,7 +136,7 @@ impl Core {
         }
     }
 
-    /// Queues a cache hit for the next proof, or returns the read on a miss.
+    /// Queues a cache hit for the next read-index check, or returns the read on a miss.
     fn try_cache(&mut self, op: ReadOp, since: Duration, deadline: Duration) -> Option<ReadOp> {
         let partition = op.key.partition();
         if self.is_in_use(&op.key) {
@@ -150,15 +150,15 @@ impl Core {
             // An expired key needs its tombstone first.
             return Some(read.op);
         }
-        self.await_proof(read);
+        self.await_read_index(read);
         None
     }
 
-    fn await_proof(&mut self, read: CachedRead) {
+    fn await_read_index(&mut self, read: CachedRead) {
         if mutants::on(Mutant::GetFromOwnerMemory) {
             return self.answer_cached(read, self.name(0));
         }
-        self.proofs.add_read(read);
+        self.read_index.add_read(read);
     }
 
     /// Serves a key queue from its last put, if only reads wait in it.
@@ -182,12 +182,12 @@ impl Core {
         for Queued { item, since, deadline, .. } in std::mem::take(&mut queue.waiting) {
             let Item::Confirm { op, .. } = item else { continue };
             let read = CachedRead { op, partition, since, deadline, promise, cached: cached.clone() };
-            self.await_proof(read);
+            self.await_read_index(read);
         }
-        self.out.proof_due = true;
+        self.out.read_index_due = true;
     }
 
-    /// Looks up a key in the owner cache and the key filter.
+    /// Looks up a key in the owner cache and the Bloom filter.
     fn known(&mut self, id: PartitionId, key: &Key, generation: u64) -> Option<Cached> {
         if let Some(cached) = self.cache.get(key, generation) {
             return Some(cached.clone());
@@ -224,7 +224,7 @@ impl Core {
 
     /// A replica that holds the version and has helped to prove that it was the last when the read
     /// came.
-    pub(super) fn proof(&self, read: &CachedRead, answered: &[WorkerIx]) -> Option<WorkerId> {
+    pub(super) fn proven_by(&self, read: &CachedRead, answered: &[WorkerIx]) -> Option<WorkerId> {
         let partition = self.partition(read.partition)?;
         if partition.generation() != read.cached.generation
             || self.is_expired(read)
@@ -233,7 +233,7 @@ impl Core {
             return None;
         }
         let stands =
-            |w: WorkerIx| answered.contains(&w) && self.proofs.stands(w, read.partition, read.promise);
+            |w: WorkerIx| answered.contains(&w) && self.read_index.stands(w, read.partition, read.promise);
         let replicas = &partition.group.replicas;
         let source = replicas.iter().find(|w| read.cached.holders.contains(w) && stands(**w))?;
         Some(self.name(*source))
@@ -243,7 +243,7 @@ impl Core {
         for CachedRead { op, partition, promise, since, deadline, .. } in reads {
             self.out.counts.unproven += 1;
             let group = self.partition(partition).map(|p| &p.group);
-            if group.is_some_and(|group| self.proofs.is_outranked(partition, promise, group)) {
+            if group.is_some_and(|group| self.read_index.is_outranked(partition, promise, group)) {
                 self.cache.forget(&op.key);
             }
             self.ask_replicas(op, since, deadline);

@@ -26,11 +26,11 @@ pub fn put_life(replica_timeout: Duration, slow_timeout: Duration) -> Duration {
     call.max(slow_timeout) + replica_timeout * CALL_TIMEOUTS_MAX
 }
 
-/// One worker's recent signs of life.
+/// One worker's recent keepalives.
 #[derive(Clone, Default)]
 pub(super) struct Signs {
     replied_at: Duration,
-    /// Its last sign of life.
+    /// Its last keepalive.
     alive_at: Option<Duration>,
     /// When an operation last waited for one of its overdue calls.
     needed_at: Duration,
@@ -65,8 +65,8 @@ impl Tuning {
 }
 
 impl Core {
-    /// Handles a worker's sign of life: it has requests from this frontend, and is working on them.
-    pub fn sign_of_life(&mut self, worker: WorkerIx) {
+    /// Handles a worker's keepalive: it has requests from this frontend, and is working on them.
+    pub fn keepalive(&mut self, worker: WorkerIx) {
         if let Some(signs) = self.signs.get_mut(usize::from(worker)) {
             signs.alive_at = Some(self.now);
         }
@@ -120,7 +120,7 @@ impl Core {
             Target::KeyQueue(id, round) => self.awaits(id, round),
             Target::Prepare(id, round) => self.partition(id).is_some_and(|p| p.awaits_prepare(round)),
             Target::Flush(id, round) => self.partition(id).is_some_and(|p| p.awaits_flush(round)),
-            Target::Filter(..) | Target::Proof(_) | Target::Repair(_) => false,
+            Target::Filter(..) | Target::ReadIndex(_) | Target::Repair(_) => false,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Key filters: they let the owner of a partition know that a key does not exist, without reading
-//! it. The rules: `docs/protocol.md#key-filters`.
+//! Bloom filters: they let the owner of a partition know that a key does not exist, without reading
+//! it. The rules: `docs/protocol.md#bloom-filters`.
 //!
 //! A filter is built from the replicas' digests, in the order of hashes. Each read that finds no
 //! row fetches one more stretch. So filters are built only where they save reads, and at a cost in
@@ -120,7 +120,7 @@ impl Filter {
 }
 
 impl Core {
-    /// Keeps key filters from here on.
+    /// Keeps Bloom filters from here on.
     pub fn keep_filters(&mut self, budget: FilterBudget) {
         self.filters.budget = Some(budget);
     }
@@ -141,7 +141,9 @@ impl Core {
         let Some(Some(partition)) = self.partitions.get_mut(id.index()) else { return false };
         let is_absent = partition.filter.is_kept()
             && is_filtered(key)
-            && partition.promise().is_some_and(|ours| !self.proofs.is_outranked(id, ours, &partition.group))
+            && partition
+                .promise()
+                .is_some_and(|ours| !self.read_index.is_outranked(id, ours, &partition.group))
             && partition.filter.excludes(key.hash());
         if is_absent {
             partition.filter.used_at = self.now;

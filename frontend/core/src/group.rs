@@ -45,7 +45,7 @@ impl Group {
     }
 
     /// All replicas, in the best order to ask them: those in both sets, those that leave, then the
-    /// newcomers, which may still be copying.
+    /// joining replicas, which may still be copying.
     pub fn everyone(&self) -> Replicas {
         let Some(next) = &self.next else { return self.replicas.clone() };
         let both = next.iter().filter(|w| self.replicas.contains(w));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn members_of_both_sets_are_asked_first_and_newcomers_last() {
+    fn members_of_both_sets_are_asked_first_and_joining_replicas_last() {
         assert_eq!(joint(&[1, 2, 3], &[4, 3, 2]).everyone().as_slice(), [3, 2, 1, 4]);
         assert_eq!(Group::stable(Epoch(1), [3, 1, 2]).everyone().as_slice(), [3, 1, 2]);
     }

@@ -15,8 +15,8 @@
 //!
 //! Each key has at most one put in flight. Operations that arrive meanwhile wait in its key queue,
 //! then share the next put and its outcome. Reads of a busy key join that queue. Other reads are
-//! answered from the owner cache after a proof (`cache`, `proof`), or ask two replicas, which needs
-//! no ownership.
+//! answered from the owner cache after a read-index check (`cache`, `read_index`), or ask two replicas, which
+//! needs no ownership.
 //!
 //! # Being deposed
 //!
@@ -42,18 +42,18 @@ mod damage;
 mod deadlines;
 mod filter;
 mod group;
+mod in_doubt;
 mod invariants;
 mod key_queue;
-mod leftovers;
 pub mod op;
 mod opened;
 mod paging;
 mod partition;
 mod pins;
-mod proof;
 mod put;
 pub mod rare;
 mod read;
+mod read_index;
 mod reconfigure;
 mod spared;
 mod straggler;
@@ -87,8 +87,8 @@ use self::key_queue::{KeyQueue, Queued};
 use self::opened::Opened;
 pub use self::paging::{Packing, Waiter};
 use self::partition::Partition;
-use self::proof::Proofs;
 use self::read::Read;
+use self::read_index::ReadIndex;
 use self::straggler::Straggler;
 use self::timer::{Timer, Timers};
 pub use self::transfer::{Lacking, Moved, Payload, Transfer, TransferId};
@@ -219,7 +219,7 @@ pub struct Outbox {
     /// Writes that replicas may have missed, for the repair queue and healing.
     pub missed: Vec<(WorkerIx, Missed)>,
     /// Reads wait for [`Core::prove`].
-    pub proof_due: bool,
+    pub read_index_due: bool,
     pub transfers: Vec<Transfer>,
     pub packings: Vec<Packing>,
     pub lacking: Vec<Lacking>,
@@ -237,7 +237,7 @@ impl Outbox {
             || !self.completions.is_empty()
             || !self.transfers.is_empty()
             || !self.packings.is_empty()
-            || self.proof_due
+            || self.read_index_due
             || self.internal_operations > 0
     }
 }
@@ -293,7 +293,7 @@ pub struct Counts {
     pub expired: u64,
     /// Puts of tombstones, whatever their cause and outcome.
     pub tombstones: u64,
-    /// Reads answered from the owner cache, and hits that failed to get a proof.
+    /// Reads answered from the owner cache, and hits whose read-index check failed.
     pub cached: u64,
     pub unproven: u64,
 }
@@ -361,10 +361,10 @@ enum Target {
     KeyQueue(Id, u32),
     Prepare(PartitionId, u32),
     Flush(PartitionId, u32),
-    /// A stretch of a key filter.
+    /// A stretch of a Bloom filter.
     Filter(PartitionId, u32),
-    /// A round of proofs.
-    Proof(Id),
+    /// A round of read-index checks.
+    ReadIndex(Id),
     /// A repair of a row or a flush. No client waits for it.
     Repair(PartitionId),
 }
@@ -426,7 +426,7 @@ pub struct Core {
     cacheable: HashMap<Key, Id>,
     cache: OwnerCache,
     filters: Filters,
-    proofs: Proofs,
+    read_index: ReadIndex,
     opened: Opened,
 
     straggler: Straggler,
@@ -482,7 +482,7 @@ impl Core {
             cacheable: HashMap::new(),
             cache,
             filters: Filters::default(),
-            proofs: Proofs::new(),
+            read_index: ReadIndex::new(),
             opened,
 
             straggler,
@@ -574,7 +574,7 @@ impl Core {
 
     /// Ends all calls to a worker whose link broke.
     pub fn link_lost(&mut self, worker: WorkerIx) {
-        self.proofs.link_lost(worker);
+        self.read_index.link_lost(worker);
         let lost: Vec<Id> =
             self.calls.iter().filter(|(_, call)| call.worker == worker).map(|(id, _)| id).collect();
         for id in lost {
@@ -598,7 +598,7 @@ impl Core {
                 Timer::KeyQueue(id, round) => self.queue_timer(id, round),
                 Timer::Partition(id) => self.partition_timer(id),
                 Timer::Flush(id) => self.flush_timer(id),
-                Timer::Proof(id) => self.proof_timer(id),
+                Timer::ReadIndex(id) => self.read_index_timer(id),
                 Timer::Hold(id) => self.hold_timer(id),
             }
         }
@@ -616,7 +616,7 @@ impl Core {
 
     /// Operations and replica calls under way, for tests and status.
     pub fn in_flight(&self) -> (usize, usize, usize) {
-        (self.queues.len(), self.reads.len() + self.cache.reads() + self.proofs.reads(), self.calls.len())
+        (self.queues.len(), self.reads.len() + self.cache.reads() + self.read_index.reads(), self.calls.len())
     }
 
     /// The (partition, worker) pairs with unanswered writes or repairs.
@@ -658,7 +658,7 @@ impl Core {
             Target::Prepare(id, round) => self.prepare_answer(id, round, call.worker, answer),
             Target::Flush(id, round) => self.flush_answer(id, round, call.worker, answer),
             Target::Filter(id, round) => self.filter_answer(id, round, answer),
-            Target::Proof(id) => self.proof_answer(id, call.worker, answer),
+            Target::ReadIndex(id) => self.read_index_answer(id, call.worker, answer),
             Target::Repair(partition) => self.repair_answer(partition, call, &answer),
         }
     }
@@ -672,7 +672,7 @@ impl Core {
                 Refusal::Busy
                 | Refusal::Unavailable
                 | Refusal::Promise { .. }
-                | Refusal::Floor { .. }
+                | Refusal::GcThreshold { .. }
                 | Refusal::Epoch { .. }
                 | Refusal::NotMember
                 | Refusal::NoBody => true,
@@ -701,11 +701,11 @@ impl Core {
             Answer::Reply(ReplicaReply::Refused(refusal)) => match refusal {
                 // A missing body is being sent meanwhile.
                 Refusal::Busy | Refusal::NoBody => true,
-                // A newcomer gets the key through its copy.
+                // A joining replica gets the key through its copy.
                 _ if !is_replica => return,
                 Refusal::Unavailable
                 | Refusal::Promise { .. }
-                | Refusal::Floor { .. }
+                | Refusal::GcThreshold { .. }
                 | Refusal::Epoch { .. }
                 | Refusal::NotMember => false,
                 Refusal::Superseded { .. } | Refusal::KeyCollision | Refusal::Invalid | Refusal::Damaged => {

@@ -43,7 +43,7 @@ pub enum OpError {
     /// A key belongs to another shard than the transaction, or to another frontend.
     #[error("a key belongs to another shard; nothing was done")]
     OtherShard,
-    /// A swap was refused, because a leftover could take effect after it.
+    /// A swap was refused, because an in-doubt write could take effect after it.
     #[error(
         "the databases cannot be swapped until their replicas have been checked for uncertain writes, \
          and a worker is missing or busy; nothing was applied"

@@ -15,7 +15,7 @@ use self::flush::Flush;
 use super::arena::Id;
 use super::filter::Filter;
 use super::group::Group;
-use super::leftovers::Leftovers;
+use super::in_doubt::InDoubtWrites;
 use super::spared::Emptied;
 use super::timer::Timer;
 use super::{Answer, Core, Replicas, Target, WorkerIx};
@@ -68,7 +68,7 @@ pub(super) struct Partition {
     generation: u64,
     pub(super) emptied: Option<Emptied>,
     pub(super) filter: Filter,
-    pub(super) leftovers: Leftovers,
+    pub(super) in_doubt: InDoubtWrites,
 }
 
 enum Ownership {
@@ -109,7 +109,7 @@ impl Partition {
             generation: 0,
             emptied: None,
             filter: Filter::default(),
-            leftovers: Leftovers::new(),
+            in_doubt: InDoubtWrites::new(),
         }
     }
 
@@ -322,7 +322,7 @@ impl Core {
             partition.attempts = 0;
             partition.owned_in = promise.term;
             if is_blank {
-                partition.leftovers.found_blank(promise.epoch);
+                partition.in_doubt.found_blank(promise.epoch);
             }
             let had_rival = std::mem::take(&mut partition.had_rival);
             self.out.side_effects.had_rival |= had_rival;

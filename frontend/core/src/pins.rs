@@ -68,7 +68,7 @@ impl Core {
             && !self.queue_of.contains_key(key)
     }
 
-    /// The version of a settled key from the owner cache, without a proof. `None` if it has to
+    /// The version of a settled key from the owner cache, without a read-index check. `None` if it has to
     /// be read. It may have expired. With `whole`, a collection that is open comes decoded.
     pub(super) fn peek(&mut self, key: &Key, whole: bool) -> Option<Option<Arc<Row>>> {
         match self.cached(key)? {

@@ -247,7 +247,7 @@ impl Core {
                 self.advance(id);
             }
             // Nothing changed, but the base is only this owner's last put, and the owner may have
-            // been deposed. A transaction that loads a key gets its own proof later.
+            // been deposed. A transaction that loads a key gets its own read-index check later.
             Origin::LastPut if is_internal || mutants::on(Mutant::GetFromOwnerMemory) => {
                 let (ballot, clock) = base.map(|row| (row.ballot, row.clock)).unwrap_or_default();
                 let synchronous = vec![self.name(0)];
@@ -330,7 +330,7 @@ impl Core {
                         saw = Some(promised);
                         Delivery::Deposed
                     }
-                    Refusal::Superseded { ballot } | Refusal::Floor { floor: ballot } => {
+                    Refusal::Superseded { ballot } | Refusal::GcThreshold { gc_threshold: ballot } => {
                         saw = Some(ballot.promise());
                         Delivery::Deposed
                     }
@@ -450,7 +450,7 @@ impl Core {
         let put = self.take_put(id)?;
         self.cache.forget(&put.row.key);
         if let Some(partition) = self.partition_mut(put.row.key.partition()).filter(|_| put.may_be_stored()) {
-            partition.leftovers.abandoned(&put.row.key, partition.highest_promise());
+            partition.in_doubt.abandoned(&put.row.key, partition.highest_promise());
         }
         Some(put)
     }
@@ -508,7 +508,7 @@ impl Core {
             self.straggler.late(*late, self.now);
         }
         if let Some(partition) = self.partition_mut(partition) {
-            partition.leftovers.acknowledged(&put.row.key);
+            partition.in_doubt.acknowledged(&put.row.key);
         }
         let written = self.written(partition, &put);
         let generation = self.partition(partition).filter(|p| p.promise() == Some(put.row.ballot.promise()));

@@ -22,7 +22,7 @@ branches! {
     /// A base shows the fate of a refused put: it arrived, was overwritten, or may be collected.
     PutFound,
     PutOverwritten,
-    PutBelowFloor,
+    PutBelowGcThreshold,
     PutCutOffByEpoch,
     /// A version that only a minority holds becomes the base.
     MinorityBase,
@@ -47,7 +47,7 @@ branches! {
     RecoveredCarriedStep,
     RecoveredPart,
     RecoveredRoot,
-    RecoveredAttachment,
+    RecoveredOverflowRow,
     /// Recovered steps are put to their key.
     StepsReplayed,
     /// Recovery finds an exit marker.

@@ -276,7 +276,7 @@ impl Core {
     fn ownership_for(&self, key: &Key) -> Option<u64> {
         let partition = self.partition(key.partition())?;
         let promise = partition.open_promise().filter(|_| !self.queue_of.contains_key(key))?;
-        if self.proofs.is_outranked(key.partition(), promise, &partition.group) {
+        if self.read_index.is_outranked(key.partition(), promise, &partition.group) {
             return None;
         }
         Some(partition.generation())

@@ -1,7 +1,7 @@
 //! Ring changes, as the owner of a partition sees them. See `docs/protocol.md#ring-changes`.
 //!
 //! ```text
-//! hold ─▶ is_drained ─▶ reconfigure(joint) ─▶ promise_of ─▶ … newcomers copy … ─▶ hold ─▶ reconfigure(new)
+//! hold ─▶ is_drained ─▶ reconfigure(joint) ─▶ promise_of ─▶ … copies … ─▶ hold ─▶ reconfigure(new)
 //! ```
 //!
 //! Holding and draining are only optimisations: [`Core::reconfigure`] is safe at any moment. A new
@@ -109,7 +109,7 @@ impl Core {
     }
 
     /// Puts the highest version of a key, also a tombstone, again under a fresh ballot: for rows
-    /// that a replica refuses for its floor. `Ok`: a quorum has it, or there is no version at all.
+    /// that a replica refuses for its GC threshold. `Ok`: a quorum has it, or there is no version at all.
     pub fn rewrite(&mut self, key: Key, done: FlushDone) {
         let deadline = self.now + self.tuning.request_timeout;
         self.enqueue(Queued::rewrite(key, done, self.now, deadline));

@@ -45,7 +45,7 @@ impl Partition {
 }
 
 impl Core {
-    /// Queues the flush of an empty partition for a proof, or returns it if the partition may hold
+    /// Queues the flush of an empty partition for a read-index check, or returns it if the partition may hold
     /// keys.
     pub(super) fn spare_flush(&mut self, id: PartitionId, done: FlushDone) -> Option<FlushDone> {
         let Some(partition) = self.partition(id) else { return Some(done) };
@@ -55,8 +55,8 @@ impl Core {
         if mutants::on(Mutant::FlushSparedUnproven) {
             self.answer_spared(spared);
         } else {
-            self.proofs.spare(spared);
-            self.out.proof_due = true;
+            self.read_index.spare(spared);
+            self.out.read_index_due = true;
         }
         None
     }
@@ -77,7 +77,7 @@ impl Core {
         self.out.completions.push(Completion::Flush { done, result: Ok(()), since });
     }
 
-    /// Runs real flushes for those that got no proof.
+    /// Runs real flushes for those whose read-index check failed.
     pub(super) fn spare_no_more(&mut self, flushes: Vec<Spared>) {
         flushes.into_iter().for_each(|flush| self.start_flush(flush.partition, flush.done));
     }

@@ -21,8 +21,8 @@ pub(super) enum Timer {
     Partition(PartitionId),
     /// A flush gives up.
     Flush(PartitionId),
-    /// A round of proofs is late, or ends.
-    Proof(Id),
+    /// A round of read-index checks is late, or ends.
+    ReadIndex(Id),
     /// A hold expires.
     Hold(PartitionId),
 }

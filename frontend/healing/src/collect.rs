@@ -4,16 +4,16 @@
 //! version is left, neither in a replica nor on its way to one:
 //!
 //! - All replicas of a **stable** epoch hold it at exactly that ballot. A replica with no row and a
-//!   floor at or above the ballot has already collected it, so the next run finishes an interrupted
+//!   GC threshold at or above the ballot has already collected it, so the next run finishes an interrupted
 //!   one.
-//! - Puts still in transit are refused. When it deletes, each replica raises its **floor** to the
-//!   highest collected ballot. For a key without a row, it accepts no put at or below the floor.
-//! - The floor must not refuse the owner's current writes. So only tombstones *below* the owner's
+//! - Puts still in transit are refused. When it deletes, each replica raises its **GC threshold** to the
+//!   highest collected ballot. For a key without a row, it accepts no put at or below the GC threshold.
+//! - The GC threshold must not refuse the owner's current writes. So only tombstones *below* the owner's
 //!   lowest ballot in flight are collected, and none for a key whose base it is reading. Later
 //!   ballots are higher anyway. The owner is asked before and after the digests are read, and both
 //!   answers count.
 //!
-//! If a replica missed a row that is now at or below its floor, it refuses the repair. The owner
+//! If a replica missed a row that is now at or below its GC threshold, it refuses the repair. The owner
 //! then puts the row again ([`super::compare`]).
 
 use futures_util::future::join_all;
@@ -54,12 +54,12 @@ pub async fn collect<P: Peers>(peers: &P, group: &Stable, done: &mut Collected) 
                 _ => done.left += u64::from(across.iter().flatten().any(|entry| entry.tombstone)),
             }
         }
-        if let Some(floor) = tombstones.iter().map(|(_, ballot)| *ballot).max() {
+        if let Some(gc_threshold) = tombstones.iter().map(|(_, ballot)| *ballot).max() {
             let count = tombstones.len() as u64;
             let request = SyncRequest::Collect {
                 partition: group.partition,
                 promise: behind.promise,
-                floor,
+                gc_threshold,
                 tombstones,
             };
             let answers =
@@ -105,7 +105,7 @@ fn tombstone(across: &[Option<DigestEntry>], states: &[&PartitionState]) -> Opti
     let ballot = across.iter().flatten().map(|entry| entry.ballot).max()?;
     let gone = |(entry, state): (&Option<DigestEntry>, &&PartitionState)| match entry {
         Some(entry) => entry.tombstone && entry.ballot == ballot,
-        None => state.floor >= ballot,
+        None => state.gc_threshold >= ballot,
     };
     if mutants::on(Mutant::CollectWithoutAll) {
         let held = across.iter().zip(states).filter(|part| gone(*part)).count();

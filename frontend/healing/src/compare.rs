@@ -18,7 +18,7 @@
 //! writes. So the affected keys are rewritten instead. The replicas then hold the same rows above
 //! different flush ballots.
 //!
-//! **Collected tombstones.** A replica with no row and a floor at or above a tombstone's ballot
+//! **Collected tombstones.** A replica with no row and a GC threshold at or above a tombstone's ballot
 //! does not need that tombstone, because no older version can return there. This does not count as
 //! a difference; [`super::collect`] removes the remaining copies.
 
@@ -255,7 +255,8 @@ fn judge(all: &[Part], hash: KeyHash, across: &[Option<DigestEntry>], in_flight:
         return Verdict::Damaged;
     };
     let is_tombstone = across[from].is_some_and(|entry| entry.tombstone && entry.ballot == highest);
-    let collected = |part: usize| is_tombstone && across[part].is_none() && all[part].state.floor >= highest;
+    let collected =
+        |part: usize| is_tombstone && across[part].is_none() && all[part].state.gc_threshold >= highest;
     let lacking: SmallVec<[usize; 3]> = parts
         .clone()
         .filter(|part| version(*part) < highest && !collected(*part) || is_readable(*part) == Some(false))
@@ -379,7 +380,7 @@ impl<P: Peers> Work<'_, P> {
         fetch(self.peers, self.group.scope(), self.group.replicas[from], hashes, self.is_verified).await
     }
 
-    /// Sends rows to replicas. Those below a replica's floor, or over a damaged header, are added to
+    /// Sends rows to replicas. Those below a replica's GC threshold, or over a damaged header, are added to
     /// `rewrite`, for the owner to put again.
     async fn replicate(
         &self,
@@ -398,7 +399,7 @@ impl<P: Peers> Work<'_, P> {
                         done.replicated += 1;
                         done.bytes += row.weight() as u64;
                     }
-                    Err(Unanswered::Refused(Refusal::Floor { .. } | Refusal::Damaged)) => {
+                    Err(Unanswered::Refused(Refusal::GcThreshold { .. } | Refusal::Damaged)) => {
                         rewrite.push(row.key.clone())
                     }
                     // It has a higher version by now.

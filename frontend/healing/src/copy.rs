@@ -1,4 +1,4 @@
-//! Copies one partition to a newcomer. See `docs/protocol.md#copies`.
+//! Copies one partition to a joining replica. See `docs/protocol.md#copies`.
 //!
 //! The worker may be empty, or hold what it had when it was a replica before: rows that were
 //! replaced or deleted since, rows that were never chosen, and mostly rows that are still right.
@@ -10,19 +10,19 @@
 //!
 //! ```text
 //! Begin (flush of the sources)       all of its own from before is hidden
-//! digests, side by side              w1 w2 │ newcomer        the same stretch of hashes
+//! digests, side by side              w1 w2 │ joining         the same stretch of hashes
 //!   evict   what it has and the sources have not, or at a lower ballot
 //!   install what it has not, fetched from the source that has it; shown up to the end of the stretch
-//! Finish (floor, vector, highest)    all is shown
+//! Finish (merged partition state)    all is shown
 //! ```
 //!
 //! A flush in the joint epoch can arrive at any time and hide rows at the sources. Continuing would
-//! leave the newcomer with neither the rows nor the flush, so the copy restarts under the higher
+//! leave the joining replica with neither the rows nor the flush, so the copy restarts under the higher
 //! flush. Installed rows are not sent again. Beginning a copy never lowers a flush of the joint
 //! epoch.
 //!
 //! Two copies may run at once, from a frontend that is presumed dead and from its successor. The
-//! one that began last continues. Once either has finished, the newcomer tells any new copy that
+//! one that began last continues. Once either has finished, the joining replica tells any new copy that
 //! nothing is left to do.
 
 use tercet_common::damage::Tally;
@@ -38,7 +38,7 @@ use super::{HealError, Part, Peers, Scope, fetch, look, order, verify};
 /// A copy's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Copied {
-    /// Rows sent to the newcomer, and their bytes.
+    /// Rows sent to the joining replica, and their bytes.
     pub rows: u64,
     pub bytes: u64,
     /// Rows that it had already.
@@ -48,7 +48,7 @@ pub struct Copied {
     pub stretches: u64,
 }
 
-/// Limits of one message to the newcomer. A single row may exceed the byte limit.
+/// Limits of one message to the joining replica. A single row may exceed the byte limit.
 pub const INSTALL_ROWS_MAX: usize = 1_024;
 pub const INSTALL_BYTES_MAX: usize = 1024 * 1024;
 /// How many times flushes may restart a copy before it fails and is rescheduled.
@@ -61,7 +61,7 @@ pub struct CopyJob {
     pub epoch: Epoch,
     /// All old replicas, in order of preference. A majority of them is read.
     pub old: Vec<WorkerIx>,
-    pub newcomer: WorkerIx,
+    pub joining: WorkerIx,
     /// A random id that tells this copy from others of the same partition, across frontends.
     pub name: u64,
 }
@@ -70,7 +70,7 @@ pub struct CopyJob {
 /// changes.
 ///
 /// Replaces a source that fails by another old replica, as long as a majority is left. May be
-/// dropped at any time and run again: what the newcomer has by then is not sent again.
+/// dropped at any time and run again: what the joining replica has by then is not sent again.
 pub async fn copy<P: Peers>(
     peers: &P,
     job: &CopyJob,
@@ -83,7 +83,7 @@ pub async fn copy<P: Peers>(
         peers,
         scope: Scope { partition: job.partition, epoch: job.epoch },
         copy: job.name,
-        newcomer: job.newcomer,
+        joining: job.joining,
         sources: sources.to_vec(),
         spare: spare.to_vec(),
         needed,
@@ -114,7 +114,7 @@ struct Run<'a, P> {
     peers: &'a P,
     scope: Scope,
     copy: u64,
-    newcomer: WorkerIx,
+    joining: WorkerIx,
     /// The majority of old replicas being read, and the rest as fallbacks.
     sources: Vec<WorkerIx>,
     spare: Vec<WorkerIx>,
@@ -179,19 +179,19 @@ impl<P: Peers> Run<'_, P> {
             return Ok(false);
         }
         let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
-        let PartitionState { floor, vector, highest, .. } = self.merged.clone();
+        let PartitionState { gc_threshold, vector, highest, .. } = self.merged.clone();
         order(
             self.peers,
-            self.newcomer,
-            SyncRequest::Finish { partition, epoch, copy, floor, vector, highest },
+            self.joining,
+            SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest },
         )
         .await?;
         Ok(true)
     }
 
-    /// The digests of the sources, and then the newcomer's.
+    /// The digests of the sources, and then the joining replica's.
     async fn read(&mut self, from: KeyHash) -> Result<Stretch, HealError> {
-        let workers = [&self.sources[..], &[self.newcomer]].concat();
+        let workers = [&self.sources[..], &[self.joining]].concat();
         let mut stretch = Stretch::read(self.peers, self.scope, &workers, from).await?;
         if self.verifies {
             verify::verify(self.peers, self.scope, &mut stretch.parts[..self.sources.len()]).await?;
@@ -229,11 +229,11 @@ impl<P: Peers> Run<'_, P> {
         Ok(())
     }
 
-    /// Begins the copy at the newcomer. Returns `false` if another copy has already finished.
+    /// Begins the copy at the joining replica. Returns `false` if another copy has already finished.
     async fn begin(&mut self) -> Result<bool, HealError> {
         let own = loop {
             let mut workers = self.sources.clone();
-            workers.push(self.newcomer);
+            workers.push(self.joining);
             match states(self.peers, self.scope, &workers).await {
                 Ok(mut states) => {
                     let own = states.pop().unwrap_or_default();
@@ -243,14 +243,14 @@ impl<P: Peers> Run<'_, P> {
                 Err(error) => self.replace_source(error)?,
             }
         };
-        // The newcomer keeps a flush that it accepted in the joint epoch.
+        // The joining replica keeps a flush that it accepted in the joint epoch.
         if own.flush.epoch >= self.scope.epoch && own.flush > self.merged.flush {
             (self.merged.flush, self.merged.flush_clock) = (own.flush, own.flush_clock);
         }
         let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
         let (flush, flush_clock) = (self.merged.flush, self.merged.flush_clock.clone());
         let request = SyncRequest::Begin { partition, epoch, copy, flush, flush_clock };
-        let worker = self.newcomer;
+        let worker = self.joining;
         match self.peers.ask(worker, request).await {
             Ok(SyncReply::Done) => Ok(true),
             Ok(SyncReply::Whole) => Ok(false),
@@ -264,14 +264,14 @@ impl<P: Peers> Run<'_, P> {
         if state.flush > merged.flush {
             (merged.flush, merged.flush_clock) = (state.flush, state.flush_clock.clone());
         }
-        merged.floor = merged.floor.max(state.floor);
+        merged.gc_threshold = merged.gc_threshold.max(state.gc_threshold);
         merged.vector.follow(&mut merged.highest, state.highest, &state.vector);
     }
 
     async fn stretch(&mut self, stretch: &Stretch) -> Result<Step, HealError> {
         let begun_under = self.merged.flush;
-        let newcomer = self.newcomer;
-        for part in stretch.parts.iter().filter(|part| part.worker != newcomer) {
+        let joining = self.joining;
+        for part in stretch.parts.iter().filter(|part| part.worker != joining) {
             self.learn(&part.state);
         }
         if self.merged.flush > begun_under {
@@ -313,7 +313,7 @@ impl<P: Peers> Run<'_, P> {
         }
         let mut plan = Plan::default();
         for (hash, mut across) in stretch.hashes() {
-            // The newcomer is the last part.
+            // The joining replica is the last part.
             let own = across.pop().flatten().map(|entry| entry.ballot);
             let usable = self.usable(sources, hash, &across)?.sources;
             let shown =
@@ -379,7 +379,7 @@ impl<P: Peers> Run<'_, P> {
         let (count, bytes) = (rows.len() as u64, rows.iter().map(Row::weight).sum::<usize>() as u64);
         let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
         let request = SyncRequest::Install { partition, epoch, copy, rows, evict, copied_to };
-        order(self.peers, self.newcomer, request).await?;
+        order(self.peers, self.joining, request).await?;
         self.done.rows += count;
         self.done.bytes += bytes;
         (self.progress)(self.done);

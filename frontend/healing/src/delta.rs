@@ -23,7 +23,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tercet_common::sync::{Changes, Position, RecoveryNotes, SYNC_ENTRIES_MAX};
+use tercet_common::sync::{Changes, PeerProgress, Position, SYNC_ENTRIES_MAX};
 use tercet_common::{KeyHash, PartitionId, Partitions, SyncReply, SyncRequest};
 use tercet_core::WorkerIx;
 
@@ -99,7 +99,7 @@ pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Res
     outcome
 }
 
-async fn recall<P: Peers>(peers: &P, worker: WorkerIx) -> Result<RecoveryNotes, HealError> {
+async fn recall<P: Peers>(peers: &P, worker: WorkerIx) -> Result<PeerProgress, HealError> {
     match peers.ask(worker, SyncRequest::Recall).await {
         Ok(SyncReply::Remembered(memory)) => Ok(memory),
         Ok(_) => Err(HealError::Malformed { worker }),
@@ -118,8 +118,8 @@ struct Journal<'a> {
 
 impl<'a> Journal<'a> {
     /// `None` if it has no readers.
-    fn new(peer: &'a Peer, notes: &[(WorkerIx, RecoveryNotes)]) -> Option<Self> {
-        let reader = |(target, notes): &(WorkerIx, RecoveryNotes)| {
+    fn new(peer: &'a Peer, notes: &[(WorkerIx, PeerProgress)]) -> Option<Self> {
+        let reader = |(target, notes): &(WorkerIx, PeerProgress)| {
             (*target, notes.positions.iter().find(|position| position.peer == peer.uuid).map(|at| at.seq))
         };
         let readers: Vec<_> = notes.iter().filter(|(target, _)| *target != peer.worker).map(reader).collect();
@@ -130,7 +130,7 @@ impl<'a> Journal<'a> {
         let Some(seq) = self.upto else { return Ok(()) };
         for (target, stored) in self.readers.iter_mut().filter(|(_, stored)| *stored < Some(seq)) {
             let position = Position { peer: self.peer.uuid.clone(), seq };
-            let memory = RecoveryNotes { positions: vec![position], ..RecoveryNotes::default() };
+            let memory = PeerProgress { positions: vec![position], ..PeerProgress::default() };
             order(peers, *target, SyncRequest::Remember { memory }).await?;
             *stored = Some(seq);
         }

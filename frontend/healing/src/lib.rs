@@ -2,7 +2,7 @@
 //! tombstone collection. The rules are in `docs/protocol.md`, from `#tombstones` to `#lost-data`.
 //!
 //! ```text
-//! schedule ── what next? ──▶ copy     a newcomer, from a majority of the old replicas
+//! schedule ── what next? ──▶ copy     a joining replica, from a majority of the old replicas
 //!                            compare  the replicas of a stable partition, or of some keys of it
 //!                            delta    a worker that was away, from its peers' journals
 //!                            scrub    every byte of a stable partition, and what is damaged
@@ -27,8 +27,8 @@ pub mod compare;
 pub mod copy;
 pub mod delta;
 pub mod duty_cycle;
+pub mod in_doubt;
 pub mod instruments;
-pub mod leftovers;
 pub mod pace;
 pub mod positions;
 pub mod rotation;

@@ -56,7 +56,7 @@ impl Kind {
 pub enum Work {
     Copy {
         partition: PartitionId,
-        newcomer: WorkerIx,
+        joining: WorkerIx,
     },
     Compare {
         partition: PartitionId,
@@ -231,19 +231,19 @@ impl Schedule {
     }
 
     /// Sets a partition's replicas, old and new. Drops waiting copies to workers that are not among
-    /// `newcomers`.
-    pub fn place(&mut self, partition: PartitionId, workers: Vec<WorkerIx>, newcomers: &[WorkerIx]) {
+    /// `joining_replicas`.
+    pub fn place(&mut self, partition: PartitionId, workers: Vec<WorkerIx>, joining_replicas: &[WorkerIx]) {
         let place = &mut self.places[partition.index()];
-        (place.workers, place.joint) = (workers, !newcomers.is_empty());
-        let copy_to = |newcomer| (Kind::Copy, Work::Copy { partition, newcomer });
+        (place.workers, place.joint) = (workers, !joining_replicas.is_empty());
+        let copy_to = |joining| (Kind::Copy, Work::Copy { partition, joining });
         let copies = copy_to(WorkerIx::MIN)..=copy_to(WorkerIx::MAX);
         let is_void =
-            |work: &Work| !matches!(work, Work::Copy { newcomer, .. } if newcomers.contains(newcomer));
+            |work: &Work| !matches!(work, Work::Copy { joining, .. } if joining_replicas.contains(joining));
         self.waiting.extract_if(copies, |(_, work), _| is_void(work)).for_each(drop);
     }
 
-    pub fn copy(&mut self, partition: PartitionId, newcomer: WorkerIx) {
-        self.wait(Kind::Copy, Work::Copy { partition, newcomer });
+    pub fn copy(&mut self, partition: PartitionId, joining: WorkerIx) {
+        self.wait(Kind::Copy, Work::Copy { partition, joining });
     }
 
     /// Schedules a comparison, because the replicas may differ.
@@ -367,8 +367,8 @@ impl Schedule {
         let free = |worker: &WorkerIx| self.by_worker.get(worker).is_none_or(|tasks| *tasks < each);
         match work {
             // A copy does not need the old replicas that are gone.
-            Work::Copy { newcomer, .. } => {
-                usable(newcomer) && workers.iter().filter(|worker| usable(**worker)).all(free)
+            Work::Copy { joining, .. } => {
+                usable(joining) && workers.iter().filter(|worker| usable(**worker)).all(free)
             }
             _ => workers.iter().all(|worker| usable(*worker) && free(worker)),
         }
@@ -517,7 +517,7 @@ mod tests {
         schedule.touched(p(2));
         schedule.copy(p(5), 3);
         let expected = [
-            Work::Copy { partition: p(5), newcomer: 3 },
+            Work::Copy { partition: p(5), joining: 3 },
             Work::Compare { partition: p(2) },
             Work::Delta,
             Work::Collect { partition: p(1) },
@@ -626,7 +626,7 @@ mod tests {
         schedule.touched(p(5));
         schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
         schedule.copy(p(5), 3);
-        assert_eq!(works(&mut schedule, at(0)), [Work::Copy { partition: p(5), newcomer: 3 }]);
+        assert_eq!(works(&mut schedule, at(0)), [Work::Copy { partition: p(5), joining: 3 }]);
         let mut other = self::schedule();
         other.place(p(5), vec![0, 1, 2, 3], &[3]);
         other.copy(p(5), 3);

@@ -17,7 +17,7 @@ use tercet_common::sync::{DigestEntry, Mending};
 use tercet_common::{Checksum, KeyHash, Promise, Refusal, SyncRequest, WorkerIx};
 
 use super::compare::{Compared, differs, settle, settle_flush};
-use super::leftovers::{Owner, prepare_all};
+use super::in_doubt::{Owner, prepare_all};
 use super::stretch::{Across, START, Stretch, across};
 use super::verify::{tally, verify};
 use super::{HASHES_MAX, HealError, OpError, Part, Scope, Stable, Unanswered, fetch, look, order};
@@ -88,7 +88,8 @@ struct Run<'a, O> {
 
 impl<O: Owner> Run<'_, O> {
     /// Makes sure that no earlier put lands any more: a damaged replica may have acknowledged it, so that one more
-    /// copy would make it chosen. And raises all floors to the highest, in place of any lost tombstones.
+    /// copy would make it chosen. And raises all GC thresholds to the highest, in place of any lost
+    /// tombstones.
     async fn fence(&mut self) -> Result<(), HealError> {
         let (Scope { partition, epoch }, (tell, told)) = (self.group.scope(), oneshot::channel());
         self.owner.in_core(partition, move |core| core.renew_term(partition, || _ = tell.send(()))).await?;
@@ -101,9 +102,9 @@ impl<O: Owner> Run<'_, O> {
             return Err(HealError::NotOwned);
         }
         let parts = look(self.owner, self.group.scope(), &self.group.replicas, &[]).await?;
-        let floor = parts.iter().map(|part| part.state.floor).max().unwrap_or_default();
-        for part in parts.iter().filter(|part| part.state.floor < floor) {
-            self.mend(part.worker, Mending { floor, ..Mending::default() }).await?;
+        let gc_threshold = parts.iter().map(|part| part.state.gc_threshold).max().unwrap_or_default();
+        for part in parts.iter().filter(|part| part.state.gc_threshold < gc_threshold) {
+            self.mend(part.worker, Mending { gc_threshold, ..Mending::default() }).await?;
         }
         self.fence = Some(promise);
         Ok(())

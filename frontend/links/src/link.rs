@@ -19,7 +19,7 @@ use metrics::{Gauge, Histogram};
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
-use tercet_common::sync::JournalMark;
+use tercet_common::sync::HighWaterMark;
 use tercet_common::{
     Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx, metrics as m,
 };
@@ -72,13 +72,13 @@ pub trait Events: Send + Sync + 'static {
     /// Replies of one batch, in the order of arrival. Ids are those given to [`Link::push`].
     fn replies(&self, worker: WorkerIx, replies: Vec<(u64, ReplicaReply)>);
     /// The worker is still working on requests.
-    fn sign_of_life(&self, worker: WorkerIx);
+    fn keepalive(&self, worker: WorkerIx);
     /// Everything that was pushed and not answered is lost.
     fn lost(&self, worker: WorkerIx);
     /// Whether the worker may be asked.
     fn available(&self, worker: WorkerIx, available: bool);
-    /// Reports the worker's last journal mark when the link ends.
-    fn left(&self, last: JournalMark);
+    /// Reports the worker's last high-water mark when the link ends.
+    fn left(&self, last: HighWaterMark);
 }
 
 #[derive(Default)]
@@ -355,7 +355,7 @@ impl Link {
         let journal_seq = self.journal_seq.swap(0, Ordering::Relaxed);
         if journal_seq > 0 {
             let (worker, uuid) = (self.id.clone(), target.uuid.clone());
-            events.left(JournalMark { worker, uuid, boot_generation: target.boot_generation, journal_seq });
+            events.left(HighWaterMark { worker, uuid, boot_generation: target.boot_generation, journal_seq });
         }
         *self.channel.lock() = None;
         if self.connected.swap(false, Ordering::SeqCst) {
@@ -448,7 +448,7 @@ impl Link {
             self.silent.store(false, Ordering::Relaxed);
             self.journal_seq.fetch_max(batch.journal_seq, Ordering::Relaxed);
             if batch.replies.is_empty() {
-                events.sign_of_life(self.worker);
+                events.keepalive(self.worker);
                 continue;
             }
             let mut replies = Vec::with_capacity(batch.replies.len());
@@ -549,12 +549,12 @@ mod tests {
     }
 
     impl Events for Slow {
-        fn sign_of_life(&self, _: WorkerIx) {}
+        fn keepalive(&self, _: WorkerIx) {}
         fn replies(&self, _: WorkerIx, _: Vec<(u64, ReplicaReply)>) {}
 
         fn lost(&self, _: WorkerIx) {}
 
-        fn left(&self, _: JournalMark) {}
+        fn left(&self, _: HighWaterMark) {}
 
         fn available(&self, _: WorkerIx, available: bool) {
             if available {

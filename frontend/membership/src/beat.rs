@@ -43,7 +43,7 @@ pub struct Identity {
 /// A worker's report of its own health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Report {
-    /// The commit probe for this heartbeat succeeded.
+    /// The test commit for this heartbeat succeeded.
     pub database_commits: bool,
     pub commit_micros: u64,
     /// How long the probe has been running, if it has neither succeeded nor failed yet.

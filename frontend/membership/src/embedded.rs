@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::ring_proposer::Progress;
-use tercet_common::sync::JournalMark;
+use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, RingConfig, metrics};
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
@@ -173,7 +173,7 @@ impl Embedded {
         match (taken, error) {
             (Taken::Void, _) | (Taken::Noted, None) => {}
             (Taken::Renewed(uuid), _) => {
-                let JournalMark { uuid: was, boot_generation, journal_seq, .. } = worker;
+                let HighWaterMark { uuid: was, boot_generation, journal_seq, .. } = worker;
                 tracing::warn!(worker = %id, was, uuid, boot_generation, journal_seq,
                     "worker has lost acknowledged data and has taken a new identity");
                 self.shared.change(|members, _, _| members.renewed(worker));

@@ -47,7 +47,7 @@ pub use service::check_secret;
 use shared::Shared;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::detector::{DetectorConfig, DetectorError};
-use tercet_common::sync::JournalMark;
+use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError};
 use tercet_config::Config;
 use tercet_os::net::TcpListener;
@@ -122,7 +122,7 @@ pub struct Timing {
     pub witness_grace: Duration,
     /// The deadline of one call to a worker, connection included.
     pub call_timeout: Duration,
-    /// How often workers are sent each other's journal marks.
+    /// How often workers are sent each other's high-water marks.
     pub remind_interval: Duration,
     /// How often the failure detector is polled.
     pub tick: Duration,
@@ -246,7 +246,7 @@ impl MembershipHandle {
     }
 
     /// A link to a worker has ended: see [`Members::answered`].
-    pub fn answered(&self, last: JournalMark) {
+    pub fn answered(&self, last: HighWaterMark) {
         self.shared.change(|members, _, _| members.answered(last));
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tercet_common::detector::{Detector, DetectorConfig, Transition, Verdict};
 use tercet_common::ring_proposer::Voter;
-use tercet_common::sync::JournalMark;
+use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, RingConfig, UnixMillis, WorkerId};
 
 use super::beat::{Beat, Identity, Report};
@@ -162,22 +162,22 @@ impl Entry {
     }
 
     /// Whether the mark comes from this boot of the worker.
-    fn is_start(&self, mark: &JournalMark) -> bool {
+    fn is_start(&self, mark: &HighWaterMark) -> bool {
         let Identity { uuid, boot_generation } = &self.beat.identity;
         *uuid == mark.uuid && *boot_generation == mark.boot_generation
     }
 
-    fn mark(&self) -> JournalMark {
+    fn mark(&self) -> HighWaterMark {
         let Voter { id: worker, uuid } = self.voter();
         let (boot_generation, journal_seq) = (self.beat.identity.boot_generation, self.beat.journal_seq);
-        JournalMark { worker, uuid, boot_generation, journal_seq }
+        HighWaterMark { worker, uuid, boot_generation, journal_seq }
     }
 }
 
 /// A registered worker, as the ring manager sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registered {
-    pub mark: JournalMark,
+    pub mark: HighWaterMark,
     /// The journal seq that it started with.
     pub opened_journal_seq: u64,
     /// The highest journal seq in its replies to this frontend before this boot, or 0.
@@ -220,8 +220,8 @@ pub struct Members {
     /// Whether `ring` is in force, rather than taken from the settings.
     in_force: bool,
     workers: BTreeMap<WorkerId, Entry>,
-    /// The journal mark in each worker's last reply before its link ended.
-    answered: BTreeMap<WorkerId, JournalMark>,
+    /// The high-water mark in each worker's last reply before its link ended.
+    answered: BTreeMap<WorkerId, HighWaterMark>,
     sessions: u64,
 }
 
@@ -311,10 +311,10 @@ impl Members {
     }
 
     /// Members always fit. To fit another spare, evicts the dead one that has been silent longest.
-    fn free_slot(&mut self, newcomer: &WorkerId, now: Duration) -> Result<(), RegisterError> {
+    fn free_slot(&mut self, joining: &WorkerId, now: Duration) -> Result<(), RegisterError> {
         let spares = |id: &&WorkerId| self.ring.index_of(id).is_none();
         let capacity = WORKERS_MAX - self.ring.members.len();
-        if self.ring.index_of(newcomer).is_some() || self.workers.keys().filter(spares).count() < capacity {
+        if self.ring.index_of(joining).is_some() || self.workers.keys().filter(spares).count() < capacity {
             return Ok(());
         }
         let dead = |id: &&WorkerId| self.detector.verdict(id, now) == Verdict::Dead;
@@ -347,7 +347,7 @@ impl Members {
 
     /// Records findings about one boot of a worker. Returns `false` if they are not new, or if the
     /// worker has restarted since.
-    pub fn found(&mut self, of: &JournalMark, findings: Findings) -> bool {
+    pub fn found(&mut self, of: &HighWaterMark, findings: Findings) -> bool {
         let Some(entry) = self.workers.get_mut(&of.worker).filter(|entry| entry.is_start(of)) else {
             return false;
         };
@@ -370,15 +370,15 @@ impl Members {
     }
 
     /// Records that the worker has given up the identity `was` and will register with a new one.
-    pub fn renewed(&mut self, was: &JournalMark) {
+    pub fn renewed(&mut self, was: &HighWaterMark) {
         if let Some(entry) = self.workers.get_mut(&was.worker).filter(|entry| entry.is_start(was)) {
             entry.renewed = true;
         }
     }
 
-    /// Records the journal mark of a worker's last reply when its link ends. Heartbeats lag behind
+    /// Records the high-water mark of a worker's last reply when its link ends. Heartbeats lag behind
     /// replies, and a worker that crashes sends no final one.
-    pub fn answered(&mut self, last: JournalMark) {
+    pub fn answered(&mut self, last: HighWaterMark) {
         let known = self.answered.get(&last.worker);
         if known.is_none_or(|known| known.uuid != last.uuid || known.journal_seq < last.journal_seq) {
             self.answered.insert(last.worker.clone(), last);
@@ -473,8 +473,8 @@ mod tests {
         Members::new(DetectorConfig::default(), Arc::new(config))
     }
 
-    fn start(worker: &str, uuid: &str, boot_generation: u64) -> JournalMark {
-        JournalMark { worker: id(worker), uuid: uuid.to_owned(), boot_generation, journal_seq: 0 }
+    fn start(worker: &str, uuid: &str, boot_generation: u64) -> HighWaterMark {
+        HighWaterMark { worker: id(worker), uuid: uuid.to_owned(), boot_generation, journal_seq: 0 }
     }
 
     impl Members {
@@ -520,11 +520,11 @@ mod tests {
         let mut members = members();
         let answered = |members: &Members| members.registered()[0].answered_journal_seq;
         members.registers("w1", "a", 1, 0).unwrap();
-        members.answered(JournalMark { journal_seq: 70, ..start("w1", "a", 1) });
+        members.answered(HighWaterMark { journal_seq: 70, ..start("w1", "a", 1) });
         assert_eq!(answered(&members), 0, "a link may end though the worker goes on");
         members.registers("w1", "a", 2, 1).unwrap();
         assert_eq!(answered(&members), 70);
-        members.answered(JournalMark { journal_seq: 60, ..start("w1", "a", 2) });
+        members.answered(HighWaterMark { journal_seq: 60, ..start("w1", "a", 2) });
         assert_eq!(answered(&members), 70, "the most counts");
         members.renewed(&start("w1", "a", 2));
         members.registers("w1", "b", 1, 2).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_common::ring_register::{Ask, RegisterState};
-use tercet_common::sync::{JournalMark, RecoveryNotes};
+use tercet_common::sync::{HighWaterMark, PeerProgress};
 use tercet_config::Secret;
 use tercet_proto::convert::{WireError, ask_to_wire};
 use tercet_proto::v1::replica_client::ReplicaClient;
@@ -63,15 +63,19 @@ impl Peers {
         Ok(reply.worker_uuid)
     }
 
-    /// Fetches the journal marks that the worker has stored about the others.
-    pub(super) async fn recall(&self, to: &Registered) -> Result<Vec<JournalMark>, Status> {
+    /// Fetches the high-water marks that the worker has stored about the others.
+    pub(super) async fn recall(&self, to: &Registered) -> Result<Vec<HighWaterMark>, Status> {
         let request = v1::RecallRequest { cluster_id: self.cluster_id.clone() };
         let reply = self.call(to, request, |mut client, r| async move { client.recall(r).await }).await?;
-        Ok(RecoveryNotes::try_from(reply).map_err(unusable)?.witnesses)
+        Ok(PeerProgress::try_from(reply).map_err(unusable)?.witnesses)
     }
 
-    pub(super) async fn remember(&self, to: &Registered, witnesses: Vec<JournalMark>) -> Result<(), Status> {
-        let memory = RecoveryNotes { witnesses, ..RecoveryNotes::default() };
+    pub(super) async fn remember(
+        &self,
+        to: &Registered,
+        witnesses: Vec<HighWaterMark>,
+    ) -> Result<(), Status> {
+        let memory = PeerProgress { witnesses, ..PeerProgress::default() };
         let request =
             v1::RememberRequest { cluster_id: self.cluster_id.clone(), memory: Some(memory.into()) };
         self.call(to, request, |mut client, r| async move { client.remember(r).await }).await?;

@@ -17,7 +17,7 @@
 //! [`Waits::witness`] for a missing witness. That equals the heartbeat timeout, so a worker that is
 //! missing at startup is treated like any other failed worker.
 //!
-//! **Reminders** pass each member's journal mark on to the other members, so that lost data can be
+//! **Reminders** pass each member's high-water mark on to the other members, so that lost data can be
 //! detected after a crash (see [`super::witnesses`]). Each [`RingManager::remind`] causes one call per
 //! member, with only the marks that changed.
 
@@ -28,7 +28,7 @@ use std::time::Duration;
 use tercet_common::backoff::{Backoff, BackoffPolicy};
 use tercet_common::ring_proposer::{Progress, Proposer, StaleProposal, Voter};
 use tercet_common::ring_register::{self, Ask, RegisterState};
-use tercet_common::sync::JournalMark;
+use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, Incarnation, RingConfig, WorkerId};
 
 use super::members::{Findings, Registered, Standing};
@@ -56,12 +56,12 @@ pub struct Waits {
 pub enum Call {
     /// A step of the ring register.
     Decide(Ask),
-    /// Asks for the journal marks that the worker has stored about the others.
+    /// Asks for the high-water marks that the worker has stored about the others.
     Recall,
     /// Tells a worker that has lost data to take a new identity.
     Renew,
-    /// Asks the worker to store these journal marks of other workers.
-    Remember(Vec<JournalMark>),
+    /// Asks the worker to store these high-water marks of other workers.
+    Remember(Vec<HighWaterMark>),
 }
 
 /// The kind of a [`Call`]. At most one of each kind is in flight per worker.
@@ -92,10 +92,10 @@ impl Call {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     State(RegisterState),
-    Marks(Vec<JournalMark>),
+    Marks(Vec<HighWaterMark>),
     /// The worker has taken this new identity.
     NewUuid(String),
-    /// The worker has stored the journal marks.
+    /// The worker has stored the high-water marks.
     Remembered,
 }
 
@@ -141,9 +141,9 @@ struct Known {
     /// The inputs of the last judgement: heartbeat count, standing, and answered journal seq.
     judged: Option<(u64, Standing, u64)>,
     attempts: [Option<Attempt>; Kind::ALL.len()],
-    /// Whether a reminder is due, and the journal marks that the worker already has.
+    /// Whether a reminder is due, and the high-water marks that the worker already has.
     remind: bool,
-    told: BTreeMap<WorkerId, JournalMark>,
+    told: BTreeMap<WorkerId, HighWaterMark>,
 }
 
 impl Known {
@@ -162,7 +162,7 @@ impl Known {
     }
 
     fn is_same_start(&self, worker: &Registered) -> bool {
-        let JournalMark { uuid, boot_generation, .. } = &worker.mark;
+        let HighWaterMark { uuid, boot_generation, .. } = &worker.mark;
         self.voter.uuid == *uuid && self.boot_generation == *boot_generation
     }
 
@@ -206,9 +206,9 @@ impl Known {
         self.remind &= kind != Kind::Remember;
     }
 
-    /// The changed journal marks to send to this worker, if a reminder is due. Only voting members
+    /// The changed high-water marks to send to this worker, if a reminder is due. Only voting members
     /// are included, because only they have made promises.
-    fn reminder(&mut self, standing: Standing, workers: &[Registered]) -> Option<Vec<JournalMark>> {
+    fn reminder(&mut self, standing: Standing, workers: &[Registered]) -> Option<Vec<HighWaterMark>> {
         if !self.remind || standing != Standing::Member {
             return None;
         }

@@ -56,7 +56,7 @@ async fn frontend(workers: &[&str]) -> MembershipHandle {
     start_with(&config(workers), Incarnation(7), timing(), Routes::default()).await.unwrap()
 }
 
-/// Stores the ring register and recovery notes, like the real Replica service.
+/// Stores the ring register and peer progress, like the real Replica service.
 #[derive(Default)]
 struct FakeReplica {
     register: Mutex<RegisterState>,

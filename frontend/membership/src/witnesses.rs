@@ -2,7 +2,7 @@
 //! commit that was not durable.
 //!
 //! Each start raises a worker's boot generation, and each commit its journal seq. The frontend
-//! reads this *journal mark* from heartbeats and passes it to the other workers, the *witnesses*,
+//! reads this *high-water mark* from heartbeats and passes it to the other workers, the *witnesses*,
 //! which store it. A worker that returns with a lower mark than any witness has is *lost*: it has
 //! forgotten promises and must not vote under its old identity. See `docs/protocol.md#lost-data`.
 //!
@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 
 use tercet_common::quorum::majority;
 use tercet_common::ring_proposer::Voter;
-use tercet_common::sync::JournalMark;
+use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, RingConfig, WorkerId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -60,7 +60,7 @@ const IDENTITIES_MAX: usize = 64 * super::members::WORKERS_MAX;
 /// already have been in flight.
 const BEATS_DOUBTED: u64 = 2;
 
-/// The highest known journal mark of one uuid.
+/// The highest known high-water mark of one uuid.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reached {
     boot_generation: u64,
@@ -70,7 +70,7 @@ struct Reached {
 /// A worker's claim in its heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
-    pub now: &'a JournalMark,
+    pub now: &'a HighWaterMark,
     /// The journal seq at the start of this boot.
     pub opened_journal_seq: u64,
     /// The highest journal seq in its replies to this frontend during earlier boots.
@@ -103,7 +103,7 @@ struct LastSeen {
     is_ours_alone: bool,
 }
 
-/// The known journal marks. Workers are judged at every heartbeat, so marks are merged as they
+/// The known high-water marks. Workers are judged at every heartbeat, so marks are merged as they
 /// arrive.
 #[derive(Debug, Default)]
 pub struct Witnesses {
@@ -170,11 +170,11 @@ impl Witnesses {
     }
 
     /// Records a witness's answer. Unsolicited answers are ignored.
-    pub fn recalled(&mut self, by: &Voter, witnesses: Vec<JournalMark>) {
+    pub fn recalled(&mut self, by: &Voter, witnesses: Vec<HighWaterMark>) {
         let Some(asked) = self.asked.get_mut(by) else { return };
         (asked.answered, asked.again) = (Some(asked.last), false);
         self.members_asked = None;
-        for JournalMark { worker, uuid, boot_generation, journal_seq } in witnesses {
+        for HighWaterMark { worker, uuid, boot_generation, journal_seq } in witnesses {
             let known = self.told.get_mut(&worker).and_then(|told| told.get_mut(&uuid));
             let reached = match known {
                 Some(known) => known,
@@ -205,8 +205,8 @@ impl Witnesses {
         all - own.filter_map(answered).filter(|asked| *asked >= since).count()
     }
 
-    /// Records the journal mark of a voting worker.
-    pub fn saw(&mut self, mark: &JournalMark, is_ours_alone: bool) {
+    /// Records the high-water mark of a voting worker.
+    pub fn saw(&mut self, mark: &HighWaterMark, is_ours_alone: bool) {
         let fresh = || LastSeen { uuid: mark.uuid.clone(), reached: Reached::default(), is_ours_alone };
         let seen = self.seen.entry(mark.worker.clone()).or_insert_with(fresh);
         if seen.uuid != mark.uuid {
@@ -296,23 +296,23 @@ mod tests {
         RingConfig::new("c", Epoch(1), REPLICAS, ["w1", "w2", "w3"].map(member).to_vec()).unwrap()
     }
 
-    fn mark(id: &str, boot_generation: u64, journal_seq: u64) -> JournalMark {
+    fn mark(id: &str, boot_generation: u64, journal_seq: u64) -> HighWaterMark {
         let Voter { id: worker, uuid } = voter(id);
-        JournalMark { worker, uuid, boot_generation, journal_seq }
+        HighWaterMark { worker, uuid, boot_generation, journal_seq }
     }
 
     /// The claim of a worker with several frontends.
-    fn claim(now: &JournalMark, opened_journal_seq: u64, beats: u64) -> Claim<'_> {
+    fn claim(now: &HighWaterMark, opened_journal_seq: u64, beats: u64) -> Claim<'_> {
         Claim { now, opened_journal_seq, answered_journal_seq: 0, beats, is_ours_alone: false }
     }
 
     /// Judges a worker that has committed nothing since it started.
-    fn judge(witnesses: &mut Witnesses, now: &JournalMark, config: Option<&RingConfig>) -> Soundness {
+    fn judge(witnesses: &mut Witnesses, now: &HighWaterMark, config: Option<&RingConfig>) -> Soundness {
         witnesses.judge(claim(now, now.journal_seq, 0), config)
     }
 
     /// Asks a worker what it remembers.
-    fn recall(witnesses: &mut Witnesses, by: &str, memory: Vec<JournalMark>) {
+    fn recall(witnesses: &mut Witnesses, by: &str, memory: Vec<HighWaterMark>) {
         witnesses.asks(voter(by));
         witnesses.recalled(&voter(by), memory);
     }
@@ -415,7 +415,7 @@ mod tests {
         let older = [0, 1, 2].map(|nth| witnesses.judge(claim(&mark("w1", 4, 50), 50, nth), Some(&config)));
         assert_eq!(older, [Soundness::Open, Soundness::Open, Soundness::Lost]);
         assert_eq!(judge(&mut witnesses, &mark("w1", 6, 50), Some(&config)), Soundness::Sound);
-        let other = JournalMark { uuid: "fresh".to_owned(), ..mark("w1", 1, 0) };
+        let other = HighWaterMark { uuid: "fresh".to_owned(), ..mark("w1", 1, 0) };
         assert_eq!(
             judge(&mut witnesses, &other, Some(&config)),
             Soundness::Sound,
@@ -516,7 +516,7 @@ mod tests {
         config.members[0].uuid.clear();
         recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
         recall(&mut witnesses, "w3", vec![]);
-        let other = JournalMark { uuid: "fresh".to_owned(), ..mark("w1", 1, 0) };
+        let other = HighWaterMark { uuid: "fresh".to_owned(), ..mark("w1", 1, 0) };
         assert_eq!(judge(&mut witnesses, &other, Some(&config)), Soundness::Other);
         assert_eq!(judge(&mut witnesses, &mark("w1", 6, 50), Some(&config)), Soundness::Sound);
     }

@@ -14,10 +14,10 @@ use tercet_session::gateway::Gateway;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::errand::{Arrival, MISDIRECTED};
 use super::observe::Outcome;
 use super::problem::{Kind, Problem};
 use super::routes::commands_router;
+use super::subrequest::{Arrival, MISDIRECTED};
 use super::{App, help, router, upstash};
 
 /// An extension of requests that another frontend has received.
@@ -49,10 +49,10 @@ impl Api {
         response
     }
 
-    /// An errand that was refused because its shard is leaving counts as misdirected.
-    pub async fn run_errand(&self, mut request: Request, arrival: Arrival) -> Response {
-        let router = if arrival.errand.has_commands { &self.commands } else { &self.router };
-        let leaving = arrival.visit.as_ref().map(|visit| visit.shard.leaving.clone());
+    /// A subrequest that was refused because its shard is leaving counts as misdirected.
+    pub async fn run_subrequest(&self, mut request: Request, arrival: Arrival) -> Response {
+        let router = if arrival.subrequest.has_commands { &self.commands } else { &self.router };
+        let leaving = arrival.guard.as_ref().map(|guard| guard.shard.leaving.clone());
         let arrival = Arc::new(arrival);
         request.extensions_mut().insert(arrival.clone());
         let Ok(response) = router.clone().oneshot(request).await;

@@ -13,7 +13,7 @@ use http::request::Parts;
 use smallvec::SmallVec;
 use tercet_common::{DataType, Database, Key, Row};
 use tercet_coordinator::receipts::CommandId;
-use tercet_coordinator::shards::Visit;
+use tercet_coordinator::shards::ShardGuard;
 use tercet_coordinator::{Coordinator, Loading, OpError};
 use tercet_session::acl::{Account, Denial, log};
 use tercet_session::clients::Peer;
@@ -23,9 +23,9 @@ use tokio::sync::Semaphore;
 
 use super::App;
 use super::body::{self, Received};
-use super::errand::Arrival;
 use super::idempotency::{Idempotency, digest};
 use super::problem::{Kind, Problem};
+use super::subrequest::Arrival;
 
 /// Stands for every HTTP client in ACL LOG.
 pub(super) const CLIENT_INFO: &str = "addr=rest:0";
@@ -44,7 +44,7 @@ pub(super) struct Caller {
     pub(super) app: Arc<App>,
     pub(super) identity: Identity,
     pub(super) idempotency: Option<Idempotency>,
-    /// Present if the request is an errand. Its shard cannot move while a clone of this lives.
+    /// Present if the request is a subrequest. Its shard cannot move while a clone of this lives.
     pub(super) arrival: Option<Arc<Arrival>>,
 }
 
@@ -71,22 +71,22 @@ impl FromRequestParts<Arc<App>> for Caller {
 }
 
 impl Caller {
-    pub(super) fn visit(&self) -> Option<&Visit> {
-        self.arrival.as_ref()?.visit.as_ref()
+    pub(super) fn guard(&self) -> Option<&ShardGuard> {
+        self.arrival.as_ref()?.guard.as_ref()
     }
 
     /// That of the request's shard.
     pub(super) fn coordinator(&self) -> &Coordinator {
-        self.visit().map_or(&self.app.coordinator, Visit::coordinator)
+        self.guard().map_or(&self.app.coordinator, ShardGuard::coordinator)
     }
 
     pub(super) fn is_shard_leaving(&self) -> bool {
-        self.visit().is_some_and(|visit| visit.shard.leaving.is_cancelled())
+        self.guard().is_some_and(|guard| guard.shard.leaving.is_cancelled())
     }
 
     /// Lets the shard move, for an answer without end. The future is ready when it does.
-    pub(super) fn end_visit(&mut self) -> impl Future<Output = ()> + use<> {
-        let leaving = self.visit().map(|visit| visit.shard.leaving.clone()).unwrap_or_default();
+    pub(super) fn drop_guard(&mut self) -> impl Future<Output = ()> + use<> {
+        let leaving = self.guard().map(|guard| guard.shard.leaving.clone()).unwrap_or_default();
         self.arrival = None;
         leaving.cancelled_owned()
     }
@@ -97,8 +97,8 @@ impl Caller {
         &self,
         work: impl Future<Output = Result<T, OpError>>,
     ) -> Result<T, OpError> {
-        let Some(visit) = self.visit() else { return work.await };
-        visit.shard.leaving.run_until_cancelled(work).await.unwrap_or(Err(OpError::MOVING))
+        let Some(guard) = self.guard() else { return work.await };
+        guard.shard.leaving.run_until_cancelled(work).await.unwrap_or(Err(OpError::MOVING))
     }
 
     /// A body that is one value.
@@ -140,7 +140,7 @@ impl Caller {
         let peer =
             Peer { remote: "rest:0".to_owned(), local: "rest:0".to_owned(), fd: -1, ..Peer::default() };
         Exchange::new(&self.app.gateway, peer, self.identity.account.clone(), database)
-            .within(self.visit().cloned())
+            .within(self.guard().cloned())
     }
 
     /// Waits until the dispatcher would start `command` with a value of this size.

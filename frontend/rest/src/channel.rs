@@ -10,8 +10,8 @@ use tercet_session::budget::{Budget, Reserved, reply_bytes};
 use tercet_session::exchange::Exchange;
 
 use super::caller::Caller;
-use super::errand::Arrival;
 use super::problem::{Kind, Problem};
+use super::subrequest::Arrival;
 
 /// Larger replies are converted on another thread, so that other clients do not wait for it.
 const INLINE_BYTES_MAX: usize = 1024 * 1024;

@@ -16,7 +16,6 @@ mod caller;
 mod channel;
 mod collection;
 mod condition;
-pub mod errand;
 mod frontends;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -39,6 +38,7 @@ mod server;
 mod socket;
 mod spread;
 mod sse;
+pub mod subrequest;
 mod traced;
 mod upstash;
 mod v1;

@@ -10,16 +10,16 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, delete, get, post, put};
 use http::{HeaderValue, header};
-use tercet_coordinator::shards::Visit;
+use tercet_coordinator::shards::ShardGuard;
 use tercet_coordinator::{Loading, OpError};
 use tercet_session::acl::DIAGNOSTIC_WAIT;
 use tercet_session::freshness::{Cached, LEASE};
 use tercet_session::gateway::Gateway;
 
 use super::access::is_diagnostic;
-use super::errand::{Arrival, Courier};
 use super::observe::{Endpoint, Outcome};
 use super::problem::{Kind, Problem};
+use super::subrequest::{Arrival, Forwarder};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
 use super::{App, frontends, help, kv, listing, openapi, page, scrub, spread, upstash, workers};
@@ -104,10 +104,10 @@ pub(super) fn router(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
-/// For errands that hold Redis commands.
+/// For subrequests that hold Redis commands.
 pub(super) fn commands_router(app: Arc<App>) -> Router {
     let gated = from_fn_with_state((app.clone(), Endpoint::Upstash), gate);
-    Router::new().fallback(upstash::errand::run.layer(gated)).with_state(app)
+    Router::new().fallback(upstash::subrequest::run.layer(gated)).with_state(app)
 }
 
 /// The one place that every request goes through: it is measured, and admitted or not.
@@ -118,20 +118,20 @@ async fn gate(
 ) -> Response {
     let mut observation = app.requests.start(endpoint);
     app.access.prepare(endpoint).await;
-    let visit = request.extensions().get::<Arc<Arrival>>().and_then(|arrival| arrival.visit.clone());
-    let is_passed_on = request.extensions().get::<Arc<dyn Courier>>().is_some();
-    let confirmed = match confirm_users(&app.gateway, endpoint, visit).await {
-        // The shards have been merged, and their successor admits the request's errands.
+    let guard = request.extensions().get::<Arc<Arrival>>().and_then(|arrival| arrival.guard.clone());
+    let is_passed_on = request.extensions().get::<Arc<dyn Forwarder>>().is_some();
+    let confirmed = match confirm_users(&app.gateway, endpoint, guard).await {
+        // The shards have been merged, and their successor admits the request's subrequests.
         Err(_) if is_passed_on && app.gateway.failover.is_leaving() => Ok(()),
         confirmed => confirmed.map_err(Problem::from),
     };
     let mut response = match confirmed.and_then(|()| app.access.admit(endpoint, &request)) {
         Ok(identity) => {
             request.extensions_mut().insert(identity);
-            match request.extensions_mut().remove::<Arc<dyn Courier>>() {
-                Some(courier) if spread::takes(endpoint, &request) => {
-                    let served = Box::pin(spread::serve(&app, courier, endpoint, request, next)).await;
-                    // Errands are counted where they run.
+            match request.extensions_mut().remove::<Arc<dyn Forwarder>>() {
+                Some(forwarder) if spread::takes(endpoint, &request) => {
+                    let served = Box::pin(spread::serve(&app, forwarder, endpoint, request, next)).await;
+                    // Subrequests are counted where they run.
                     observation.is_counted = served.is_err();
                     served.unwrap_or_else(|problem| refuse(endpoint, problem))
                 }
@@ -150,22 +150,22 @@ async fn gate(
 async fn confirm_users(
     gateway: &Arc<Gateway>,
     endpoint: Endpoint,
-    visit: Option<Visit>,
+    guard: Option<ShardGuard>,
 ) -> Result<(), OpError> {
     use Endpoint as E;
     if !gateway.freshness.is_shared() || !gateway.users.is_loaded() || endpoint.is_open() {
         return Ok(());
     }
     let confirm = |since| gateway.confirm(Cached::Users, since);
-    let confirmed = match (endpoint, visit) {
+    let confirmed = match (endpoint, guard) {
         _ if is_diagnostic(endpoint) => {
             let _ = tokio::time::timeout(DIAGNOSTIC_WAIT, confirm(Instant::now() - LEASE)).await;
             return Ok(());
         }
-        (_, Some(visit)) => visit
+        (_, Some(guard)) => guard
             .shard
             .leaving
-            .run_until_cancelled(confirm(visit.shard.serving_since))
+            .run_until_cancelled(confirm(guard.shard.serving_since))
             .await
             .ok_or(OpError::MOVING)?,
         (E::Get | E::Put | E::Delete | E::Batch | E::Elements | E::KvGet | E::KvPut | E::KvDelete, None) => {

@@ -20,7 +20,7 @@ pub(super) async fn scrub(mut caller: Caller, target: Uri) -> Result<Response, P
     let (partition, coordinator) = (partition(&target)?, caller.coordinator().clone());
     let state = tokio::select! {
         state = coordinator.scrub(partition) => state,
-        () = caller.end_visit() => ScrubState::Running,
+        () = caller.drop_guard() => ScrubState::Running,
     };
     let status = if matches!(state, ScrubState::Done(_)) { StatusCode::OK } else { StatusCode::ACCEPTED };
     Ok((status, Json(state)).into_response())

@@ -1,6 +1,6 @@
-//! Serves a client's request in a cluster of several shards, by errands to the shards that it concerns.
+//! Serves a client's request in a cluster of several shards, by subrequests to the shards that it concerns.
 //!
-//! The body is received first. So a slow client holds up no move, and an errand can follow its shard.
+//! The body is received first. So a slow client holds up no move, and a subrequest can follow its shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use tercet_session::budget::Reserved;
 
 use super::api::{self, Forwarded};
 use super::caller::Caller;
-use super::errand::{Courier, Errand, Parcel};
 use super::headers::accepts;
 use super::observe::Endpoint;
 use super::problem::{Kind, Problem};
+use super::subrequest::{Envelope, Forwarder, Subrequest};
 use super::v1::{batch, keys, resume};
 use super::{App, listing, path, scrub, upstash};
 
@@ -32,9 +32,9 @@ const LEADER: PartitionId = PartitionId::MIN;
 /// A request at the frontend that has received it.
 pub(super) struct Spread {
     pub(super) caller: Caller,
-    pub(super) courier: Arc<dyn Courier>,
-    /// The request as one errand without a partition.
-    pub(super) whole: Parcel,
+    pub(super) forwarder: Arc<dyn Forwarder>,
+    /// The request as one subrequest without a partition.
+    pub(super) whole: Envelope,
 }
 
 /// Whether a request needs a shard.
@@ -49,14 +49,14 @@ pub(super) fn takes(endpoint: Endpoint, request: &Request) -> bool {
 /// `next` is this frontend's own handler.
 pub(super) async fn serve(
     app: &Arc<App>,
-    courier: Arc<dyn Courier>,
+    forwarder: Arc<dyn Forwarder>,
     endpoint: Endpoint,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     use Endpoint as E;
     let (head, body) = request.into_parts();
-    let mut spread = Spread::new(app, courier, head.clone()).await?;
+    let mut spread = Spread::new(app, forwarder, head.clone()).await?;
     if matches!(endpoint, E::AdminStatus | E::Workers | E::Help) {
         spread.whole.patience = STATUS_PATIENCE;
         return Ok(match spread.pass_to(Some(LEADER)).await {
@@ -92,14 +92,14 @@ pub(super) async fn serve(
 }
 
 impl Spread {
-    async fn new(app: &Arc<App>, courier: Arc<dyn Courier>, mut head: Parts) -> Result<Self, Problem> {
+    async fn new(app: &Arc<App>, forwarder: Arc<dyn Forwarder>, mut head: Parts) -> Result<Self, Problem> {
         let caller = Caller::from_request_parts(&mut head, app).await?;
-        // The errand passes a router again, which would add to the extensions of this one.
+        // The subrequest passes a router again, which would add to the extensions of this one.
         if let Some(forwarded) = std::mem::take(&mut head.extensions).remove::<Forwarded>() {
             head.extensions.insert(forwarded);
         }
-        let whole = Parcel {
-            errand: Errand::default(),
+        let whole = Envelope {
+            subrequest: Subrequest::default(),
             body: Bytes::new(),
             only_reads: api::only_reads(&head),
             may_have_written: Arc::default(),
@@ -107,46 +107,47 @@ impl Spread {
             patience: app.coordinator.shards().map(|shards| shards.patience).unwrap_or_default(),
             head,
         };
-        Ok(Self { caller, courier, whole })
+        Ok(Self { caller, forwarder, whole })
     }
 
-    pub(super) fn parcel(&self, partition: Option<PartitionId>) -> Parcel {
-        let errand = Errand { partition: partition.map(|id| id.get().into()), ..Errand::default() };
-        Parcel { errand, ..self.whole.clone() }
+    pub(super) fn envelope(&self, partition: Option<PartitionId>) -> Envelope {
+        let subrequest =
+            Subrequest { partition: partition.map(|id| id.get().into()), ..Subrequest::default() };
+        Envelope { subrequest, ..self.whole.clone() }
     }
 
     /// Sends the whole request.
     pub(super) async fn pass_to(&self, partition: Option<PartitionId>) -> Result<Response, Problem> {
-        self.send(&self.parcel(partition)).await
+        self.send(&self.envelope(partition)).await
     }
 
-    pub(super) async fn send(&self, parcel: &Parcel) -> Result<Response, Problem> {
-        self.courier.deliver(parcel).await.map_err(|error| match error {
+    pub(super) async fn send(&self, envelope: &Envelope) -> Result<Response, Problem> {
+        self.forwarder.deliver(envelope).await.map_err(|error| match error {
             OpError::Loading(_) => {
                 Problem::new(Kind::Loading, "no frontend serves the shard at the moment; nothing was done")
             }
-            _ => lost(parcel),
+            _ => lost(envelope),
         })
     }
 
-    /// Sends an errand and reads its answer, whose memory is added to `held`.
+    /// Sends a subrequest and reads its answer, whose memory is added to `held`.
     pub(super) async fn fetch(
         &self,
-        parcel: &Parcel,
+        envelope: &Envelope,
         held: &mut Reserved,
     ) -> Result<http::Response<Bytes>, Problem> {
-        let (head, mut body) = self.send(parcel).await?.into_parts();
+        let (head, mut body) = self.send(envelope).await?.into_parts();
         let mut bytes = Vec::new();
         while let Some(frame) = body.frame().await {
-            let data = frame.map_err(|_| lost(parcel))?.into_data().unwrap_or_default();
-            let kind = if parcel.only_reads { Kind::Busy } else { Kind::Uncertain };
+            let data = frame.map_err(|_| lost(envelope))?.into_data().unwrap_or_default();
+            let kind = if envelope.only_reads { Kind::Busy } else { Kind::Uncertain };
             held.add(&self.caller.app.gateway.memory, data.len())
                 .map_err(|_| Problem::new(kind, "the answer is too large"))?;
             bytes.extend_from_slice(&data);
         }
         match head.status.is_success() {
             true => Ok(http::Response::from_parts(head, bytes.into())),
-            false => Err(Problem::of_document(&bytes).unwrap_or_else(|| lost(parcel))),
+            false => Err(Problem::of_document(&bytes).unwrap_or_else(|| lost(envelope))),
         }
     }
 
@@ -166,8 +167,8 @@ impl Spread {
     }
 }
 
-/// The problem of an errand without a usable answer.
-pub(super) fn lost(parcel: &Parcel) -> Problem {
-    let kind = if parcel.only_reads { Kind::ReadUnavailable } else { Kind::Uncertain };
+/// The problem of a subrequest without a usable answer.
+pub(super) fn lost(envelope: &Envelope) -> Problem {
+    let kind = if envelope.only_reads { Kind::ReadUnavailable } else { Kind::Uncertain };
     Problem::new(kind, "the shard's frontend was lost before it answered")
 }

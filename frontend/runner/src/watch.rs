@@ -21,7 +21,7 @@ pub struct Watched {
     version: Option<Arc<Row>>,
 }
 
-/// Begins to watch keys. This needs no proof that the frontend is active, since EXEC gives one.
+/// Begins to watch keys. This needs no read-index check, since EXEC makes one.
 pub async fn watch(coordinator: &Coordinator, keys: Vec<Key>) -> Result<Vec<Watched>, OpError> {
     let locked = coordinator.lock(keys, Need::Outline, Intent::Write).await?;
     let watched = |(key, row): (&Key, &Option<Arc<Row>>)| Watched {

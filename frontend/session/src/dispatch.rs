@@ -471,7 +471,7 @@ impl Dispatcher {
 }
 
 fn coordinator_of<'a>(gateway: &'a Gateway, stay: Option<&'a Stay>) -> &'a Coordinator {
-    stay.map_or(&gateway.coordinator, |stay| stay.visit.coordinator())
+    stay.map_or(&gateway.coordinator, |stay| stay.guard.coordinator())
 }
 
 /// Starts a call that may block. In a shard, it may have to be started again.

@@ -14,7 +14,7 @@ use tercet_common::Database;
 use tercet_coordinator::OpError;
 use tercet_coordinator::hub::inbox::Push;
 use tercet_coordinator::receipts::CommandId;
-use tercet_coordinator::shards::Visit;
+use tercet_coordinator::shards::ShardGuard;
 use tercet_runner::Failure;
 use tokio::time::Sleep;
 
@@ -67,9 +67,9 @@ impl Exchange {
         }
     }
 
-    /// Runs all commands in the shard of this visit, so that none is redirected.
-    pub fn within(mut self, visit: Option<Visit>) -> Self {
-        self.dispatcher.routing.within = visit;
+    /// Runs all commands in the shard of this guard, so that none is redirected.
+    pub fn within(mut self, guard: Option<ShardGuard>) -> Self {
+        self.dispatcher.routing.within = guard;
         self
     }
 
@@ -179,7 +179,7 @@ impl Exchange {
 
     /// The move waits for this session, so no command may wait to start.
     fn is_shard_leaving(&self) -> bool {
-        self.dispatcher.routing.within.as_ref().is_some_and(|visit| visit.shard.leaving.is_cancelled())
+        self.dispatcher.routing.within.as_ref().is_some_and(|guard| guard.shard.leaving.is_cancelled())
     }
 
     /// Also has the task woken when that changes, or when a push arrives.

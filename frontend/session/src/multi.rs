@@ -89,7 +89,7 @@ impl Watching {
     /// Whether the shard of a watched key has left, even if it has come back.
     pub(super) fn has_moved(&self, map: &ShardMap) -> bool {
         let watches = self.0.lock();
-        let has_stayed = |key: &Key| matches!(map.find(key.partition()), Some(Destination::Here(visit)) if Some(visit.shard.serving_since) <= watches.since);
+        let has_stayed = |key: &Key| matches!(map.find(key.partition()), Some(Destination::Here(guard)) if Some(guard.shard.serving_since) <= watches.since);
         watches.has_changed || !watches.keys.keys().all(has_stayed)
     }
 

@@ -15,7 +15,7 @@ use tercet_common::shards::plan::Stage;
 use tercet_common::{Database, Epoch, Incarnation, RingConfig, metrics};
 use tercet_membership::MembershipHandle;
 use tercet_membership::reconciler::{self, Action, Peer, Reconciler, Situation, period};
-use tercet_proto::frontends::{Claim, Inheritance, Placement, Release, Report};
+use tercet_proto::frontends::{Claim, HandoverState, Placement, Release, Report};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,7 @@ use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, or_never,
 /// A frontend that has not polled for this long is forgotten.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// If no frontend of several shards has offered its parameters by then, all have just started.
-const INHERITANCE_TIMEOUT: Duration = Duration::from_secs(3);
+const HANDOVER_STATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the previous leader is sent the news that it has been replaced.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,7 +59,7 @@ pub(crate) struct Driver {
     /// The last hand-over, and the name of the standby that was chosen for it.
     pub(super) release: Option<(Release, String)>,
     /// For the next instance that opens.
-    pub(super) inheritance: Option<Inheritance>,
+    pub(super) handover_state: Option<HandoverState>,
     pub(super) setting_tried_at: Option<Instant>,
 }
 
@@ -92,7 +92,7 @@ impl Driver {
             proposal: None,
             placement: Placement::default(),
             release: None,
-            inheritance: None,
+            handover_state: None,
             setting_tried_at: None,
         }
     }
@@ -200,8 +200,8 @@ impl Driver {
                 upstream.hear(report, &self.shared.config);
             }
             let is_leader = self.claim.as_ref().is_some_and(|claim| claim.incarnation == id.0);
-            if report.inheritance.is_some() && (is_leader || self.inheritance.is_none()) {
-                self.inheritance.clone_from(&report.inheritance);
+            if report.handover_state.is_some() && (is_leader || self.handover_state.is_none()) {
+                self.handover_state.clone_from(&report.handover_state);
             }
         }
         self.learn(polled.as_ref().and_then(|report| report.claim.clone()))
@@ -379,8 +379,8 @@ impl Driver {
         assert!(self.held.is_empty());
         if self.instance.is_open {
             let listeners = self.instance.gateways.listeners() as u64;
-            self.inheritance =
-                Some(Inheritance { listeners, ..self.instance.inheritance(self.resp_address()) });
+            self.handover_state =
+                Some(HandoverState { listeners, ..self.instance.handover_state(self.resp_address()) });
         }
         let resharded = self.ring.as_ref().filter(|ring| ring.resharding.is_some());
         // This incarnation may have had the only shard before the split.
@@ -413,9 +413,10 @@ impl Driver {
         }
         self.ring.iter().for_each(|ring| self.update_map(ring));
         let facts = self.facts(uplink.is_some());
-        let can_inherit = self.inheritance.is_some() || self.instance.began.elapsed() >= INHERITANCE_TIMEOUT;
+        let can_inherit =
+            self.handover_state.is_some() || self.instance.began.elapsed() >= HANDOVER_STATE_TIMEOUT;
         if !self.instance.is_open && if facts.is_sharded { can_inherit } else { facts.is_open } {
-            self.instance.open(self.inheritance.take(), self.resp_address());
+            self.instance.open(self.handover_state.take(), self.resp_address());
         }
         let (verdict, gateways) = (self.clients.next(facts, now), self.instance.gateways.clone());
         let is_shared = facts.is_sharded || self.clients.knows_another || self.workers.know_another;

@@ -25,7 +25,7 @@ const HEARSAY_DELAY: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PeerStatus {
     Alive,
-    /// Alive, but most workers send it neither replies nor signs of life.
+    /// Alive, but most workers send it neither replies nor keepalives.
     CutOff,
     /// It has handed over.
     Released {

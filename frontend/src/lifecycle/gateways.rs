@@ -15,7 +15,7 @@ use tercet_coordinator::hub::Hub;
 use tercet_coordinator::shards::{Router, ShardMap, Shards};
 use tercet_coordinator::{Coordinator, eviction};
 use tercet_membership::MembershipHandle;
-use tercet_proto::frontends::Inheritance;
+use tercet_proto::frontends::HandoverState;
 use tercet_rest::api::Api;
 use tercet_runner::{Failure, reaper};
 use tercet_session::command::server::{announce_switch, changed_parameters, restore_parameter};
@@ -108,24 +108,24 @@ impl Gateways {
             .count()
     }
 
-    pub(super) fn inheritance(&self, resp_address: String) -> Inheritance {
-        Inheritance {
+    pub(super) fn handover_state(&self, resp_address: String) -> HandoverState {
+        HandoverState {
             last_client_id: self.resp.clients.last_id(),
             parameters: changed_parameters(&self.resp).collect(),
             resp_address,
             master_names: self.resp.failover.master_names(),
-            ..Inheritance::default()
+            ..HandoverState::default()
         }
     }
 
-    pub(super) fn inherit(&self, inheritance: &Inheritance) {
-        self.resp.clients.skip_ids(inheritance.last_client_id.saturating_add(CLIENT_ID_GAP));
-        self.resp.failover.await_listeners(inheritance.listeners as usize);
-        self.resp.failover.set_last_peer(&inheritance.resp_address);
-        inheritance.master_names.iter().for_each(|name| self.resp.failover.remember_master_name(name));
+    pub(super) fn inherit(&self, handover_state: &HandoverState) {
+        self.resp.clients.skip_ids(handover_state.last_client_id.saturating_add(CLIENT_ID_GAP));
+        self.resp.failover.await_listeners(handover_state.listeners as usize);
+        self.resp.failover.set_last_peer(&handover_state.resp_address);
+        handover_state.master_names.iter().for_each(|name| self.resp.failover.remember_master_name(name));
         // With several shards, clients may have been here first.
         let own: Vec<_> = changed_parameters(&self.resp).map(|(name, _)| name).collect();
-        for (name, value) in inheritance
+        for (name, value) in handover_state
             .parameters
             .iter()
             .filter(|(name, _)| self.resp.coordinator.shards().is_none() || !own.contains(name))
@@ -210,25 +210,28 @@ impl Instance {
 
     /// Takes over what the previous gateways have left, and only then starts eviction: CONFIG SET may have
     /// raised or lifted `maxmemory`.
-    pub(super) fn open(&mut self, inheritance: Option<Inheritance>, resp_address: String) {
+    pub(super) fn open(&mut self, handover_state: Option<HandoverState>, resp_address: String) {
         let gateway = self.gateways.resp.clone();
         self.is_open = true;
-        inheritance.iter().for_each(|inheritance| self.gateways.inherit(inheritance));
+        handover_state.iter().for_each(|handover_state| self.gateways.inherit(handover_state));
         self.gateways.spawn(eviction::run(gateway.coordinator.clone()));
         self.gateways.spawn(reaper::run(gateway.coordinator.clone()));
-        let Some(inheritance) = inheritance.filter(|_| self.shards().is_none()) else {
+        let Some(handover_state) = handover_state.filter(|_| self.shards().is_none()) else {
             return gateway.failover.await_listeners(0);
         };
-        self.cluster.inherit_count(&inheritance.key_counts);
+        self.cluster.inherit_count(&handover_state.key_counts);
         tokio::spawn(async move {
             sleep(LISTENERS_TIMEOUT).await;
             gateway.failover.await_listeners(0);
-            announce_switch(&gateway, &inheritance.resp_address, &resp_address);
+            announce_switch(&gateway, &handover_state.resp_address, &resp_address);
         });
     }
 
-    pub(super) fn inheritance(&self, resp_address: String) -> Inheritance {
-        Inheritance { key_counts: self.cluster.count_to_inherit(), ..self.gateways.inheritance(resp_address) }
+    pub(super) fn handover_state(&self, resp_address: String) -> HandoverState {
+        HandoverState {
+            key_counts: self.cluster.count_to_inherit(),
+            ..self.gateways.handover_state(resp_address)
+        }
     }
 
     /// Waits until the clients have moved on or closed, and cuts off those that take too long.

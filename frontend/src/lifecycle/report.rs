@@ -10,7 +10,7 @@ use tercet_common::{RingConfig, metrics};
 use tercet_membership::beat::Report as Beat;
 use tercet_membership::reconciler::Ending;
 use tercet_membership::{Health, Standing};
-use tercet_proto::frontends::{Inheritance, Phase, Placement, Release, Report};
+use tercet_proto::frontends::{HandoverState, Phase, Placement, Release, Report};
 
 use super::election::Workers;
 use super::tenure::Held;
@@ -68,14 +68,14 @@ impl Driver {
         if has_new_placement {
             *self.shared.placement.lock() = placement.cloned();
         }
-        let inheritance = match self.instance.is_open.then(|| self.instance.inheritance(self.resp_address()))
-        {
-            // The rest changes often, and every new report would bring the placement with it.
-            Some(Inheritance { parameters, resp_address, .. }) if self.is_sharded() => {
-                Some(Inheritance { parameters, resp_address, ..Inheritance::default() })
-            }
-            own => own.or_else(|| self.inheritance.clone()),
-        };
+        let handover_state =
+            match self.instance.is_open.then(|| self.instance.handover_state(self.resp_address())) {
+                // The rest changes often, and every new report would bring the placement with it.
+                Some(HandoverState { parameters, resp_address, .. }) if self.is_sharded() => {
+                    Some(HandoverState { parameters, resp_address, ..HandoverState::default() })
+                }
+                own => own.or_else(|| self.handover_state.clone()),
+            };
         // This tells a standby of 0.3.0 that the only shard has ended, though its incarnation has not.
         let split = placement.map(|_| Release { incarnation: self.me.0, successor: self.me.0 });
         let mut report = Report {
@@ -83,7 +83,7 @@ impl Driver {
             keeps_receipts: self.held.get(&Tenure::ONLY).is_some_and(|held| held.cluster.is_log_up()),
             release: split.or(self.release.as_ref().map(|(release, _)| *release)),
             ordered_shards: self.reconciler.ordered_count().unwrap_or(0) as u32,
-            inheritance,
+            handover_state,
             ..self.report()
         };
         self.shared.report.send_if_modified(|published| {

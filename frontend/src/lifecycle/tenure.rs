@@ -181,7 +181,7 @@ impl Task {
                 cluster.run_census(),
                 coordinator.keep_reclaiming(),
                 async {
-                    while cluster.delete_old_attachments(coordinator).await.is_err() {
+                    while cluster.delete_old_overflow_rows(coordinator).await.is_err() {
                         sleep(CLEANUP_RETRY).await;
                     }
                 },
@@ -213,12 +213,12 @@ impl Task {
         if endings.wait_for(Option::is_some).await.is_err() {
             return;
         }
-        let (slots, visits_ended) = (self.cluster.partitions, own.leave());
+        let (slots, guards_dropped) = (self.cluster.partitions, own.leave());
         self.enter(Stage::Leaving);
         self.gateways.resp.clients.wake_all();
         let have_ended = match self.is_only() {
             true => self.gateways.settle().await,
-            false => timeout(drain_timeout(&self.cluster.config), visits_ended).await.is_ok(),
+            false => timeout(drain_timeout(&self.cluster.config), guards_dropped).await.is_ok(),
         };
         if !have_ended {
             tracing::warn!(%slots, "handing over although some commands have not ended");

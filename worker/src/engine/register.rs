@@ -1,4 +1,4 @@
-//! Membership calls on the worker: the ring register, its identity, and its recovery notes.
+//! Membership calls on the worker: the ring register, its identity, and its peer progress.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use prost::Message;
 use tercet_common::RingConfig;
 use tercet_common::ring_register::{Ask, RegisterState};
-use tercet_common::sync::RecoveryNotes;
+use tercet_common::sync::PeerProgress;
 use tercet_proto::convert::{WireError, register_from_record};
 use tercet_proto::v1;
 use tracing::{info, warn};
@@ -138,7 +138,7 @@ impl Engine {
         Ok(uuid)
     }
 
-    pub(crate) async fn remember(self: &Arc<Self>, memory: RecoveryNotes) -> Result<(), Refused> {
+    pub(crate) async fn remember(self: &Arc<Self>, memory: PeerProgress) -> Result<(), Refused> {
         let engine = self.clone();
         to_the_end(async move {
             let _gate = engine.pass()?;
@@ -147,7 +147,7 @@ impl Engine {
         .await
     }
 
-    pub(crate) async fn recall(&self) -> Result<RecoveryNotes, Refused> {
+    pub(crate) async fn recall(&self) -> Result<PeerProgress, Refused> {
         let _gate = self.pass()?;
         Ok(self.store.recall().await?)
     }

@@ -2,7 +2,7 @@
 //!
 //! The engine pushes whatever became ready; the stream's sender takes all that is there as one
 //! batch. While the transport is busy, answers gather, so batches grow with the load. An empty
-//! batch is a *sign of life*: it tells the frontend that its requests are slow, and not lost.
+//! batch is a *keepalive*: it tells the frontend that its requests are slow, and not lost.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,11 +20,11 @@ const BACKLOG_LEN_MAX: usize = UNANSWERED_MAX;
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The assumed size of a reply without a row.
 const REPLY_WEIGHT: usize = 64;
-/// The assumed size of an entry in a digest, a journal or recovery notes.
+/// The assumed size of an entry in a digest, a journal or peer progress.
 const ENTRY_WEIGHT: usize = 64;
 
 /// Well below the frontend's `replica-timeout`.
-const SIGN_OF_LIFE_INTERVAL: Duration = Duration::from_millis(100);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 struct State {
@@ -50,7 +50,7 @@ pub(crate) struct ReplyQueue {
     ready: Notify,
     /// Wakes the one receiver, when answers have left.
     capacity: Notify,
-    /// Wakes [`Self::give_signs_of_life`].
+    /// Wakes [`Self::send_keepalives`].
     asked: Notify,
 }
 
@@ -64,12 +64,12 @@ impl ReplyQueue {
         capacity.min(requests)
     }
 
-    /// Has signs of life sent for as long as it is polled. An idle stream needs no timer.
-    pub(crate) async fn give_signs_of_life(&self) {
+    /// Has keepalives sent for as long as it is polled. An idle stream needs no timer.
+    pub(crate) async fn send_keepalives(&self) {
         loop {
             self.asked.notified().await;
             loop {
-                tokio::time::sleep(SIGN_OF_LIFE_INTERVAL).await;
+                tokio::time::sleep(KEEPALIVE_INTERVAL).await;
                 let mut state = self.state.lock();
                 if state.unanswered == 0 {
                     break;
@@ -184,7 +184,7 @@ mod tests {
         ReplicaReply::Version(Box::new(Held {
             ballot: row.ballot,
             row: Some(row),
-            floor: tercet_common::Ballot::ZERO,
+            gc_threshold: tercet_common::Ballot::ZERO,
         }))
     }
 

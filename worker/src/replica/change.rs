@@ -180,19 +180,19 @@ impl Replica {
                 let copied = copied_to.map_or(copying.copied, |end| copying.copied.max(Copied::Below(end)));
                 Some(Copying { copied, ..copying })
             }
-            Mutation::Finish { copy, floor, vector, highest } => {
+            Mutation::Finish { copy, gc_threshold, vector, highest } => {
                 let copying = begun(copy)?;
-                (sent.floor, sent.vector, sent.highest) = (floor, vector, highest);
+                (sent.gc_threshold, sent.vector, sent.highest) = (gc_threshold, vector, highest);
                 sent.copied = copying.since;
                 Some(Copying { copied: Copied::All, ..copying })
             }
-            Mutation::Collect { floor, tombstones } => {
-                (sent.floor, sent.evict) = (floor, tombstones);
+            Mutation::Collect { gc_threshold, tombstones } => {
+                (sent.gc_threshold, sent.evict) = (gc_threshold, tombstones);
                 partition.copying
             }
-            Mutation::Mend(Mending { checksums, mut discard, fence, floor, closes }) => {
+            Mutation::Mend(Mending { checksums, mut discard, fence, gc_threshold, closes }) => {
                 discard.retain(|(hash, _)| partition.is_damaged_below(*hash, fence.ballot(0)));
-                (sent.checksums, sent.evict, sent.floor) = (checksums, discard, floor);
+                (sent.checksums, sent.evict, sent.gc_threshold) = (checksums, discard, gc_threshold);
                 sent.closes_holes = closes == Some(partition.holes.generation);
                 partition.copying
             }
@@ -256,8 +256,8 @@ impl Replica {
         }
         let partition = self.partition_mut(id);
         partition.durable = partition.durable.max(sent.promise);
-        partition.floor = partition.floor.max(sent.floor);
-        partition.durable_floor = partition.durable_floor.max(sent.floor);
+        partition.gc_threshold = partition.gc_threshold.max(sent.gc_threshold);
+        partition.durable_gc_threshold = partition.durable_gc_threshold.max(sent.gc_threshold);
         partition.copied = partition.copied.max(sent.copied);
         partition.learn(sent.highest, &sent.vector);
         if sent.closes_holes {

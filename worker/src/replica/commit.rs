@@ -22,8 +22,8 @@ pub(super) struct InFlight {
     changes_ended: u64,
 }
 
-/// The handling of a write at or below the floor.
-pub(super) enum Floor {
+/// The handling of a write at or below the GC threshold.
+pub(super) enum GcThreshold {
     Write,
     Answer(ReplicaReply),
 }
@@ -53,7 +53,7 @@ impl Replica {
         self.check_capacity(weight)?;
         let partition = self.partition(row_id);
         if partition.hides(row_id.hash, row.ballot) {
-            // A newcomer must not acknowledge a row that it would hide. The copy brings the row if
+            // A joining replica must not acknowledge a row that it would hide. The copy brings the row if
             // it is needed.
             return Err(Refusal::Unavailable);
         }
@@ -63,11 +63,11 @@ impl Replica {
             return Ok(());
         }
         let mut known = true;
-        if row.ballot <= partition.floor && !mutants::on(Mutant::NoFloorCheck) {
+        if row.ballot <= partition.gc_threshold && !mutants::on(Mutant::NoFloorCheck) {
             let stored = self.cache.peek(&row_id);
             known = stored.is_some();
             if let Some(stored) = stored
-                && let Floor::Answer(reply) = self.check_floor(row_id, &row, stored.as_deref())
+                && let GcThreshold::Answer(reply) = self.check_gc_threshold(row_id, &row, stored.as_deref())
             {
                 self.answer(ticket, reply);
                 return Ok(());
@@ -77,26 +77,26 @@ impl Replica {
         if known {
             self.queue_write(row_id, row, writer);
         } else {
-            self.reads.push(row_id, Asker::FloorCheck { writer, row });
+            self.reads.push(row_id, Asker::GcThresholdCheck { writer, row });
         }
         Ok(())
     }
 
-    /// Judges a write at or below the floor by the row that is stored.
+    /// Judges a write at or below the GC threshold by the row that is stored.
     ///
     /// A write that is not above the stored row is answered at once. If it were queued, the stored
     /// tombstone might be collected first, and the write would resurrect the key. A higher write
     /// may be queued, because only exact ballots that no replica has passed are collected.
-    pub(super) fn check_floor(&self, row_id: RowId, put: &Row, stored: Option<&Row>) -> Floor {
+    pub(super) fn check_gc_threshold(&self, row_id: RowId, put: &Row, stored: Option<&Row>) -> GcThreshold {
         match stored {
             None => {
-                let floor = self.partition(row_id).floor;
-                Floor::Answer(ReplicaReply::Refused(Refusal::Floor { floor }))
+                let gc_threshold = self.partition(row_id).gc_threshold;
+                GcThreshold::Answer(ReplicaReply::Refused(Refusal::GcThreshold { gc_threshold }))
             }
             Some(stored) if stored.key == put.key && stored.ballot >= put.ballot => {
-                Floor::Answer(settled(put.ballot, stored.ballot))
+                GcThreshold::Answer(settled(put.ballot, stored.ballot))
             }
-            Some(_) => Floor::Write,
+            Some(_) => GcThreshold::Write,
         }
     }
 

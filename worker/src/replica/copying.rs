@@ -1,6 +1,6 @@
-//! The rows that a newcomer shows of a partition while it copies it.
+//! The rows that a joining replica shows of a partition while it copies it.
 //!
-//! A newcomer may have been a replica before. It may hold deleted values whose tombstones are
+//! A joining replica may have been a replica before. It may hold deleted values whose tombstones are
 //! already collected, or a flush that was never chosen. So it hides anything older than its joint
 //! epoch until the copy has passed it:
 //!
@@ -13,7 +13,7 @@
 //! copy starts over, without resending rows that are present.
 //!
 //! A **finished** copy is durable and final for its epoch. From then on a frontend, even a slow or
-//! dying one, may make the newcomer a full replica at any time. A second copy would leave the
+//! dying one, may make the joining replica a full replica at any time. A second copy would leave the
 //! partition inconsistent until it finished too, so it is refused.
 
 use tercet_common::mutants::{self, Mutant};

@@ -10,7 +10,7 @@ pub enum Role {
     /// A full replica: it has everything that it ever acknowledged.
     Replica,
     /// It is copying the partition during a ring change. Rows that it held before do not count.
-    Newcomer,
+    Joining,
 }
 
 /// A partition in the held configuration.
@@ -43,7 +43,7 @@ impl Membership {
             let row = config.assignment(partition);
             let role = match me {
                 Some(me) if row.replicas.contains(&me) => Role::Replica,
-                Some(me) if row.next.as_ref().is_some_and(|next| next.contains(&me)) => Role::Newcomer,
+                Some(me) if row.next.as_ref().is_some_and(|next| next.contains(&me)) => Role::Joining,
                 _ => Role::Stranger,
             };
             Place { epoch: row.epoch, joint: row.is_joint(), role }

@@ -23,7 +23,7 @@
 //!   partition meanwhile.
 //! - A partition is served only in the epoch that the current configuration gives it. Holding a
 //!   configuration binds like a promise of that epoch.
-//! - A newcomer shows nothing of its own from before its epoch until the copy has passed it.
+//! - A joining replica shows nothing of its own from before its epoch until the copy has passed it.
 //! - A commit with an unknown outcome closes the replica. Nothing is served until the store is
 //!   reopened, which ends any leftover transaction.
 //!
@@ -400,7 +400,7 @@ impl Replica {
         &self.membership
     }
 
-    /// Whether the worker may show this row: as a full replica, or as a newcomer whose copy has
+    /// Whether the worker may show this row: as a full replica, or as a joining replica whose copy has
     /// passed it.
     pub fn shows(&self, id: PartitionId, hash: KeyHash, ballot: Ballot) -> bool {
         self.membership.contains(id) && !self.partitions[id.index()].hides(hash, ballot)
@@ -414,7 +414,7 @@ impl Replica {
         }
     }
 
-    /// Records the outcome of a commit probe. Success ends read-only mode.
+    /// Records the outcome of a test commit. Success ends read-only mode.
     pub fn on_probe(&mut self, committed: bool) {
         self.read_only &= !committed;
     }

@@ -25,16 +25,16 @@ pub(super) struct Partition {
     /// The highest promise known to be durable.
     pub(super) durable: Promise,
     /// Binding from the moment it was seen.
-    pub(super) floor: Ballot,
-    /// The highest floor known to be durable. Only this is reported to others.
-    pub(super) durable_floor: Ballot,
+    pub(super) gc_threshold: Ballot,
+    /// The highest GC threshold known to be durable. Only this is reported to others.
+    pub(super) durable_gc_threshold: Ballot,
     /// The committed flush ballot. Read it through [`Self::flush_of`].
     pub(super) flush: Ballot,
     pub(super) flush_clock: VectorClock,
     /// The highest ballot that is committed, and its clock.
     pub(super) highest: Ballot,
     pub(super) vector: VectorClock,
-    /// Set while the worker is a newcomer.
+    /// Set while the worker is a joining replica.
     pub(super) copying: Option<Copying>,
     /// The last epoch in which a copy finished. Durable.
     pub(super) copied: Epoch,
@@ -87,8 +87,8 @@ impl Partition {
         let kept = if mutants::on(Mutant::ForgetPromises) { Promise::ZERO } else { record.promise };
         self.raise(kept, raised);
         self.durable = kept;
-        self.floor = record.floor;
-        self.durable_floor = record.floor;
+        self.gc_threshold = record.gc_threshold;
+        self.durable_gc_threshold = record.gc_threshold;
         self.flush = record.flush;
         self.flush_clock = record.flush_clock;
         self.vector = record.vector;
@@ -105,11 +105,11 @@ impl Partition {
         self.copying = self.copying.map(|copying| Copying::new(copying.since, self.copied));
     }
 
-    /// Applies a new configuration. Returns whether the worker has just become a newcomer.
+    /// Applies a new configuration. Returns whether the worker has just become a joining replica.
     pub(super) fn hold(&mut self, place: Place, raised: &mut u64) -> bool {
         self.raise(fence(place.epoch), raised);
         let copying = self.copying.filter(|copying| copying.since == place.epoch);
-        self.copying = (place.role == Role::Newcomer)
+        self.copying = (place.role == Role::Joining)
             .then(|| copying.unwrap_or_else(|| Copying::new(place.epoch, self.copied)));
         self.copying.is_some() && copying.is_none()
     }
@@ -140,7 +140,7 @@ impl Partition {
             rows,
             evict,
             flush,
-            floor,
+            gc_threshold,
             vector,
             highest,
             promise,
@@ -155,7 +155,7 @@ impl Partition {
             && checksums.is_empty()
             && !closes_holes
             && flush.as_ref().is_none_or(flushed)
-            && *floor <= self.durable_floor
+            && *gc_threshold <= self.durable_gc_threshold
             && self.vector.covers(vector)
             && *highest <= self.highest
             && *promise <= self.durable

@@ -7,7 +7,7 @@ use tercet_common::message::Held;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Epoch, Key, KeyHash, PartitionId, Refusal, ReplicaReply, Row};
 
-use super::commit::Floor;
+use super::commit::GcThreshold;
 use super::reads::{Asker, Began, LookUp};
 use super::{Replica, RowId, Ticket};
 use crate::store::{Damage, StoreError};
@@ -60,7 +60,7 @@ impl Replica {
         stored: Result<Option<&Row>, Damage>,
     ) -> Result<ReplicaReply, Refusal> {
         let (partition, hash) = (self.partition(row_id), row_id.hash);
-        // The read was admitted in an earlier epoch, and the worker has since become a newcomer
+        // The read was admitted in an earlier epoch, and the worker has since become a joining replica
         // that must hide its old rows.
         if partition.copying.is_some_and(|copying| wanted.epoch < copying.since) {
             return Err(Refusal::Epoch { current: partition.promise.epoch });
@@ -86,7 +86,7 @@ impl Replica {
             Err(Damage::Value(ballot)) if counts(ballot) => (at(ballot), Some(Flaw::Value)),
             Err(Damage::Header) => (Held::default(), Some(Flaw::Header)),
             // Absent, or flushed: a tombstone at the flush.
-            _ => (Held { floor: partition.floor, ..at(flush) }, None),
+            _ => (Held { gc_threshold: partition.gc_threshold, ..at(flush) }, None),
         };
         Ok(
             match Flaw::combined(
@@ -164,10 +164,10 @@ impl Replica {
                     Asker::Reader { ticket, wanted } => {
                         self.answer_version(ticket, row_id, &wanted, Ok(shown))
                     }
-                    Asker::FloorCheck { writer, row: put } => {
-                        match self.check_floor(row_id, &put, row.as_ref()) {
-                            Floor::Write => self.queue_write(row_id, put, writer),
-                            Floor::Answer(reply) => {
+                    Asker::GcThresholdCheck { writer, row: put } => {
+                        match self.check_gc_threshold(row_id, &put, row.as_ref()) {
+                            GcThreshold::Write => self.queue_write(row_id, put, writer),
+                            GcThreshold::Answer(reply) => {
                                 self.end_write(writer, reply);
                                 self.release(row_id.partition);
                             }
@@ -201,7 +201,7 @@ impl Replica {
                 (Asker::Reader { ticket, wanted }, _) => {
                     self.answer_version(ticket, row_id, &wanted, Err(damage))
                 }
-                (Asker::FloorCheck { writer, row }, Damage::Value(ballot)) if ballot <= row.ballot => {
+                (Asker::GcThresholdCheck { writer, row }, Damage::Value(ballot)) if ballot <= row.ballot => {
                     self.queue_write(row_id, row, writer)
                 }
                 (asker, _) => self.refuse_asker(asker, Refusal::Damaged),
@@ -212,7 +212,7 @@ impl Replica {
     pub(super) fn refuse_asker(&mut self, asker: Asker, refusal: Refusal) {
         match asker {
             Asker::Reader { ticket, .. } => self.answer(ticket, ReplicaReply::Refused(refusal)),
-            Asker::FloorCheck { writer, .. } => {
+            Asker::GcThresholdCheck { writer, .. } => {
                 self.end_write(writer, ReplicaReply::Refused(refusal));
                 self.release(writer.partition);
             }

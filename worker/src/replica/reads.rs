@@ -22,8 +22,8 @@ pub(super) enum Asker {
         ticket: Ticket,
         wanted: Wanted,
     },
-    /// A write at or below the partition's floor: allowed only if the key has a row.
-    FloorCheck {
+    /// A write at or below the partition's GC threshold: allowed only if the key has a row.
+    GcThresholdCheck {
         writer: Writer,
         row: Row,
     },

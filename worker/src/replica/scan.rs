@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use tercet_common::damage::Holes;
-use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, RecoveryNotes, Summary};
+use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, PeerProgress, Summary};
 use tercet_common::{KeyHash, PartitionId, Refusal, ReplicaReply, Row, SyncReply};
 
 use super::{Replica, Ticket};
@@ -31,7 +31,7 @@ pub enum ScanJob {
     /// `Store::changes` → [`ScanResult::Changed`]
     Changes { since: u64, limit: usize },
     /// `Store::remember` → [`ScanResult::Remembered`]
-    Remember { memory: RecoveryNotes },
+    Remember { memory: PeerProgress },
     /// `Store::recall` → [`ScanResult::Recalled`]
     Recall,
 }
@@ -48,7 +48,7 @@ pub enum ScanResult {
     Checked,
     Changed(Changes),
     Remembered,
-    Recalled(RecoveryNotes),
+    Recalled(PeerProgress),
 }
 
 /// An accepted sync job that scans.
@@ -198,13 +198,13 @@ impl Replica {
         SyncReply::Digested(Digest { state: PartitionState { holes, ..self.state(id) }, entries, next })
     }
 
-    /// Call this after the scan, so that the floor covers any tombstone collected during it.
+    /// Call this after the scan, so that the GC threshold covers any tombstone collected during it.
     fn state(&self, id: PartitionId) -> PartitionState {
         let partition = &self.partitions[id.index()];
         PartitionState {
             flush: partition.flush,
             flush_clock: partition.flush_clock.clone(),
-            floor: partition.durable_floor,
+            gc_threshold: partition.durable_gc_threshold,
             vector: partition.vector.clone(),
             highest: partition.highest,
             holes: partition.holes.clone(),

@@ -39,8 +39,8 @@ enum Task {
 pub(super) enum Mutation {
     Begin { copy: u64, flush: Ballot, clock: VectorClock },
     Install { copy: u64, rows: Vec<Row>, evict: Vec<(KeyHash, Ballot)>, copied_to: Option<KeyHash> },
-    Finish { copy: u64, floor: Ballot, vector: VectorClock, highest: Ballot },
-    Collect { floor: Ballot, tombstones: Vec<(KeyHash, Ballot)> },
+    Finish { copy: u64, gc_threshold: Ballot, vector: VectorClock, highest: Ballot },
+    Collect { gc_threshold: Ballot, tombstones: Vec<(KeyHash, Ballot)> },
     Mend(Mending),
 }
 
@@ -82,7 +82,7 @@ impl SyncJob {
             }
             SyncRequest::CheckFiles { partition, .. } => Task::CheckFiles(partition),
             SyncRequest::Mend { partition, epoch, mending } => {
-                check(mending.floor.epoch <= epoch)?;
+                check(mending.gc_threshold.epoch <= epoch)?;
                 let mending = Mending { discard: sorted(mending.discard)?, ..mending };
                 Task::Change(partition, fence(epoch), Mutation::Mend(mending))
             }
@@ -101,14 +101,22 @@ impl SyncJob {
                     Mutation::Install { copy, rows: sorted_rows(rows)?, evict: sorted(evict)?, copied_to };
                 Task::Change(partition, fence(epoch), mutation)
             }
-            SyncRequest::Finish { partition, epoch, copy, floor, vector, highest } => {
-                check(floor.epoch <= epoch && highest.epoch <= epoch)?;
-                Task::Change(partition, fence(epoch), Mutation::Finish { copy, floor, vector, highest })
+            SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest } => {
+                check(gc_threshold.epoch <= epoch && highest.epoch <= epoch)?;
+                Task::Change(
+                    partition,
+                    fence(epoch),
+                    Mutation::Finish { copy, gc_threshold, vector, highest },
+                )
             }
-            SyncRequest::Collect { partition, promise, floor, tombstones } => {
-                // Collecting a tombstone above the floor would let older puts back in.
-                check(floor.promise() <= promise && tombstones.iter().all(|t| t.1 <= floor))?;
-                Task::Change(partition, promise, Mutation::Collect { floor, tombstones: sorted(tombstones)? })
+            SyncRequest::Collect { partition, promise, gc_threshold, tombstones } => {
+                // Collecting a tombstone above the GC threshold would let older puts back in.
+                check(gc_threshold.promise() <= promise && tombstones.iter().all(|t| t.1 <= gc_threshold))?;
+                Task::Change(
+                    partition,
+                    promise,
+                    Mutation::Collect { gc_threshold, tombstones: sorted(tombstones)? },
+                )
             }
             SyncRequest::Changes { since, limit } => {
                 Task::Worker(ScanJob::Changes { since, limit: bounded(limit) })
@@ -183,16 +191,16 @@ impl Replica {
         }
         self.check_waiting()?;
         match &mutation {
-            Mutation::Collect { floor, .. } | Mutation::Mend(Mending { floor, .. }) => {
+            Mutation::Collect { gc_threshold, .. } | Mutation::Mend(Mending { gc_threshold, .. }) => {
                 let place = self.membership.place(id);
                 check(place.is_none_or(|place| place.role == Role::Replica && !place.joint))?;
                 if matches!(mutation, Mutation::Collect { .. }) {
                     self.check_promise(id, need)?;
                 }
                 let partition = self.partition_mut(id);
-                // Raise the floor at once, because the tombstones may be deleted at any moment from
+                // Raise the GC threshold at once, because the tombstones may be deleted at any moment from
                 // here on.
-                partition.floor = partition.floor.max(*floor);
+                partition.gc_threshold = partition.gc_threshold.max(*gc_threshold);
             }
             Mutation::Begin { .. } => {
                 let partition = self.partition_mut(id);

@@ -95,7 +95,7 @@ fn refused(refusal: Refusal) -> ReplicaReply {
 }
 
 fn version(row: Row) -> ReplicaReply {
-    ReplicaReply::Version(Box::new(Held { ballot: row.ballot, row: Some(row), floor: Ballot::ZERO }))
+    ReplicaReply::Version(Box::new(Held { ballot: row.ballot, row: Some(row), gc_threshold: Ballot::ZERO }))
 }
 
 fn absent() -> ReplicaReply {
@@ -120,7 +120,7 @@ enum ConfiguredRole {
     Replica,
     /// It stays a replica while another is replaced.
     Stays,
-    Newcomer,
+    Joining,
 }
 
 /// A configuration of this number that last changed the partition.
@@ -130,7 +130,7 @@ fn membership(number: u64, says: &ConfiguredRole) -> Membership {
         ConfiguredRole::Others => (smallvec![0, 1, 2], None),
         ConfiguredRole::Replica => (smallvec![0, 1, 4], None),
         ConfiguredRole::Stays => (smallvec![0, 1, 4], Some(smallvec![0, 3, 4])),
-        ConfiguredRole::Newcomer => (smallvec![0, 1, 2], Some(smallvec![0, 1, 4])),
+        ConfiguredRole::Joining => (smallvec![0, 1, 2], Some(smallvec![0, 1, 4])),
     };
     let members = ["w1", "w2", "w3", "w4", "w5"].map(|id| Member::named(WorkerId::new(id).unwrap(), 16, ""));
     let mut table = vec![

@@ -4,11 +4,11 @@
 //! A partition's `highest` ballot and its clock, the `vector`, must cover every row ever stored,
 //! even after a restart. Updating partition rows in every commit would double the work. Instead
 //! each journal row records its commit's *advances* beyond the durable values, and a periodic
-//! rollup writes the totals to the partition rows. A restart reads the rollup and replays
+//! journal checkpoint writes the totals to the partition rows. A restart reads those and replays
 //! the later journal rows.
 //!
 //! Concurrent commits may end in any order. So advances are measured against what has certainly
-//! committed, and a rollup covers only seqs below the oldest commit in flight.
+//! committed, and a journal checkpoint covers only seqs below the oldest commit in flight.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -25,11 +25,11 @@ pub(super) struct Ledger {
     /// The highest that has committed.
     durable_seq: u64,
     in_flight: BTreeSet<u64>,
-    rollup_seq: u64,
-    /// Committed since the rollup.
+    checkpoint_seq: u64,
+    /// Committed since the journal checkpoint.
     advances: u64,
     partitions: Vec<Seen>,
-    /// Partitions that changed since the rollup.
+    /// Partitions that changed since the journal checkpoint.
     dirty: BTreeSet<PartitionId>,
 }
 
@@ -70,22 +70,22 @@ impl Seen {
 
 /// Sums to write to the partition rows: they cover every commit up to `seq`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Rollup {
+pub(super) struct JournalCheckpoint {
     pub(super) seq: u64,
     pub(super) partitions: Vec<(PartitionId, Seen)>,
 }
 
 impl Ledger {
     /// From what [`super::Store::open`] read. `replayed` are the partitions that the journal moved
-    /// past the rollup.
+    /// past the journal checkpoint.
     pub(super) fn new(
         last_seq: u64,
-        rollup_seq: u64,
+        checkpoint_seq: u64,
         partitions: Vec<Seen>,
         replayed: BTreeSet<PartitionId>,
     ) -> Self {
         let (durable_seq, in_flight) = (last_seq, BTreeSet::new());
-        Self { last_seq, durable_seq, in_flight, rollup_seq, advances: 0, partitions, dirty: replayed }
+        Self { last_seq, durable_seq, in_flight, checkpoint_seq, advances: 0, partitions, dirty: replayed }
     }
 
     /// Starts a transaction that adds these sums. Returns its seq and the advances for its journal
@@ -127,31 +127,31 @@ impl Ledger {
         self.in_flight.first().map_or(self.last_seq, |oldest| oldest - 1)
     }
 
-    /// How many settled commits the last rollup does not cover.
-    pub(super) fn since_rollup(&self) -> u64 {
-        self.settled_seq().saturating_sub(self.rollup_seq)
+    /// How many settled commits the last journal checkpoint does not cover.
+    pub(super) fn since_checkpoint(&self) -> u64 {
+        self.settled_seq().saturating_sub(self.checkpoint_seq)
     }
 
     /// Roughly how many advances a restart would replay.
-    pub(super) fn advances_since_rollup(&self) -> u64 {
+    pub(super) fn advances_since_checkpoint(&self) -> u64 {
         self.advances
     }
 
-    /// Starts a rollup. Call [`Self::rolled_up`] once it is durable, or else
-    /// [`Self::not_rolled_up`].
-    pub(super) fn rollup(&mut self) -> Rollup {
+    /// Starts a journal checkpoint. Call [`Self::checkpointed`] once it is durable, or else
+    /// [`Self::not_checkpointed`].
+    pub(super) fn checkpoint(&mut self) -> JournalCheckpoint {
         let dirty = mem::take(&mut self.dirty);
         let partitions = dirty.into_iter().map(|p| (p, self.partitions[p.index()].clone())).collect();
-        Rollup { seq: self.settled_seq(), partitions }
+        JournalCheckpoint { seq: self.settled_seq(), partitions }
     }
 
-    pub(super) fn rolled_up(&mut self, rollup: &Rollup) {
-        self.rollup_seq = rollup.seq;
+    pub(super) fn checkpointed(&mut self, checkpoint: &JournalCheckpoint) {
+        self.checkpoint_seq = checkpoint.seq;
         self.advances = 0;
     }
 
-    pub(super) fn not_rolled_up(&mut self, rollup: Rollup) {
-        self.dirty.extend(rollup.partitions.into_iter().map(|p| p.0));
+    pub(super) fn not_checkpointed(&mut self, checkpoint: JournalCheckpoint) {
+        self.dirty.extend(checkpoint.partitions.into_iter().map(|p| p.0));
     }
 }
 
@@ -208,27 +208,31 @@ mod tests {
     }
 
     #[test]
-    fn a_rollup_stops_below_the_oldest_commit_under_way() {
+    fn a_checkpoint_stops_below_the_oldest_commit_under_way() {
         let mut ledger = ledger();
         let (first, first_advances) = ledger.begin(Seen::sums_of(&batch([1])));
         let (second, second_advances) = ledger.begin(Seen::sums_of(&batch([2])));
         ledger.committed(second, &second_advances);
-        let rollup = ledger.rollup();
-        assert_eq!((rollup.seq, rollup.partitions.len()), (0, 1), "more than it stands for does no harm");
-        ledger.rolled_up(&rollup);
-        assert_eq!(ledger.since_rollup(), 0);
+        let checkpoint = ledger.checkpoint();
+        assert_eq!(
+            (checkpoint.seq, checkpoint.partitions.len()),
+            (0, 1),
+            "more than it stands for does no harm"
+        );
+        ledger.checkpointed(&checkpoint);
+        assert_eq!(ledger.since_checkpoint(), 0);
         ledger.committed(first, &first_advances);
-        assert_eq!((ledger.since_rollup(), ledger.rollup().seq), (2, 2));
-        assert_eq!(ledger.advances_since_rollup(), 1);
+        assert_eq!((ledger.since_checkpoint(), ledger.checkpoint().seq), (2, 2));
+        assert_eq!(ledger.advances_since_checkpoint(), 1);
     }
 
     #[test]
-    fn a_rollup_that_failed_is_made_again() {
+    fn a_checkpoint_that_failed_is_made_again() {
         let mut ledger = ledger();
         let (seq, advances) = ledger.begin(Seen::sums_of(&batch([1])));
         ledger.committed(seq, &advances);
-        let rollup = ledger.rollup();
-        ledger.not_rolled_up(rollup);
-        assert_eq!(ledger.rollup().partitions.len(), 1);
+        let checkpoint = ledger.checkpoint();
+        ledger.not_checkpointed(checkpoint);
+        assert_eq!(ledger.checkpoint().partitions.len(), 1);
     }
 }

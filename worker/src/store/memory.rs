@@ -15,7 +15,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
+use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{
     Ballot, Body, BodyId, Databases, Epoch, KeyHash, PARTITIONS, PartitionId, Piece, Promise, Row, Term,
     UnixMillis,
@@ -83,8 +83,8 @@ pub struct Peeked {
     pub ballot: Ballot,
     /// Unless it is below the flush.
     pub row: Option<Row>,
-    /// The partition's floor.
-    pub floor: Ballot,
+    /// The partition's GC threshold.
+    pub gc_threshold: Ballot,
 }
 
 /// A disk's contents at one time: a backup of it.
@@ -223,10 +223,10 @@ impl MemoryDisk {
     /// A key's durable state, as it was before any damage.
     pub fn peek(&self, partition: PartitionId, hash: KeyHash) -> Peeked {
         let data = self.0.data.lock();
-        let PartitionRecord { flush, floor, .. } = data.durable.partition(partition);
+        let PartitionRecord { flush, gc_threshold, .. } = data.durable.partition(partition);
         let is_kept = |row: &&Row| row.ballot > flush || row.key.database() != tercet_common::Database::ZERO;
         let row = data.durable.undamaged((partition, hash)).filter(is_kept);
-        Peeked { ballot: row.map_or(flush, |row| row.ballot), row: row.cloned(), floor }
+        Peeked { ballot: row.map_or(flush, |row| row.ballot), row: row.cloned(), gc_threshold }
     }
 
     /// Skips boot generations, as the PostgreSQL store does at random on each start.
@@ -435,7 +435,7 @@ impl Store for MemoryStore {
         debug_assert!(change.is_sorted(), "rows and evictions must be sorted by hash, each once");
         Box::pin(async move {
             let copied = Ballot { epoch: change.copied, ..Ballot::ZERO };
-            let one = [change.floor, change.highest, change.promise.ballot(0), copied];
+            let one = [change.gc_threshold, change.highest, change.promise.ballot(0), copied];
             let ballots = one.into_iter().chain(change.rows.iter().map(|row| row.ballot));
             let ballots = ballots.chain(change.evict.iter().map(|evicted| evicted.1));
             let ballots = ballots.chain(change.flush.iter().map(|flush| flush.0));
@@ -549,7 +549,7 @@ impl Store for MemoryStore {
         Box::pin(async move { self.with(|data| Ok(data.durable.changes(since, data.settled_seq(), limit))) })
     }
 
-    fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn remember(&self, memory: PeerProgress) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             self.with(|data| {
                 data.check_space()?;
@@ -559,7 +559,7 @@ impl Store for MemoryStore {
         })
     }
 
-    fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>> {
+    fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>> {
         Box::pin(async { self.with(|data| Ok(data.durable.recall())) })
     }
 

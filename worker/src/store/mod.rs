@@ -29,7 +29,7 @@ pub use postgres::PostgresStore;
 pub use postgres::inspect::{Inspection, inspect};
 pub use tercet_common::RowId;
 use tercet_common::damage::{Condition, Holes};
-use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
+use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{
     Ballot, Body, BodyId, Checksum, Content, Database, Databases, Epoch, Key, KeyFilter, KeyHash, ListedKey,
     PartitionId, Piece, Promise, Row, Term, UnixMillis, VectorClock,
@@ -40,7 +40,7 @@ use tercet_common::{
 pub struct PartitionRecord {
     pub promise: Promise,
     /// Tombstones at or below it may have been collected: an absent row's put must be above it.
-    pub floor: Ballot,
+    pub gc_threshold: Ballot,
     /// Versions of keys in database 0 below it count as tombstones at it.
     pub flush: Ballot,
     /// The clock of that flush.
@@ -177,8 +177,8 @@ pub struct PartitionChange {
     pub evict: Vec<(KeyHash, Ballot)>,
     /// The flush becomes exactly this, even a lower one.
     pub flush: Option<(Ballot, VectorClock)>,
-    /// Raises the floor to at least this.
-    pub floor: Ballot,
+    /// Raises the GC threshold to at least this.
+    pub gc_threshold: Ballot,
     /// The clock of [`Self::highest`].
     pub vector: VectorClock,
     /// Raises the highest ballot to at least this.
@@ -201,7 +201,7 @@ impl PartitionChange {
             rows: Vec::new(),
             evict: Vec::new(),
             flush: None,
-            floor: Ballot::ZERO,
+            gc_threshold: Ballot::ZERO,
             vector: VectorClock::new(),
             highest: Ballot::ZERO,
             promise: Promise::ZERO,
@@ -578,11 +578,11 @@ pub trait Store: Send + Sync + 'static {
     /// `since` or a durable seq, so it stays valid after a crash. `more` says that the limit was
     /// reached.
     fn changes(&self, since: u64, limit: usize) -> BoxFuture<'_, Result<Changes, StoreError>>;
-    /// Stores recovery notes. Their numbers never decrease, but a journal mark with a new uuid
+    /// Stores peer progress. Its numbers never decrease, but a high-water mark with a new uuid
     /// replaces that worker's old one.
-    fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// All recovery notes, sorted by peer and by worker.
-    fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>>;
+    fn remember(&self, memory: PeerProgress) -> BoxFuture<'_, Result<(), StoreError>>;
+    /// All peer progress, sorted by peer and by worker.
+    fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>>;
     /// Overwrites the register. After an error the new one may be durable or not.
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Stores and returns a new `worker_uuid`. If an error loses the store, the next
@@ -617,7 +617,7 @@ pub trait Store: Send + Sync + 'static {
     /// Saves both versions for inspection; the protocol never reads them. Returns `false` if they
     /// are already saved or the limit is reached.
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>>;
-    /// Runs a commit probe: a real commit on a reserved connection.
+    /// Runs a test commit: a real commit on a reserved connection.
     fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Persists promises on the reserved connection, past the queue of group commits, with a
     /// journal row that names no key. After an error they may be durable or not.

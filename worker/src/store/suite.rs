@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tercet_common::body::PIECE_BYTES;
-use tercet_common::sync::{Changes, DigestEntry, JournalMark, Position, RecoveryNotes};
+use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress, Position};
 use tercet_common::{
     Ballot, Body, BodyId, Content, DataType, Database, Databases, Epoch, Incarnation, Key, KeyFilter,
     KeyHash, ListedKey, PartitionId, Promise, Row, Term, UnixMillis, VectorClock, WorkerId,
@@ -807,7 +807,7 @@ pub(crate) async fn a_change_sets_the_flush_exactly_and_raises_the_rest(fixture:
     changed(&*store, flush(20)).await;
     assert_eq!(all_pages(&*store, everything()).await, [row("{t}above", 30, "v")]);
     let state = PartitionChange {
-        floor: ballot(7),
+        gc_threshold: ballot(7),
         vector: VectorClock::new().with_dot(Incarnation(3), 8),
         highest: ballot(40),
         promise: promise(1, 2, 3),
@@ -815,8 +815,11 @@ pub(crate) async fn a_change_sets_the_flush_exactly_and_raises_the_rest(fixture:
         ..flush(10)
     };
     changed(&*store, state).await;
-    changed(&*store, PartitionChange { floor: ballot(6), promise: promise(1, 1, 1), ..change([], &[]) })
-        .await;
+    changed(
+        &*store,
+        PartitionChange { gc_threshold: ballot(6), promise: promise(1, 1, 1), ..change([], &[]) },
+    )
+    .await;
     changed(&*store, PartitionChange { copied: Epoch(4), ..change([], &[]) }).await;
     // Rows between the old flush and the new one are there to stay, also when all that is due has
     // been deleted.
@@ -825,7 +828,7 @@ pub(crate) async fn a_change_sets_the_flush_exactly_and_raises_the_rest(fixture:
     for _ in 0..2 {
         let record = record(&*store).await;
         assert_eq!((record.flush, &record.flush_clock), (ballot(10), &clock(10)));
-        assert_eq!((record.floor, record.highest), (ballot(7), ballot(40)));
+        assert_eq!((record.gc_threshold, record.highest), (ballot(7), ballot(40)));
         assert_eq!((record.promise, record.copied), (promise(1, 2, 3), Epoch(5)));
         assert_eq!(record.vector, VectorClock::new().with_dot(Incarnation(3), 8));
         let keys: Vec<_> = all_pages(&*store, everything()).await.into_iter().map(|row| row.key).collect();
@@ -853,7 +856,7 @@ pub(crate) async fn a_change_is_refused_whole(fixture: &dyn Fixture) {
     for refused in [
         evicting,
         writing,
-        PartitionChange { floor: beyond, ..sound() },
+        PartitionChange { gc_threshold: beyond, ..sound() },
         PartitionChange { highest: beyond, ..sound() },
         PartitionChange { flush: Some((beyond, VectorClock::new())), ..sound() },
         PartitionChange { promise: promise(1, 1 << 63, 1), ..sound() },
@@ -1015,9 +1018,9 @@ pub(crate) async fn a_stretch_of_the_journal_is_bounded_and_never_torn(fixture: 
 
 pub(crate) async fn what_is_remembered_only_grows(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
-    assert_eq!(store.recall().await, Ok(RecoveryNotes::default()));
+    assert_eq!(store.recall().await, Ok(PeerProgress::default()));
     let position = |peer: &str, seq| Position { peer: peer.to_owned(), seq };
-    let witness = |worker: &str, uuid: &str, boot_generation, journal_seq| JournalMark {
+    let witness = |worker: &str, uuid: &str, boot_generation, journal_seq| HighWaterMark {
         worker: WorkerId::new(worker).unwrap(),
         uuid: uuid.to_owned(),
         boot_generation,
@@ -1025,12 +1028,12 @@ pub(crate) async fn what_is_remembered_only_grows(fixture: &dyn Fixture) {
     };
     let positions = vec![position("b", 5), position("B", 1), position("a", 7)];
     let witnesses = vec![witness("w2", "u2", 3, 30), witness("w1", "u1", 1, 10)];
-    store.remember(RecoveryNotes { positions, witnesses }).await.unwrap();
+    store.remember(PeerProgress { positions, witnesses }).await.unwrap();
     let positions = vec![position("a", 6), position("b", 8), position("b", 7)];
     let witnesses = vec![witness("w1", "u1", 2, 9), witness("w2", "other", 1, 2)];
-    store.remember(RecoveryNotes { positions, witnesses }).await.unwrap();
-    store.remember(RecoveryNotes::default()).await.unwrap();
-    let expected = RecoveryNotes {
+    store.remember(PeerProgress { positions, witnesses }).await.unwrap();
+    store.remember(PeerProgress::default()).await.unwrap();
+    let expected = PeerProgress {
         positions: vec![position("B", 1), position("a", 7), position("b", 8)],
         witnesses: vec![witness("w1", "u1", 2, 10), witness("w2", "other", 1, 2)],
     };

@@ -21,8 +21,11 @@ async fn puts_gets_and_prepares_travel_over_one_stream() {
 
     assert_eq!(stream.ask(put("a", 1)).await, ReplicaReply::Stored);
     let held = row("a", promise(1).ballot(1));
-    let version =
-        ReplicaReply::Version(Box::new(Held { ballot: held.ballot, row: Some(held), floor: Ballot::ZERO }));
+    let version = ReplicaReply::Version(Box::new(Held {
+        ballot: held.ballot,
+        row: Some(held),
+        gc_threshold: Ballot::ZERO,
+    }));
     assert_eq!(stream.ask(get("a")).await, version);
     let absent = ReplicaReply::Version(Box::default());
     assert_eq!(stream.ask(get("b")).await, absent);

@@ -93,11 +93,11 @@ async fn a_database_that_does_not_commit_is_told_with_the_next_beat() {
         }
     };
     next_with(true).await;
-    store.state.lock().proofs.push_back(StoreError::Timeout("the disk hangs".into()));
+    store.state.lock().test_commits.push_back(StoreError::Timeout("the disk hangs".into()));
     next_with(false).await;
     next_with(true).await;
     assert!(worker.engine().is_open(), "slow is not lost");
-    store.state.lock().proofs.push_back(StoreError::Unreachable("connection reset".into()));
+    store.state.lock().test_commits.push_back(StoreError::Unreachable("connection reset".into()));
     next_with(false).await;
     next_with(true).await;
     assert_eq!(store.state.lock().generation, 2, "it was opened again");
@@ -119,14 +119,14 @@ async fn a_frontend_that_comes_back_hears_from_the_worker_again() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_and_ends_with_a_proof_that_commits() {
+async fn a_full_disk_is_told_and_ends_with_a_test_commit_that_succeeds() {
     let (address, mut beats, ..) = frontend("127.0.0.1:0").await;
     let (store, _) = ScriptedStore::new();
     let worker =
         Worker::start(Config { frontends: vec![address], ..config() }, store.clone(), None).await.unwrap();
     let mut stream = Exchange::open(&worker).await;
     let full = StoreError::DiskFull("no space left on device".into());
-    store.state.lock().proofs.extend(vec![full.clone(); 100_000]);
+    store.state.lock().test_commits.extend(vec![full.clone(); 100_000]);
     store.state.lock().scripted_outcomes.push_back(ScriptedOutcome::Abort(full));
     let mut next_with = async |read_only: bool| {
         while beats.recv().await.unwrap().1.health.unwrap().read_only != read_only {}
@@ -134,7 +134,7 @@ async fn a_full_disk_is_told_and_ends_with_a_proof_that_commits() {
     assert_eq!(stream.ask(put("a", 1)).await, refused(Refusal::Unavailable));
     next_with(true).await;
     assert_eq!(stream.ask(put("a", 2)).await, refused(Refusal::Unavailable));
-    store.state.lock().proofs.clear();
+    store.state.lock().test_commits.clear();
     next_with(false).await;
     assert_eq!(stream.ask(put("a", 3)).await, ReplicaReply::Stored);
     worker.stop().await.unwrap();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
+use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{
     Body, BodyId, Database, KeyHash, ListedKey, PARTITIONS, PartitionId, Piece, Promise, Row, UnixMillis,
 };
@@ -41,9 +41,9 @@ pub(super) struct State {
     pub(super) lost_renewal: Option<bool>,
     pub(super) partitions: Vec<PartitionRecord>,
     pub(super) rows: BTreeMap<(PartitionId, KeyHash), Row>,
-    /// Errors for the next openings and commit probes.
+    /// Errors for the next openings and test commits.
     pub(super) openings: VecDeque<StoreError>,
-    pub(super) proofs: VecDeque<StoreError>,
+    pub(super) test_commits: VecDeque<StoreError>,
     pub(super) scripted_outcomes: VecDeque<ScriptedOutcome>,
     /// Rows of each batch that was committed.
     pub(super) batches: Vec<usize>,
@@ -228,11 +228,11 @@ impl Store for ScriptedStore {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn remember(&self, _: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn remember(&self, _: PeerProgress) -> BoxFuture<'_, Result<(), StoreError>> {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>> {
+    fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>> {
         async { Err(unscripted()) }.boxed()
     }
 
@@ -269,7 +269,7 @@ impl Store for ScriptedStore {
     }
 
     fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        let failure = self.state.lock().proofs.pop_front();
+        let failure = self.state.lock().test_commits.pop_front();
         async { failure.map_or(Ok(()), Err) }.boxed()
     }
 

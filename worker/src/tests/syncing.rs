@@ -1,6 +1,6 @@
 //! Sync requests over real gRPC and the in-memory store.
 
-use tercet_common::sync::{DigestEntry, Position, RecoveryNotes};
+use tercet_common::sync::{DigestEntry, PeerProgress, Position};
 use tercet_common::{KeyHash, PartitionId, SyncReply, SyncRequest};
 
 use super::*;
@@ -61,11 +61,12 @@ async fn rows_are_compared_fetched_and_collected_through_the_store() {
     assert_eq!(fetched, SyncReply::Rows(vec![Some(dead.clone()), None, Some(live.clone())]));
 
     let tombstones = vec![(dead.key.hash(), dead.ballot)];
-    let collect = SyncRequest::Collect { partition, promise: promise(1), floor: dead.ballot, tombstones };
+    let collect =
+        SyncRequest::Collect { partition, promise: promise(1), gc_threshold: dead.ballot, tombstones };
     assert_eq!(ask(&mut stream, collect).await, SyncReply::Done);
     let SyncReply::Digested(digested) = ask(&mut stream, digest).await else { panic!("a digest") };
-    assert_eq!((digested.entries, digested.state.floor), (vec![entry(&live)], dead.ballot));
-    let refusal = refused(Refusal::Floor { floor: dead.ballot });
+    assert_eq!((digested.entries, digested.state.gc_threshold), (vec![entry(&live)], dead.ballot));
+    let refusal = refused(Refusal::GcThreshold { gc_threshold: dead.ballot });
     assert_eq!(stream.ask(ReplicaRequest::Put { row: dead }).await, refusal);
     worker.stop().await.unwrap();
 }
@@ -80,8 +81,7 @@ async fn journals_are_read_and_memories_kept_through_the_store() {
         panic!("changes")
     };
     assert!(changes.entries.contains(&(scope().0, key("{t}a").hash())) && !changes.pruned, "{changes:?}");
-    let memory =
-        RecoveryNotes { positions: vec![Position { peer: "two".into(), seq: 7 }], witnesses: vec![] };
+    let memory = PeerProgress { positions: vec![Position { peer: "two".into(), seq: 7 }], witnesses: vec![] };
     assert_eq!(ask(&mut stream, SyncRequest::Remember { memory: memory.clone() }).await, SyncReply::Done);
     assert_eq!(ask(&mut stream, SyncRequest::Recall).await, SyncReply::Remembered(memory));
     worker.stop().await.unwrap();

@@ -42,7 +42,7 @@ pub(crate) struct Aiming {
 
 /// A frontend's puts to this partition reach only the `keeper`.
 #[derive(Clone, Copy)]
-pub(crate) struct Leftover {
+pub(crate) struct InDoubtWrite {
     partition: PartitionId,
     keeper: usize,
     /// Another replica.
@@ -69,7 +69,7 @@ impl World {
         if self.aiming.strikes < STRIKES_MAX {
             self.aiming.strikes += 1;
             match fault {
-                Fault::Leftover => self.leave_leftover(),
+                Fault::InDoubtWrite => self.leave_in_doubt_write(),
                 fault => self.strike_within(8, fault),
             }
         }
@@ -123,48 +123,49 @@ impl World {
         self.follow_with(sequel);
     }
 
-    pub(crate) fn leave_leftover(&mut self) {
+    pub(crate) fn leave_in_doubt_write(&mut self) {
         let Some(nth) = self.active().filter(|_| self.aiming.unheard.is_empty()) else { return };
-        let partition = self.ends(nth)[usize::from(self.random.percent(70) || self.plan.swaps_leftovers)];
+        let partition =
+            self.ends(nth)[usize::from(self.random.percent(70) || self.plan.swaps_in_doubt_writes)];
         let mut replicas = self.replicas_at(nth, partition);
         replicas.sort_by_key(|worker| !self.frontends[nth].links[*worker].usable);
         let (partition, keeper, other) = (self.partition_id(partition), replicas[0], replicas[1]);
-        self.frontends[nth].leftover = Some(Leftover { partition, keeper, other, ends_at: None });
+        self.frontends[nth].in_doubt = Some(InDoubtWrite { partition, keeper, other, ends_at: None });
     }
 
-    /// Whether a request is lost to make a leftover. Its frontend usually dies soon after.
+    /// Whether a request is lost to make an in-doubt write. Its frontend usually dies soon after.
     pub(crate) fn is_held_back(&mut self, nth: usize, worker: usize, request: &ReplicaRequest) -> bool {
-        let (Some(leftover), ReplicaRequest::Put { row }) = (&mut self.frontends[nth].leftover, request)
+        let (Some(in_doubt), ReplicaRequest::Put { row }) = (&mut self.frontends[nth].in_doubt, request)
         else {
             return false;
         };
-        let Leftover { partition, keeper, other, ends_at } = *leftover;
+        let InDoubtWrite { partition, keeper, other, ends_at } = *in_doubt;
         if self.calm || row.key.partition() != partition || ends_at.is_some_and(|at| at <= self.now) {
             return false;
         }
         if ends_at.is_none() {
-            leftover.ends_at = Some(self.now + self.plan.fault_duration);
+            in_doubt.ends_at = Some(self.now + self.plan.fault_duration);
             self.aiming.unheard =
                 [keeper, other].into_iter().skip(usize::from(self.random.percent(20))).collect();
-            if self.random.percent(if self.plan.swaps_leftovers { 50 } else { 80 }) {
+            if self.random.percent(if self.plan.swaps_in_doubt_writes { 50 } else { 80 }) {
                 self.strike_within(4, Fault::Failover);
             }
         }
         worker != keeper
     }
 
-    /// Lets a frontend's puts through again, and makes it miss its own leftover for a while.
-    pub(crate) fn hide_leftover(&mut self, nth: usize) {
-        if let Some(Leftover { keeper, .. }) = self.frontends[nth].leftover.take() {
+    /// Lets a frontend's puts through again, and makes it miss its own in-doubt write for a while.
+    pub(crate) fn hide_in_doubt_write(&mut self, nth: usize) {
+        if let Some(InDoubtWrite { keeper, .. }) = self.frontends[nth].in_doubt.take() {
             self.suspect(nth, keeper, self.now + self.plan.fault_duration);
         }
     }
 
-    /// Makes a new active frontend miss the last leftover, or find it.
+    /// Makes a new active frontend miss the last in-doubt write, or find it.
     pub(crate) fn choose_quorum(&mut self, nth: usize) {
         let Some(worker) = self.aiming.unheard.pop_front().filter(|_| !self.calm) else { return };
         self.suspect(nth, worker, self.now + self.plan.fault_duration);
-        if self.plan.swaps_leftovers {
+        if self.plan.swaps_in_doubt_writes {
             self.aiming.unheard.clear();
         } else if !self.aiming.unheard.is_empty() {
             self.follow_with(Fault::Failover);

@@ -31,7 +31,7 @@ impl Archive {
         let fits =
             !plan.faults.contains(&Fault::Exit) && (!plan.flushes || Kind::of(seed) == Kind::Databases);
         // With an archive, SETs go through the log.
-        let fits = fits && !plan.swaps_leftovers;
+        let fits = fits && !plan.swaps_in_doubt_writes;
         (plan.transactions && !plan.has_shards() && fits && random.percent(35)).then(|| Self {
             has_untapped_tenures: random.percent(30),
             random,
@@ -107,7 +107,7 @@ impl World {
                 let before = archive.known.remove(&key);
                 let after = || match redo {
                     Redo::Put(content) => Some(content),
-                    Redo::Attached { name, expires_at, .. } => {
+                    Redo::Overflow { name, expires_at, .. } => {
                         // A successor without a tap may have deleted it.
                         let is_there =
                             |found: &Content| *found != Content::Tombstone || !archive.has_untapped_tenures;

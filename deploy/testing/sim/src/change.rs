@@ -170,7 +170,7 @@ impl World {
         let groups = &configuration.groups;
         let whole = |partition: usize| {
             let group = &groups[partition];
-            newcomers(group).all(|newcomer| copied.contains(&(partition, group.epoch, newcomer)))
+            joining_replicas(group).all(|joining| copied.contains(&(partition, group.epoch, joining)))
         };
         let copied = |id: PartitionId, _: u16| groups.get(id.index()).map_or(others, |_| whole(id.index()));
         let situation = Situation {
@@ -218,9 +218,9 @@ impl World {
             let driver = &self.frontends[nth].driver;
             let step = if group.is_joint() {
                 let done = |slot: WorkerIx| copied.contains(&(partition, group.epoch, slot));
-                let hopeless =
-                    driver.failed > COPIES_MAX && !self.calm || newcomers(group).any(|slot| gone(&slot));
-                if newcomers(group).all(done) {
+                let hopeless = driver.failed > COPIES_MAX && !self.calm
+                    || joining_replicas(group).any(|slot| gone(&slot));
+                if joining_replicas(group).all(done) {
                     Some(Step::Complete)
                 } else {
                     let whim = !self.calm && self.random.percent(WHIMS);
@@ -257,17 +257,17 @@ impl World {
         if able.is_empty() {
             return None;
         }
-        let newcomer = self.workers[*self.random.pick(&able)].voter.clone();
+        let joining = self.workers[*self.random.pick(&able)].voter.clone();
         let out = self.random.index(replicas.len());
-        Some(Step::Begin { out: lost.unwrap_or(out), newcomer })
+        Some(Step::Begin { out: lost.unwrap_or(out), joining })
     }
 
     /// Forgets the copies of other epochs.
     fn forget_copies(&mut self, nth: usize, configuration: &Configuration) {
         let groups = &configuration.groups;
-        let is_current = |(partition, epoch, newcomer): &CopyName| {
+        let is_current = |(partition, epoch, joining): &CopyName| {
             let group = &groups[*partition];
-            group.epoch == *epoch && group.contains(*newcomer)
+            group.epoch == *epoch && group.contains(*joining)
         };
         let driver = &mut self.frontends[nth].driver;
         driver.copied.retain(is_current);
@@ -277,19 +277,19 @@ impl World {
         }
     }
 
-    /// Starts a copy for each newcomer not known to have copied. Another frontend may do the same.
+    /// Starts a copy for each joining replica not known to have copied. Another frontend may do the same.
     fn start_copies(&mut self, nth: usize, configuration: &Configuration) {
         for (partition, group) in configuration.groups.iter().enumerate() {
             if !self.frontends[nth].has(self.partition_id(partition)) {
                 continue;
             }
-            for newcomer in newcomers(group) {
-                let name = (partition, group.epoch, newcomer);
+            for joining in joining_replicas(group) {
+                let name = (partition, group.epoch, joining);
                 let driver = &self.frontends[nth].driver;
                 if driver.copied.contains(&name) || driver.running.contains(&name) {
                     continue;
                 }
-                if !self.frontends[nth].links[usize::from(newcomer)].usable {
+                if !self.frontends[nth].links[usize::from(joining)].usable {
                     self.frontends[nth].driver.failed += 1;
                     continue;
                 }
@@ -303,7 +303,7 @@ impl World {
                 old.sort_by_key(|slot| !self.frontends[nth].links[usize::from(*slot)].usable);
                 let (id, name_of_copy) = (self.partition_id(partition), self.random.next());
                 self.frontends[nth].driver.running.insert(name);
-                let job = CopyJob { partition: id, epoch: group.epoch, old, newcomer, name: name_of_copy };
+                let job = CopyJob { partition: id, epoch: group.epoch, old, joining, name: name_of_copy };
                 self.start_task(nth, Job::Copy(job));
             }
         }
@@ -325,6 +325,6 @@ impl World {
     }
 }
 
-fn newcomers(group: &Group) -> impl Iterator<Item = WorkerIx> + '_ {
+fn joining_replicas(group: &Group) -> impl Iterator<Item = WorkerIx> + '_ {
     group.next.iter().flatten().filter(move |slot| !group.replicas.contains(slot)).copied()
 }

@@ -218,7 +218,7 @@ impl World {
         let frontend = &self.frontends[self.record.issued[operation].frontend];
         let Some(configuration) = &frontend.configuration else { return };
         let mut group = configuration.groups[sim_key.partition.index()].clone();
-        // A pinned key keeps its acknowledged version when a ring change begins. The newcomer gets
+        // A pinned key keeps its acknowledged version when a ring change begins. The joining replica gets
         // that version from the copy, like any other of an earlier epoch.
         if self.plan.transactions && ballot.epoch < group.epoch {
             group.next = None;
@@ -227,7 +227,7 @@ impl World {
             let mut held = self.workers[usize::from(worker)]
                 .disks()
                 .map(|disk| disk.peek(sim_key.partition, sim_key.hash));
-            held.any(|held| held.ballot >= ballot || held.floor >= ballot)
+            held.any(|held| held.ballot >= ballot || held.gc_threshold >= ballot)
         };
         if !group.is_quorum(holds) {
             self.violate(format!(

@@ -301,7 +301,7 @@ impl World {
         for worker in 0..self.workers.len() {
             self.beat(nth, worker);
         }
-        // Fresh journal marks matter only where a disk may be rolled back, and they cost many events.
+        // Fresh high-water marks matter only where a disk may be rolled back, and they cost many events.
         let reminds = !self.calm && self.backups.iter().any(Option::is_some) || self.random.percent(10);
         // A real frontend always reminds, and so learns of a newer ring. Chance must not keep that from it for long.
         let reminds = reminds || self.calm && self.now > self.quiet_at + self.settling_time() / 2;

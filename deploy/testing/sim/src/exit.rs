@@ -74,10 +74,10 @@ impl World {
         }
     }
 
-    /// Starts the put after the one with this ballot. Any of them may become a leftover.
+    /// Starts the put after the one with this ballot. Any of them may become an in-doubt write.
     fn continue_exit(&mut self, exit: Exit, ballot: Ballot) {
         if exit.puts > 0 && self.random.percent(if exit.puts < 4 { 20 } else { 80 }) {
-            self.leave_leftover();
+            self.leave_in_doubt_write();
         }
         let (nth, key) = (exit.frontend, self.keys[exit.key].key.clone());
         let [earlier, all] = [0, u64::MAX].map(|batch| Some(LogPosition { tenure: exit.tenure, batch }));

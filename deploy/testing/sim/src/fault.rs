@@ -66,7 +66,7 @@ impl World {
             Fault::Lag => self.lag(process, until + self.plan.fault_duration / 2),
             Fault::Exit => self.begin_exit(),
             Fault::Failover => self.fail_over(),
-            Fault::Leftover => self.leave_leftover(),
+            Fault::InDoubtWrite => self.leave_in_doubt_write(),
             Fault::Outage => self.cut_quorum(until + self.plan.fault_duration / 4),
         }
     }

@@ -12,7 +12,7 @@ use tercet_common::{
 use tercet_core::{Core, FilterBudget, Group, Missed, Tuning, WorkerIx};
 
 use crate::agenda::Time;
-use crate::aim::Leftover;
+use crate::aim::InDoubtWrite;
 use crate::client::wall;
 use crate::driver::Driver;
 use crate::network::Stream;
@@ -57,7 +57,7 @@ pub(crate) struct Frontend {
     pub core: Option<Core>,
     pub pager: Option<Arc<Pager>>,
     pub tenure: Option<Tenure>,
-    pub leftover: Option<Leftover>,
+    pub in_doubt: Option<InDoubtWrite>,
     /// The configuration whose successor it has claimed last.
     pub claimed: Option<Epoch>,
     pub incarnation: Incarnation,
@@ -93,7 +93,7 @@ impl Frontend {
             core: None,
             pager: None,
             tenure: None,
-            leftover: None,
+            in_doubt: None,
             claimed: None,
             incarnation: Incarnation(0),
             began: 0,
@@ -173,7 +173,7 @@ impl Frontend {
     pub(crate) fn kill(&mut self) {
         (self.ring_manager, self.host, self.held) = (None, None, None);
         (self.paused_until, self.unaware_until) = (0, 0);
-        (self.core, self.tenure, self.claimed, self.leftover) = (None, None, None, None);
+        (self.core, self.tenure, self.claimed, self.in_doubt) = (None, None, None, None);
         self.driver = Driver::default();
         self.missed_keys.clear();
         self.missed_flushes.clear();

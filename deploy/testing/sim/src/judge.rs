@@ -43,7 +43,7 @@ impl World {
 
     /// Checks that a key's chosen versions have the same order by vector clock as by ballot. There
     /// are two exceptions: an owner pruned the clock in between, or a ring change lies in between,
-    /// whose copy may have given a majority a leftover of the older epoch after the owner had
+    /// whose copy may have given a majority an in-doubt write of the older epoch after the owner had
     /// learned what was chosen. In those cases the older version must only not have seen the newer
     /// one.
     pub(crate) fn check_clocks(&mut self) {

@@ -2,12 +2,12 @@
 //!
 //! A worker that loses its disk returns with the same id and an empty disk, as a new member in
 //! another slot. A worker whose disk is *set back* to a backup returns with its old identity,
-//! having forgotten promises and votes. A frontend detects that from the journal marks that other
+//! having forgotten promises and votes. A frontend detects that from the high-water marks that other
 //! workers keep, and tells it to take a new identity. See `docs/protocol.md#lost-data`.
 //!
 //! **Assumptions.** Only one disk is lost at a time, and only when every process knows the newest
 //! configuration, because some writes have just two copies. A rollback always goes back beyond the
-//! journal mark that the witnesses hold; a shorter one is undetectable by design. So the worker does
+//! high-water mark that the witnesses hold; a shorter one is undetectable by design. So the worker does
 //! not crash again once its journal has grown. A frontend that has verified the other workers stays
 //! alive until the lost one is replaced: with three workers, a restarted frontend could not verify a
 //! restarted worker. Members without partitions count like any other here.
@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Whether a rollback to `backup` would be detected: a majority of the other members hold a
-    /// journal mark beyond what the worker can reach before it is checked. Learning the
+    /// high-water mark beyond what the worker can reach before it is checked. Learning the
     /// configurations that it missed may advance its journal first.
     fn is_recognised(&self, slot: usize, backup: &Backup, newest: &Configuration) -> bool {
         let worker = &self.workers[slot].voter;

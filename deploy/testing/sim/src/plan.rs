@@ -74,7 +74,7 @@ pub(crate) enum Fault {
     /// The active frontend dies, and another one starts at once.
     Failover,
     /// A partition's puts reach one replica only. See [`crate::aim`].
-    Leftover,
+    InDoubtWrite,
     /// The active frontend loses the quorum of one partition.
     Outage,
     /// See [`crate::exit`].
@@ -150,7 +150,7 @@ pub(crate) struct Plan {
     pub flushes: bool,
     pub swaps: bool,
     /// Clients mostly read and swap. Their few writes are plain SETs, which tend to reach only one replica.
-    pub swaps_leftovers: bool,
+    pub swaps_in_doubt_writes: bool,
     pub blocks: bool,
     /// One frontend is active at a time, and it has a transaction log.
     pub transactions: bool,
@@ -252,7 +252,7 @@ impl Plan {
         self.workers = if loses_disks { 5 } else { random.between(3, 5) as usize };
         self.faults.extend(vec![Fault::Claim; random.between(1, 3) as usize]);
         self.faults.extend(
-            [Fault::Failover, Fault::Leftover, Fault::Outage].into_iter().filter(|_| random.percent(25)),
+            [Fault::Failover, Fault::InDoubtWrite, Fault::Outage].into_iter().filter(|_| random.percent(25)),
         );
         (self.frontends, self.partitions, self.keys) = (3, 2, random.between(2, 3) as usize);
         self.operations = random.between(24, 48) as usize;
@@ -263,7 +263,7 @@ impl Plan {
     /// Frontends follow each other faster than checkpoints empty the log, over a network that is
     /// otherwise quick. Few clients write, so that few outcomes are unknown.
     fn recover(&mut self, random: &mut Random) {
-        self.faults = vec![Fault::Failover, Fault::Leftover, Fault::Outage];
+        self.faults = vec![Fault::Failover, Fault::InDoubtWrite, Fault::Outage];
         self.faults.extend(
             [Fault::Outage, Fault::Claim, Fault::WorkerCrash].into_iter().filter(|_| random.percent(25)),
         );
@@ -298,11 +298,11 @@ impl Plan {
         (self.think_time, self.fault_interval) = (self.think_time * slowdown, self.fault_interval * slowdown);
     }
 
-    /// Leftovers last through reads and swaps, because little overwrites them.
-    fn swap_leftovers(&mut self, random: &mut Random) {
+    /// In-doubt writes last through reads and swaps, because little overwrites them.
+    fn swap_in_doubt_writes(&mut self, random: &mut Random) {
         self.recover(random);
         self.faults = vec![*random.pick(&[Fault::Suspicion, Fault::WorkerCrash, Fault::RingChange])];
-        (self.swaps_leftovers, self.types) = (true, vec![DataType::List]);
+        (self.swaps_in_doubt_writes, self.types) = (true, vec![DataType::List]);
         (self.sets, self.hot_key, self.fault_interval) = (25, 80, SECOND);
         // A put is given up before the fault ends.
         let tuning = &mut self.tuning;
@@ -371,7 +371,7 @@ impl Plan {
         if kind == Kind::Databases {
             plan.use_databases(random);
             if plan.swaps && random.percent(40) {
-                plan.swap_leftovers(random);
+                plan.swap_in_doubt_writes(random);
             }
         }
         if kind == Kind::Shards {
@@ -433,7 +433,7 @@ impl Plan {
             counter: random.percent(25),
             flushes: random.percent(40),
             swaps: false,
-            swaps_leftovers: false,
+            swaps_in_doubt_writes: false,
             blocks: false,
             maintenance: random.percent(40),
             deletes: *random.pick(&[0, 9, 9]),

@@ -120,7 +120,7 @@ pub(crate) fn first(
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     /// One replica (an index among the replicas) hands over to this worker.
-    Begin { out: usize, newcomer: Voter },
+    Begin { out: usize, joining: Voter },
     /// The next replicas take over.
     Complete,
     /// The change is abandoned.
@@ -132,9 +132,9 @@ pub(crate) fn after(ring: &RingConfig, partition: usize, step: &Step) -> RingCon
     let mut next = RingConfig { epoch: Epoch(ring.epoch.0 + 1), ..ring.clone() };
     let wanted = next.partitions[partition].next.take();
     match step {
-        Step::Begin { out, newcomer } => {
-            let index = ring.index_of_identity(&newcomer.id, &newcomer.uuid).map(|index| index as u16);
-            let index = index.unwrap_or_else(|| place(&mut next, newcomer));
+        Step::Begin { out, joining } => {
+            let index = ring.index_of_identity(&joining.id, &joining.uuid).map(|index| index as u16);
+            let index = index.unwrap_or_else(|| place(&mut next, joining));
             let row = &mut next.partitions[partition];
             row.next.insert(row.replicas.clone())[*out] = index;
         }
@@ -199,7 +199,7 @@ mod tests {
         let voters: Vec<Voter> = [1, 3, 4].map(voter).to_vec();
         let first = first(&voters, 2, 1, false, &mut Random::new(7));
         assert!(is_sound(&first));
-        let begin = Step::Begin { out: 1, newcomer: voter(2) };
+        let begin = Step::Begin { out: 1, joining: voter(2) };
         let joint = after(&first, 1, &begin);
         assert!(is_sound(&joint));
         let rows = |ring: &RingConfig| ring.partitions.iter().filter(|row| row.is_joint()).count();

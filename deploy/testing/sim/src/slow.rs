@@ -24,7 +24,7 @@ impl Plan {
             (self.faults, self.aims, self.frontends) = (Vec::new(), Vec::new(), 1);
             (self.late, self.lost, self.failing_commits, self.planned) = (0, 0, 0, false);
             self.tuning.slow_timeout = Duration::from_secs(30);
-            self.swaps_leftovers = false;
+            self.swaps_in_doubt_writes = false;
         }
         self.faults.extend([Fault::SlowDisks; 2]);
         self
@@ -39,25 +39,25 @@ impl World {
             if worker.disk_paused_until < self.now && self.random.percent(percent) {
                 worker.disk_paused_until = until;
                 if !std::mem::replace(&mut worker.gives_signs, true) {
-                    self.agenda.plan(self.now + MILLISECOND, Event::SignOfLife(nth));
+                    self.agenda.plan(self.now + MILLISECOND, Event::Keepalive(nth));
                 }
             }
         }
     }
 
     /// Repeats until the worker has caught up after its pause.
-    pub(crate) fn sign_of_life(&mut self, nth: usize) {
+    pub(crate) fn keepalive(&mut self, nth: usize) {
         let worker = &mut self.workers[nth];
         worker.gives_signs = self.now < worker.disk_paused_until || worker.is_open() && !worker.is_idle();
         if worker.gives_signs {
             let interval = self.plan.tuning.replica_timeout.as_micros() as Time / 5;
-            self.agenda.plan(self.now + interval, Event::SignOfLife(nth));
+            self.agenda.plan(self.now + interval, Event::Keepalive(nth));
         }
         let (is_alive, life) = (worker.is_running() && worker.paused_until <= self.now, worker.life);
         for frontend in 0..self.frontends.len() {
             let link = self.frontends[frontend].links[nth];
             if is_alive && link.worker_life == life && link.cut_from <= self.now {
-                self.with_core(frontend, |core| core.sign_of_life(nth as WorkerIx));
+                self.with_core(frontend, |core| core.keepalive(nth as WorkerIx));
             }
         }
     }

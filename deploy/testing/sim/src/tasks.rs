@@ -17,7 +17,7 @@ use tercet_healing::collect::{Collected, collect};
 use tercet_healing::compare::{Compared, compare};
 use tercet_healing::copy::{Copied, CopyJob, copy};
 use tercet_healing::delta::{Delta, DeltaJob, delta};
-use tercet_healing::leftovers::{Owner, settle, settle_unknown};
+use tercet_healing::in_doubt::{Owner, settle, settle_unknown};
 use tercet_healing::scrub::{Scrubbed, scrub};
 use tercet_healing::{ChosenFlush, HealError, OwnerView, Peers, Stable, Unanswered};
 use tokio::sync::oneshot;
@@ -195,7 +195,7 @@ impl Tasks {
             match job {
                 Job::Copy(job) => {
                     let result = copy(&shared_state, &job, &mut Copied::default(), &mut |_| ()).await;
-                    Done::Copy { name: (job.partition.index(), job.epoch, job.newcomer), result }
+                    Done::Copy { name: (job.partition.index(), job.epoch, job.joining), result }
                 }
                 Job::Compare(group) => {
                     let mut compared = Compared::default();

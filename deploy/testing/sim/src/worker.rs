@@ -139,7 +139,7 @@ pub(crate) struct Worker {
     pub set_back: Option<(MemoryDisk, usize)>,
     pub paused_until: Time,
     pub disk_paused_until: Time,
-    /// Whether its next sign of life is on the agenda.
+    /// Whether its next keepalive is on the agenda.
     pub gives_signs: bool,
     pub database_down_until: Time,
     pub disk_full: bool,

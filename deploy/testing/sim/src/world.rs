@@ -88,7 +88,7 @@ pub(crate) enum Event {
     StartWorker(usize),
     StartFrontend(usize),
     EndFull(usize),
-    SignOfLife(usize),
+    Keepalive(usize),
     LandOrphans(usize),
     /// A heartbeat of a worker comes to a frontend.
     Beat {
@@ -402,7 +402,7 @@ impl World {
             Event::StartWorker(worker) => self.start_worker(worker),
             Event::StartFrontend(frontend) => self.start_frontend(frontend),
             Event::EndFull(worker) => self.set_disk_full(worker, false),
-            Event::SignOfLife(worker) => self.sign_of_life(worker),
+            Event::Keepalive(worker) => self.keepalive(worker),
             Event::LandOrphans(worker) => self.land_orphans(worker),
             Event::Beat { frontend, life, worker } if self.frontends[frontend].life == life => {
                 self.beat(frontend, worker);
@@ -544,7 +544,7 @@ impl World {
         frontend.set_time(self.now);
         let Some(core) = &mut frontend.core else { return };
         event(core);
-        if core.out.proof_due {
+        if core.out.read_index_due {
             core.prove();
         }
         core.check_invariants();

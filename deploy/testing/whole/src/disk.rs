@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
+use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, BodyId, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
 use tercet_worker::store::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, MemoryDisk, MemoryStore,
@@ -102,8 +102,8 @@ impl Store for SlowStore {
         fn digest(partition: PartitionId, from: KeyHash, limit: usize) -> Stretch;
         fn look(partition: PartitionId, hashes: Vec<KeyHash>) -> Vec<DigestEntry>;
         fn changes(since: u64, limit: usize) -> Changes;
-        fn remember(notes: RecoveryNotes) -> ();
-        fn recall() -> RecoveryNotes;
+        fn remember(notes: PeerProgress) -> ();
+        fn recall() -> PeerProgress;
         fn keep_register(register: RingRegister) -> ();
         fn renew_identity() -> String;
         fn drop_leftovers(partitions: Vec<PartitionId>, limit: usize) -> u64;

@@ -53,7 +53,7 @@ pub trait Source: Send + Sync {
     /// See `Transactions::release_tapped`.
     fn release(&self, upto: Position);
 
-    /// Reads a key of the spool or an attachment, however busy clients keep the frontend. Success
+    /// Reads a key of the spool or an overflow row, however busy clients keep the frontend. Success
     /// proves that the frontend was still active.
     fn get(&self, key: Key) -> Answer<'_, Option<Content>>;
 

@@ -40,7 +40,7 @@ impl Pieces {
                     Err(_) => (Kind::Damaged, None, Bytes::new(), expires_at),
                 }
             }
-            Some(Redo::Put(Content::Large { .. }) | Redo::Attached { .. }) | None => {
+            Some(Redo::Put(Content::Large { .. }) | Redo::Overflow { .. }) | None => {
                 (Kind::Damaged, None, Bytes::new(), None)
             }
         };

@@ -263,7 +263,7 @@ impl Shipper {
 
     async fn with_bytes(&self, redo: Redo) -> anyhow::Result<Redo> {
         match redo {
-            Redo::Attached { name, expires_at, .. } => match self.get_content(name).await {
+            Redo::Overflow { name, expires_at, .. } => match self.get_content(name).await {
                 Some(content) => Ok(Redo::Put(content.expiring(expires_at))),
                 None => bail!("an attachment of the transaction log is lost"),
             },

@@ -171,8 +171,8 @@ impl Coordinator {
         if self.is_of_shard() {
             return self.flush_shard(Database::ZERO.into()).await;
         }
-        for (nth, visit) in shards.visit_for_flush().await?.iter().enumerate() {
-            let flushed = visit.coordinator().flush_shard(Database::ZERO.into()).await;
+        for (nth, guard) in shards.enter_for_flush().await?.iter().enumerate() {
+            let flushed = guard.coordinator().flush_shard(Database::ZERO.into()).await;
             flushed.map_err(|error| if nth == 0 { error } else { OpError::Uncertain })?;
         }
         Ok(())

@@ -149,7 +149,7 @@ impl Transaction {
         self.renumber(pairs).await
     }
 
-    /// Like [`Self::swap`], but leftovers move along with their stored databases.
+    /// Like [`Self::swap`], but in-doubt writes move along with their stored databases.
     pub(super) async fn renumber(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
         if !pairs.is_empty() {
             self.lock_layout().await?;

@@ -126,7 +126,7 @@ impl Coordinator {
         }
     }
 
-    /// Settles the leftovers of retired databases, since any client database may get a spare.
+    /// Settles the in-doubt writes of retired databases, since any client database may get a spare.
     async fn try_settle(&self, retired: &BTreeSet<Database>) -> bool {
         let job = Settling {
             databases: retired.iter().map(|stored| (*stored).into()).collect(),

@@ -80,7 +80,7 @@ async fn a_database_that_clients_wait_for_takes_no_other_retired_one_along() {
 }
 
 #[tokio::test]
-async fn a_transaction_that_flushes_an_empty_database_reads_a_key_for_its_proof() {
+async fn a_transaction_that_flushes_an_empty_database_reads_a_key_for_its_read_index_check() {
     let coordinator = Coordinator::new(MemoryEngine::new());
     let mut flush = coordinator.excluding(vec![ONE.into()]).await.unwrap().begin(Vec::new()).await.unwrap();
     assert_eq!(flush.flush(ONE.into(), 0).await, Ok(Some(Vec::new())));

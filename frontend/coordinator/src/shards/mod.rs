@@ -24,19 +24,19 @@ pub struct OwnShard {
     pub coordinator: Coordinator,
     /// Its log was recovered by then.
     pub serving_since: Instant,
-    visits: TaskTracker,
-    /// Cancelled when the tenure begins to end. Visits that could last for ever must watch it.
+    guards: TaskTracker,
+    /// Cancelled when the tenure begins to end. Whoever could hold a guard for ever must watch it.
     pub leaving: CancellationToken,
 }
 
-/// Work that is under way in a shard. A planned move waits for it.
+/// Held while work is under way in a shard. A planned move waits until it is dropped.
 #[derive(Clone)]
-pub struct Visit {
+pub struct ShardGuard {
     pub shard: Arc<OwnShard>,
     _token: TaskTrackerToken,
 }
 
-impl Visit {
+impl ShardGuard {
     pub fn coordinator(&self) -> &Coordinator {
         &self.shard.coordinator
     }
@@ -47,22 +47,22 @@ impl OwnShard {
         Arc::new(Self {
             coordinator,
             serving_since: Instant::now(),
-            visits: TaskTracker::new(),
+            guards: TaskTracker::new(),
             leaving: CancellationToken::new(),
         })
     }
 
     /// `None` once it is leaving.
-    pub fn visit(self: &Arc<Self>) -> Option<Visit> {
-        let visit = Visit { shard: self.clone(), _token: self.visits.token() };
-        (!self.visits.is_closed()).then_some(visit)
+    pub fn enter(self: &Arc<Self>) -> Option<ShardGuard> {
+        let guard = ShardGuard { shard: self.clone(), _token: self.guards.token() };
+        (!self.guards.is_closed()).then_some(guard)
     }
 
-    /// Takes no more visits. The future is ready once the last has ended.
+    /// Gives out no more guards. The future is ready once the last is dropped.
     pub fn leave(&self) -> impl Future<Output = ()> {
-        self.visits.close();
+        self.guards.close();
         self.leaving.cancel();
-        self.visits.wait()
+        self.guards.wait()
     }
 }
 
@@ -100,7 +100,7 @@ impl PartialEq for Place {
 
 /// Where work on a partition can be done at the moment.
 pub enum Destination {
-    Here(Visit),
+    Here(ShardGuard),
     There(Arc<Neighbour>),
 }
 
@@ -128,7 +128,7 @@ impl ShardMap {
     /// `None` while the partition's shard is on its way.
     pub fn find(&self, id: PartitionId) -> Option<Destination> {
         match &self.places.get(self.places.partition_point(|(range, _)| range.last < id))?.1 {
-            Place::Here(shard) => shard.visit().map(Destination::Here),
+            Place::Here(shard) => shard.enter().map(Destination::Here),
             Place::There(neighbour) => Some(Destination::There(neighbour.clone())),
             Place::Pending | Place::Moving => None,
         }
@@ -163,15 +163,15 @@ impl ShardMap {
         starts.any(|id| is_own(earlier, id) && !is_own(self, id))
     }
 
-    /// Whether a flush may start: see [`Shards::visit_for_flush`].
-    pub fn visit_for_flush(&self) -> Option<Vec<Visit>> {
-        self.visit_own().filter(|_| self.is_served())
+    /// Whether a flush may start: see [`Shards::enter_for_flush`].
+    pub fn enter_for_flush(&self) -> Option<Vec<ShardGuard>> {
+        self.enter_own().filter(|_| self.is_served())
     }
 
-    /// Visits all shards of this frontend. `None` while one is arriving or leaving.
-    pub fn visit_own(&self) -> Option<Vec<Visit>> {
+    /// Enters all shards of this frontend. `None` while one is arriving or leaving.
+    pub fn enter_own(&self) -> Option<Vec<ShardGuard>> {
         let is_settled = !self.places.is_empty() && self.places.iter().all(|(_, at)| *at != Place::Pending);
-        is_settled.then(|| self.own().map(|(_, shard)| shard.visit()).collect())?
+        is_settled.then(|| self.own().map(|(_, shard)| shard.enter()).collect())?
     }
 }
 
@@ -205,17 +205,17 @@ impl Shards {
         self.wait_for(|map| map.find(id)).await
     }
 
-    /// Waits for [`ShardMap::visit_own`].
-    pub(crate) async fn visit_own(&self) -> Result<Vec<Visit>, OpError> {
-        self.wait_for(ShardMap::visit_own).await
+    /// Waits for [`ShardMap::enter_own`].
+    pub(crate) async fn enter_own(&self) -> Result<Vec<ShardGuard>, OpError> {
+        self.wait_for(ShardMap::enter_own).await
     }
 
-    /// Like [`Self::visit_own`]. Clients flush one frontend after the other, and would miss a shard that is on its
-    /// way. So this waits for any such shard, and fails if one of this frontend's has left meanwhile.
-    pub(super) async fn visit_for_flush(&self) -> Result<Vec<Visit>, OpError> {
+    /// Like [`Self::enter_own`]. Clients flush one frontend after the other, and would miss a shard that is
+    /// on its way. So this waits for any such shard, and fails if one of this frontend's has left meanwhile.
+    pub(super) async fn enter_for_flush(&self) -> Result<Vec<ShardGuard>, OpError> {
         let asked_at = Some(Instant::now());
-        let (visits, shrank_at) = self.wait_for(|map| Some((map.visit_for_flush()?, map.shrank_at))).await?;
-        if shrank_at > asked_at { Err(OpError::MOVING) } else { Ok(visits) }
+        let (guards, shrank_at) = self.wait_for(|map| Some((map.enter_for_flush()?, map.shrank_at))).await?;
+        if shrank_at > asked_at { Err(OpError::MOVING) } else { Ok(guards) }
     }
 
     pub async fn wait_for<T>(&self, look: impl Fn(&ShardMap) -> Option<T>) -> Result<T, OpError> {

@@ -11,7 +11,7 @@ use tercet_proto::convert::database_from_wire;
 use tercet_proto::frontends::{ReadReply, ReadRequest, ReplaceReply, ReplaceRequest};
 use tonic::{Code, Status};
 
-use super::{Destination, Neighbour, Place, ShardMap, Shards, Visit};
+use super::{Destination, Neighbour, Place, ShardGuard, ShardMap, Shards};
 use crate::api::loaded_if_intact;
 use crate::{Change, Found, Op, OpError, WriteOp, Written, loaded};
 
@@ -56,7 +56,7 @@ pub(crate) async fn submit(shards: Arc<Shards>, mut op: Op) {
     let (key, deadline) = (op.key().clone(), Instant::now() + shards.patience);
     while Instant::now() < deadline {
         let neighbour = match shards.find(key.partition()).await {
-            Ok(Destination::Here(visit)) => return visit.coordinator().engine.submit(op),
+            Ok(Destination::Here(guard)) => return guard.coordinator().engine.submit(op),
             Ok(Destination::There(neighbour)) => neighbour,
             Err(error) => return op.refuse(error),
         };
@@ -124,9 +124,9 @@ fn failed(error: OpError) -> Status {
     Status::new(if error == OpError::Damaged { Code::DataLoss } else { Code::Unavailable }, error.to_string())
 }
 
-fn visit(shards: Option<Arc<Shards>>, id: PartitionId) -> Option<Visit> {
+fn enter(shards: Option<Arc<Shards>>, id: PartitionId) -> Option<ShardGuard> {
     match shards?.map().find(id)? {
-        Destination::Here(visit) => Some(visit),
+        Destination::Here(guard) => Some(guard),
         Destination::There(_) => None,
     }
 }
@@ -135,8 +135,8 @@ fn visit(shards: Option<Arc<Shards>>, id: PartitionId) -> Option<Visit> {
 pub async fn serve_read(shards: Option<Arc<Shards>>, request: ReadRequest) -> Result<ReadReply, Status> {
     let key =
         Key::new(database_from_wire(request.database).map_err(malformed)?, request.key).map_err(malformed)?;
-    let visit = visit(shards, key.partition()).ok_or_else(|| failed(OpError::OtherShard))?;
-    let found = visit.coordinator().read_stored(key, request.whole).await.map_err(failed)?;
+    let guard = enter(shards, key.partition()).ok_or_else(|| failed(OpError::OtherShard))?;
+    let found = guard.coordinator().read_stored(key, request.whole).await.map_err(failed)?;
     let Some(Found { row, source }) = found else { return Ok(ReadReply::default()) };
     let row = match (request.whole, row.content.data_type()) {
         (false, _) if row.content.data_len() <= request.small_bytes_max as usize => {
@@ -161,8 +161,8 @@ pub async fn serve_replace(
     request: ReplaceRequest,
 ) -> Result<ReplaceReply, Status> {
     let Row { key, ballot, content, .. } = request.row.unwrap_or_default().try_into().map_err(malformed)?;
-    let Some(visit) = visit(shards, key.partition()) else { return Ok(ReplaceReply::default()) };
-    let replaced = visit.coordinator().update_outline(key, move |row, _| {
+    let Some(guard) = enter(shards, key.partition()) else { return Ok(ReplaceReply::default()) };
+    let replaced = guard.coordinator().update_outline(key, move |row, _| {
         let is_same = row.map_or(Ballot::ZERO, |row| row.ballot) == ballot;
         (if is_same { Change::Write(content.clone()) } else { Change::Keep }, is_same)
     });

@@ -63,12 +63,12 @@ impl Router {
     ) -> Answer<P> {
         let shards = self.shards.clone();
         Box::pin(async move {
-            let mut visits = shards.visit_own().await?;
-            visits.retain(|visit| from.partition <= visit.coordinator().partitions().last);
-            let Some(first) = visits.first() else { return Ok(P::default()) };
+            let mut guards = shards.enter_own().await?;
+            guards.retain(|guard| from.partition <= guard.coordinator().partitions().last);
+            let Some(first) = guards.first() else { return Ok(P::default()) };
             let mut page = ask(first.coordinator().engine()).await?;
             let following =
-                visits.get(1).map(|visit| RowId::start_of(visit.coordinator().partitions().first));
+                guards.get(1).map(|guard| RowId::start_of(guard.coordinator().partitions().first));
             *next(&mut page) = next(&mut page).or(following);
             Ok(page)
         })
@@ -88,7 +88,7 @@ fn refused<T: Send + 'static>() -> Answer<T> {
 impl Operations for Router {
     fn submit(&self, op: Op) {
         match self.shards.map().find(op.key().partition()) {
-            Some(Destination::Here(visit)) => visit.coordinator().engine.submit(op),
+            Some(Destination::Here(guard)) => guard.coordinator().engine.submit(op),
             _ => drop(tokio::spawn(remote::submit(self.shards.clone(), op))),
         }
     }
@@ -154,8 +154,8 @@ impl Listings for Router {
         }
         let shards = self.shards.clone();
         Box::pin(async move {
-            let visits = shards.visit_own().await?;
-            try_join_all(visits.iter().map(|visit| visit.coordinator().count(accuracy))).await.map(sum)
+            let guards = shards.enter_own().await?;
+            try_join_all(guards.iter().map(|guard| guard.coordinator().count(accuracy))).await.map(sum)
         })
     }
 }

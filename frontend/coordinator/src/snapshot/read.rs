@@ -21,7 +21,7 @@ impl Coordinator {
     /// Opens a snapshot. Returns its id, its moment, and the partitions that it covers.
     pub async fn begin_snapshot(&self) -> Result<(String, UnixMillis, Vec<Partitions>), SnapshotError> {
         if let Some(shards) = self.shards() {
-            shards.visit_own().await?;
+            shards.enter_own().await?;
         }
         let scope = self.scope();
         let (id, moment) = self.snapshots().begin(scope.clone(), || self.listing_numbering()).await?;

@@ -13,7 +13,7 @@ const LAYER_KEYS_MIN: usize = 1_024;
 
 type Block = [u32; 8];
 
-/// The bytes that key filters may still take. Clones share them, so that one large partition can
+/// The bytes that Bloom filters may still take. Clones share them, so that one large partition can
 /// use what the partitions of other cores leave.
 #[derive(Clone, Debug)]
 pub struct FilterBudget(Arc<AtomicUsize>);

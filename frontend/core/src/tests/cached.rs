@@ -1,4 +1,4 @@
-//! Reads from the owner's memory, and their proofs.
+//! Reads from the owner's memory, and their read-index checks.
 
 use std::time::Duration;
 
@@ -220,7 +220,7 @@ fn those_are_read_who_answered_the_prepare() {
 
 /// A rival's prepare reached one replica only, and the rival is gone.
 #[test]
-fn one_replica_with_a_higher_promise_is_left_out_of_proofs() {
+fn one_replica_with_a_higher_promise_is_left_out_of_read_index_checks() {
     let mut world = World::caching(2);
     world.set(0, KEY, "v");
     world.run_all();
@@ -383,7 +383,7 @@ fn an_expired_version_is_not_answered_from_memory() {
     world.write(0, KEY, true, move |_, _| Change::Write(content.clone()));
     world.run_all();
     let get = world.get(0, KEY);
-    // It comes to its end while the proof is under way.
+    // It comes to its end while the read-index check is under way.
     world.wall.0 += 1_001;
     world.run_all();
     world.pass(Duration::from_secs(1), |_| false);
@@ -403,7 +403,7 @@ fn a_read_of_all_replicas_bypasses_the_cache() {
 }
 
 #[test]
-fn a_read_behind_a_put_needs_only_a_proof() {
+fn a_read_behind_a_put_needs_only_a_read_index_check() {
     let mut world = World::caching(1);
     world.set(0, KEY, "old");
     world.run_all();

@@ -323,7 +323,7 @@ pub(super) fn a_put_whose_successor_may_be_collected_is_not_applied_again() {
     let tombstone = deleted.take().unwrap().unwrap().ballot;
     for replica in &mut world.replicas {
         replica.rows.remove(&key(KEY));
-        replica.floor = tombstone;
+        replica.gc_threshold = tombstone;
     }
     world.pass(Duration::from_secs(6), |_| false);
     assert_eq!(incr.take().unwrap(), Err(OpError::Uncertain));

@@ -1,4 +1,4 @@
-//! Key filters: when they know that a key is missing, and when they must not claim it.
+//! Bloom filters: when they know that a key is missing, and when they must not claim it.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ fn fill(world: &mut World, frontend: usize, keys: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_missing_key_of_a_blank_partition_costs_only_a_proof() {
+fn a_missing_key_of_a_blank_partition_costs_only_a_read_index_check() {
     let mut world = World::caching(1).filtering();
     take_over(&mut world, |_| false);
     let get = world.get(0, KEY);
@@ -203,7 +203,7 @@ fn a_joint_epoch_has_a_filter_with_every_chosen_key() {
     }
 }
 
-/// A copy may bring a version of a minority to the newcomer, and no put adds it to the filter.
+/// A copy may bring a version of a minority to the joining replica, and no put adds it to the filter.
 #[test]
 fn a_key_that_a_copy_spreads_is_in_the_next_epochs_filter() {
     let mut world = joint_world(&[0]);

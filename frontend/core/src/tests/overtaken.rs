@@ -48,7 +48,7 @@ fn a_read_whose_put_was_written_over_by_what_is_collected_reads_again() {
     let (mut world, get, tombstone) = read_that_is_overtaken(Content::Tombstone);
     for replica in &mut world.replicas {
         replica.rows.remove(&key(KEY));
-        replica.floor = tombstone;
+        replica.gc_threshold = tombstone;
     }
     world.run_all();
     world.pass(Duration::from_secs(1), |_| false);

@@ -227,7 +227,7 @@ fn a_read_in_a_joint_epoch_asks_as_few_as_it_can() {
 }
 
 #[test]
-fn what_a_newcomer_has_not_copied_is_rewritten_before_it_is_answered() {
+fn what_a_joining_replica_has_not_copied_is_rewritten_before_it_is_answered() {
     let mut world = world(1);
     change(&mut world, &joint(2));
     world.with(0, |core| core.peer(1, false));
@@ -386,8 +386,8 @@ fn a_put_of_an_earlier_epoch_that_did_not_arrive_is_missed() {
     assert_eq!(std::mem::take(&mut world.cores[0].out.missed), [(2, Missed::Key(key(K)))]);
 }
 
-/// A read finds that a newcomer lacks a row, and the newcomer gives `answer` to the repair.
-fn repair_of_a_newcomer(answer: Refusal) -> Vec<(WorkerIx, Missed)> {
+/// A read finds that a joining replica lacks a row, and that replica gives `answer` to the repair.
+fn repair_of_a_joining_replica(answer: Refusal) -> Vec<(WorkerIx, Missed)> {
     let mut world = world(1);
     change(&mut world, &joint(2));
     world.read(0, K, ReadLevel::All);
@@ -404,15 +404,15 @@ fn repair_of_a_newcomer(answer: Refusal) -> Vec<(WorkerIx, Missed)> {
 /// It refuses repairs of keys that its copy has not passed yet. They were tried again until then,
 /// five times a second.
 #[test]
-fn a_newcomer_waits_for_its_copy_and_not_for_repairs() {
-    assert_eq!(repair_of_a_newcomer(Refusal::Unavailable), []);
+fn a_joining_replica_waits_for_its_copy_and_not_for_repairs() {
+    assert_eq!(repair_of_a_joining_replica(Refusal::Unavailable), []);
 }
 
 /// Its copy may have passed the key before the put that it missed. The repair was tried once, and
 /// then forgotten.
 #[test]
-fn a_newcomer_that_is_busy_is_given_what_it_lacks_later() {
-    assert_eq!(repair_of_a_newcomer(Refusal::Busy), [(3, Missed::Key(key(K)))]);
+fn a_joining_replica_that_is_busy_is_given_what_it_lacks_later() {
+    assert_eq!(repair_of_a_joining_replica(Refusal::Busy), [(3, Missed::Key(key(K)))]);
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(super) struct Replica {
     /// The logs of collections. Those of large strings it takes for granted.
     pub(super) files: HashMap<(Key, BodyId), Bytes>,
     /// Tombstones up to it may be collected.
-    pub(super) floor: Ballot,
+    pub(super) gc_threshold: Ballot,
     /// Highest ballot stored, and its clock.
     pub(super) vectors: HashMap<PartitionId, (Ballot, VectorClock)>,
     flushes: HashMap<PartitionId, Ballot>,
@@ -34,7 +34,7 @@ pub(super) struct Replica {
     pub(super) refusing: Option<Refusal>,
 }
 
-/// A newcomer may show its rows from before the joint epoch only where its copy has passed.
+/// A joining replica may show its rows from before the joint epoch only where its copy has passed.
 struct Joining {
     epoch: Epoch,
     flush: bool,
@@ -158,7 +158,7 @@ impl Replica {
         ReplicaReply::Version(Box::new(Held {
             ballot,
             row: row.filter(|_| !digest).cloned(),
-            floor: if row.is_none() { self.floor } else { Ballot::ZERO },
+            gc_threshold: if row.is_none() { self.gc_threshold } else { Ballot::ZERO },
         }))
     }
 

@@ -20,12 +20,12 @@ pub(super) struct Ring {
     pub(super) changes: usize,
 }
 
-/// A newcomer's copy.
+/// A joining replica's copy.
 struct Copy {
-    newcomer: WorkerIx,
+    joining: WorkerIx,
     sources: Replicas,
     joined: Snapshot,
-    /// Steps taken at the newcomer: the flush, then the keys.
+    /// Steps taken at the joining replica: the flush, then the keys.
     passed: usize,
 }
 
@@ -44,10 +44,10 @@ impl Ring {
 
     fn decide(&mut self, replicas: Replicas, next: Option<Replicas>) {
         let epoch = Epoch(self.group().epoch.0 + 1);
-        let newcomers = next.iter().flatten().filter(|w| !replicas.contains(w));
+        let joining_replicas = next.iter().flatten().filter(|w| !replicas.contains(w));
         let copy =
-            |newcomer| Copy { newcomer, sources: Replicas::new(), joined: Snapshot::default(), passed: 0 };
-        self.copies = newcomers.copied().map(copy).collect();
+            |joining| Copy { joining, sources: Replicas::new(), joined: Snapshot::default(), passed: 0 };
+        self.copies = joining_replicas.copied().map(copy).collect();
         self.decided.push(Group { epoch, replicas, next });
         self.holding = false;
     }
@@ -80,7 +80,7 @@ impl Ring {
             }
             55..=69 => self.start(world, random),
             85..=87 if self.group().is_joint() => {
-                // A newcomer is lost: the old set again.
+                // A joining replica is lost: the old set again.
                 let old = self.group().replicas.clone();
                 self.decide(old, None);
             }
@@ -120,16 +120,16 @@ impl Ring {
         let source = group.replicas[source];
         if copy.sources.len() < needed {
             // Every snapshot is taken after its fence.
-            if !copy.sources.contains(&source) && fenced(world, source) && fenced(world, copy.newcomer) {
+            if !copy.sources.contains(&source) && fenced(world, source) && fenced(world, copy.joining) {
                 copy.joined.join(world.replicas[usize::from(source)].snapshot(self.partition));
                 copy.sources.push(source);
             }
             return;
         }
-        let newcomer = &mut world.replicas[usize::from(copy.newcomer)];
+        let joining = &mut world.replicas[usize::from(copy.joining)];
         match copy.passed.checked_sub(1).map(|nth| self.keys.get(nth)) {
-            None => newcomer.copy_flush(self.partition, &copy.joined),
-            Some(Some(key)) => newcomer.copy_key(key, &copy.joined),
+            None => joining.copy_flush(self.partition, &copy.joined),
+            Some(Some(key)) => joining.copy_key(key, &copy.joined),
             Some(None) => {}
         }
         copy.passed += 1;

@@ -488,7 +488,7 @@ fn only_keys_that_the_log_names_wait_for_its_quorum() {
 }
 
 #[test]
-fn edits_are_not_replayed_onto_a_leftover() {
+fn edits_are_not_replayed_onto_an_in_doubt_write() {
     let mut all = Tenures::new();
     all.set(0, "a", content(set_of(&["o"])));
     all.checkpoint(0);
@@ -555,7 +555,7 @@ fn every_broken_rule_is_noticed() {
         (Mutant::TrimWithoutCarry, steps_that_cannot_be_applied_outlive_their_segment),
         (Mutant::ExitMarkerIgnored, exits::void_steps_are_not_replayed_and_their_marker_goes_with_them),
         (Mutant::ExitBallotIgnored, exits::a_crash_while_a_key_left_the_log_mixes_no_edits),
-        (Mutant::RecoveredAsSealed, exits::edits_after_a_recovery_are_not_replayed_onto_a_leftover),
+        (Mutant::RecoveredAsSealed, exits::edits_after_a_recovery_are_not_replayed_onto_an_in_doubt_write),
         (Mutant::ReplayInParts, exits::a_marker_that_turns_up_late_loses_no_edit),
         (Mutant::LoggedRootUnpinned, a_root_in_the_log_keeps_its_pages_until_it_is_trimmed),
         (Mutant::TrimUnarchived, tap::a_successor_finds_what_was_not_released),
@@ -566,7 +566,7 @@ fn every_broken_rule_is_noticed() {
         (Mutant::CloseUnapplied, closing::steps_that_cannot_be_applied_keep_a_log_open_for_a_successor),
         (Mutant::CloseUntrimmed, closing::a_log_is_not_closed_before_a_quorum_has_its_trimmed_head),
         (Mutant::BeginAfterClose, closing::a_closed_log_takes_nothing),
-        (Mutant::EditUnsealed, edits_are_not_replayed_onto_a_leftover),
+        (Mutant::EditUnsealed, edits_are_not_replayed_onto_an_in_doubt_write),
     ];
     for &(mutant, test) in noticed_by {
         assert!(fails_without(mutant, test), "{mutant:?} goes unnoticed");

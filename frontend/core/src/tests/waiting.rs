@@ -158,7 +158,7 @@ const SLOW_TIMEOUT: Duration = Duration::from_secs(30);
 fn pause(world: &mut World, paused: &[WorkerIx], time: Duration) {
     let (step, until, mut held) = (TUNING.replica_timeout / 5, world.now + time, Vec::new());
     while world.now < until {
-        world.with(0, |core| paused.iter().for_each(|worker| core.sign_of_life(*worker)));
+        world.with(0, |core| paused.iter().for_each(|worker| core.keepalive(*worker)));
         world.pass(step, |packet| {
             let is_held = paused.iter().any(|worker| to(*worker)(packet));
             held.extend(is_held.then(|| packet.clone()));

@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// The same with key filters.
+    /// The same with Bloom filters.
     pub(super) fn filtering(mut self) -> Self {
         self.cores.iter_mut().for_each(|core| core.keep_filters(FilterBudget::new(1024 * 1024)));
         self
@@ -113,7 +113,7 @@ impl World {
         while let Some(packing) = core.out.packings.pop() {
             pack(core, packing);
         }
-        if std::mem::take(&mut core.out.proof_due) {
+        if std::mem::take(&mut core.out.read_index_due) {
             core.prove();
         }
         for Outgoing { worker, call, request, deferred } in core.out.sends.drain(..) {

@@ -48,10 +48,10 @@ impl Entry {
         for step in &steps[whole.unwrap_or(0)..] {
             match (&step.result, &step.redo) {
                 (Some(row), _) => base = Some(row.content.clone()),
-                (_, Redo::Put(content) | Redo::Attached { content: Some(content), .. }) => {
+                (_, Redo::Put(content) | Redo::Overflow { content: Some(content), .. }) => {
                     base = Some(content.clone())
                 }
-                (_, Redo::Attached { name, .. }) => return read(name.clone(), Purpose::Attachment(at)),
+                (_, Redo::Overflow { name, .. }) => return read(name.clone(), Purpose::OverflowRow(at)),
                 (_, Redo::Edit { edits: more, expires_at: next }) => {
                     edits.extend_from_slice(more);
                     expires_at = *next;
@@ -130,13 +130,13 @@ impl Transactions {
         entry
     }
 
-    pub(super) fn attachment_read(&mut self, at: EntryId, row: Result<Option<Arc<Row>>, CommitError>) {
+    pub(super) fn overflow_row_read(&mut self, at: EntryId, row: Result<Option<Arc<Row>>, CommitError>) {
         // Recovery keeps no step ahead of a whole value.
         let redo = &mut self.apply_ended(at, row.is_ok()).steps[0].redo;
-        let (Ok(row), Redo::Attached { content, expires_at, .. }) = (row, &mut *redo) else { return };
+        let (Ok(row), Redo::Overflow { content, expires_at, .. }) = (row, &mut *redo) else { return };
         match row {
             Some(row) => *content = Some(row.content.expiring(*expires_at)),
-            // An attachment is deleted only after it has been applied.
+            // An overflow row is deleted only after it has been applied.
             None => *redo = Redo::Edit { edits: Vec::new(), expires_at: *expires_at },
         }
     }

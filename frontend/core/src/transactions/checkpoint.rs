@@ -30,7 +30,7 @@ pub(super) struct Segment {
     pub(super) number: u64,
     /// Has every entry whose last segment this is.
     pub(super) keys: Vec<EntryId>,
-    /// Attachments and exit markers, to be deleted when the segment is trimmed.
+    /// Overflow rows and exit markers, to be deleted when the segment is trimmed.
     pub(super) hidden_keys: Vec<Key>,
     /// The versions whose roots it names. They pin their pages, which a replay would need.
     pub(super) roots: Vec<Arc<Row>>,
@@ -262,7 +262,7 @@ impl Transactions {
             if !mutants::on(Mutant::TrimWithoutCarry) {
                 step.redo.encode(&entry.key, Some(step.position), &mut records);
             }
-            if let Redo::Attached { name, .. } = &step.redo {
+            if let Redo::Overflow { name, .. } = &step.redo {
                 self.segment
                     .hidden_keys
                     .extend(checkpoint.segment.hidden_keys.extract_if(.., |other| other == name));

@@ -42,7 +42,7 @@ impl KeyChange {
         Self { key, content, edits, keeps_bytes }
     }
 
-    /// Its form for the archive, which has no leftovers to beware of and so takes edits wherever there
+    /// Its form for the archive, which has no in-doubt writes to beware of and so takes edits wherever there
     /// are some. A value up to `whole_max` is no longer than those.
     fn archived(&self, whole_max: usize) -> (Key, Redo) {
         let is_short = self.content.data_len() <= whole_max && self.content.body().is_none();
@@ -74,7 +74,7 @@ pub(super) struct Commit {
     /// Records that name the parts stored so far, and the records that follow them.
     parts: Vec<u8>,
     records: Vec<u8>,
-    attachments: Vec<Key>,
+    overflow_rows: Vec<Key>,
     roots: Vec<Arc<Row>>,
     weight: usize,
     puts: usize,
@@ -130,7 +130,7 @@ impl Transactions {
             is_direct,
             parts: Vec::new(),
             records: Vec::with_capacity(256),
-            attachments: Vec::new(),
+            overflow_rows: Vec::new(),
             roots: Vec::new(),
             weight: 0,
             puts: 0,
@@ -183,7 +183,7 @@ impl Transactions {
             (Some(CommitError::Failed(OpError::Uncertain)), false) => Err(OpError::NotTaken.into()),
             (Some(error), _) => Err(error),
         };
-        commit.attachments.into_iter().for_each(|name| self.delete(cores, name));
+        commit.overflow_rows.into_iter().for_each(|name| self.delete(cores, name));
         self.finish(cores, id, outcome);
     }
 
@@ -260,14 +260,14 @@ impl Transactions {
                 Redo::Put(root)
             }
             None => {
-                let name = self.attach(cores, id, commit, content.expiring(None));
-                Redo::Attached { name, content: Some(content.clone()), expires_at }
+                let name = self.put_overflow_row(cores, id, commit, content.expiring(None));
+                Redo::Overflow { name, content: Some(content.clone()), expires_at }
             }
         };
         redo.encode(&key, None, &mut commit.records);
         if commit.records.len() > self.limits.batch_max {
             let part = Content::string(std::mem::take(&mut commit.records), None);
-            let name = self.attach(cores, id, commit, part);
+            let name = self.put_overflow_row(cores, id, commit, part);
             record::encode_part(&name, &mut commit.parts);
         }
         if !redo.replaces() && has_bytes && paged.is_none() && len <= self.limits.carried_whole_max {
@@ -278,16 +278,16 @@ impl Transactions {
     }
 
     /// Stores content under a hidden key of its own, and returns that key.
-    fn attach(
+    fn put_overflow_row(
         &mut self,
         cores: &mut impl Cores,
         id: TransactionId,
         commit: &mut Commit,
         content: Content,
     ) -> Key {
-        let name = self.names.attachment(self.me, self.next_own_id());
+        let name = self.names.overflow_row(self.me, self.next_own_id());
         commit.weight += content.data_len();
-        commit.attachments.push(name.clone());
+        commit.overflow_rows.push(name.clone());
         self.put_for(cores, id, commit, name.clone(), Write::Put(content));
         name
     }
@@ -341,11 +341,11 @@ impl Transactions {
     /// at once, because a batch counts only together with all before it.
     fn log_commit(&mut self, id: TransactionId, commit: Commit) {
         let Some(mut transaction) = self.open.remove(&id) else { return };
-        let Commit { staged, tapped, parts, mut records, attachments, roots, weight, .. } = commit;
+        let Commit { staged, tapped, parts, mut records, overflow_rows, roots, weight, .. } = commit;
         records.extend_from_slice(&parts);
         self.tap_changes(self.log.open_position(), tapped);
         let position = self.append(&records, weight + staged.len() * size_of::<Row>());
-        self.segment.hidden_keys.extend(attachments);
+        self.segment.hidden_keys.extend(overflow_rows);
         if !mutants::on(Mutant::LoggedRootUnpinned) {
             self.segment.roots.extend(roots);
         }

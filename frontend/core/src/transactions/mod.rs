@@ -152,7 +152,7 @@ pub struct LogLimits {
     pub whole_collection_max: usize,
     /// The step of a larger value keeps its edits, in case it has to be logged again.
     pub carried_whole_max: usize,
-    /// A larger value is stored as an attachment.
+    /// A larger value is stored as an overflow row.
     pub inline_value_max: usize,
     /// A batch takes no further transaction once it has this size. A larger transaction is stored
     /// in parts.
@@ -242,7 +242,7 @@ pub struct Transactions {
     /// Large transactions that go on with their next slice of keys in the next turn.
     sliced: Vec<TransactionId>,
     unlocking: Vec<Unlock>,
-    /// Numbers single operations, attachments and rounds of probes.
+    /// Numbers single operations, overflow rows and rounds of probes.
     last_own_id: u64,
     /// `None` once the previous frontend's log has been taken over. No transaction is open until then.
     recovery: Option<Recovery>,

@@ -40,7 +40,7 @@ impl std::fmt::Display for Names {
 impl Names {
     pub const UNSHARDED: Self = Self { partitions: Partitions::ALL };
 
-    /// Holds the log and all attachments.
+    /// Holds the log and all overflow rows.
     pub const fn partition(self) -> PartitionId {
         self.partitions.first
     }
@@ -82,16 +82,16 @@ impl Names {
         key(Database::TRANSACTIONS, format!("{self}spool.{name}"))
     }
 
-    fn attachment_prefix(self, owner: Incarnation) -> String {
+    fn overflow_row_prefix(self, owner: Incarnation) -> String {
         format!("{self}{:x}.", owner.0)
     }
 
-    pub(super) fn attachment(self, owner: Incarnation, number: u64) -> Key {
-        key(Database::ATTACHMENTS, format!("{}{number:x}", self.attachment_prefix(owner)))
+    pub(super) fn overflow_row(self, owner: Incarnation, number: u64) -> Key {
+        key(Database::OVERFLOW_ROWS, format!("{}{number:x}", self.overflow_row_prefix(owner)))
     }
 
-    pub fn is_attachment_of(self, key: &Key, owner: Incarnation) -> bool {
-        key.as_bytes().starts_with(self.attachment_prefix(owner).as_bytes())
+    pub fn is_overflow_row_of(self, key: &Key, owner: Incarnation) -> bool {
+        key.as_bytes().starts_with(self.overflow_row_prefix(owner).as_bytes())
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn names_lead_to_their_partitions() {
         for names in (1..=3).flat_map(Partitions::split).map(|partitions| Names { partitions }) {
-            let keys = [names.head(), names.slot(3, 7), names.attachment(Incarnation(7), 1)];
+            let keys = [names.head(), names.slot(3, 7), names.overflow_row(Incarnation(7), 1)];
             assert_eq!(keys.map(|name| name.partition()), [names.partition(); 3]);
         }
         assert!(PartitionId::all().all(|id| exit_marker(&probe(id, 0)).partition() == id));
@@ -193,12 +193,12 @@ mod tests {
     }
 
     #[test]
-    fn an_attachment_belongs_to_one_incarnation() {
+    fn an_overflow_row_belongs_to_one_incarnation() {
         let names = Names::UNSHARDED;
-        let name = names.attachment(Incarnation(0x71), 1);
+        let name = names.overflow_row(Incarnation(0x71), 1);
         assert!(
-            names.is_attachment_of(&name, Incarnation(0x71))
-                && !names.is_attachment_of(&name, Incarnation(7))
+            names.is_overflow_row_of(&name, Incarnation(0x71))
+                && !names.is_overflow_row_of(&name, Incarnation(7))
         );
     }
 }

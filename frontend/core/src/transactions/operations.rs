@@ -24,12 +24,12 @@ pub(super) enum Purpose {
     Head,
     Batch(BatchNumber),
     Load(EntryId),
-    /// A seal, an attachment or a direct put.
+    /// A seal, an overflow row or a direct put.
     Commit(TransactionId),
     Pages(TransactionId),
     /// The put of a key's steps up to this position, or of the marker that voids them.
     Apply(EntryId, Position),
-    Attachment(EntryId),
+    OverflowRow(EntryId),
     ReadMarker(EntryId),
     /// A probe of this round.
     Probe(u64),
@@ -176,7 +176,7 @@ impl Transactions {
     }
 
     /// Proves that the partition still belongs to this frontend. It is an ordinary read, so that it
-    /// shares the rounds of proofs with all others.
+    /// shares the rounds of read-index checks with all others.
     pub(super) fn probe(&self, cores: &mut impl Cores, partition: PartitionId, round: u64) {
         let inbox = self.inbox.clone();
         let done = Box::new(move |result: Result<_, OpError>| {
@@ -205,7 +205,7 @@ impl Transactions {
             Purpose::Load(at) => self.loaded(cores, at, result.map(|_| row)),
             Purpose::Commit(id) => self.commit_put_ended(cores, id, result),
             Purpose::Apply(at, upto) => self.applied(at, upto, result),
-            Purpose::Attachment(at) => self.attachment_read(at, result.map(|_| row)),
+            Purpose::OverflowRow(at) => self.overflow_row_read(at, result.map(|_| row)),
             Purpose::ReadMarker(at) => self.marker_read(at, result.map(|_| row)),
             Purpose::Probe(round) => self.probed(cores, round, result.is_ok()),
             Purpose::Pages(id) => self.pages_written(cores, id, row),

@@ -213,8 +213,8 @@ impl Transactions {
             _ => None,
         };
         self.segment.roots.extend(result.clone());
-        if let Redo::Attached { name, .. } = &redo {
-            Branch::RecoveredAttachment.reached();
+        if let Redo::Overflow { name, .. } = &redo {
+            Branch::RecoveredOverflowRow.reached();
             self.segment.hidden_keys.push(name.clone());
         }
         self.segment.grow(0, self.now);

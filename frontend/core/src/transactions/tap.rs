@@ -30,7 +30,7 @@ pub struct Tapped {
     pub position: Position,
     /// After each of its commands arrived, and before any was answered.
     pub time: UnixMillis,
-    /// Only a recovered batch has [`Redo::Attached`], which the shell must read.
+    /// Only a recovered batch has [`Redo::Overflow`], which the shell must read.
     pub changes: Vec<(Key, Redo)>,
 }
 

@@ -71,8 +71,8 @@ pub(super) enum Logged {
         segment: u64,
         marker: Marker,
     },
-    /// Edits may be logged, because no replay can start from the leftover of an uncertain write: the
-    /// log has a whole value, or a chosen put outranks all such leftovers.
+    /// Edits may be logged, because no replay can start from an in-doubt write: the
+    /// log has a whole value, or a chosen put outranks all such writes.
     Sealed {
         segment: u64,
     },

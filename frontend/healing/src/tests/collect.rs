@@ -51,13 +51,13 @@ fn an_older_version_that_comes_late_is_refused() {
     for worker in 0..3 {
         for chosen in [false, true] {
             let outcome = world.0.lock().workers[worker].put(late.clone(), chosen);
-            assert!(matches!(outcome, Err(Refusal::Floor { .. })));
+            assert!(matches!(outcome, Err(Refusal::GcThreshold { .. })));
         }
     }
 }
 
 #[test]
-fn the_floor_stays_below_what_the_owner_has_in_flight() {
+fn the_gc_threshold_stays_below_what_the_owner_has_in_flight() {
     let (world, group) = world();
     put(&world, 1, Content::Tombstone, &[0, 1, 2]);
     let in_flight = put(&world, 2, value("on its way"), &[0]);

@@ -77,11 +77,11 @@ fn what_no_majority_holds_is_rewritten() {
 }
 
 #[test]
-fn a_row_below_the_floor_goes_to_the_owner() {
+fn a_row_below_the_gc_threshold_goes_to_the_owner() {
     let (world, group) = world();
     put(&world, 1, value("missed"), &[0, 1]);
     let higher = put(&world, 2, Content::Tombstone, &[]);
-    (0..3).for_each(|worker| world.0.lock().held(worker).state.floor = higher);
+    (0..3).for_each(|worker| world.0.lock().held(worker).state.gc_threshold = higher);
     let done = compared(&world, &group).unwrap();
     assert_eq!((done.replicated, done.rewritten), (0, 1));
     assert_equal(&world);
@@ -92,7 +92,7 @@ fn a_row_below_the_floor_goes_to_the_owner() {
 fn a_collection_that_ended_half_way_is_no_difference() {
     let (world, group) = world();
     let tombstone = put(&world, 1, Content::Tombstone, &[0, 1]);
-    world.0.lock().held(2).state.floor = tombstone;
+    world.0.lock().held(2).state.gc_threshold = tombstone;
     let done = compared(&world, &group).unwrap();
     assert!(done.was_equal(), "{done:?}");
 }
@@ -188,13 +188,13 @@ fn a_silent_replica_and_a_newer_epoch_end_it() {
 }
 
 proptest! {
-    /// With arbitrary partial puts, partial flushes and floors: the replicas end up equal, no
+    /// With arbitrary partial puts, partial flushes and GC thresholds: the replicas end up equal, no
     /// chosen version is lost, and a second comparison finds nothing.
     #[test]
     fn all_replicas_are_equal_afterwards(
         puts in prop::collection::vec((0_usize..12, 0_u8..8, any::<bool>()), 0..40),
         flush in prop::option::of((0_usize..40, 1_u8..8)),
-        floors in prop::array::uniform3(0_u64..20),
+        gc_thresholds in prop::array::uniform3(0_u64..20),
         page in 1_usize..5,
     ) {
         let (world, group) = world();
@@ -212,11 +212,11 @@ proptest! {
             let content = if *dead { Content::Tombstone } else { value(step.to_string()) };
             state.put(EPOCH, key(*n), content, &members(*to));
         }
-        for (worker, floor) in floors.into_iter().enumerate() {
-            // Only an empty replica gets a floor, so that it has lost nothing.
-            let floor = floor.min(state.seq);
+        for (worker, gc_threshold) in gc_thresholds.into_iter().enumerate() {
+            // Only an empty replica gets a GC threshold, so that it has lost nothing.
+            let gc_threshold = gc_threshold.min(state.seq);
             if state.held(worker as u16).rows.is_empty() {
-                state.held(worker as u16).state.floor = promise(EPOCH, 1).ballot(floor);
+                state.held(worker as u16).state.gc_threshold = promise(EPOCH, 1).ballot(gc_threshold);
             }
         }
         let before: Vec<_> = (0..3).map(|worker| state.visible(worker)).collect();
@@ -230,7 +230,7 @@ proptest! {
             for hash in after.iter().flat_map(|view| view.keys()).filter(|hash| !view.contains_key(*hash)) {
                 let holder = (0..3).find_map(|worker| state.held(worker).rows.get(hash).cloned()).unwrap();
                 prop_assert!(holder.content == Content::Tombstone);
-                prop_assert!(state.held(worker).state.floor >= holder.ballot, "else it lacks a row");
+                prop_assert!(state.held(worker).state.gc_threshold >= holder.ballot, "else it lacks a row");
             }
         }
         for view in &before {

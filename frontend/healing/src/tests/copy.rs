@@ -11,13 +11,13 @@ use crate::HealError;
 use crate::copy::{Copied, CopyJob, INSTALL_BYTES_MAX, copy};
 
 const JOINT: u64 = 5;
-const NEWCOMER: WorkerIx = 3;
+const JOINING: WorkerIx = 3;
 
 fn job() -> CopyJob {
-    CopyJob { partition: partition(), epoch: Epoch(JOINT), old: vec![0, 1, 2], newcomer: NEWCOMER, name: 1 }
+    CopyJob { partition: partition(), epoch: Epoch(JOINT), old: vec![0, 1, 2], joining: JOINING, name: 1 }
 }
 
-/// Three old replicas and a newcomer in the joint epoch, with these rows.
+/// Three old replicas and a joining replica in the joint epoch, with these rows.
 fn world(rows: &[(WorkerIx, Row)]) -> World {
     let world = World::new(4);
     let mut state = world.0.lock();
@@ -25,7 +25,7 @@ fn world(rows: &[(WorkerIx, Row)]) -> World {
     for worker in 0..4 {
         let held = state.held(worker);
         held.epoch = Epoch(JOINT);
-        held.joining = worker == NEWCOMER;
+        held.joining = worker == JOINING;
     }
     for (worker, row) in rows {
         state.held(*worker).rows.insert(row.key.hash(), row.clone());
@@ -40,10 +40,10 @@ fn copied(world: &World) -> Result<Copied, HealError> {
     Ok(done)
 }
 
-/// The versions that the newcomer serves to reads.
+/// The versions that the joining replica serves to reads.
 fn shown(world: &World) -> BTreeMap<KeyHash, Ballot> {
     let mut state = world.0.lock();
-    let held = state.held(NEWCOMER);
+    let held = state.held(JOINING);
     let rows = held.rows.keys().filter_map(|hash| Some((*hash, held.shown(hash)?.ballot)));
     rows.collect()
 }
@@ -57,7 +57,7 @@ fn joint(seq: u64) -> Ballot {
 }
 
 #[test]
-fn an_empty_newcomer_gets_all_and_shows_it_at_the_end() {
+fn an_empty_joining_replica_gets_all_and_shows_it_at_the_end() {
     let rows: Vec<_> =
         (0..20).flat_map(|n| [0, 1].map(|worker| (worker, row(n, old(n as u64 + 1), value("v"))))).collect();
     let world = world(&rows);
@@ -81,7 +81,7 @@ pub(super) fn absence_at_one_source_hides_nothing_of_the_other() {
 }
 
 #[test]
-fn what_the_newcomer_has_at_the_same_ballot_is_not_sent_again() {
+fn what_the_joining_replica_has_at_the_same_ballot_is_not_sent_again() {
     let rows = (0..100_usize)
         .flat_map(|n| [0, 1, 2, 3].map(|worker| (worker, row(n, old(n as u64 + 1), value("v")))));
     let mut rows: Vec<_> = rows.collect();
@@ -94,21 +94,21 @@ fn what_the_newcomer_has_at_the_same_ballot_is_not_sent_again() {
     assert_eq!(shown(&world).len(), 100);
 }
 
-/// The newcomer was a replica before. Key 1 was deleted since and its tombstone collected; of key 2
+/// The joining replica was a replica before. Key 1 was deleted since and its tombstone collected; of key 2
 /// it has a version that was never chosen.
 #[test]
 pub(super) fn the_dead_stay_dead() {
     let world = world(&[
-        (NEWCOMER, row(1, old(50), value("dead"))),
-        (NEWCOMER, row(2, old(60), value("never chosen"))),
+        (JOINING, row(1, old(50), value("dead"))),
+        (JOINING, row(2, old(60), value("never chosen"))),
         (0, row(2, old(9), value("chosen"))),
         (1, row(2, old(9), value("chosen"))),
     ]);
-    world.0.lock().held(0).state.floor = old(55);
+    world.0.lock().held(0).state.gc_threshold = old(55);
     let done = copied(&world).unwrap();
     assert_eq!((done.evicted, done.rows), (2, 1));
     assert_eq!(shown(&world), [(hash(2), old(9))].into());
-    assert_eq!(world.0.lock().held(NEWCOMER).state.floor, old(55));
+    assert_eq!(world.0.lock().held(JOINING).state.gc_threshold, old(55));
 }
 
 #[test]
@@ -116,13 +116,13 @@ fn an_old_flush_of_its_own_that_was_never_chosen_hides_nothing() {
     let world = world(&[
         (0, row(1, old(9), value("a"))),
         (1, row(1, old(9), value("a"))),
-        (NEWCOMER, row(2, old(3), value("hidden"))),
+        (JOINING, row(2, old(3), value("hidden"))),
     ]);
-    world.0.lock().held(NEWCOMER).state.flush = old(90);
+    world.0.lock().held(JOINING).state.flush = old(90);
     copied(&world).unwrap();
     assert_eq!(shown(&world), [(hash(1), old(9))].into());
     assert_eq!(
-        world.0.lock().visible(NEWCOMER),
+        world.0.lock().visible(JOINING),
         [(hash(1), old(9))].into(),
         "the row from below the flush is gone too"
     );
@@ -159,12 +159,12 @@ fn a_flush_in_the_joint_epoch_is_not_undone() {
         });
         copied(&world).unwrap();
         assert!(shown(&world).is_empty(), "flushed at question {at_question}");
-        assert_eq!(world.0.lock().held(NEWCOMER).state.flush, joint(1));
+        assert_eq!(world.0.lock().held(JOINING).state.flush, joint(1));
     }
 }
 
 #[test]
-fn a_flush_that_the_newcomer_missed_reaches_it_with_the_copy() {
+fn a_flush_that_the_joining_replica_missed_reaches_it_with_the_copy() {
     let rows: Vec<_> = (0..10)
         .flat_map(|n| [0, 1, 2].map(|worker| (worker, row(n, old(n as u64 + 1), value("v")))))
         .collect();
@@ -217,10 +217,10 @@ fn a_lost_source_is_replaced_and_a_second_one_is_an_error() {
 }
 
 #[test]
-fn a_lost_newcomer_and_a_newer_epoch_end_the_copy() {
+fn a_lost_joining_replica_and_a_newer_epoch_end_the_copy() {
     let world_ = world(&[]);
-    world_.0.lock().workers[usize::from(NEWCOMER)].down = true;
-    assert_eq!(copied(&world_).unwrap_err().worker(), Some(NEWCOMER));
+    world_.0.lock().workers[usize::from(JOINING)].down = true;
+    assert_eq!(copied(&world_).unwrap_err().worker(), Some(JOINING));
     let world_ = world(&[]);
     world_.0.lock().held(1).epoch = Epoch(JOINT + 1);
     assert_eq!(copied(&world_), Err(HealError::Moved));
@@ -259,9 +259,9 @@ fn content(seq: u64) -> Content {
 
 proptest! {
     /// Whatever the four held before, and whatever is written to some of them meanwhile, the
-    /// newcomer ends with exactly the merged snapshot, and above it what it accepted itself.
+    /// joining replica ends with exactly the merged snapshot, and above it what it accepted itself.
     #[test]
-    fn the_newcomer_ends_with_the_merged_snapshot_and_its_own(
+    fn the_joining_replica_ends_with_the_merged_snapshot_and_its_own(
         before in histories(),
         own in prop::collection::btree_map(0_usize..12, 1_u64..40, 0..5),
         flushes in prop::array::uniform4(0_u64..30),
@@ -282,7 +282,7 @@ proptest! {
             state.held(worker as u16).state.flush = if flush == 0 { Ballot::ZERO } else { old(flush * 12) };
         }
         for (n, seq) in &own {
-            state.held(NEWCOMER).rows.insert(hash(*n), row(*n, joint(*seq), content(*seq)));
+            state.held(JOINING).rows.insert(hash(*n), row(*n, joint(*seq), content(*seq)));
         }
         let flush = state.held(0).state.flush.max(state.held(1).state.flush);
         let mut expected: BTreeMap<KeyHash, Ballot> = BTreeMap::new();
@@ -305,7 +305,7 @@ proptest! {
 /// The first copy may come from a frontend that is presumed dead, and that can still complete the
 /// ring change at any time.
 #[test]
-fn a_second_copy_leaves_a_newcomer_alone_whose_copy_has_finished() {
+fn a_second_copy_leaves_a_joining_replica_alone_whose_copy_has_finished() {
     let world = world(&[(0, row(1, old(2), value("only one has it"))), (1, row(1, old(1), value("a")))]);
     copied(&world).unwrap();
     let before = shown(&world);

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tercet_common::message::Refusal;
 use tercet_common::quorum::majority;
-use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, RecoveryNotes, Summary};
+use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, PeerProgress, Summary};
 use tercet_common::{
     Ballot, Content, Database, Epoch, Incarnation, Key, KeyHash, PartitionId, Promise, Row, SyncReply,
     SyncRequest, Term, VectorClock,
@@ -51,7 +51,7 @@ pub(super) struct Worker {
     pub(super) journal: Vec<(u64, PartitionId, Option<KeyHash>)>,
     pub(super) seq: u64,
     pub(super) pruned_to: u64,
-    pub(super) memory: RecoveryNotes,
+    pub(super) memory: PeerProgress,
 }
 
 /// A partition in a worker.
@@ -126,8 +126,8 @@ impl Worker {
         }
         match held.rows.get(&hash) {
             Some(there) if there.ballot >= row.ballot => return Ok(()),
-            None if row.ballot <= held.state.floor => {
-                return Err(Refusal::Floor { floor: held.state.floor });
+            None if row.ballot <= held.state.gc_threshold => {
+                return Err(Refusal::GcThreshold { gc_threshold: held.state.gc_threshold });
             }
             _ => {}
         }
@@ -216,19 +216,19 @@ impl Worker {
                 held.copied_to = held.copied_to.max(copied_to);
                 SyncReply::Done
             }
-            SyncRequest::Finish { partition, floor, vector, highest, .. } => {
+            SyncRequest::Finish { partition, gc_threshold, vector, highest, .. } => {
                 let held = self.held(partition);
-                held.state.floor = held.state.floor.max(floor);
+                held.state.gc_threshold = held.state.gc_threshold.max(gc_threshold);
                 held.raise(highest, &vector);
                 held.complete = true;
                 SyncReply::Done
             }
-            SyncRequest::Collect { partition, promise, floor, tombstones } => {
+            SyncRequest::Collect { partition, promise, gc_threshold, tombstones } => {
                 let held = self.held(partition);
                 if promise < held.promise {
                     return Err(Refusal::Promise { promised: held.promise });
                 }
-                held.state.floor = held.state.floor.max(floor);
+                held.state.gc_threshold = held.state.gc_threshold.max(gc_threshold);
                 for (hash, ballot) in tombstones {
                     if held.rows.get(&hash).is_some_and(|row| row.ballot == ballot) {
                         held.rows.remove(&hash);

@@ -93,7 +93,7 @@ pub(super) async fn list(
     };
     let format = Format::choose(format.as_deref(), &headers)
         .ok_or_else(|| Problem::bad_request("`format` is `json` or `ndjson`"))?;
-    // The sender of an errand holds the permit.
+    // The sender of a subrequest holds the permit.
     let permit = caller.arrival.is_none().then(|| begin(app)).transpose()?;
 
     let source = Source { caller: caller.clone(), id, database };

@@ -50,12 +50,12 @@ struct Pages {
 impl Pages {
     /// Writes the rows of a page, and the end of the listing after the last. Returns where the next begins.
     async fn append(&mut self, from: RowId, out: &mut Vec<u8>) -> Result<Option<RowId>, Problem> {
-        let mut parcel = self.spread.parcel(Some(from.partition));
-        let (path, format, cursor) = (parcel.head.uri.path(), self.format.name(), cursor_text(from));
+        let mut envelope = self.spread.envelope(Some(from.partition));
+        let (path, format, cursor) = (envelope.head.uri.path(), self.format.name(), cursor_text(from));
         let target = format!("{path}?limit={PAGE_ROWS}&format={format}&cursor={cursor}").parse();
-        parcel.head.uri = target.map_err(|_| Problem::bad_request("the worker's name is too long"))?;
-        parcel.head.method = Method::GET;
-        let page = self.spread.fetch(&parcel, &mut Reserved::default()).await?;
+        envelope.head.uri = target.map_err(|_| Problem::bad_request("the worker's name is too long"))?;
+        envelope.head.method = Method::GET;
+        let page = self.spread.fetch(&envelope, &mut Reserved::default()).await?;
         match (self.format, &page.body()[..]) {
             (Format::Object, b"{}") => {}
             (Format::Object, [b'{', rows @ .., b'}']) => {

@@ -34,7 +34,7 @@ pub(super) async fn render(out: &mut Html, caller: &Caller, wanted: &Result<Opti
     if let Err(problem) = wanted {
         html!(out, "<p>{}</p>", problem.detail);
     }
-    if key.is_some() && caller.app.coordinator.shards().is_some() && caller.visit().is_none() {
+    if key.is_some() && caller.app.coordinator.shards().is_some() && caller.guard().is_none() {
         html!(out, "<p>Keys cannot be looked up until the first shard is served again.</p>");
     } else if let (Some(key), Some(workers)) = (key, caller.coordinator().engine().inspect()) {
         let copies = copies(&*workers, &caller.coordinator().numbering().stored_key(key.clone())).await;

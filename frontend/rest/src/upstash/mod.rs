@@ -1,8 +1,8 @@
 //! Upstash's REST protocol: any Redis command as a JSON array or as a path.
 
 mod answer;
-pub(super) mod errand;
 pub(super) mod sharded;
+pub(super) mod subrequest;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -166,7 +166,7 @@ async fn subscribe(mut caller: Caller, command: Words) -> Result<Response, Failu
         Some((answer::push_line(&*exchange.push().await?), exchange))
     });
     let lines = stream::iter([first.as_ref().map(answer::line)]).chain(later).flat_map(stream::iter);
-    let events = lines.map(|line| Event::default().data(line)).take_until(caller.end_visit());
+    let events = lines.map(|line| Event::default().data(line)).take_until(caller.drop_guard());
     Ok(sse::answer(&caller.app, events))
 }
 

@@ -15,14 +15,14 @@ use tercet_session::command::table::Entry;
 use tercet_session::routing::{slot_of, slot_of_all};
 
 use super::answer::Format;
-use super::errand::{Command, Commands, Replies};
+use super::subrequest::{Command, Commands, Replies};
 use super::{check, commands, is_streaming, path_words, words};
 use crate::channel::{Words, convert};
 use crate::problem::{Kind, Problem};
 use crate::spread::{Spread, lost};
 use crate::{App, json};
 
-/// The commands of one errand. A move waits for them.
+/// The commands of one subrequest. A move waits for them.
 const COMMANDS_MAX: usize = 1_000;
 
 /// Where a command runs.
@@ -118,7 +118,7 @@ fn partition_of_transaction(app: &App, commands: Vec<Words>) -> Result<Option<Pa
     Ok(slot_of_all(all)?.map(PartitionId::of_slot).or(any))
 }
 
-/// The reply of a command in a pipeline whose errand has failed.
+/// The reply of a command in a pipeline whose subrequest has failed.
 fn error(Problem { kind, detail }: Problem) -> Reply {
     let code = match kind {
         Kind::Uncertain => "UNCERTAIN ",
@@ -132,7 +132,7 @@ fn error(Problem { kind, detail }: Problem) -> Reply {
 /// A command with its place in the pipeline, and its partition.
 type Placed = (usize, PartitionId, Command);
 
-/// Sends errands one after the other.
+/// Sends subrequests one after the other.
 struct Run<'a> {
     spread: &'a Spread,
     /// For their replies.
@@ -209,15 +209,15 @@ impl<'a> Run<'a> {
         partition: Option<PartitionId>,
         commands: &Commands,
     ) -> Result<Replies, Problem> {
-        let mut parcel = self.spread.parcel(partition);
-        parcel.errand.has_commands = true;
-        parcel.body = commands.encode_to_vec().into();
-        parcel.only_reads =
+        let mut envelope = self.spread.envelope(partition);
+        envelope.subrequest.has_commands = true;
+        envelope.body = commands.encode_to_vec().into();
+        envelope.only_reads =
             commands.all.iter().all(|command| only_reads(&self.spread.caller.app, &command.words));
-        let replies = Replies::decode(self.spread.fetch(&parcel, &mut self.held).await?.into_body()).ok();
+        let replies = Replies::decode(self.spread.fetch(&envelope, &mut self.held).await?.into_body()).ok();
         replies
             .filter(|replies| replies.has(&commands.all[0]) && !replies.all.is_empty())
-            .ok_or_else(|| lost(&parcel))
+            .ok_or_else(|| lost(&envelope))
     }
 
     /// Runs one command, which goes on waiting wherever its shard moves. Also returns that shard's answer.
@@ -231,7 +231,7 @@ impl<'a> Run<'a> {
         loop {
             let mut replies = self.send(partition, &commands).await?;
             commands.interrupted = replies.interrupted.take();
-            if commands.interrupted.is_none() || self.spread.courier.closing().is_cancelled() {
+            if commands.interrupted.is_none() || self.spread.forwarder.closing().is_cancelled() {
                 return Ok((decode(replies.all.remove(0)), replies));
             }
         }

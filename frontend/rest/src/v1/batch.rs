@@ -22,11 +22,11 @@ use super::store::{self, Operation};
 use super::value::{AnyValue, NewValue, Type};
 use crate::caller::Caller;
 use crate::condition::Conditions;
-use crate::errand::MISDIRECTED;
 use crate::idempotency::{Idempotency, digest};
 use crate::json::{self, Text};
 use crate::path::{self, Selection};
 use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::subrequest::MISDIRECTED;
 
 const OPERATIONS_MAX: usize = 10_000;
 /// Operations of a batch that is not atomic which run at the same time.
@@ -112,9 +112,12 @@ pub(crate) async fn run_batch(caller: Caller, target: Uri, body: Body) -> Result
     let (atomic, operations) = parse(&caller, database, &body.value)?;
 
     // A part of a batch uses the receipts of the whole one.
-    let errand = caller.arrival.as_ref().map(|arrival| &arrival.errand);
-    let place = |nth: usize| errand.and_then(|errand| errand.places.get(nth)).map_or(nth, |at| *at as usize);
-    let whole = errand.and_then(|errand| errand.digest[..].try_into().ok()).map(u128::from_be_bytes);
+    let subrequest = caller.arrival.as_ref().map(|arrival| &arrival.subrequest);
+    let place = |nth: usize| {
+        subrequest.and_then(|subrequest| subrequest.places.get(nth)).map_or(nth, |at| *at as usize)
+    };
+    let whole =
+        subrequest.and_then(|subrequest| subrequest.digest[..].try_into().ok()).map(u128::from_be_bytes);
     let idempotency = caller
         .idempotency
         .map(|request| request.with(whole.unwrap_or_else(|| digest(std::slice::from_ref(&body.value)))));

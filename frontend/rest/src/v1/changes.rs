@@ -68,7 +68,7 @@ pub(crate) async fn follow_changes(
         .map_err(|_| Problem::new(Kind::TooManyFeeds, format!("{FEEDS_MAX} feeds are open already")))?;
     let feed = Feed::open(caller.coordinator().clone(), workers, filter, from).await?;
 
-    let leaving = caller.end_visit();
+    let leaving = caller.drop_guard();
     let follower = Follower { caller, feed, quiet_since: None, _permit };
     let events = stream::unfold(follower, |mut follower| async move {
         // The feed ends when its user is deleted or loses the permission.

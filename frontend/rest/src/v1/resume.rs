@@ -24,7 +24,7 @@ pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
     if !response.status().is_success() || spread.whole.head.method != Method::GET {
         return Ok(response);
     }
-    let closing = spread.courier.closing().cancelled_owned();
+    let closing = spread.forwarder.closing().cancelled_owned();
     Ok(response.map(|body| {
         let relay = Relay { spread, source: body.into_data_stream(), unsent: BytesMut::new() };
         let events = stream::unfold(relay, |mut relay| async move { Some((relay.next().await?, relay)) });

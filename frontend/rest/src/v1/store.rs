@@ -181,7 +181,7 @@ fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Re
     parse(Args::new(command, key.database(), arguments).within(tercet_runner::limits(&app.coordinator)))
 }
 
-/// Starts reading a record, unless the frontend remembers that there is none. That needs no proof:
+/// Starts reading a record, unless the frontend remembers that there is none. That needs no read-index check:
 /// a record is written along with its value, and the caller goes on to read or write the value.
 fn read_record(
     caller: &Caller,

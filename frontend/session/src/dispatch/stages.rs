@@ -167,7 +167,7 @@ impl Dispatcher {
         let functions =
             commands_of(&self.session, attempt.entry, words).any(|(entry, _)| uses_functions(entry));
         for cached in [Cached::Users].into_iter().chain(functions.then_some(Cached::Functions)) {
-            if confirmation.since(cx, &self.gateway, cached, stay.visit.shard.serving_since).is_pending() {
+            if confirmation.since(cx, &self.gateway, cached, stay.guard.shard.serving_since).is_pending() {
                 return Err(Stop::Wait);
             }
         }

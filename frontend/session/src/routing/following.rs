@@ -6,7 +6,7 @@ use std::time::Instant;
 use tercet_commands::{Call, CommandError, Reply};
 use tercet_common::PartitionId;
 use tercet_coordinator::receipts::CommandId;
-use tercet_coordinator::shards::{Destination, Visit};
+use tercet_coordinator::shards::{Destination, ShardGuard};
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_runner::{Failure, Pending};
 
@@ -51,7 +51,7 @@ impl Stay {
                 return Ok(Reply::NullArray);
             }
             // Waiting for the successor would hold up the commands behind it, for which a move waits in turn.
-            let shards = self.visit.coordinator().shards();
+            let shards = self.guard.coordinator().shards();
             match self.slot.and_then(|slot| Some((slot, shards?.map().find(PartitionId::of_slot(slot))?))) {
                 Some((slot, Destination::There(other))) => Err(redirect(slot, &other).into()),
                 _ => answer,
@@ -64,7 +64,7 @@ impl Stay {
         &self,
         client: Arc<Client>,
     ) -> impl Future<Output = Result<Reply, Failure>> + use<> {
-        let ended = self.visit.shard.leaving.clone().run_until_cancelled_owned(client.unblocked());
+        let ended = self.guard.shard.leaving.clone().run_until_cancelled_owned(client.unblocked());
         async { ended.await.unwrap_or(Err(OpError::MOVING.into())) }
     }
 
@@ -86,9 +86,9 @@ impl Stay {
                 self = tokio::select! {
                     biased;
                     ended = client.clone().unblocked() => return ended,
-                    visit = self.follow() => Self { visit: visit?.ok_or(OpError::MOVING)?, slot },
+                    guard = self.follow() => Self { guard: guard?.ok_or(OpError::MOVING)?, slot },
                 };
-                let shard = &self.visit.shard;
+                let shard = &self.guard.shard;
                 let confirmed =
                     shard.leaving.run_until_cancelled(gateway.confirm(Cached::Users, shard.serving_since));
                 // It counts as blocked meanwhile, so that nothing is popped for a client that has gone.
@@ -104,7 +104,7 @@ impl Stay {
                 let (mut call, now) = (parse()?, Instant::now());
                 let mut wait = call.wait.take().ok_or(OpError::MOVING)?;
                 blocked = Blocked::begin(&mut wait, Some(blocked.interrupt(now)), now);
-                let coordinator = Coordinator::clone(self.visit.coordinator()).for_caller(caller);
+                let coordinator = Coordinator::clone(self.guard.coordinator()).for_caller(caller);
                 pending = tercet_runner::blocking::start(
                     &coordinator,
                     call,
@@ -117,7 +117,7 @@ impl Stay {
     }
 
     fn is_ending(&self) -> bool {
-        self.visit.shard.leaving.is_cancelled()
+        self.guard.shard.leaving.is_cancelled()
     }
 
     fn has_lost(&self, answer: &Result<Reply, Failure>) -> bool {
@@ -126,13 +126,13 @@ impl Stay {
 
     /// Leaves, and waits until the slot is served again. `None` without a slot, or once the shards are
     /// merged.
-    async fn follow(self) -> Result<Option<Visit>, CommandError> {
-        let (Some(slot), Some(shards)) = (self.slot, self.visit.coordinator().shards().cloned()) else {
+    async fn follow(self) -> Result<Option<ShardGuard>, CommandError> {
+        let (Some(slot), Some(shards)) = (self.slot, self.guard.coordinator().shards().cloned()) else {
             return Ok(None);
         };
         drop(self);
         match shards.find(PartitionId::of_slot(slot)).await {
-            Ok(Destination::Here(visit)) => Ok(Some(visit)),
+            Ok(Destination::Here(guard)) => Ok(Some(guard)),
             Ok(Destination::There(other)) => Err(redirect(slot, &other)),
             Err(_) if shards.map().places.is_empty() => Ok(None),
             Err(_) => Err(CommandError::text(UNSERVED)),

@@ -14,7 +14,7 @@ use tercet_commands::CommandError;
 use tercet_common::key::hash_slot;
 use tercet_common::{Database, PartitionId, Partitions};
 use tercet_coordinator::hub::channels::Kind;
-use tercet_coordinator::shards::{Destination, Neighbour, ShardMap, Shards, Visit};
+use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard, ShardMap, Shards};
 use tercet_runner::{Failure, Pending};
 
 use self::slots::CROSSSLOT;
@@ -33,7 +33,7 @@ const OUTDATED_FLUSH: &str =
 
 /// The shard in which a command runs.
 pub(super) struct Stay {
-    pub(super) visit: Visit,
+    pub(super) guard: ShardGuard,
     /// `None` if the command does not follow its shard: a script without keys, or one of an HTTP request.
     slot: Option<u16>,
 }
@@ -96,7 +96,7 @@ pub(super) enum Spread {
 
 impl Spread {
     pub(super) fn with(self, stay: Option<&Stay>) -> Self {
-        let new = Self::One(stay.map(|stay| stay.visit.coordinator().partitions()));
+        let new = Self::One(stay.map(|stay| stay.guard.coordinator().partitions()));
         if self == Self::Nowhere || self == new { new } else { Self::Several }
     }
 }
@@ -105,8 +105,8 @@ impl Spread {
 #[derive(Default)]
 pub struct Routing {
     pub(super) spread: Spread,
-    /// All commands run here, even while the shard is leaving: it waits for this very visit.
-    pub(super) within: Option<Visit>,
+    /// All commands run here, even while the shard is leaving: it waits for this very guard.
+    pub(super) within: Option<ShardGuard>,
     /// None of the client's unstarted commands came earlier. `None` if they have waited elsewhere.
     pub sent_since: Option<Instant>,
     /// A command has waited in vain under this map, so the rest of its pipeline does not wait.
@@ -145,8 +145,8 @@ impl Routing {
             None => slot_of(entry, words)?,
         };
         search.slot = Some(named);
-        if let Some(visit) = self.within.clone() {
-            return Ok(Route::Shard(Stay { visit, slot: None }));
+        if let Some(guard) = self.within.clone() {
+            return Ok(Route::Shard(Stay { guard, slot: None }));
         }
         let watched = queue.map(|_| session.watching.slots()).unwrap_or_default();
         let (slot, map) = (named.or(watched.first().copied()), shards.map());
@@ -156,7 +156,7 @@ impl Routing {
         }
         let commands = || commands_of(session, entry, words);
         let found = match place {
-            Some((_, Some(Destination::Here(visit)))) => Some(Some(visit)),
+            Some((_, Some(Destination::Here(guard)))) => Some(Some(guard)),
             // A client that followed MOVED would repeat the transaction without its WATCH.
             Some((_, Some(Destination::There(_))))
                 if session.multi.is_some() && session.watching.has_moved(&map) =>
@@ -167,15 +167,15 @@ impl Routing {
             Some((slot, Some(Destination::There(other)))) => return Err(redirect(slot, &other)),
             Some((_, None)) => None,
             // Its client takes an OK for all the slots that were here when it asked.
-            None if is_flush => match map.visit_for_flush() {
+            None if is_flush => match map.enter_for_flush() {
                 Some(_) if self.sent_since < map.shrank_at => return Err(CommandError::text(OUTDATED_FLUSH)),
-                visits => visits.map(|_| None),
+                guards => guards.map(|_| None),
             },
             // CLUSTER SLOTS shows a shard on its way as this frontend's, so a client would take it for scanned.
             None if entry.name == "scan" && words[1] == "0" => map.is_served().then_some(None),
             // It may use keys that it has not declared.
             None if commands().any(|(entry, _)| Form::of(entry.name).is_some()) => {
-                map.visit_own().map(|visits| visits.into_iter().next())
+                map.enter_own().map(|guards| guards.into_iter().next())
             }
             // While the shards are closed, the outboxes drain before their subscribers move.
             None if commands().any(|(entry, _)| entry.name == "publish") => {
@@ -185,11 +185,11 @@ impl Routing {
         };
         let Some(found) = found else { return self.wait(shards, &map, search, now) };
         search.deadline = None;
-        let Some(visit) = found else { return Ok(Route::Frontend) };
-        if watched.iter().any(|slot| !visit.coordinator().partitions().slots().contains(slot)) {
+        let Some(guard) = found else { return Ok(Route::Frontend) };
+        if watched.iter().any(|slot| !guard.coordinator().partitions().slots().contains(slot)) {
             return Err(CommandError::text(CROSSSLOT));
         }
-        Ok(Route::Shard(Stay { visit, slot }))
+        Ok(Route::Shard(Stay { guard, slot }))
     }
 
     fn wait(

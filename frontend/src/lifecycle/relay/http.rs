@@ -1,5 +1,5 @@
 //! Routes HTTP requests. A standby forwards each as a gRPC call of its own, with both bodies
-//! streamed. With several shards, the gateway makes errands of them for [`super::courier`].
+//! streamed. With several shards, the gateway makes subrequests of them for [`super::forwarder`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use prost::Message;
 use tercet_links::peer::Peer;
 use tercet_proto::frontends::{HttpHead, HttpHeader, HttpPart};
 use tercet_rest::api::{self, Forwarded};
-use tercet_rest::errand::{Courier, Errand};
+use tercet_rest::subrequest::{Forwarder, Subrequest};
 use tercet_session::failover::HOLD;
 use tonic::{Status, Streaming};
 
-use super::courier;
+use super::forwarder;
 use super::uplink::Uplink;
 use crate::lifecycle::{Route, Shared};
 
@@ -69,11 +69,11 @@ pub(in crate::lifecycle) async fn serve_forwarded(
         *request.uri_mut() = head.target.parse().ok()?;
         *request.headers_mut() = headers_from_wire(head.headers)?;
         request.extensions_mut().insert(Forwarded { is_listener_loopback: head.is_listener_loopback });
-        Some((request, head.errand.map(Errand::decode).transpose().ok()?))
+        Some((request, head.subrequest.map(Subrequest::decode).transpose().ok()?))
     });
-    let (request, errand) = request.ok_or_else(|| Status::invalid_argument("malformed HTTP request"))?;
-    let response = match errand {
-        Some(errand) => courier::accept(shared, errand, request).await,
+    let (request, subrequest) = request.ok_or_else(|| Status::invalid_argument("malformed HTTP request"))?;
+    let response = match subrequest {
+        Some(subrequest) => forwarder::accept(shared, subrequest, request).await,
         None => route(shared, request).await,
     };
     let (head, body) = response.into_parts();
@@ -90,10 +90,10 @@ async fn route(shared: &Arc<Shared>, request: Request) -> Response {
                 tokio::time::sleep(HOLD).await;
                 continue;
             }
-            // Only its errands count as requests, so it can outlast these gateways.
+            // Only its subrequests count as requests, so it can outlast these gateways.
             Route::Local(gateways) if gateways.resp.coordinator.shards().is_some() => {
                 let mut request = Request::from_parts(head, body);
-                request.extensions_mut().insert::<Arc<dyn Courier>>(shared.clone());
+                request.extensions_mut().insert::<Arc<dyn Forwarder>>(shared.clone());
                 return gateways.rest.call(request).await;
             }
             Route::Local(gateways) | Route::Loading(gateways) => {
@@ -132,7 +132,7 @@ async fn forward(shared: &Shared, uplink: Arc<Uplink>, request: &Parts, body: Bo
 pub(super) fn request_parts(
     shared: &Shared,
     request: &Parts,
-    errand: Option<&Errand>,
+    subrequest: Option<&Subrequest>,
     body: Body,
 ) -> BoxStream<'static, HttpPart> {
     let is_listener_loopback = match request.extensions.get::<Forwarded>() {
@@ -140,8 +140,8 @@ pub(super) fn request_parts(
         None => shared.config.rest_listen.ip().to_canonical().is_loopback(),
     };
     let (method, target) = (request.method.to_string(), request.uri.to_string());
-    let errand = errand.map(|errand| errand.encode_to_vec().into());
-    let head = HttpHead { method, target, is_listener_loopback, errand, ..HttpHead::default() };
+    let subrequest = subrequest.map(|subrequest| subrequest.encode_to_vec().into());
+    let head = HttpHead { method, target, is_listener_loopback, subrequest, ..HttpHead::default() };
     to_parts(head, &request.headers, body).boxed()
 }
 

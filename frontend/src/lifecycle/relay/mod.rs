@@ -10,7 +10,7 @@
 //! directions, so a slow client holds up nobody else. The windows also bound the queues.
 
 pub(super) mod client;
-mod courier;
+mod forwarder;
 pub(super) mod http;
 pub(super) mod port;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Which errands are sent again, and what their clients are told.
+//! Which subrequests are sent again, and what their clients are told.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tercet_config::Config;
 use tercet_coordinator::OpError;
 use tercet_coordinator::gated::{GatedEngine, engine};
 use tercet_coordinator::shards::OwnShard;
-use tercet_rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
+use tercet_rest::subrequest::{Arrival, Envelope, Forwarder, MISDIRECTED, Subrequest};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
 
@@ -33,13 +33,13 @@ async fn a_scripts_own_error_does_not_count_as_misdirected() {
         let (engine, gateways) = gateways();
         let shard = OwnShard::new(gateways.resp.coordinator.clone());
         let arrival = Arrival {
-            errand: Errand::default(),
-            visit: shard.visit(),
+            subrequest: Subrequest::default(),
+            guard: shard.enter(),
             body: Some(script.into()),
             has_run: false.into(),
         };
         engine.hold();
-        let (response, ()) = tokio::join!(gateways.rest.run_errand(post("/"), arrival), async {
+        let (response, ()) = tokio::join!(gateways.rest.run_subrequest(post("/"), arrival), async {
             engine.until_submitted(1).await;
             drop(shard.leave());
             engine.inner.fail_with(is_refused.then_some(OpError::MOVING));
@@ -57,8 +57,8 @@ async fn a_refusal_after_a_lost_answer_is_uncertain() {
     for (may_have_written, expected) in [(false, Ok(403)), (true, Err(OpError::Uncertain))] {
         let (mut head, _) = post("/incr/n").into_parts();
         head.headers.insert("sec-fetch-site", "cross-site".parse().unwrap());
-        let parcel = Parcel {
-            errand: Errand::default(),
+        let envelope = Envelope {
+            subrequest: Subrequest::default(),
             head,
             body: Default::default(),
             only_reads: false,
@@ -66,6 +66,6 @@ async fn a_refusal_after_a_lost_answer_is_uncertain() {
             patience: Duration::ZERO,
             may_have_written: Arc::new(may_have_written.into()),
         };
-        assert_eq!(shared.deliver(&parcel).await.map(|response| response.status().as_u16()), expected);
+        assert_eq!(shared.deliver(&envelope).await.map(|response| response.status().as_u16()), expected);
     }
 }

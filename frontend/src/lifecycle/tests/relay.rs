@@ -87,7 +87,7 @@ impl Rig {
         let (Planned(place) | Crash(place)) = change;
         let next = self.gateways();
         if let Some(old) = self.active.replace(next.clone()) {
-            next.inherit(&old.inheritance(String::new()));
+            next.inherit(&old.handover_state(String::new()));
             if let Crash(_) = change {
                 self.crash();
                 old.resp.clients.kill_all();

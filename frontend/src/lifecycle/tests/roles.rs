@@ -138,8 +138,8 @@ async fn a_frontend_that_loses_all_other_parts_sends_its_clients_away() {
         worker.stop().await.unwrap();
     }
     assert!(read_to_end(subscriber).await.contains("subscribe"));
-    let newcomer = TcpStream::connect(cut_off.addresses.resp).await.unwrap();
-    assert!(read_to_end(newcomer).await.starts_with("-LOADING this frontend is cut off"));
+    let joining = TcpStream::connect(cut_off.addresses.resp).await.unwrap();
+    assert!(read_to_end(joining).await.starts_with("-LOADING this frontend is cut off"));
 }
 
 async fn http(frontend: &Frontend, request: &str) -> String {

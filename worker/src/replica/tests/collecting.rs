@@ -2,9 +2,9 @@
 
 use super::*;
 
-fn collect(n: u64, floor: Ballot, tombstones: &[(&str, Ballot)]) -> ReplicaRequest {
+fn collect(n: u64, gc_threshold: Ballot, tombstones: &[(&str, Ballot)]) -> ReplicaRequest {
     let tombstones = tombstones.iter().map(|(name, ballot)| (key(name).hash(), *ballot)).collect();
-    sync(SyncRequest::Collect { partition: partition(), promise: term(n), floor, tombstones })
+    sync(SyncRequest::Collect { partition: partition(), promise: term(n), gc_threshold, tombstones })
 }
 
 fn tombstone(name: &str, ballot: Ballot) -> Row {
@@ -12,19 +12,19 @@ fn tombstone(name: &str, ballot: Ballot) -> Row {
 }
 
 #[test]
-fn a_collection_evicts_exact_ballots_and_raises_the_floor() {
+fn a_collection_evicts_exact_ballots_and_raises_the_gc_threshold() {
     let mut rig = Rig::new();
-    let (floor, dead) = (term(1).ballot(10), term(1).ballot(9));
-    let id = rig.submit(collect(1, floor, &[("a", dead)]));
+    let (gc_threshold, dead) = (term(1).ballot(10), term(1).ballot(9));
+    let id = rig.submit(collect(1, gc_threshold, &[("a", dead)]));
     let change = rig.change();
-    assert_eq!((&change.1.evict[..], change.1.floor), (&[(key("a").hash(), dead)][..], floor));
+    assert_eq!((&change.1.evict[..], change.1.gc_threshold), (&[(key("a").hash(), dead)][..], gc_threshold));
     assert!(change.1.rows.is_empty() && change.1.flush.is_none());
     assert_eq!(rig.answers(), []);
     rig.changed(change);
     assert_eq!(rig.answers(), [(id, done())]);
     let id = rig.submit(put("a", 1, 10));
     rig.read(None);
-    assert_eq!(rig.answers(), [(id, refused(Refusal::Floor { floor }))]);
+    assert_eq!(rig.answers(), [(id, refused(Refusal::GcThreshold { gc_threshold }))]);
 }
 
 #[test]
@@ -33,13 +33,13 @@ fn a_collection_obeys_the_promise_on_arrival_and_when_its_turn_comes() {
     rig.submit(prepare(term(3)));
     rig.keep_promises();
     rig.answers();
-    let floor = term(1).ballot(1);
-    assert_eq!(rig.ask(collect(2, floor, &[])), refused(Refusal::Promise { promised: term(3) }));
+    let gc_threshold = term(1).ballot(1);
+    assert_eq!(rig.ask(collect(2, gc_threshold, &[])), refused(Refusal::Promise { promised: term(3) }));
 
     // Deposed while it waits for a put; and the one that deposed it waits for it in turn.
     let a = rig.submit(put("a", 3, 1));
     let batch = rig.take();
-    let collects = rig.submit(collect(3, floor, &[]));
+    let collects = rig.submit(collect(3, gc_threshold, &[]));
     let prepares = rig.submit(prepare(term(4)));
     rig.keep_promises();
     assert_eq!(rig.answers(), []);
@@ -50,8 +50,8 @@ fn a_collection_obeys_the_promise_on_arrival_and_when_its_turn_comes() {
     assert!(matches!(answers[2], (id, ReplicaReply::Prepared { .. }) if id == prepares));
 
     // Deposed while it waits for the collection before it.
-    rig.submit(collect(4, floor, &[]));
-    let waits = rig.submit(collect(4, floor, &[]));
+    rig.submit(collect(4, gc_threshold, &[]));
+    let waits = rig.submit(collect(4, gc_threshold, &[]));
     let first = rig.change();
     rig.submit(prepare(term(5)));
     rig.changed(first);
@@ -85,7 +85,7 @@ fn what_would_let_an_older_put_in_is_invalid() {
 
 #[test]
 fn nothing_is_collected_in_a_joint_epoch() {
-    for says in [ConfiguredRole::Stays, ConfiguredRole::Newcomer] {
+    for says in [ConfiguredRole::Stays, ConfiguredRole::Joining] {
         let mut rig = Rig::new();
         rig.hold(1, &says);
         assert_eq!(rig.ask(collect(1, term(1).ballot(1), &[])), refused(Refusal::Invalid));
@@ -95,8 +95,8 @@ fn nothing_is_collected_in_a_joint_epoch() {
 /// Only the tombstone stops the older, delayed put, which may arrive at any point.
 #[test]
 fn a_delayed_older_put_never_comes_back_whenever_it_arrives() {
-    let (old, dead, floor) = (term(1).ballot(3), term(1).ballot(5), term(1).ballot(7));
-    let below_floor = refused(Refusal::Floor { floor });
+    let (old, dead, gc_threshold) = (term(1).ballot(3), term(1).ballot(5), term(1).ballot(7));
+    let below_gc_threshold = refused(Refusal::GcThreshold { gc_threshold });
     for arrives in 0..6 {
         for cached in [true, false] {
             // The database: the one row of the key.
@@ -118,7 +118,7 @@ fn a_delayed_older_put_never_comes_back_whenever_it_arrives() {
             // Before all: a commit under way, which the collection waits for.
             step(&mut rig, 0);
             let commit = rig.replica.next_commit();
-            let collects = rig.submit(collect(1, floor, &[("a", dead)]));
+            let collects = rig.submit(collect(1, gc_threshold, &[("a", dead)]));
             step(&mut rig, 1);
             if let Some((id, _)) = commit {
                 assert_eq!(rig.replica.next_change(), None, "an older write is under way");
@@ -151,15 +151,15 @@ fn a_delayed_older_put_never_comes_back_whenever_it_arrives() {
             let answers = rig.answers();
             assert!(answers.contains(&(collects, done())));
             let (_, reply) = answers.iter().find(|a| Some(a.0) == delayed).unwrap();
-            assert!(*reply == ReplicaReply::Stored || *reply == below_floor, "{arrives}: {reply:?}");
+            assert!(*reply == ReplicaReply::Stored || *reply == below_gc_threshold, "{arrives}: {reply:?}");
         }
     }
 }
 
 #[test]
-fn a_put_that_is_there_already_is_settled_below_the_floor_without_the_queue() {
+fn a_put_that_is_there_already_is_settled_below_the_gc_threshold_without_the_queue() {
     let mut rig = Rig::new();
-    rig.open(PartitionRecord { promise: term(2), floor: term(2).ballot(9), ..Default::default() });
+    rig.open(PartitionRecord { promise: term(2), gc_threshold: term(2).ballot(9), ..Default::default() });
     let stored = row_at("a", term(2).ballot(5));
     for cached in [false, true] {
         let settle = |rig: &mut Rig, ballot| {
@@ -191,7 +191,7 @@ fn a_put_that_is_there_already_is_settled_below_the_floor_without_the_queue() {
 #[test]
 pub(super) fn a_collection_waits_for_an_install_of_the_epoch_before() {
     let mut rig = Rig::with_limits(LIMITS);
-    rig.hold(2, &ConfiguredRole::Newcomer);
+    rig.hold(2, &ConfiguredRole::Joining);
     rig.open(PartitionRecord { promise: fence(Epoch(2)), ..Default::default() });
     let epoch = Epoch(2);
     rig.submit(sync(SyncRequest::Begin {
@@ -215,8 +215,8 @@ pub(super) fn a_collection_waits_for_an_install_of_the_epoch_before() {
     rig.hold(3, &ConfiguredRole::Replica);
     let promise = promise_in(3, 1);
     let tombstones = vec![(key("a").hash(), term(1).ballot(5))];
-    let floor = term(1).ballot(7);
-    rig.submit(sync(SyncRequest::Collect { partition: partition(), promise, floor, tombstones }));
+    let gc_threshold = term(1).ballot(7);
+    rig.submit(sync(SyncRequest::Collect { partition: partition(), promise, gc_threshold, tombstones }));
     rig.keep_promises();
     rig.answers();
     assert_eq!(rig.replica.next_change(), None);

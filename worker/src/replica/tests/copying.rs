@@ -1,4 +1,4 @@
-//! The rows that a newcomer shows while it copies.
+//! The rows that a joining replica shows while it copies.
 
 use tercet_common::Database;
 
@@ -22,26 +22,33 @@ fn install(rows: &[Row], evict: &[&Row], copied_to: Option<KeyHash>) -> ReplicaR
     sync(SyncRequest::Install { partition, epoch, copy: 1, rows: rows.to_vec(), evict, copied_to })
 }
 
-fn finish(floor: Ballot) -> ReplicaRequest {
+fn finish(gc_threshold: Ballot) -> ReplicaRequest {
     let (partition, epoch) = (partition(), Epoch(JOINT));
-    sync(SyncRequest::Finish { partition, epoch, copy: 1, floor, vector: VectorClock::new(), highest: floor })
+    sync(SyncRequest::Finish {
+        partition,
+        epoch,
+        copy: 1,
+        gc_threshold,
+        vector: VectorClock::new(),
+        highest: gc_threshold,
+    })
 }
 
 fn flushed(ballot: Ballot) -> ReplicaReply {
-    ReplicaReply::Version(Box::new(Held { ballot, row: None, floor: Ballot::ZERO }))
+    ReplicaReply::Version(Box::new(Held { ballot, row: None, gc_threshold: Ballot::ZERO }))
 }
 
-/// A newcomer that was a replica in epoch 1, with the epoch durable already.
-fn newcomer(record: PartitionRecord) -> Rig {
+/// A joining replica that was a replica in epoch 1, with the epoch durable already.
+fn joining(record: PartitionRecord) -> Rig {
     let mut rig = Rig::with_limits(LIMITS);
-    rig.hold(JOINT, &ConfiguredRole::Newcomer);
+    rig.hold(JOINT, &ConfiguredRole::Joining);
     rig.open(PartitionRecord { promise: fence(Epoch(JOINT)), ..record });
     rig
 }
 
 /// The same, its copy begun with nothing flushed.
 fn begun() -> Rig {
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     let id = rig.submit(begin(Ballot::ZERO));
     rig.make_change();
     assert_eq!(rig.answers(), [(id, done())]);
@@ -74,7 +81,7 @@ fn a_stale_row_of_another_key_with_the_same_hash_is_hidden_too() {
 
 #[test]
 fn what_is_accepted_in_the_joint_epoch_shows_at_once() {
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     let row = row_at("a", promise_in(JOINT, 1).ballot(1));
     rig.submit(put_at("a", row.ballot));
     rig.commit();
@@ -158,11 +165,11 @@ fn a_read_from_before_the_end_of_the_copy_does_not_show_the_stale_row() {
 
 /// A worker may miss configurations, and learn at once that it was out and comes in again.
 #[test]
-fn a_read_of_a_former_membership_is_not_answered_as_a_newcomer() {
+fn a_read_of_a_former_membership_is_not_answered_as_a_joining_replica() {
     let mut rig = Rig::new();
     rig.hold(1, &ConfiguredRole::Replica);
     let queued = rig.submit(get("a"));
-    rig.hold(JOINT, &ConfiguredRole::Newcomer);
+    rig.hold(JOINT, &ConfiguredRole::Joining);
     rig.read(Some(row_at("a", term(1).ballot(7))));
     assert_eq!(rig.answers(), [(queued, refused(Refusal::Epoch { current: Epoch(JOINT) }))]);
 }
@@ -170,7 +177,7 @@ fn a_read_of_a_former_membership_is_not_answered_as_a_newcomer() {
 #[test]
 fn a_stale_flush_is_hidden_and_begin_lowers_it() {
     let stale = term(1).ballot(9);
-    let mut rig = newcomer(PartitionRecord { flush: stale, highest: stale, ..Default::default() });
+    let mut rig = joining(PartitionRecord { flush: stale, highest: stale, ..Default::default() });
     let id = rig.submit(get_joint("a"));
     rig.read(None);
     assert_eq!(rig.answers(), [(id, absent())]);
@@ -194,7 +201,7 @@ fn a_stale_flush_is_hidden_and_begin_lowers_it() {
 
 #[test]
 fn begin_keeps_a_flush_of_the_joint_epoch() {
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     let later = promise_in(JOINT, 1).ballot(3);
     rig.submit(flush(later));
     rig.commit();
@@ -209,7 +216,7 @@ fn begin_keeps_a_flush_of_the_joint_epoch() {
 
 #[test]
 fn begin_waits_for_a_flush_under_way_and_lets_none_in_until_it_has_ended() {
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     let at = |seq| promise_in(JOINT, 1).ballot(seq);
     let (first, second) = (at(3), at(5));
     rig.submit(flush(first));
@@ -229,7 +236,7 @@ fn begin_waits_for_a_flush_under_way_and_lets_none_in_until_it_has_ended() {
 
 #[test]
 fn an_older_row_or_flush_is_not_taken_where_it_would_be_hidden() {
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     let row = row_at("a", term(1).ballot(7));
     let replicate = || ReplicaRequest::Replicate { row: row.clone(), chosen: true, epoch: Epoch(JOINT) };
     assert_eq!(rig.ask(replicate()), refused(Refusal::Unavailable));
@@ -247,14 +254,14 @@ fn an_older_row_or_flush_is_not_taken_where_it_would_be_hidden() {
 
 #[test]
 fn the_steps_of_a_copy_run_one_after_the_other() {
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     rig.submit(begin(term(1).ballot(1)));
     rig.submit(install(&[row_at("a", term(1).ballot(7))], &[], behind("a")));
     rig.submit(finish(term(1).ballot(2)));
     let mut seen = Vec::new();
     while let Some(change) = rig.replica.next_change() {
         assert_eq!(rig.replica.next_change(), None);
-        seen.push((change.1.flush.is_some(), change.1.rows.len(), change.1.floor.seq));
+        seen.push((change.1.flush.is_some(), change.1.rows.len(), change.1.gc_threshold.seq));
         rig.changed(change);
     }
     assert_eq!(seen, [(true, 0, 0), (false, 1, 0), (false, 0, 2)]);
@@ -263,7 +270,7 @@ fn the_steps_of_a_copy_run_one_after_the_other() {
 
 #[test]
 fn a_copy_that_has_not_begun_is_not_continued() {
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     let [installs, finishes] = [rig.submit(install(&[], &[], None)), rig.submit(finish(Ballot::ZERO))];
     assert_eq!(rig.replica.next_change(), None);
     let invalid = refused(Refusal::Invalid);
@@ -278,7 +285,7 @@ fn a_copy_that_has_not_begun_is_not_continued() {
 }
 
 #[test]
-fn only_a_newcomer_copies() {
+fn only_a_joining_replica_copies() {
     let mut rig = Rig::new();
     rig.hold(JOINT, &ConfiguredRole::Stays);
     for request in [begin(Ballot::ZERO), install(&[], &[], None), finish(Ballot::ZERO)] {
@@ -320,7 +327,7 @@ fn an_installed_row_needs_no_promise_and_brings_its_clock() {
 }
 
 #[test]
-fn finish_raises_the_floor() {
+fn finish_raises_the_gc_threshold() {
     let mut rig = begun();
     rig.submit(finish(term(1).ballot(9)));
     rig.make_change();
@@ -328,7 +335,7 @@ fn finish_raises_the_floor() {
     let row = row_at("a", term(1).ballot(9));
     let id = rig.submit(ReplicaRequest::Replicate { row, chosen: true, epoch: Epoch(JOINT) });
     rig.read(None);
-    assert_eq!(rig.answers(), [(id, refused(Refusal::Floor { floor: term(1).ballot(9) }))]);
+    assert_eq!(rig.answers(), [(id, refused(Refusal::GcThreshold { gc_threshold: term(1).ballot(9) }))]);
 }
 
 #[test]
@@ -353,7 +360,7 @@ fn a_second_change_hides_what_the_first_copied() {
     let mut rig = begun();
     rig.submit(finish(Ballot::ZERO));
     rig.make_change();
-    rig.hold(JOINT + 2, &ConfiguredRole::Newcomer);
+    rig.hold(JOINT + 2, &ConfiguredRole::Joining);
     rig.answers();
     rig.submit(ReplicaRequest::Get { epoch: Epoch(JOINT + 2), key: key("a"), digest: false });
     rig.keep_promises();
@@ -369,7 +376,7 @@ fn other_partitions_of_later_configurations_do_not_disturb_a_copy() {
     rig.make_change();
     rig.answers();
     // The same row of the table in a later configuration.
-    let held = membership(JOINT, &ConfiguredRole::Newcomer);
+    let held = membership(JOINT, &ConfiguredRole::Joining);
     rig.replica.set_membership(held);
     let id = rig.submit(get_joint("a"));
     rig.read(Some(row.clone()));
@@ -381,7 +388,7 @@ fn a_change_under_way_when_its_epoch_ends_moves_no_later_copy() {
     let mut rig = begun();
     let id = rig.submit(finish(Ballot::ZERO));
     let change = rig.change();
-    rig.hold(JOINT + 2, &ConfiguredRole::Newcomer);
+    rig.hold(JOINT + 2, &ConfiguredRole::Joining);
     rig.changed(change);
     assert_eq!(rig.answers(), [(id, done())]);
     rig.submit(ReplicaRequest::Get { epoch: Epoch(JOINT + 2), key: key("a"), digest: false });
@@ -487,7 +494,7 @@ fn a_full_disk_refuses_changes() {
 /// A copy of an empty partition costs one transaction for its end.
 #[test]
 fn a_change_that_changes_nothing_durable_is_answered_without_the_store() {
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     let steps = [begin(Ballot::ZERO), install(&[], &[], behind("a")), finish(Ballot::ZERO)];
     let ids = steps.map(|step| rig.submit(step));
     let end = rig.change();
@@ -506,7 +513,7 @@ fn a_change_that_changes_nothing_durable_is_answered_without_the_store() {
 fn each_part_of_a_change_is_sent_unless_it_is_durable() {
     let (flush, clock) = (term(1).ballot(3), VectorClock::new().with_dot(term(1).term.incarnation, 3));
     let record = PartitionRecord {
-        floor: term(1).ballot(5),
+        gc_threshold: term(1).ballot(5),
         flush,
         flush_clock: clock.clone(),
         vector: clock.clone(),
@@ -514,11 +521,11 @@ fn each_part_of_a_change_is_sent_unless_it_is_durable() {
         copied: Epoch(JOINT),
         ..PartitionRecord::default()
     };
-    let rig = newcomer(record);
+    let rig = joining(record);
     let knows = |change: &PartitionChange| rig.replica.partitions[partition().index()].knows(change);
     let known = PartitionChange {
         flush: Some((flush, clock.clone())),
-        floor: term(1).ballot(5),
+        gc_threshold: term(1).ballot(5),
         vector: clock.clone(),
         highest: term(1).ballot(8),
         promise: fence(Epoch(JOINT)),
@@ -533,7 +540,7 @@ fn each_part_of_a_change_is_sent_unless_it_is_durable() {
         PartitionChange { rows: vec![row], ..known.clone() },
         PartitionChange { flush: Some((term(1).ballot(2), clock)), ..known.clone() },
         PartitionChange { flush: Some((flush, later.clone())), ..known.clone() },
-        PartitionChange { floor: term(1).ballot(6), ..known.clone() },
+        PartitionChange { gc_threshold: term(1).ballot(6), ..known.clone() },
         PartitionChange { vector: later, ..known.clone() },
         PartitionChange { highest: term(1).ballot(9), ..known.clone() },
         PartitionChange { promise: promise_in(JOINT, 1), ..known.clone() },
@@ -554,7 +561,7 @@ pub(super) fn a_copy_that_has_finished_is_final_in_its_epoch() {
         rig.answers().remove(0).1
     };
     let flush = term(1).ballot(3);
-    let mut rig = newcomer(PartitionRecord::default());
+    let mut rig = joining(PartitionRecord::default());
     for request in [begin(flush), install(&[row_at("a", term(1).ballot(7))], &[], None), finish(flush)] {
         rig.submit(request);
         rig.make_change();
@@ -569,7 +576,7 @@ pub(super) fn a_copy_that_has_finished_is_final_in_its_epoch() {
     }
 
     // After a restart too.
-    let mut rig = newcomer(PartitionRecord { flush, copied: Epoch(JOINT), ..PartitionRecord::default() });
+    let mut rig = joining(PartitionRecord { flush, copied: Epoch(JOINT), ..PartitionRecord::default() });
     assert_eq!(ask(&mut rig, begin(Ballot::ZERO)), whole());
     for request in late {
         assert_eq!(ask(&mut rig, request), invalid);
@@ -582,7 +589,7 @@ pub(super) fn a_copy_that_has_finished_is_final_in_its_epoch() {
     assert_eq!(rig.answers(), [(id, flushed(flush))]);
 
     // A copy of an earlier epoch says nothing of this one.
-    let mut rig = newcomer(PartitionRecord { copied: Epoch(JOINT - 1), ..PartitionRecord::default() });
+    let mut rig = joining(PartitionRecord { copied: Epoch(JOINT - 1), ..PartitionRecord::default() });
     let id = rig.submit(begin(Ballot::ZERO));
     rig.make_change();
     assert_eq!(rig.answers(), [(id, done())]);

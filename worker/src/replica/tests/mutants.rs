@@ -12,7 +12,7 @@ const NOTICED_BY: &[(Mutant, fn())] = &[
     ),
     (Mutant::ForgetPromises, promises::a_promise_that_was_kept_binds_after_a_restart),
     (Mutant::EpochWithoutFence, promises::a_get_of_a_new_epoch_fences_the_older_one_durably),
-    (Mutant::NoFloorCheck, writing::at_or_below_the_floor_only_a_row_that_exists_is_written),
+    (Mutant::NoFloorCheck, writing::at_or_below_the_gc_threshold_only_a_row_that_exists_is_written),
     (Mutant::AnswerBeforeCommit, reading::a_write_is_seen_only_after_its_commit),
     (Mutant::UnknownAsRefused, writing::an_unknown_outcome_is_never_a_refusal),
     (Mutant::CacheFilledLate, reading::a_read_that_raced_a_commit_does_not_fill_the_cache),

@@ -33,7 +33,7 @@ fn a_promise_binds_on_arrival() {
 }
 
 /// A put under this promise may be readable in the database before the replica hears of its commit.
-/// From then on the old owner must not get a proof.
+/// From then on the old owner must not pass a read-index check.
 #[test]
 fn a_promise_is_told_from_its_arrival() {
     let mut rig = Rig::new();

@@ -1,4 +1,4 @@
-//! Random schedules of a newcomer that copies while it is written to, then collects tombstones as a
+//! Random schedules of a joining replica that copies while it is written to, then collects tombstones as a
 //! replica, over a model of the database whose transactions end in any order, and some time before
 //! the replica hears of it. The seed is printed on failure.
 
@@ -73,13 +73,13 @@ impl Disk {
 
     fn change(&mut self, change: &PartitionChange) -> Vec<RowOutcome> {
         self.record.promise = self.record.promise.max(change.promise);
-        self.record.floor = self.record.floor.max(change.floor);
+        self.record.gc_threshold = self.record.gc_threshold.max(change.gc_threshold);
         self.learn(change.highest, &change.vector);
         for (hash, ballot) in &change.evict {
             if self.rows.get(hash).is_some_and(|row| row.ballot == *ballot) {
                 self.rows.remove(hash);
                 // After the copy, only tombstones are evicted.
-                if change.floor > Ballot::ZERO {
+                if change.gc_threshold > Ballot::ZERO {
                     self.collected.insert(*hash, *ballot);
                 }
             }
@@ -190,7 +190,7 @@ impl World {
             answered: 0,
             collections: 0,
         };
-        world.rig.hold(JOINT, &ConfiguredRole::Newcomer);
+        world.rig.hold(JOINT, &ConfiguredRole::Joining);
         world.rig.open(world.disk.record.clone());
         world
     }
@@ -287,8 +287,8 @@ impl World {
                 SyncRequest::Install { partition, epoch, copy: 1, rows, evict, copied_to }
             }
             Step::Finish => {
-                let (floor, vector) = (Ballot::ZERO, VectorClock::new());
-                SyncRequest::Finish { partition, epoch, copy: 1, floor, vector, highest: Ballot::ZERO }
+                let (gc_threshold, vector) = (Ballot::ZERO, VectorClock::new());
+                SyncRequest::Finish { partition, epoch, copy: 1, gc_threshold, vector, highest: Ballot::ZERO }
             }
             Step::Finished => return,
         };
@@ -315,10 +315,10 @@ impl World {
         let tombstones: Vec<_> = tombstones.map(|(hash, row)| (*hash, row.ballot)).collect();
         let Some(tombstone) = tombstones.choose(&mut self.rng).copied() else { return };
         let promise = promise_in(STABLE, 1);
-        let floor = tombstone.1.max(promise.ballot(self.rng.random_range(0..=self.seq)));
+        let gc_threshold = tombstone.1.max(promise.ballot(self.rng.random_range(0..=self.seq)));
         let tombstones = vec![tombstone];
         self.collections += 1;
-        let request = SyncRequest::Collect { partition: partition(), promise, floor, tombstones };
+        let request = SyncRequest::Collect { partition: partition(), promise, gc_threshold, tombstones };
         self.submit(sync(request), Asked::Other);
     }
 

@@ -1,7 +1,7 @@
-//! Digests, summaries, ballot lookups, rows, journals and recovery notes.
+//! Digests, summaries, ballot lookups, rows, journals and peer progress.
 
 use tercet_common::sync::{
-    Changes, Digest, DigestEntry, PartitionState, Position, RecoveryNotes, SYNC_ENTRIES_MAX, Summary,
+    Changes, Digest, DigestEntry, PartitionState, PeerProgress, Position, SYNC_ENTRIES_MAX, Summary,
 };
 
 use super::*;
@@ -24,7 +24,7 @@ fn look(hashes: usize) -> ReplicaRequest {
 }
 
 fn remember() -> ReplicaRequest {
-    let memory = RecoveryNotes { positions: vec![Position { peer: "p".into(), seq: 3 }], witnesses: vec![] };
+    let memory = PeerProgress { positions: vec![Position { peer: "p".into(), seq: 3 }], witnesses: vec![] };
     sync(SyncRequest::Remember { memory })
 }
 
@@ -50,16 +50,16 @@ fn rig_with_state() -> (Rig, PartitionState) {
     let state = PartitionState {
         flush: term(1).ballot(4),
         flush_clock: VectorClock::new().with_dot(Incarnation(1), 4),
-        floor: term(1).ballot(2),
+        gc_threshold: term(1).ballot(2),
         vector: VectorClock::new().with_dot(Incarnation(1), 9),
         highest: term(1).ballot(9),
         holes: Default::default(),
     };
     let mut rig = Rig::new();
-    let PartitionState { flush, flush_clock, floor, vector, highest, .. } = state.clone();
+    let PartitionState { flush, flush_clock, gc_threshold, vector, highest, .. } = state.clone();
     rig.open(PartitionRecord {
         promise: term(1),
-        floor,
+        gc_threshold,
         flush,
         flush_clock,
         vector,
@@ -158,7 +158,7 @@ fn what_concerns_the_whole_worker_asks_for_no_membership() {
         synced(SyncReply::Changed(changes))
     );
     assert_eq!(rig.scan_as(remember(), ScanResult::Remembered), done());
-    let memory = RecoveryNotes::default();
+    let memory = PeerProgress::default();
     let recalled = rig.scan_as(sync(SyncRequest::Recall), ScanResult::Recalled(memory.clone()));
     assert_eq!(recalled, synced(SyncReply::Remembered(memory)));
 }
@@ -185,9 +185,10 @@ fn a_lost_store_answers_every_sync_job_once() {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 1));
     rig.submit(digest(10));
-    let floor = term(1).ballot(1);
-    let collect =
-        |promise| sync(SyncRequest::Collect { partition: partition(), promise, floor, tombstones: vec![] });
+    let gc_threshold = term(1).ballot(1);
+    let collect = |promise| {
+        sync(SyncRequest::Collect { partition: partition(), promise, gc_threshold, tombstones: vec![] })
+    };
     rig.submit(collect(term(1)));
     rig.submit(collect(term(2)));
     rig.submit(remember());

@@ -200,17 +200,17 @@ fn a_chosen_flush_installs_below_the_promise_and_leaves_it() {
     assert_eq!(rig.answers(), [(2, ReplicaReply::Stored)]);
 }
 
-fn rig_with_floor() -> Rig {
+fn rig_with_gc_threshold() -> Rig {
     let mut rig = Rig::new();
-    let floor = term(1).ballot(10);
-    rig.open(PartitionRecord { promise: term(1), floor, ..Default::default() });
+    let gc_threshold = term(1).ballot(10);
+    rig.open(PartitionRecord { promise: term(1), gc_threshold, ..Default::default() });
     rig
 }
 
 #[test]
-pub(super) fn at_or_below_the_floor_only_a_row_that_exists_is_written() {
-    let below_floor = refused(Refusal::Floor { floor: term(1).ballot(10) });
-    let mut rig = rig_with_floor();
+pub(super) fn at_or_below_the_gc_threshold_only_a_row_that_exists_is_written() {
+    let below_gc_threshold = refused(Refusal::GcThreshold { gc_threshold: term(1).ballot(10) });
+    let mut rig = rig_with_gc_threshold();
     for request in [
         put("a", 1, 10),
         ReplicaRequest::Replicate { row: row_at("b", term(1).ballot(9)), chosen: true, epoch: Epoch(1) },
@@ -218,9 +218,9 @@ pub(super) fn at_or_below_the_floor_only_a_row_that_exists_is_written() {
         let id = rig.submit(request);
         assert_eq!(rig.replica.next_commit(), None, "whether the row exists is not known");
         rig.read(None);
-        assert_eq!(rig.answers(), [(id, below_floor.clone())]);
+        assert_eq!(rig.answers(), [(id, below_gc_threshold.clone())]);
     }
-    assert_eq!(rig.ask(put("a", 1, 9)), below_floor, "known absent by now");
+    assert_eq!(rig.ask(put("a", 1, 9)), below_gc_threshold, "known absent by now");
     rig.submit(put("c", 1, 8));
     rig.read(Some(row_at("c", term(1).ballot(1))));
     rig.commit();
@@ -228,12 +228,12 @@ pub(super) fn at_or_below_the_floor_only_a_row_that_exists_is_written() {
     rig.submit(put("c", 1, 9));
     rig.submit(put("d", 1, 11));
     rig.commit();
-    assert_eq!(rig.answers().len(), 2, "known present, and above the floor");
+    assert_eq!(rig.answers().len(), 2, "known present, and above the GC threshold");
 }
 
 #[test]
-fn a_prepare_waits_for_a_write_whose_floor_is_being_checked() {
-    let mut rig = rig_with_floor();
+fn a_prepare_waits_for_a_write_whose_gc_threshold_is_being_checked() {
+    let mut rig = rig_with_gc_threshold();
     rig.submit(put("a", 1, 10));
     rig.submit(prepare(term(1)));
     assert_eq!(rig.answers(), []);
@@ -270,8 +270,11 @@ fn flushes_that_end_out_of_order_leave_the_higher_one() {
     assert_eq!(rig.answers(), [(1, ReplicaReply::Stored), (2, ReplicaReply::Stored)]);
     rig.submit(get("a"));
     rig.read(None);
-    let flushed =
-        ReplicaReply::Version(Box::new(Held { ballot: term(1).ballot(5), row: None, floor: Ballot::ZERO }));
+    let flushed = ReplicaReply::Version(Box::new(Held {
+        ballot: term(1).ballot(5),
+        row: None,
+        gc_threshold: Ballot::ZERO,
+    }));
     assert_eq!(rig.answers(), [(3, flushed)]);
 }
 
@@ -286,7 +289,7 @@ fn a_flush_concerns_database_0_alone() {
     rig.submit(ReplicaRequest::Put { row: row.clone() });
     rig.commit();
     assert!(matches!(rig.answers()[..], [(_, ReplicaReply::Stored)]));
-    let held = Held { ballot: row.ballot, row: Some(row.clone()), floor: Ballot::ZERO };
+    let held = Held { ballot: row.ballot, row: Some(row.clone()), gc_threshold: Ballot::ZERO };
     let get = ReplicaRequest::Get { epoch: Epoch(1), key: row.key, digest: false };
     assert_eq!(rig.ask(get), ReplicaReply::Version(Box::new(held)));
 }

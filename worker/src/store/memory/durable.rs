@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tercet_common::sync::{Changes, DigestEntry, JournalMark, Position, RecoveryNotes};
+use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress, Position};
 use tercet_common::{Ballot, Body, BodyId, Content, KeyHash, PartitionId, Piece, Promise, Row, WorkerId};
 
 use super::super::{
@@ -38,7 +38,7 @@ pub(super) struct Durable {
     /// The highest seq that was pruned from the journal.
     pruned_seq: u64,
     positions: BTreeMap<String, u64>,
-    witnesses: BTreeMap<WorkerId, JournalMark>,
+    witnesses: BTreeMap<WorkerId, HighWaterMark>,
     conflicts: Vec<Conflict>,
     /// The pieces of each body, by number.
     pub(super) pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Piece>>,
@@ -174,7 +174,7 @@ impl Durable {
         self.raise(partition, change.promise);
         self.observe(partition, change.highest, &change.vector);
         let record = self.record(partition);
-        record.floor = record.floor.max(change.floor);
+        record.gc_threshold = record.gc_threshold.max(change.gc_threshold);
         record.copied = record.copied.max(change.copied);
         if let Some((ballot, clock)) = change.flush {
             self.observe(partition, ballot, &clock);
@@ -314,7 +314,7 @@ impl Durable {
         self.pruned_seq = gone.last_key_value().map_or(self.pruned_seq, |(seq, _)| *seq);
     }
 
-    pub(super) fn remember(&mut self, memory: RecoveryNotes) {
+    pub(super) fn remember(&mut self, memory: PeerProgress) {
         for Position { peer, seq } in memory.positions {
             let kept = self.positions.entry(peer).or_default();
             *kept = seq.max(*kept);
@@ -328,12 +328,9 @@ impl Durable {
         }
     }
 
-    pub(super) fn recall(&self) -> RecoveryNotes {
+    pub(super) fn recall(&self) -> PeerProgress {
         let positions = self.positions.iter().map(|(peer, seq)| Position { peer: peer.clone(), seq: *seq });
-        RecoveryNotes {
-            positions: positions.collect(),
-            witnesses: self.witnesses.values().cloned().collect(),
-        }
+        PeerProgress { positions: positions.collect(), witnesses: self.witnesses.values().cloned().collect() }
     }
 
     pub(super) fn keep_conflict(&mut self, conflict: Conflict) -> bool {

@@ -68,7 +68,7 @@ pub(super) static CHANGE_AT_ONCE: LazyLock<String> = LazyLock::new(|| {
     together(&[Part::journal(), Part::rows(), placed])
 });
 
-/// `$1` partition, `$2` to `$4` the promise, `$5` to `$8` the floor, `$9` whether the flush is set,
+/// `$1` partition, `$2` to `$4` the promise, `$5` to `$8` the GC threshold, `$9` whether the flush is set,
 /// to `$10` to `$13` with the clock `$14`; `$15` the epoch of a finished copy; `$16` the seq.
 const SET_PARTITION: &str = "UPDATE tercet.partition SET \
        promised = GREATEST(promised, ROW($2::bigint, $3::bigint, $4::bigint)::tercet.promise), \
@@ -189,7 +189,7 @@ struct Statements<'a> {
     /// The partition, if it is flushed: for the journal.
     flushed: Vec<i16>,
     promise: [i64; 4],
-    floor: [i64; 4],
+    gc_threshold: [i64; 4],
     flush: [i64; 4],
     flush_clock: Vec<u8>,
     copied: i64,
@@ -218,7 +218,7 @@ impl<'a> Statements<'a> {
             sets_flush: change.flush.is_some(),
             flushed: change.flush.iter().map(|_| smallint(change.partition)).collect(),
             promise: ballot_numbers(change.promise.ballot(0))?,
-            floor: ballot_numbers(change.floor)?,
+            gc_threshold: ballot_numbers(change.gc_threshold)?,
             flush: ballot_numbers(flush)?,
             flush_clock,
             copied: signed(change.copied.0)?,
@@ -298,7 +298,7 @@ impl<'a> Statements<'a> {
     fn partition_params<'p>(&'p self, seq: &'p i64) -> Vec<&'p (dyn ToSql + Sync)> {
         let mut params: Vec<&(dyn ToSql + Sync)> = vec![&self.partition];
         params.extend(self.promise[..3].iter().map(as_param));
-        params.extend(self.floor.iter().map(as_param));
+        params.extend(self.gc_threshold.iter().map(as_param));
         params.push(&self.sets_flush);
         params.extend(self.flush.iter().map(as_param));
         params.push(&self.flush_clock);

@@ -20,7 +20,7 @@ use crate::Config;
 
 /// Every application name of ours begins with it: `tercet <instance> <worker id>`.
 pub(super) const APPLICATION: &str = "tercet";
-/// Connections for rollups, purges, the redo log and repairs, so that commits never wait for one.
+/// Connections for journal checkpoints, purges, the redo log and repairs, so that commits never wait for one.
 const BACKGROUND_WRITERS: usize = 3 + REPAIRS_MAX;
 /// How much longer the worker waits for an answer than PostgreSQL should need for its own time-out.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Statements on the control connection: commit probes, promises, the ring register and the
+//! Statements on the control connection: test commits, promises, the ring register and the
 //! identity.
 
 use tercet_common::{PartitionId, Promise, Term};

@@ -7,7 +7,7 @@ use super::super::codec::Advance;
 use super::super::ledger::Seen;
 use super::Session;
 use super::columns::signed;
-use super::maintain::{ADVANCES_MAX, ROLLUP_EVERY};
+use super::maintain::{ADVANCES_MAX, CHECKPOINT_EVERY};
 
 /// Dropping it without reporting an outcome counts as an unknown outcome.
 pub(super) struct InFlight<'a> {
@@ -48,8 +48,9 @@ impl<'a> InFlight<'a> {
         self.ended = true;
         let mut ledger = self.session.ledger.lock();
         ledger.committed(self.number, &self.advances);
-        if ledger.since_rollup() >= ROLLUP_EVERY || ledger.advances_since_rollup() >= ADVANCES_MAX {
-            self.session.rollup_due.notify_one();
+        if ledger.since_checkpoint() >= CHECKPOINT_EVERY || ledger.advances_since_checkpoint() >= ADVANCES_MAX
+        {
+            self.session.checkpoint_due.notify_one();
         }
         self.session.metrics.journal_seq.set(self.number as f64);
         self.number

@@ -1,4 +1,4 @@
-//! Background work: rollups and journal pruning, purging flushed rows, applying the redo log,
+//! Background work: journal checkpoints and journal pruning, purging flushed rows, applying the redo log,
 //! folding the key counters, vacuuming, and estimating the row count.
 
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use tokio_postgres::types::ToSql;
 
 use super::super::StoreError;
 use super::super::codec::encode_clock;
-use super::super::ledger::Rollup;
+use super::super::ledger::JournalCheckpoint;
 use super::super::memo::Moment;
 use super::columns::{Ballots, signed, smallint, unsigned};
 use super::connect::within;
 use super::{Session, purge, redo, vacuum};
 
-/// Commits between two rollups. A restart replays at most about this many journal rows; a
-/// rollup writes to most partitions, and commits wait for a processor meanwhile.
-pub(super) const ROLLUP_EVERY: u64 = 16_384;
-/// Advances between two rollups. A commit has one per partition that it wrote to, so large
+/// Commits between two journal checkpoints. A restart replays at most about this many journal rows; a
+/// journal checkpoint writes to most partitions, and commits wait for a processor meanwhile.
+pub(super) const CHECKPOINT_EVERY: u64 = 16_384;
+/// Advances between two journal checkpoints. A commit has one per partition that it wrote to, so large
 /// commits have hundreds.
 pub(super) const ADVANCES_MAX: u64 = 262_144;
-/// The journal history kept from before the rollup, for peers that need a delta sync.
+/// The journal history kept from before the journal checkpoint, for peers that need a delta sync.
 const RETENTION: Retention = Retention { rows: 100_000, bytes: 128 << 20 };
 /// The journal's size is estimated from one row in this many.
 const SAMPLE_EVERY: i64 = 64;
@@ -30,7 +30,7 @@ const PRUNE_ROWS_MAX: i64 = 1_000;
 
 /// The insertion always turns into the update, as in `RAISE_PARTITIONS`; here too it is there for
 /// the order of locks.
-const ROLLUP: &str = "WITH sums AS ( \
+const CHECKPOINT: &str = "WITH sums AS ( \
        INSERT INTO tercet.partition AS p (id, vector, highest) \
        SELECT u.id, u.vector, ROW(u.e, u.n, u.i, u.s)::tercet.ballot \
        FROM unnest($2::smallint[], $3::bytea[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[]) \
@@ -44,7 +44,7 @@ const OVERSIZE: &str = "SELECT seq FROM ( \
                           FROM tercet.journal AS j WHERE j.seq = s.seq)) OVER (ORDER BY s.seq DESC) AS bytes \
        FROM generate_series($2::bigint, $1::bigint, -$3::bigint) AS s (seq) \
      ) AS sample WHERE bytes * $3::bigint > $4::bigint ORDER BY seq DESC LIMIT 1";
-/// Never prunes past the rollup, whatever the parameters. Records the pruned seq in the same
+/// Never prunes past the journal checkpoint, whatever the parameters. Records the pruned seq in the same
 /// transaction.
 pub(super) const PRUNE: &str = "WITH gone AS ( \
        DELETE FROM tercet.journal WHERE seq = ANY (ARRAY( \
@@ -78,7 +78,7 @@ pub(super) struct Retention {
 /// Until the session ends.
 pub(super) async fn run(session: Arc<Session>) {
     tokio::join!(
-        make_rollups(&session),
+        make_checkpoints(&session),
         purge::run(&session),
         redo::run(&session),
         update_counts(&session),
@@ -143,9 +143,9 @@ async fn estimate(session: &Session) -> Result<u64, StoreError> {
     unsigned(row.get(0))
 }
 
-async fn make_rollups(session: &Session) {
+async fn make_checkpoints(session: &Session) {
     loop {
-        session.rollup_due.notified().await;
+        session.checkpoint_due.notified().await;
         if let Err(error) = session.watch(pass(session, RETENTION).await) {
             // The journal just grows until the next pass succeeds.
             tracing::warn!(%error, "a rollup of the journal failed");
@@ -153,15 +153,15 @@ async fn make_rollups(session: &Session) {
     }
 }
 
-/// Writes a rollup, then prunes the journal before it.
+/// Writes a journal checkpoint, then prunes the journal before it.
 pub(super) async fn pass(session: &Session, keep: Retention) -> Result<(), StoreError> {
-    let rollup = session.ledger.lock().rollup();
-    if let Err(error) = write(session, &rollup).await {
-        session.ledger.lock().not_rolled_up(rollup);
+    let checkpoint = session.ledger.lock().checkpoint();
+    if let Err(error) = write(session, &checkpoint).await {
+        session.ledger.lock().not_checkpointed(checkpoint);
         return Err(error);
     }
-    session.ledger.lock().rolled_up(&rollup);
-    let up_to = last_to_prune(session, rollup.seq, keep).await?;
+    session.ledger.lock().checkpointed(&checkpoint);
+    let up_to = last_to_prune(session, checkpoint.seq, keep).await?;
     loop {
         let client = session.writers.get().await?;
         let deleted = within(session.timeout, client.query_one(PRUNE, &[&up_to, &PRUNE_ROWS_MAX])).await?;
@@ -171,22 +171,23 @@ pub(super) async fn pass(session: &Session, keep: Retention) -> Result<(), Store
     }
 }
 
-async fn last_to_prune(session: &Session, rollup: u64, keep: Retention) -> Result<i64, StoreError> {
-    let by_rows = signed(rollup.saturating_sub(keep.rows))?;
-    let params: [&(dyn ToSql + Sync); 4] = [&by_rows, &signed(rollup)?, &SAMPLE_EVERY, &signed(keep.bytes)?];
+async fn last_to_prune(session: &Session, checkpoint: u64, keep: Retention) -> Result<i64, StoreError> {
+    let by_rows = signed(checkpoint.saturating_sub(keep.rows))?;
+    let params: [&(dyn ToSql + Sync); 4] =
+        [&by_rows, &signed(checkpoint)?, &SAMPLE_EVERY, &signed(keep.bytes)?];
     let client = session.readers.get().await?;
     let by_bytes = within(session.timeout, client.query_opt(OVERSIZE, &params)).await?;
     Ok(by_bytes.map_or(by_rows, |row| row.get(0)))
 }
 
-async fn write(session: &Session, rollup: &Rollup) -> Result<(), StoreError> {
-    let ids: Vec<i16> = rollup.partitions.iter().map(|p| smallint(p.0)).collect();
-    let vectors: Vec<Vec<u8>> = rollup.partitions.iter().map(|p| encode_clock(&p.1.vector)).collect();
+async fn write(session: &Session, checkpoint: &JournalCheckpoint) -> Result<(), StoreError> {
+    let ids: Vec<i16> = checkpoint.partitions.iter().map(|p| smallint(p.0)).collect();
+    let vectors: Vec<Vec<u8>> = checkpoint.partitions.iter().map(|p| encode_clock(&p.1.vector)).collect();
     let mut highest = Ballots::default();
-    rollup.partitions.iter().try_for_each(|p| highest.push(p.1.highest))?;
-    let seq = signed(rollup.seq)?;
+    checkpoint.partitions.iter().try_for_each(|p| highest.push(p.1.highest))?;
+    let seq = signed(checkpoint.seq)?;
     let params: [&(dyn ToSql + Sync); 7] =
         [&seq, &ids, &vectors, &highest.epoch, &highest.n, &highest.incarnation, &highest.seq];
     let client = session.writers.get().await?;
-    within(session.timeout, client.execute(ROLLUP, &params)).await.map(drop)
+    within(session.timeout, client.execute(CHECKPOINT, &params)).await.map(drop)
 }

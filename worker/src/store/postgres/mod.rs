@@ -2,7 +2,7 @@
 //! `worker/SCHEMA.md`.
 //!
 //! ```text
-//! control   one connection: the advisory lock, promises, the register, proofs of life; its end is the store's end
+//! control   one connection: the advisory lock, promises, the register, test commits; its end is the store's end
 //! writers   a pool: one statement and one round trip per batch, each its own transaction; repairs beside them
 //! readers   a pool, read-only: rows by key, scans, counts, digests, the journal
 //! ```
@@ -37,12 +37,12 @@ mod maintain;
 mod metrics;
 mod new_keys;
 mod open;
+mod peer_progress;
 mod pool;
 mod purge;
 mod read;
 mod rebuild;
 mod records;
-mod recovery_notes;
 mod redo;
 mod socket;
 #[cfg(test)]
@@ -57,7 +57,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use tercet_common::sync::{Changes, DigestEntry, RecoveryNotes};
+use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, BodyId, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
@@ -85,7 +85,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`Store::close`] waits for the control connection to end in order.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Concurrent repair transactions (changes, leftovers, recovery notes). More would take connections
+/// Concurrent repair transactions (changes, leftovers, peer progress). More would take connections
 /// from commits.
 const REPAIRS_MAX: usize = 2;
 
@@ -142,8 +142,8 @@ struct Session {
     writers: Connections,
     readers: Connections,
     ledger: Mutex<Ledger>,
-    /// A rollup is due.
-    rollup_due: Notify,
+    /// A journal checkpoint is due.
+    checkpoint_due: Notify,
     purge: Mutex<Purge>,
     /// Taken before a connection, and before `purge_turn`. Never closed.
     repairs: Semaphore,
@@ -259,7 +259,7 @@ impl PostgresStore {
             writers,
             readers,
             ledger: Mutex::new(ledger),
-            rollup_due: Notify::new(),
+            checkpoint_due: Notify::new(),
             purge: Mutex::new(Purge::new(&loaded.partitions)),
             repairs: Semaphore::new(REPAIRS_MAX),
             purge_due: Notify::new(),
@@ -431,12 +431,12 @@ impl Store for PostgresStore {
         self.call(move |session| async move { journal::changes(&session, since, limit).await })
     }
 
-    fn remember(&self, memory: RecoveryNotes) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.call(move |session| async move { recovery_notes::remember(&session, &memory).await })
+    fn remember(&self, memory: PeerProgress) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.call(move |session| async move { peer_progress::remember(&session, &memory).await })
     }
 
-    fn recall(&self) -> BoxFuture<'_, Result<RecoveryNotes, StoreError>> {
-        self.call(move |session| async move { recovery_notes::recall(&session).await })
+    fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>> {
+        self.call(move |session| async move { peer_progress::recall(&session).await })
     }
 
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>> {

@@ -130,7 +130,7 @@ pub(super) async fn start_generation(
         .ok_or_else(|| StoreError::Refused("another worker has just claimed this database".to_owned()))
 }
 
-/// Loads the last rollup, replays the journal after it, and applies the redo log.
+/// Loads the last journal checkpoint, replays the journal after it, and applies the redo log.
 pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, Ledger), StoreError> {
     const IDENTITY: &str = "SELECT worker_uuid::text, boot_generation, checkpoint_seq, \
          coalesce((SELECT max(seq) FROM tercet.journal), 0), \
@@ -150,8 +150,8 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
     }
 
     let identity = within(timeout, client.query_one(IDENTITY, &[])).await?;
-    let rollup: i64 = identity.get(2);
-    let last_seq = unsigned(identity.get::<_, i64>(3).max(rollup))?;
+    let checkpoint: i64 = identity.get(2);
+    let last_seq = unsigned(identity.get::<_, i64>(3).max(checkpoint))?;
 
     let rows = within(timeout, client.query(PARTITION_ROWS, &[])).await?;
     if rows.len() != usize::from(PARTITIONS) {
@@ -169,7 +169,7 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
 
     let mut replayed = BTreeSet::new();
     let replay = async {
-        let journal = client.query_raw(JOURNAL, [rollup]).await.map_err(|e| statement_error(&e))?;
+        let journal = client.query_raw(JOURNAL, [checkpoint]).await.map_err(|e| statement_error(&e))?;
         pin_mut!(journal);
         while let Some(row) = journal.try_next().await.map_err(|e| statement_error(&e))? {
             for advance in super::journal::check(&row, 0)? {
@@ -185,7 +185,7 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
 
     let seen = |record: &PartitionRecord| Seen { vector: record.vector.clone(), highest: record.highest };
     let seen = partitions.iter().map(seen).collect();
-    let ledger = Ledger::new(last_seq, unsigned(rollup)?, seen, replayed);
+    let ledger = Ledger::new(last_seq, unsigned(checkpoint)?, seen, replayed);
     let identity = Identity {
         worker_uuid: identity.get(0),
         boot_generation: unsigned(identity.get(1))?,
@@ -213,7 +213,7 @@ fn partition(row: &Row) -> Result<PartitionRecord, StoreError> {
     let ballot = |column| -> Result<Ballot, StoreError> { ballot_at(row, column) };
     Ok(PartitionRecord {
         promise,
-        floor: ballot(5)?,
+        gc_threshold: ballot(5)?,
         flush: ballot(9)?,
         highest: ballot(13)?,
         vector: decode_clock(row.get(1))?,

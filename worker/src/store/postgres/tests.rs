@@ -720,7 +720,7 @@ async fn a_commit_that_nobody_waits_for_loses_the_store() {
 }
 
 #[tokio::test]
-async fn a_rollup_lets_the_journal_be_pruned() {
+async fn a_checkpoint_lets_the_journal_be_pruned() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     let incarnation = row("k", 1, "").ballot.term.incarnation;
@@ -741,7 +741,7 @@ async fn a_rollup_lets_the_journal_be_pruned() {
         assert_eq!(loaded.partitions[partition].vector, VectorClock::new().with_dot(incarnation, 10));
         assert_eq!(loaded.partitions[partition].highest, row("k", 10, "").ballot);
         assert_eq!(loaded.identity.journal_seq, 10);
-        // Replayed rows are part of the next rollup, and an empty journal loses nothing.
+        // Replayed rows are part of the next journal checkpoint, and an empty journal loses nothing.
         maintain::pass(&store.session().unwrap(), last_rows(0)).await.unwrap();
         assert_eq!(journal().await, [0i64; 0]);
     }
@@ -750,7 +750,7 @@ async fn a_rollup_lets_the_journal_be_pruned() {
 }
 
 #[tokio::test]
-async fn a_rollup_beside_commits_loses_nothing() {
+async fn a_checkpoint_beside_commits_loses_nothing() {
     let (database, _) = database().await;
     let store = opened(&database).await;
     let commits = async {
@@ -759,12 +759,12 @@ async fn a_rollup_beside_commits_loses_nothing() {
             store.commit(CommitBatch { promises, ..batch([row(&format!("{{t}}{seq}"), seq, "v")]) }).await;
         }
     };
-    let rollups = async {
+    let checkpoints = async {
         for _ in 0..20 {
             maintain::pass(&store.session().unwrap(), last_rows(5)).await.unwrap();
         }
     };
-    join(commits, rollups).await;
+    join(commits, checkpoints).await;
     let loaded = store.open().await.unwrap();
     let record = &loaded.partitions[row("{t}", 0, "").key.partition().index()];
     assert_eq!((record.highest, record.promise), (row("k", 60, "").ballot, promise(1, 60, 1)));

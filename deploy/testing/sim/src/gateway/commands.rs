@@ -25,15 +25,15 @@ impl World {
         let other = (key + stride * (1 + self.random.index(count / stride - 1))) % count;
         let ok = |()| Reply::OK;
 
-        if self.plan.swaps_leftovers {
-            let has_leftover =
+        if self.plan.swaps_in_doubt_writes {
+            let has_in_doubt_write =
                 self.record.uncertain(|issued| matches!(issued.command, Command::Set { .. })) > 0;
-            if has_leftover {
-                self.hide_leftover(nth);
+            if has_in_doubt_write {
+                self.hide_in_doubt_write(nth);
             }
             return match command {
-                Command::Set { .. } if !has_leftover => {
-                    self.leave_leftover();
+                Command::Set { .. } if !has_in_doubt_write => {
+                    self.leave_in_doubt_write();
                     self.call(nth, purpose, vec![(key, command)]);
                 }
                 Command::Incr | Command::SetNx { .. } => self.swap(nth, purpose),

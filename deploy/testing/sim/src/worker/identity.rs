@@ -1,10 +1,10 @@
-//! A worker's identity: its heartbeat, the journal marks it keeps for others, and taking a new
+//! A worker's identity: its heartbeat, the high-water marks it keeps for others, and taking a new
 //! uuid.
 
 use futures_util::FutureExt;
 use tercet_common::ring_proposer::Voter;
 use tercet_common::ring_register::RegisterState;
-use tercet_common::sync::{JournalMark, RecoveryNotes};
+use tercet_common::sync::{HighWaterMark, PeerProgress};
 use tercet_membership::beat::{Beat, Identity, Report};
 use tercet_worker::store::memory::Snapshot;
 use tercet_worker::store::{MemoryDisk, Store};
@@ -88,14 +88,14 @@ impl Worker {
         }
     }
 
-    /// The journal marks that it has stored for other workers.
-    pub(crate) fn recall(&self) -> Option<Vec<JournalMark>> {
+    /// The high-water marks that it has stored for other workers.
+    pub(crate) fn recall(&self) -> Option<Vec<HighWaterMark>> {
         let memory = self.process.as_ref()?.store.recall().now_or_never()?.ok()?;
         Some(memory.witnesses)
     }
 
-    pub(crate) fn remember(&self, witnesses: Vec<JournalMark>) -> Option<()> {
-        let memory = RecoveryNotes { witnesses, ..RecoveryNotes::default() };
+    pub(crate) fn remember(&self, witnesses: Vec<HighWaterMark>) -> Option<()> {
+        let memory = PeerProgress { witnesses, ..PeerProgress::default() };
         self.process.as_ref()?.store.remember(memory).now_or_never()?.ok()
     }
 }

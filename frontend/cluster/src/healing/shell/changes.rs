@@ -1,10 +1,10 @@
 //! Carries ring changes out. See `docs/protocol.md#ring-changes`.
 //!
 //! ```text
-//! plan ─▶ hold and drain the partitions ─▶ decide the configuration ─▶ cores take it ─▶ newcomers copy ─▶ plan …
+//! plan ─▶ hold and drain the partitions ─▶ decide the configuration ─▶ cores take it ─▶ copy ─▶ plan …
 //! ```
 //!
-//! `tercet_common::ring_change` plans the next step, the ring register decides it, and newcomers
+//! `tercet_common::ring_change` plans the next step, the ring register decides it, and joining replicas
 //! copy (`tasks`). Progress is not stored: after a frontend restart the copies run again, but send
 //! little.
 
@@ -80,7 +80,7 @@ pub async fn run(
         deciding: None,
     };
     driver.adopt(first);
-    let _settling = super::leftovers::start(cluster);
+    let _settling = super::in_doubt::start(cluster);
     let transacting = cluster.clone();
     tasks.spawn(until.clone().run_until_cancelled_owned(async move { transacting.run_transactions().await }));
     let mut tick = tokio::time::interval(TICK);
@@ -183,7 +183,7 @@ impl Driver {
 
     /// The copies that this shard has to make.
     fn copies(&self, config: &RingConfig) -> usize {
-        self.cluster.partitions.iter().map(|id| config.assignment(id).newcomers().len()).sum()
+        self.cluster.partitions.iter().map(|id| config.assignment(id).joining_replicas().len()).sum()
     }
 
     /// Takes over the next partitions, so that first writes need not wait. Until the transaction
@@ -223,8 +223,8 @@ impl Driver {
         let copied_elsewhere = self.cluster.healing.others.lock().copied.clone();
         let copied = |partition: PartitionId, member: u16| {
             let epoch = self.config.assignment(partition).epoch;
-            let newcomer = self.cluster.number_of(&self.config, member);
-            newcomer.is_some_and(|newcomer| self.healer.has_copied(&(partition, epoch, newcomer)))
+            let joining = self.cluster.number_of(&self.config, member);
+            joining.is_some_and(|joining| self.healer.has_copied(&(partition, epoch, joining)))
                 || copied_elsewhere.contains(&(partition, epoch))
         };
         let situation = Situation {
@@ -273,7 +273,7 @@ impl Driver {
         let held: Vec<PartitionId> = self.cluster.partitions.iter().filter(changed).collect();
         let starts = self.config.is_stable() && !next.is_stable();
         if starts {
-            let copies: usize = next.partitions.iter().map(|row| row.newcomers().len()).sum();
+            let copies: usize = next.partitions.iter().map(|row| row.joining_replicas().len()).sum();
             let (what, about_keys) = (described(what), self.about_keys(copies));
             let number = next.epoch.0;
             tracing::info!(what, partitions, copies, about_keys, number, "starting proactive re-replication");
@@ -315,7 +315,7 @@ impl Driver {
         }
     }
 
-    /// Estimates the rows to copy, from the newcomers' share of all stored rows.
+    /// Estimates the rows to copy, from the joining replicas' share of all stored rows.
     fn about_keys(&self, copies: usize) -> u64 {
         let view = self.membership.members_now();
         let keys: u64 =

@@ -3,14 +3,14 @@
 //!
 //! ```text
 //! changes      watches workers and configuration; decides ring changes
-//! tasks        copies for newcomers, comparisons, delta syncs, collections, scrubs: what the schedule hands out
-//! leftovers    settles uncertain writes, so that databases can be swapped
+//! tasks        copies, comparisons, delta syncs, collections, scrubs: what the schedule hands out
+//! in_doubt     settles in-doubt writes, so that databases can be swapped
 //! peers        requests over the links, with a throttle
 //! paced        the same for scrubs that can wait, with a much lower limit
 //! ```
 
 pub mod changes;
-mod leftovers;
+mod in_doubt;
 mod paced;
 mod peers;
 mod tasks;

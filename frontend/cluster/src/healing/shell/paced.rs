@@ -10,7 +10,7 @@ use tercet_common::{
 use tercet_coordinator::OpError;
 use tercet_core::{Core, WorkerIx};
 use tercet_healing::duty_cycle::DutyCycle;
-use tercet_healing::leftovers::Owner;
+use tercet_healing::in_doubt::Owner;
 use tercet_healing::{ChosenFlush, OwnerView, Peers, Stable, Unanswered};
 
 use crate::Cluster;

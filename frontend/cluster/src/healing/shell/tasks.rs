@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_common::sync::RecoveryNotes;
+use tercet_common::sync::PeerProgress;
 use tercet_common::{Epoch, PARTITIONS, PartitionId, Partitions, SyncRequest, UnixMillis};
 use tercet_coordinator::scrub::Findings;
 use tercet_coordinator::status::HealingStatus;
@@ -14,8 +14,8 @@ use tercet_healing::collect::{self, Collected};
 use tercet_healing::compare::{self, Compared};
 use tercet_healing::copy::{self, Copied, CopyJob};
 use tercet_healing::delta::{self, Delta, DeltaJob, Peer};
+use tercet_healing::in_doubt::Owner;
 use tercet_healing::instruments::Instruments;
-use tercet_healing::leftovers::Owner;
 use tercet_healing::pace::CollectionPace;
 use tercet_healing::positions::Positions;
 use tercet_healing::rotation::Rotation;
@@ -43,7 +43,7 @@ const TUNING: Tuning = Tuning {
 /// A new frontend owns all partitions by then, if each has a quorum.
 const OWNING_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Identifies a copy by partition, joint epoch and newcomer.
+/// Identifies a copy by partition, joint epoch and joining replica.
 pub(super) type CopyName = (PartitionId, Epoch, WorkerIx);
 
 /// Runs healing tasks and tracks their results. Times count from its creation.
@@ -135,7 +135,7 @@ impl Tasks {
         self.began.elapsed()
     }
 
-    /// Follows a new configuration: schedules copies for newcomers and drops work for former
+    /// Follows a new configuration: schedules copies for joining replicas and drops work for former
     /// replicas.
     pub(super) fn placed(&mut self) {
         let mut workers = BTreeSet::new();
@@ -147,13 +147,13 @@ impl Tasks {
             if !self.cluster.partitions.has(partition) {
                 continue;
             }
-            let newcomers: Vec<WorkerIx> =
+            let joining_replicas: Vec<WorkerIx> =
                 everyone.iter().copied().filter(|worker| !group.replicas.contains(worker)).collect();
-            self.schedule.place(partition, everyone, &newcomers);
+            self.schedule.place(partition, everyone, &joining_replicas);
             epochs.insert(partition, group.epoch);
-            for newcomer in newcomers {
-                if self.called_for.insert((partition, group.epoch, newcomer)) {
-                    self.schedule.copy(partition, newcomer);
+            for joining in joining_replicas {
+                if self.called_for.insert((partition, group.epoch, joining)) {
+                    self.schedule.copy(partition, joining);
                 }
             }
         }
@@ -288,7 +288,7 @@ impl Tasks {
     fn remember(&mut self) {
         for (target, positions) in self.positions.take_confirmed() {
             let cluster = self.cluster.clone();
-            let memory = RecoveryNotes { positions, witnesses: Vec::new() };
+            let memory = PeerProgress { positions, witnesses: Vec::new() };
             tokio::spawn(async move {
                 Peers::ask(&*cluster, target, SyncRequest::Remember { memory }).await.is_ok()
             });
@@ -310,8 +310,8 @@ impl Tasks {
         while let Some(task) = self.schedule.next(now, |worker| usable.contains(&worker)) {
             let (cluster, instruments) = (self.cluster.clone(), self.instruments.clone());
             match task.work {
-                Work::Copy { partition, newcomer } => {
-                    let run = run_copy(cluster, instruments, task.clone(), partition, newcomer);
+                Work::Copy { partition, joining } => {
+                    let run = run_copy(cluster, instruments, task.clone(), partition, joining);
                     self.run(task, run);
                 }
                 Work::Compare { partition } => {
@@ -380,15 +380,13 @@ impl Tasks {
         }
         let how = Ended::of(kind, &outcome);
         match (found, task.work) {
-            (Found::Copy(epoch), Work::Copy { partition, newcomer })
-                if how == Ended::Done && self.copied.insert((partition, epoch, newcomer)) =>
+            (Found::Copy(epoch), Work::Copy { partition, joining })
+                if how == Ended::Done && self.copied.insert((partition, epoch, joining)) =>
             {
                 self.cluster.healing.progress.copied();
             }
-            (Found::Copy(epoch), Work::Copy { partition, newcomer })
-                if outcome == Err(HealError::Damaged) =>
-            {
-                self.blocked.insert((partition, epoch, newcomer));
+            (Found::Copy(epoch), Work::Copy { partition, joining }) if outcome == Err(HealError::Damaged) => {
+                self.blocked.insert((partition, epoch, joining));
             }
             (found, Work::Scrub { partition }) => {
                 let scrubbed =
@@ -431,17 +429,17 @@ async fn run_copy(
     instruments: Arc<Instruments>,
     task: Task,
     partition: PartitionId,
-    newcomer: WorkerIx,
+    joining: WorkerIx,
 ) -> Finished {
     let moved = |task| Finished { task, outcome: Err(HealError::Moved), found: Found::Nothing };
     let Some(group) = cluster.group(partition).filter(|group| group.is_joint()) else { return moved(task) };
-    if group.replicas.contains(&newcomer) || !group.contains(newcomer) {
+    if group.replicas.contains(&joining) || !group.contains(joining) {
         return moved(task);
     }
     let (up, down): (Vec<WorkerIx>, Vec<WorkerIx>) =
         group.replicas.iter().partition(|worker| cluster.is_available(**worker));
     let (old, name) = ([up, down].concat(), rand::random());
-    let job = CopyJob { partition, epoch: group.epoch, old, newcomer, name };
+    let job = CopyJob { partition, epoch: group.epoch, old, joining, name };
     let (mut done, mut told) = (Copied::default(), Copied::default());
     let mut progress = |now: &Copied| {
         instruments.copied(&told, now);

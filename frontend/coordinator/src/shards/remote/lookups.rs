@@ -1,8 +1,8 @@
 //! Reads that see the whole cluster, however many shards it has. They serve listings over REST and the
 //! change feed.
 //!
-//! A resharding waits for all visits while the shards are closed, so a caller that holds one has to stop
-//! waiting when its shard is leaving.
+//! A resharding waits for all shard guards while the shards are closed, so a caller that holds one has to
+//! stop waiting when its shard is leaving.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use tercet_proto::listing::{filter_of, keys_from_wire, keys_to_wire, with_filter
 use tercet_proto::v1::{ScanPosition, ScanReply, ScanRequest};
 use tonic::{Code, Status};
 
-use super::{RETRY_AFTER, failed, malformed, read, visit};
+use super::{RETRY_AFTER, enter, failed, malformed, read};
 use crate::api::loaded_if_intact;
 use crate::shards::{Destination, Neighbour, Shards};
 use crate::{Coordinator, Found, KeyPage, OpError, RowId};
@@ -44,10 +44,10 @@ impl Coordinator {
         let deadline = Instant::now() + shards.patience;
         while Instant::now() < deadline {
             let neighbour = match shards.find(id).await? {
-                Destination::Here(visit) => {
+                Destination::Here(guard) => {
                     // A move must not wait for this read: a feed only polls it while its client takes events.
-                    let shard = visit.coordinator().clone();
-                    drop(visit);
+                    let shard = guard.coordinator().clone();
+                    drop(guard);
                     return here(shard).await;
                 }
                 Destination::There(neighbour) => neighbour,
@@ -137,8 +137,8 @@ pub async fn serve_keys(shards: Option<Arc<Shards>>, request: ScanRequest) -> Re
         (filter_of(&request).map_err(malformed)?, PAGE_KEYS_MAX.min(request.limit as usize));
     let from = ScanPosition { partition: request.first_partition, hash: request.from_hash };
     let from = RowId::try_from(from).map_err(malformed)?;
-    let visit = visit(shards, from.partition).ok_or_else(|| failed(OpError::OtherShard))?;
-    let page = visit.coordinator().keys_onward(from, limit, filter).await.map_err(failed)?;
+    let guard = enter(shards, from.partition).ok_or_else(|| failed(OpError::OtherShard))?;
+    let page = guard.coordinator().keys_onward(from, limit, filter).await.map_err(failed)?;
     Ok(ScanReply {
         holes: Vec::new(),
         damaged: Vec::new(),
@@ -154,9 +154,9 @@ pub async fn serve_names(
     request: NameKeysRequest,
 ) -> Result<NameKeysReply, Status> {
     let id = partition_from_wire(request.partition).map_err(malformed)?;
-    let visit = visit(shards, id).ok_or_else(|| failed(OpError::OtherShard))?;
+    let guard = enter(shards, id).ok_or_else(|| failed(OpError::OtherShard))?;
     let (hashes, mut bytes) = (request.hashes.as_chunks().0.iter().copied().map(KeyHash), 0);
-    let keys = kept_names(visit.coordinator(), hashes).map_while(|key| {
+    let keys = kept_names(guard.coordinator(), hashes).map_while(|key| {
         bytes += key.as_bytes().len();
         (bytes <= NAMES_BYTES_MAX)
             .then(|| StoredKey { database: key.database().get().into(), name: key.bytes() })

@@ -85,13 +85,13 @@ pub(super) fn a_crash_while_a_key_left_the_log_mixes_no_edits() {
 }
 
 #[test]
-pub(super) fn edits_after_a_recovery_are_not_replayed_onto_a_leftover() {
-    for leftover in
+pub(super) fn edits_after_a_recovery_are_not_replayed_onto_an_in_doubt_write() {
+    for in_doubt in
         [content(set_of(&["o", "x", "half"])), Content::string("a string", None), Content::Tombstone]
     {
         let mut all = Tenures::with_logged_edit(false);
         all.exit(&["o", "x"], ALL);
-        all.plant(key("a"), leftover, &[4]);
+        all.plant(key("a"), in_doubt, &[4]);
         all.claim(&[4]);
         all.edit(1, &["y"], &[]).take().unwrap().unwrap();
         all.claim(&[3]);

@@ -8,11 +8,11 @@ use tercet_common::PartitionId;
 use tercet_session::budget::Reserved;
 
 use super::BatchResult;
-use crate::errand::MISDIRECTED;
 use crate::idempotency::digest;
 use crate::json;
 use crate::problem::{Kind, Problem};
 use crate::spread::{Spread, lost};
+use crate::subrequest::MISDIRECTED;
 
 #[derive(Serialize, Deserialize)]
 struct Operations<'a> {
@@ -67,14 +67,14 @@ async fn run(
     let (mut answered, mut held) = (Vec::new(), Reserved::default());
     let failure = |problem: Problem| to_raw_value(&BatchResult::from(problem)).unwrap_or_default();
     while let Some(first) = left.first() {
-        let mut parcel = spread.parcel(Some(first.partition));
-        parcel.errand.digest = digest.to_be_bytes().to_vec();
-        parcel.errand.places = left.iter().map(|it| it.place).collect();
-        parcel.body =
+        let mut envelope = spread.envelope(Some(first.partition));
+        envelope.subrequest.digest = digest.to_be_bytes().to_vec();
+        envelope.subrequest.places = left.iter().map(|it| it.place).collect();
+        envelope.body =
             json::to_string(&Operations { operations: left.iter().map(|it| it.text).collect() }).into();
-        let results = spread.fetch(&parcel, &mut held).await.and_then(|answer| {
+        let results = spread.fetch(&envelope, &mut held).await.and_then(|answer| {
             let results = json::parse(answer.body()).ok().map(|Results { results }| results);
-            results.filter(|results| results.len() == left.len()).ok_or_else(|| lost(&parcel))
+            results.filter(|results| results.len() == left.len()).ok_or_else(|| lost(&envelope))
         });
         let results = match results {
             Ok(results) => results,
@@ -85,8 +85,8 @@ async fn run(
         for (operation, result) in std::mem::take(&mut left).into_iter().zip(results) {
             match json::parse(result.get().as_bytes()) {
                 Ok(Outcome { status }) if status == MISDIRECTED => left.push(operation),
-                Ok(Outcome { status }) if parcel.would_mislead(status) => {
-                    answered.push((operation.place, failure(lost(&parcel))))
+                Ok(Outcome { status }) if envelope.would_mislead(status) => {
+                    answered.push((operation.place, failure(lost(&envelope))))
                 }
                 _ => answered.push((operation.place, result)),
             }

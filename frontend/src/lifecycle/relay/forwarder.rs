@@ -1,7 +1,7 @@
-//! Takes the errands of HTTP requests to their shards.
+//! Takes the subrequests of HTTP requests to their shards.
 //!
-//! An errand makes one hop. A frontend that does not serve its shard answers 421 and has done nothing, and
-//! the sender looks again. So errands cannot circle, whatever the frontends believe.
+//! A subrequest makes one hop. A frontend that does not serve its shard answers 421 and has done nothing, and
+//! the sender looks again. So subrequests cannot circle, whatever the frontends believe.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,8 +13,8 @@ use futures_util::future::{BoxFuture, ready};
 use futures_util::{StreamExt, TryStreamExt};
 use tercet_common::PartitionId;
 use tercet_coordinator::OpError;
-use tercet_coordinator::shards::{Destination, Neighbour, Shards, Visit};
-use tercet_rest::errand::{Arrival, Courier, Errand, MISDIRECTED, Parcel};
+use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard, Shards};
+use tercet_rest::subrequest::{Arrival, Envelope, Forwarder, MISDIRECTED, Subrequest};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -27,7 +27,7 @@ const RETRY_MIN: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_millis(50);
 
 enum Target {
-    Here(Arc<Gateways>, TaskTrackerToken, Option<Visit>),
+    Here(Arc<Gateways>, TaskTrackerToken, Option<ShardGuard>),
     There(Remote),
 }
 
@@ -37,32 +37,32 @@ enum Remote {
     Active(Arc<Uplink>),
 }
 
-/// `None` while the errand's shard is on its way.
-fn target(shared: &Shared, errand: &Errand) -> Option<Target> {
+/// `None` while the subrequest's shard is on its way.
+fn target(shared: &Shared, subrequest: &Subrequest) -> Option<Target> {
     let gateways = match shared.route.borrow().clone() {
         Route::Local(gateways) if !gateways.resp.failover.holds(Instant::now()) => gateways,
         Route::Relay(uplink) if !uplink.is_lost() => return Some(Target::There(Remote::Active(uplink))),
         _ => return None,
     };
-    let visit = match gateways.resp.coordinator.shards().zip(errand.destination()) {
+    let guard = match gateways.resp.coordinator.shards().zip(subrequest.destination()) {
         None => None,
         Some((shards, id)) => match shards.map().find(id)? {
-            Destination::Here(visit) => Some(visit),
+            Destination::Here(guard) => Some(guard),
             Destination::There(other) => {
                 return Some(Target::There(Remote::Neighbour(shards.clone(), id, other)));
             }
         },
     };
     let under_way = gateways.requests.token();
-    (!gateways.requests.is_closed()).then_some(Target::Here(gateways, under_way, visit))
+    (!gateways.requests.is_closed()).then_some(Target::Here(gateways, under_way, guard))
 }
 
-/// Answers the errand of another frontend.
-pub(super) async fn accept(shared: &Shared, errand: Errand, request: Request) -> Response {
-    if let Some(Target::Here(gateways, _under_way, visit)) = target(shared, &errand) {
+/// Answers the subrequest of another frontend.
+pub(super) async fn accept(shared: &Shared, subrequest: Subrequest, request: Request) -> Response {
+    if let Some(Target::Here(gateways, _under_way, guard)) = target(shared, &subrequest) {
         return gateways
             .rest
-            .run_errand(request, Arrival { errand, visit, body: None, has_run: false.into() })
+            .run_subrequest(request, Arrival { subrequest, guard, body: None, has_run: false.into() })
             .await;
     }
     // An unread body resets its stream, and many resets close the connection.
@@ -70,23 +70,25 @@ pub(super) async fn accept(shared: &Shared, errand: Errand, request: Request) ->
     MISDIRECTED.into_response()
 }
 
-impl Courier for Shared {
-    fn deliver<'a>(&'a self, parcel: &'a Parcel) -> BoxFuture<'a, Result<Response, OpError>> {
+impl Forwarder for Shared {
+    fn deliver<'a>(&'a self, envelope: &'a Envelope) -> BoxFuture<'a, Result<Response, OpError>> {
         Box::pin(async move {
             let (mut waiting_since, mut pause, mut error) = (None, RETRY_MIN, OpError::MOVING);
             loop {
-                match attempt(self, parcel).await {
+                match attempt(self, envelope).await {
                     Ok(Some(response)) if response.status() != MISDIRECTED => {
-                        let would_mislead = parcel.would_mislead(response.status().as_u16());
+                        let would_mislead = envelope.would_mislead(response.status().as_u16());
                         return if would_mislead { Err(OpError::Uncertain) } else { Ok(response) };
                     }
                     Ok(_) => {}
-                    Err(Lost) if parcel.only_reads => error = OpError::ReadUnavailable,
-                    Err(Lost) if parcel.has_receipt => parcel.may_have_written.store(true, Ordering::Relaxed),
+                    Err(Lost) if envelope.only_reads => error = OpError::ReadUnavailable,
+                    Err(Lost) if envelope.has_receipt => {
+                        envelope.may_have_written.store(true, Ordering::Relaxed);
+                    }
                     Err(Lost) => return Err(OpError::Uncertain),
                 }
-                if waiting_since.get_or_insert_with(Instant::now).elapsed() >= parcel.patience {
-                    return Err(if parcel.may_have_written.load(Ordering::Relaxed) {
+                if waiting_since.get_or_insert_with(Instant::now).elapsed() >= envelope.patience {
+                    return Err(if envelope.may_have_written.load(Ordering::Relaxed) {
                         OpError::Uncertain
                     } else {
                         error
@@ -103,35 +105,39 @@ impl Courier for Shared {
     }
 }
 
-/// The errand may have run.
+/// The subrequest may have run.
 struct Lost;
 
-/// `None` if the errand has not reached any frontend.
-async fn attempt(shared: &Shared, parcel: &Parcel) -> Result<Option<Response>, Lost> {
-    match target(shared, &parcel.errand) {
+/// `None` if the subrequest has not reached any frontend.
+async fn attempt(shared: &Shared, envelope: &Envelope) -> Result<Option<Response>, Lost> {
+    match target(shared, &envelope.subrequest) {
         None => Ok(None),
-        Some(Target::There(remote)) => Box::pin(send(shared, remote, parcel)).await,
-        Some(Target::Here(gateways, _under_way, visit)) => {
+        Some(Target::There(remote)) => Box::pin(send(shared, remote, envelope)).await,
+        Some(Target::Here(gateways, _under_way, guard)) => {
             let arrival = Arrival {
-                errand: parcel.errand.clone(),
-                visit,
-                body: Some(parcel.body.clone()),
+                subrequest: envelope.subrequest.clone(),
+                guard,
+                body: Some(envelope.body.clone()),
                 has_run: false.into(),
             };
             Ok(Some(
-                gateways.rest.run_errand(Request::from_parts(parcel.head.clone(), ().into()), arrival).await,
+                gateways
+                    .rest
+                    .run_subrequest(Request::from_parts(envelope.head.clone(), ().into()), arrival)
+                    .await,
             ))
         }
     }
 }
 
-async fn send(shared: &Shared, remote: Remote, parcel: &Parcel) -> Result<Option<Response>, Lost> {
+async fn send(shared: &Shared, remote: Remote, envelope: &Envelope) -> Result<Option<Response>, Lost> {
     // Set by whichever comes first: the connection takes the head, or the call fails and withdraws it.
     let is_taken = Arc::new(AtomicBool::new(false));
     let take = move || !is_taken.swap(true, Ordering::SeqCst);
     let withdraw = take.clone();
-    let parts = request_parts(shared, &parcel.head, Some(&parcel.errand), parcel.body.clone().into())
-        .take_while(move |part| ready(part.head.is_none() || take()));
+    let parts =
+        request_parts(shared, &envelope.head, Some(&envelope.subrequest), envelope.body.clone().into())
+            .take_while(move |part| ready(part.head.is_none() || take()));
     let answer = match remote {
         Remote::Neighbour(shards, id, other) => {
             shards.unless_moved(id, &other, call(&other.peer, parts)).await.ok()

@@ -1,4 +1,4 @@
-//! The owner's knowledge of leftovers.
+//! The owner's knowledge of in-doubt writes.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ use crate::op::OpError;
 
 const KEY: &str = "{p}key";
 
-fn leftovers(world: &World) -> Option<Vec<Key>> {
-    world.cores[0].leftovers(key(KEY).partition())
+fn in_doubt(world: &World) -> Option<Vec<Key>> {
+    world.cores[0].in_doubt(key(KEY).partition())
 }
 
 fn fence(world: &mut World) -> Option<Promise> {
     let mut fence = None;
     for _ in 0..2 {
-        world.with(0, |core| fence = core.fence_leftovers(key(KEY).partition()));
+        world.with(0, |core| fence = core.fence_in_doubt_writes(key(KEY).partition()));
         world.pass(Duration::from_secs(5), |_| false);
     }
     fence
 }
 
 fn compared(world: &mut World, fence: Promise) {
-    world.with(0, |core| core.leftovers_compared(key(KEY).partition(), fence));
+    world.with(0, |core| core.in_doubt_writes_compared(key(KEY).partition(), fence));
 }
 
 /// Makes uncertain writes that only the first replica stores.
@@ -43,10 +43,10 @@ fn an_uncertain_key_is_known_until_a_quorum_has_a_later_put() {
     leave(&mut world, &[KEY.to_owned()]);
     world.get(0, KEY);
     world.pass(Duration::from_secs(5), to(0));
-    assert_eq!(leftovers(&world), Some(vec![key(KEY)]));
+    assert_eq!(in_doubt(&world), Some(vec![key(KEY)]));
     world.with(0, |core| core.rewrite(key(KEY), Box::new(Result::unwrap)));
     world.pass(Duration::from_secs(5), to(0));
-    assert_eq!(leftovers(&world), Some(Vec::new()));
+    assert_eq!(in_doubt(&world), Some(Vec::new()));
 }
 
 #[test]
@@ -64,10 +64,10 @@ fn keys_that_do_not_fit_need_a_comparison_under_a_later_promise() {
     compared(&mut world, earlier);
     leave(&mut world, &["a", "b", "c"].map(|letter| format!("{{p}}{}", letter.repeat(50_000))));
     compared(&mut world, earlier);
-    assert_eq!(leftovers(&world), None);
+    assert_eq!(in_doubt(&world), None);
     let later = fence(&mut world).unwrap();
     compared(&mut world, later);
-    assert_eq!(leftovers(&world), Some(Vec::new()));
+    assert_eq!(in_doubt(&world), Some(Vec::new()));
 }
 
 #[test]
@@ -76,9 +76,9 @@ fn a_comparison_does_not_settle_a_key_that_is_being_put() {
     let fence = fence(&mut world).unwrap();
     world.set(0, KEY, "v");
     compared(&mut world, fence);
-    assert_eq!(leftovers(&world), Some(vec![key(KEY)]));
+    assert_eq!(in_doubt(&world), Some(vec![key(KEY)]));
     world.run_all();
-    assert_eq!(leftovers(&world), Some(Vec::new()));
+    assert_eq!(in_doubt(&world), Some(Vec::new()));
 }
 
 #[test]
@@ -94,6 +94,6 @@ fn only_the_first_frontend_of_a_new_cluster_needs_no_comparison() {
             core.peer(2, false);
         });
         assert_eq!(fence(&mut world), None);
-        assert_eq!(leftovers(&world).is_some(), is_known, "epoch {epoch}, blank: {is_blank}");
+        assert_eq!(in_doubt(&world).is_some(), is_known, "epoch {epoch}, blank: {is_blank}");
     }
 }

@@ -1,7 +1,7 @@
-//! Stores and reads recovery notes. These calls are rare and small.
+//! Stores and reads peer progress. These calls are rare and small.
 
 use tercet_common::WorkerId;
-use tercet_common::sync::{JournalMark, Position, RecoveryNotes};
+use tercet_common::sync::{HighWaterMark, PeerProgress, Position};
 use tokio_postgres::types::ToSql;
 
 use super::super::StoreError;
@@ -26,12 +26,12 @@ const REMEMBER: &str = "WITH positions AS ( \
        journal_seq = CASE WHEN w.uuid = excluded.uuid \
          THEN GREATEST(w.journal_seq, excluded.journal_seq) ELSE excluded.journal_seq END";
 
-pub(super) async fn remember(session: &Session, memory: &RecoveryNotes) -> Result<(), StoreError> {
+pub(super) async fn remember(session: &Session, memory: &PeerProgress) -> Result<(), StoreError> {
     let peers: Vec<_> = memory.positions.iter().map(|position| position.peer.as_str()).collect();
     let seqs = memory.positions.iter().map(|position| signed(position.seq)).collect::<Result<Vec<_>, _>>()?;
     let workers: Vec<_> = memory.witnesses.iter().map(|witness| witness.worker.as_str()).collect();
     let uuids: Vec<_> = memory.witnesses.iter().map(|witness| witness.uuid.as_str()).collect();
-    let numbers = |number: fn(&JournalMark) -> u64| {
+    let numbers = |number: fn(&HighWaterMark) -> u64| {
         memory.witnesses.iter().map(|witness| signed(number(witness))).collect::<Result<Vec<_>, _>>()
     };
     let (generations, journal_seqs) = (numbers(|w| w.boot_generation)?, numbers(|w| w.journal_seq)?);
@@ -41,7 +41,7 @@ pub(super) async fn remember(session: &Session, memory: &RecoveryNotes) -> Resul
     within(session.timeout, client.execute(REMEMBER, &params)).await.map(drop)
 }
 
-pub(super) async fn recall(session: &Session) -> Result<RecoveryNotes, StoreError> {
+pub(super) async fn recall(session: &Session) -> Result<PeerProgress, StoreError> {
     // The database's own order of texts depends on its locale.
     const POSITIONS: &str = "SELECT peer, seq FROM tercet.peer_position ORDER BY peer COLLATE \"C\"";
     const WITNESSES: &str = "SELECT worker, uuid, boot_generation, journal_seq FROM tercet.witness \
@@ -49,14 +49,14 @@ pub(super) async fn recall(session: &Session) -> Result<RecoveryNotes, StoreErro
     for table in ["peer_position", "witness"] {
         super::records::check(&*session.readers.get().await?, table, "true", session.timeout).await?;
     }
-    let mut memory = RecoveryNotes::default();
+    let mut memory = PeerProgress::default();
     for stored in query(session, POSITIONS, &[]).await? {
         memory.positions.push(Position { peer: stored.get(0), seq: unsigned(stored.get(1))? });
     }
     for stored in query(session, WITNESSES, &[]).await? {
         let worker = WorkerId::new(stored.get::<_, &str>(0))
             .map_err(|_| StoreError::Failed("a stored worker id is damaged".to_owned()))?;
-        memory.witnesses.push(JournalMark {
+        memory.witnesses.push(HighWaterMark {
             worker,
             uuid: stored.get(1),
             boot_generation: unsigned(stored.get(2))?,

@@ -1,4 +1,4 @@
-//! Settles leftovers over the real links: on demand, and ahead of time while all workers are there.
+//! Settles in-doubt writes over the real links: on demand, and ahead of time while all workers are there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use tercet_coordinator::engine::Settling;
 use tercet_core::{Core, WorkerIx};
 use tercet_healing::Unanswered;
 use tercet_healing::compare::Compared;
+use tercet_healing::in_doubt::{self, Owner};
 use tercet_healing::instruments::Instruments;
-use tercet_healing::leftovers::{self, Owner};
 use tokio::task::JoinSet;
 
 use crate::Cluster;
@@ -40,7 +40,7 @@ impl Owner for Cluster {
     }
 }
 
-/// Lets the cluster settle leftovers. The work in the background ends when the result is dropped.
+/// Lets the cluster settle in-doubt writes. The work in the background ends when the result is dropped.
 pub(super) fn start(cluster: &Arc<Cluster>) -> JoinSet<()> {
     cluster.healing.settle.get_or_init(|| settle);
     let mut background = JoinSet::new();
@@ -57,7 +57,7 @@ fn compares_ahead(cluster: &Cluster) -> bool {
 
 fn settle(cluster: Arc<Cluster>, mut job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
     job.may_compare |= !compares_ahead(&cluster);
-    Box::pin(async move { leftovers::settle(&*cluster, cluster.partitions.iter().collect(), &job).await })
+    Box::pin(async move { in_doubt::settle(&*cluster, cluster.partitions.iter().collect(), &job).await })
 }
 
 async fn keep_comparing(cluster: Arc<Cluster>) {
@@ -66,7 +66,7 @@ async fn keep_comparing(cluster: Arc<Cluster>) {
     let compare = |partition: PartitionId| async move {
         let mut done = Compared::default();
         // The next round tries again.
-        let _ = leftovers::settle_unknown(cluster, partition, &mut done).await;
+        let _ = in_doubt::settle_unknown(cluster, partition, &mut done).await;
         instruments.repaired(&done);
         // Shorter pauses would be rounded up by the timer.
         let pause = Duration::from_secs_f64(done.rows as f64 / ROWS_PER_SECOND) * PARTITIONS_AT_ONCE;
@@ -78,7 +78,7 @@ async fn keep_comparing(cluster: Arc<Cluster>) {
     tokio::time::sleep(super::HEAD_START).await;
     loop {
         let mut unknown = Vec::new();
-        cluster.with_partitions(&all, |core, id| unknown.extend(core.leftovers(id).is_none().then_some(id)));
+        cluster.with_partitions(&all, |core, id| unknown.extend(core.in_doubt(id).is_none().then_some(id)));
         stream::iter(unknown).for_each_concurrent(PARTITIONS_AT_ONCE as usize, compare).await;
         tokio::time::sleep(ROUND_PAUSE).await;
     }

@@ -1,4 +1,5 @@
-//! Settles leftovers: afterwards each has taken effect, or never will. See `docs/protocol.md#leftovers`.
+//! Settles in-doubt writes: afterwards each has taken effect, or never will. See
+//! `docs/protocol.md#in-doubt-writes`.
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
@@ -13,7 +14,7 @@ use super::{CALLS_AT_ONCE, HealError, Peers, Stable, Unanswered};
 /// Enough for the requests to a worker to share batches.
 const PARTITIONS_AT_ONCE: usize = 32;
 
-/// The frontend whose cores know the leftovers.
+/// The frontend whose cores know the in-doubt writes.
 pub trait Owner: Peers {
     /// Runs `event` on a partition's core. Fails once the frontend has stopped serving.
     fn in_core<T: Send + 'static>(
@@ -51,7 +52,7 @@ async fn settle_partition<O: Owner>(
         settle_unknown(owner, partition, &mut Compared::default()).await?;
     }
     let mut keys =
-        owner.in_core(partition, move |core| core.leftovers(partition)).await?.ok_or(OpError::Unsettled)?;
+        owner.in_core(partition, move |core| core.in_doubt(partition)).await?.ok_or(OpError::Unsettled)?;
     keys.retain(|key| job.databases.iter().any(|range| range.has(key.database())));
     for keys in keys.chunks(CALLS_AT_ONCE) {
         if join_all(keys.iter().map(|key| owner.rewrite(key.clone()))).await.iter().any(Result::is_err) {
@@ -61,22 +62,23 @@ async fn settle_partition<O: Owner>(
     Ok(())
 }
 
-/// Settles the leftovers whose keys the owner does not know, if there can be any. That needs all replicas.
-/// `done` records progress even after an error.
+/// Settles the in-doubt writes whose keys the owner does not know, if there can be any. That needs all
+/// replicas. `done` records progress even after an error.
 pub async fn settle_unknown<O: Owner>(
     owner: &O,
     partition: PartitionId,
     done: &mut Compared,
 ) -> Result<(), OpError> {
-    let begin =
-        move |core: &mut Core| core.leftovers(partition).is_none().then(|| core.fence_leftovers(partition));
+    let begin = move |core: &mut Core| {
+        core.in_doubt(partition).is_none().then(|| core.fence_in_doubt_writes(partition))
+    };
     let Some(fence) = owner.in_core(partition, begin).await? else { return Ok(()) };
     let fence = fence.ok_or(OpError::Unsettled)?;
     if let Err(error) = compare_behind(owner, partition, fence, done).await {
         tracing::debug!(?partition, %error, "the replicas could not be searched for uncertain writes");
         return Err(OpError::Unsettled);
     }
-    owner.in_core(partition, move |core| core.leftovers_compared(partition, fence)).await
+    owner.in_core(partition, move |core| core.in_doubt_writes_compared(partition, fence)).await
 }
 
 async fn compare_behind<O: Owner>(

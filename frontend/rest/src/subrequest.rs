@@ -1,4 +1,4 @@
-//! An *errand* is the part of a request that one shard does. [`super::spread`] makes errands, and the
+//! A *subrequest* is the part of a request that one shard does. [`super::spread`] makes subrequests, and the
 //! ordinary handlers run them.
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use http::StatusCode;
 use http::request::Parts;
 use tercet_common::PartitionId;
 use tercet_coordinator::OpError;
-use tercet_coordinator::shards::Visit;
+use tercet_coordinator::shards::ShardGuard;
 use tokio_util::sync::CancellationToken;
 
 /// Nothing was done, because the shard is elsewhere or leaving. Clients never see it.
@@ -20,7 +20,7 @@ pub const MISDIRECTED: StatusCode = StatusCode::MISDIRECTED_REQUEST;
 
 /// It travels beside the request's head, where no client can put it.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Errand {
+pub struct Subrequest {
     /// Absent if any frontend will do.
     #[prost(uint32, optional, tag = "1")]
     pub(super) partition: Option<u32>,
@@ -34,16 +34,16 @@ pub struct Errand {
     pub(super) places: Vec<u32>,
 }
 
-impl Errand {
+impl Subrequest {
     pub fn destination(&self) -> Option<PartitionId> {
         PartitionId::new(self.partition?.try_into().ok()?)
     }
 }
 
-/// An errand that is ready to be sent, as often as it takes.
+/// A subrequest that is ready to be sent, as often as it takes.
 #[derive(Clone)]
-pub struct Parcel {
-    pub errand: Errand,
+pub struct Envelope {
+    pub subrequest: Subrequest,
     pub head: Parts,
     pub body: Bytes,
     /// With either of these, it may be repeated after its answer was lost.
@@ -55,7 +55,7 @@ pub struct Parcel {
     pub may_have_written: Arc<AtomicBool>,
 }
 
-impl Parcel {
+impl Envelope {
     /// Whether this status would tell the client that nothing was done, although that is not known.
     pub fn would_mislead(&self, status: u16) -> bool {
         matches!(status, 401 | 403 | 429 | 503 | 507) && self.may_have_written.load(Ordering::Relaxed)
@@ -63,18 +63,18 @@ impl Parcel {
 }
 
 /// Comes with a client's request while there are several shards. It still works once they are merged.
-pub trait Courier: Send + Sync {
-    fn deliver<'a>(&'a self, parcel: &'a Parcel) -> BoxFuture<'a, Result<Response, OpError>>;
+pub trait Forwarder: Send + Sync {
+    fn deliver<'a>(&'a self, envelope: &'a Envelope) -> BoxFuture<'a, Result<Response, OpError>>;
     /// Cancelled when the process stops.
     fn closing(&self) -> CancellationToken;
 }
 
-/// An errand at the frontend that runs it.
+/// A subrequest at the frontend that runs it.
 pub struct Arrival {
-    pub errand: Errand,
-    /// Absent if the errand has no partition, or the cluster has one shard.
-    pub visit: Option<Visit>,
-    /// Present if this frontend has sent the errand itself, and so has reserved its memory.
+    pub subrequest: Subrequest,
+    /// Absent if the subrequest has no partition, or the cluster has one shard.
+    pub guard: Option<ShardGuard>,
+    /// Present if this frontend has sent the subrequest itself, and so has reserved its memory.
     pub body: Option<Bytes>,
     /// A command has run and given an error of its own. It may have written, whatever the error says.
     pub has_run: AtomicBool,

@@ -70,7 +70,7 @@ pub(crate) async fn run(caller: Caller, body: Body) -> Result<Response, Problem>
     let mut replies = channel.pipeline(own).await?;
     replies.truncate(replies.len() - channel.exchange.withheld);
     // A command without keys holds no shard, so the shards may be merged while it waits.
-    let is_left_behind = caller.visit().is_none()
+    let is_left_behind = caller.guard().is_none()
         && caller.app.gateway.failover.is_leaving()
         && !channel.exchange.has_run
         && matches!(&replies[..], [Reply::Error(line)] if line.starts_with("LOADING "));

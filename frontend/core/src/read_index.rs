@@ -1,4 +1,4 @@
-//! Proofs that this frontend still owns its partitions.
+//! Read-index checks, as in Raft: they prove that this frontend still owns its partitions.
 //!
 //! One round asks a few workers for their promises, on behalf of all waiting cached reads and
 //! flushes of empty partitions. A partition is proven if a quorum has promised nothing above the
@@ -16,7 +16,7 @@ use super::spared::Spared;
 use super::timer::Timer;
 use super::{Answer, CallId, Core, Group, Replicas, Target, WorkerIx};
 
-pub(super) struct Proofs {
+pub(super) struct ReadIndex {
     /// By worker.
     reports: Vec<Reported>,
     /// Reads for the next round.
@@ -69,7 +69,7 @@ struct Round {
     late: bool,
 }
 
-impl Proofs {
+impl ReadIndex {
     pub(super) fn new() -> Self {
         Self {
             reports: Vec::new(),
@@ -80,7 +80,7 @@ impl Proofs {
         }
     }
 
-    /// Reads that wait for a proof.
+    /// Reads that wait for a read-index check.
     pub(super) fn reads(&self) -> usize {
         self.waiting.len() + self.rounds.iter().map(|(_, round)| round.reads.len()).sum::<usize>()
     }
@@ -121,26 +121,26 @@ impl Proofs {
         reported.is_none_or(|reported| reported.promise(id) <= promise)
     }
 
-    /// Whether so many replicas have reported a higher promise that no proof is possible.
+    /// Whether so many replicas have reported a higher promise that no read-index check can pass.
     pub(super) fn is_outranked(&self, id: PartitionId, promise: Promise, group: &Group) -> bool {
         !group.is_quorum(|w| self.stands(w, id, promise))
     }
 }
 
 impl Core {
-    /// Looks up new reads and starts a round of proofs, unless a round that is not late still lacks
-    /// most of its answers. Call it soon after [`super::Outbox::proof_due`] is set; reads that
+    /// Looks up new reads and starts a round of read-index checks, unless a round that is not late still
+    /// lacks most of its answers. Call it soon after [`super::Outbox::read_index_due`] is set; reads that
     /// arrive until then join the round.
     pub fn prove(&mut self) {
         self.look_up();
         let is_open = |round: &Round| !round.late && round.ended * 2 < round.asked;
-        if !self.proofs.has_waiting() || self.proofs.rounds.iter().any(|(_, round)| is_open(round)) {
+        if !self.read_index.has_waiting() || self.read_index.rounds.iter().any(|(_, round)| is_open(round)) {
             return;
         }
-        let reads = std::mem::take(&mut self.proofs.waiting);
-        let flushes = std::mem::take(&mut self.proofs.spared);
+        let reads = std::mem::take(&mut self.read_index.waiting);
+        let flushes = std::mem::take(&mut self.read_index.spared);
         let workers = self.provers(&reads, &flushes);
-        let id = self.proofs.rounds.insert(Round {
+        let id = self.read_index.rounds.insert(Round {
             reads,
             flushes,
             answered: Replicas::new(),
@@ -150,13 +150,14 @@ impl Core {
         });
         let mut asked = 0;
         for worker in workers {
-            let since = self.proofs.reported(worker).upto;
-            asked += usize::from(self.call(worker, Target::Proof(id), ReplicaRequest::Promises { since }));
+            let since = self.read_index.reported(worker).upto;
+            asked +=
+                usize::from(self.call(worker, Target::ReadIndex(id), ReplicaRequest::Promises { since }));
         }
-        if let Some(round) = self.proofs.rounds.get_mut(id) {
+        if let Some(round) = self.read_index.rounds.get_mut(id) {
             round.asked = asked;
         }
-        self.timers.set(self.now + self.late_after(), Timer::Proof(id));
+        self.timers.set(self.now + self.late_after(), Timer::ReadIndex(id));
         self.judge_round(id);
     }
 
@@ -165,8 +166,8 @@ impl Core {
     fn provers(&mut self, reads: &[CachedRead], flushes: &[Spared]) -> Replicas {
         let mut workers: Replicas =
             (0..self.names.len() as WorkerIx).filter(|w| self.is_available(*w)).collect();
-        self.proofs.turn = self.proofs.turn.wrapping_add(1);
-        let first = self.proofs.turn % workers.len().max(1);
+        self.read_index.turn = self.read_index.turn.wrapping_add(1);
+        let first = self.read_index.turn % workers.len().max(1);
         workers.rotate_left(first);
         // Consider each partition once.
         let mut seen = [false; PARTITIONS as usize];
@@ -181,7 +182,7 @@ impl Core {
             let others = |w: WorkerIx| w != spared && workers.contains(&w);
             // A partition that has no quorum anyway does not need this worker.
             let lost = |(group, id, promise): &(&Group, PartitionId, Promise)| {
-                let stands = |w: WorkerIx| self.proofs.stands(w, *id, *promise);
+                let stands = |w: WorkerIx| self.read_index.stands(w, *id, *promise);
                 !group.is_quorum(|w| others(w) && stands(w))
                     && group.is_quorum(|w| workers.contains(&w) && stands(w))
             };
@@ -194,24 +195,24 @@ impl Core {
         workers
     }
 
-    pub(super) fn proof_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
+    pub(super) fn read_index_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
         let told = match answer {
-            Answer::Reply(ReplicaReply::Promises(told)) => self.proofs.reported(worker).update(told),
+            Answer::Reply(ReplicaReply::Promises(told)) => self.read_index.reported(worker).update(told),
             Answer::Reply(_) | Answer::Lost => false,
         };
-        if let Some(round) = self.proofs.rounds.get_mut(id) {
+        if let Some(round) = self.read_index.rounds.get_mut(id) {
             round.ended += 1;
             if told {
                 round.answered.push(worker);
             }
             self.judge_round(id);
         }
-        self.out.proof_due |= self.proofs.has_waiting();
+        self.out.read_index_due |= self.read_index.has_waiting();
     }
 
     /// Answers the proven reads. Those that can no longer be proven go to the replicas.
     fn judge_round(&mut self, id: Id) {
-        let Some(round) = self.proofs.rounds.get_mut(id) else { return };
+        let Some(round) = self.read_index.rounds.get_mut(id) else { return };
         let over = round.ended == round.asked;
         // Wait for all answers unless the round is late. Answering some reads early would cost a
         // second pass and smaller reply batches.
@@ -223,17 +224,17 @@ impl Core {
         let mut left = Vec::new();
         self.out.completions.reserve(reads.len());
         for read in reads {
-            match self.proof(&read, &answered) {
+            match self.proven_by(&read, &answered) {
                 Some(source) => self.answer_cached(read, source),
                 None => left.push(read),
             }
         }
         let flushes = self.judge_spared(flushes, &answered);
         if over || left.is_empty() && flushes.is_empty() {
-            self.proofs.rounds.remove(id);
+            self.read_index.rounds.remove(id);
             self.reread(left);
             self.spare_no_more(flushes);
-        } else if let Some(round) = self.proofs.rounds.get_mut(id) {
+        } else if let Some(round) = self.read_index.rounds.get_mut(id) {
             (round.reads, round.flushes) = (left, flushes);
         }
     }
@@ -241,7 +242,7 @@ impl Core {
     /// Whether these workers prove that nothing was chosen above a promise when their round began.
     pub(super) fn is_proven(&self, id: PartitionId, promise: Promise, answered: &[WorkerIx]) -> bool {
         let Some(partition) = self.partition(id) else { return false };
-        let stands = |w: WorkerIx| answered.contains(&w) && self.proofs.stands(w, id, promise);
+        let stands = |w: WorkerIx| answered.contains(&w) && self.read_index.stands(w, id, promise);
         match mutants::on(Mutant::ProofOfOne) {
             true => partition.group.everyone().into_iter().any(stands),
             false => partition.group.is_quorum(stands),
@@ -254,16 +255,16 @@ impl Core {
     }
 
     /// Marks a round as late, or ends it if it already was.
-    pub(super) fn proof_timer(&mut self, id: Id) {
+    pub(super) fn read_index_timer(&mut self, id: Id) {
         let late_after = self.late_after();
-        let Some(round) = self.proofs.rounds.get_mut(id) else { return };
+        let Some(round) = self.read_index.rounds.get_mut(id) else { return };
         if !std::mem::replace(&mut round.late, true) {
-            self.timers.set(self.now + self.tuning.hedge_after - late_after, Timer::Proof(id));
+            self.timers.set(self.now + self.tuning.hedge_after - late_after, Timer::ReadIndex(id));
             self.judge_round(id);
-        } else if let Some(round) = self.proofs.rounds.remove(id) {
+        } else if let Some(round) = self.read_index.rounds.remove(id) {
             self.reread(round.reads);
             self.spare_no_more(round.flushes);
         }
-        self.out.proof_due |= self.proofs.has_waiting();
+        self.out.read_index_due |= self.read_index.has_waiting();
     }
 }

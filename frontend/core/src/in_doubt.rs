@@ -1,4 +1,5 @@
-//! Which keys may have a leftover that can still take effect. The rules: `docs/protocol.md#leftovers`.
+//! Which keys may have an in-doubt write that can still take effect. The rules:
+//! `docs/protocol.md#in-doubt-writes`.
 
 use std::collections::BTreeSet;
 
@@ -15,17 +16,17 @@ const KEY_OVERHEAD: usize = 128;
 /// Configuration 1 names no active frontend, so the one that serves in this epoch has no predecessor.
 const FIRST_CLAIM: Epoch = Epoch(2);
 
-/// Of one partition. If a leftover can change the value of a client's key, one of the two fields covers it, or
-/// that key has a put under way.
-pub(super) struct Leftovers {
+/// Of one partition. If an in-doubt write can change the value of a client's key, one of the two fields
+/// covers it, or that key has a put under way.
+pub(super) struct InDoubtWrites {
     /// Keys with a put that may be stored and was not acknowledged, and with no acknowledged one since.
     keys: BTreeSet<Key>,
-    /// Any key may have a leftover from this promise or a lower one. The default promise stands for those of
-    /// earlier frontends.
+    /// Any key may have an in-doubt write from this promise or a lower one. The default promise stands for
+    /// those of earlier frontends.
     unknown_upto: Option<Promise>,
 }
 
-impl Leftovers {
+impl InDoubtWrites {
     pub(super) fn new() -> Self {
         let unknown_upto = (!mutants::on(Mutant::LeftoversUncompared)).then(Promise::default);
         Self { keys: BTreeSet::new(), unknown_upto }
@@ -53,16 +54,17 @@ impl Leftovers {
 }
 
 impl Core {
-    /// The keys that may have a leftover. `None` if the replicas have to be compared first.
-    pub fn leftovers(&self, id: PartitionId) -> Option<Vec<Key>> {
-        let Leftovers { keys, unknown_upto } = &self.partition(id)?.leftovers;
+    /// The keys that may have an in-doubt write. `None` if the replicas have to be compared first.
+    pub fn in_doubt(&self, id: PartitionId) -> Option<Vec<Key>> {
+        let InDoubtWrites { keys, unknown_upto } = &self.partition(id)?.in_doubt;
         unknown_upto.is_none().then(|| keys.iter().cloned().collect())
     }
 
-    /// The promise that all replicas must give before that comparison. It is above all unknown leftovers, and
-    /// so are the puts in flight. `None` while there is no such promise, or a replica is out of reach.
-    pub fn fence_leftovers(&mut self, id: PartitionId) -> Option<Promise> {
-        let upto = self.partition(id)?.leftovers.unknown_upto?;
+    /// The promise that all replicas must give before that comparison. It is above all unknown in-doubt
+    /// writes, and so are the puts in flight. `None` while there is no such promise, or a replica is out of
+    /// reach.
+    pub fn fence_in_doubt_writes(&mut self, id: PartitionId) -> Option<Promise> {
+        let upto = self.partition(id)?.in_doubt.unknown_upto?;
         self.retake(id, upto);
         let is_ready = self.replicas(id).into_iter().all(|worker| self.is_available(worker))
             && self.lowest_in_flight(id).is_none_or(|lowest| lowest.promise() > upto);
@@ -70,15 +72,15 @@ impl Core {
     }
 
     /// Reports that all replicas were compared and repaired after they had promised `fence`.
-    pub fn leftovers_compared(&mut self, id: PartitionId, fence: Promise) {
+    pub fn in_doubt_writes_compared(&mut self, id: PartitionId, fence: Promise) {
         let Some(Some(partition)) = self.partitions.get_mut(id.index()) else { return };
-        if partition.leftovers.unknown_upto.take_if(|upto| *upto < fence).is_some() {
+        if partition.in_doubt.unknown_upto.take_if(|upto| *upto < fence).is_some() {
             // A comparison skips the keys that are being put.
             let queues = self.queues.iter().map(|(_, queue)| queue);
             let skipped =
                 queues.filter(|queue| queue.partition == id && matches!(queue.phase, Phase::Put(_)));
             let keys = skipped.map(|queue| queue.key.clone());
-            partition.leftovers.keys.extend(keys.filter(|key| !key.database().is_hidden()));
+            partition.in_doubt.keys.extend(keys.filter(|key| !key.database().is_hidden()));
         }
     }
 }
