@@ -10,7 +10,8 @@ use crate::op::{Change, OpError};
 fn run_damaged(world: &mut World, damaged: &[u16]) {
     let is_read =
         |request: &_| matches!(request, ReplicaRequest::Get { .. } | ReplicaRequest::GetForWrite { .. });
-    while let Some(packet) = world.wire.pop_front() {
+    while !world.wire.is_empty() {
+        let packet = world.wire.remove(0);
         world.deliver(match packet {
             Packet::Request { frontend, worker, call, request }
                 if damaged.contains(&worker) && is_read(&request) =>
