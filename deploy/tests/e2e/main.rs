@@ -31,6 +31,7 @@ mod operating;
 mod pages;
 mod rest;
 mod scripts;
+mod scrub;
 mod shards;
 mod shards_archive;
 mod shards_resp;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::clients::http;
+use crate::damage;
 use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::Run;
@@ -34,10 +35,12 @@ pub(crate) enum Fault {
     Failover,
     Resharding,
     Drain,
+    /// To some rows, always of the same worker.
+    Damage,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Crash,
         Self::PowerLoss,
         Self::Sigterm,
@@ -50,6 +53,7 @@ impl Fault {
         Self::Failover,
         Self::Resharding,
         Self::Drain,
+        Self::Damage,
     ];
 
     /// How likely a seed is to have it, beside the others.
@@ -57,7 +61,7 @@ impl Fault {
         match self {
             Self::Failover | Self::Resharding => 1.6,
             Self::Crash | Self::Pause | Self::AllDisksStalled => 1.2,
-            Self::Sigterm | Self::CutOff | Self::OneWayCut => 0.8,
+            Self::Sigterm | Self::CutOff | Self::OneWayCut | Self::Damage => 0.8,
             Self::PowerLoss | Self::StalledDisk | Self::DatabaseRestart | Self::Drain => 0.5,
         }
     }
@@ -102,6 +106,7 @@ impl Fault {
                 note!("FAULT {self:?} of {}", scenario.name(worker));
                 return run.act(worker, Action::RestartDatabase);
             }
+            Self::Damage => return damage::inflict(run),
             Self::Failover if chance(0.5) => return order(run, "POST", "/admin/failover").await,
             Self::Failover => {
                 let successor = frontend_name(within(0..scenario.frontends));

@@ -4,6 +4,7 @@
 //! Each seed gets a process of its own, because the product has statics, and aborts when a core panics.
 
 mod clients;
+mod damage;
 mod disk;
 mod faults;
 mod history;

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::{self, recovery};
+use crate::damage::Victim;
 use crate::history::Histories;
 use crate::os::random::{chance, millis, within};
 use crate::os::{self, clock};
@@ -43,11 +44,14 @@ pub(crate) enum Violation {
     NoRecovery,
     /// Then `/readyz` said one thing, and clients saw another.
     Readiness,
+    /// A damaged copy stayed.
+    Unrepaired,
 }
 
 pub(crate) struct Run {
     pub(crate) scenario: Scenario,
     pub(crate) histories: Histories,
+    pub(crate) victim: Victim,
     /// The commands that wait for a reply, by connection.
     pub(crate) open: Mutex<BTreeMap<u64, String>>,
     /// When a client last got MOVED, by frontend and slot.
@@ -143,6 +147,7 @@ pub(crate) fn simulate(seed: u64, without_faults: bool) -> Outcome {
     let run = Arc::new(Run {
         scenario,
         histories: Histories::default(),
+        victim: Victim::default(),
         open: Mutex::default(),
         calm: CancellationToken::new(),
         violations: Mutex::default(),

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-use tercet_common::WorkerId;
+use tercet_common::{PARTITIONS, WorkerId};
 use tercet_config::{Config, RingWorker, Secret};
 use tercet_worker::Config as WorkerConfig;
 
@@ -33,6 +33,7 @@ pub(crate) struct Scenario {
     request_timeout: Duration,
     replica_timeout: Duration,
     heartbeat_interval: Duration,
+    scrub_interval: Duration,
     has_owner_cache: bool,
     pub(crate) clients: Clients,
 }
@@ -75,6 +76,7 @@ impl Scenario {
             request_timeout,
             replica_timeout: pick(&[150, 500].map(Duration::from_millis)),
             heartbeat_interval: pick(&[500, 2_000].map(Duration::from_millis)),
+            scrub_interval: pick(&[0, 0, 100].map(Duration::from_millis)) * u32::from(PARTITIONS),
             has_owner_cache: chance(0.8),
             clients: Clients {
                 of_strings: within(1..=3),
@@ -130,6 +132,7 @@ impl Scenario {
             request_timeout: self.request_timeout,
             slow_timeout: self.slow_timeout,
             heartbeat_timeout: 3 * self.heartbeat_interval,
+            scrub_interval: self.scrub_interval,
             owner_cache_bytes: if self.has_owner_cache { defaults.owner_cache_bytes } else { 0 },
             ..defaults
         }

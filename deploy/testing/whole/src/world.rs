@@ -70,6 +70,7 @@ impl World {
             disk: Disk::new(&scenario.name(machine)),
         };
         let machines: Vec<_> = (0..=scenario.client_machine()).map(machine).collect();
+        run.victim.disk.get_or_init(|| machines[scenario.worker_machines().start].disk.memory.clone());
         Self { network: Network::new(machines.len(), scenario.latency_units_max), machines, run }
     }
 

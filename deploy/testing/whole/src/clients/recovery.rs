@@ -9,6 +9,7 @@ use super::connection::{Connection, Reply, call_once};
 use super::data::{Form, Request, Session};
 use super::messages::Subscribers;
 use super::{databases, http};
+use crate::damage;
 use crate::history::{FIRST_QUEUE, TAGS};
 use crate::model::Step;
 use crate::os::random::within;
@@ -27,9 +28,12 @@ pub(crate) async fn await_start(run: &Arc<Run>) -> bool {
         .is_ok()
 }
 
-/// Reads every key for the histories, and then tries every kind of command at every frontend.
+/// Waits for repairs, reads every key for the histories, and then tries every kind of command at every frontend.
 pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers) {
     let deadline = Instant::now() + run.scenario.slow_timeout + RECOVERY_TIME;
+    if let Err(why) = retry(deadline, || damage::is_repaired(run)).await {
+        return run.report(Violation::Unrepaired, why);
+    }
     let mut ready_since = None;
     let watch_readiness = async {
         loop {
