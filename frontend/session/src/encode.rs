@@ -1,15 +1,6 @@
 //! From replies to bytes, in RESP2 or RESP3. Upstash's protocol can ask for these bytes too.
-//!
-//! The parts of nearly every reply (`+OK`, integers, bulk strings, nulls, array headers) are
-//! written without an allocation. Errors, booleans and verbatim strings go through the
-//! redis-protocol crate; so do not its maps, which are hash maps and would shuffle the fields of
-//! INFO-like answers.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use redis_protocol::resp2::encode as resp2;
-use redis_protocol::resp2::types::BorrowedFrame as Resp2;
-use redis_protocol::resp3::encode::complete as resp3;
-use redis_protocol::resp3::types::{BorrowedFrame as Resp3, VerbatimStringFormat};
 use smallvec::SmallVec;
 use tercet_commands::{Message, Reply, double};
 
@@ -116,14 +107,9 @@ fn head(reply: &Reply, version: Version, out: &mut BytesMut) {
         Reply::Double(value) if version == Version::Resp2 => bulk(double::format(*value).as_bytes(), out),
         Reply::Double(value) => line(b',', double::format(*value).as_bytes(), out),
         Reply::Boolean(value) if version == Version::Resp2 => integer(b':', (*value).into(), out),
-        Reply::Boolean(value) => {
-            through_resp3(&Resp3::Boolean { data: *value, attributes: None }, out);
-        }
+        Reply::Boolean(value) => line(b'#', if *value { b"t" } else { b"f" }, out),
         Reply::Verbatim(text) if version == Version::Resp2 => bulk(text, out),
-        Reply::Verbatim(text) => {
-            let format = VerbatimStringFormat::Text;
-            through_resp3(&Resp3::VerbatimString { data: text, format, attributes: None }, out);
-        }
+        Reply::Verbatim(text) => verbatim(text, out),
     }
 }
 
@@ -150,15 +136,15 @@ fn error(text: &str, out: &mut BytesMut) {
     } else {
         text.into()
     };
-    if resp2::extend_encode_borrowed(out, &Resp2::Error(&clean), false).is_err() {
-        // The crate fails only for frames that a version cannot say; this one it can.
-        line(b'-', clean.as_bytes(), out);
-    }
+    line(b'-', clean.as_bytes(), out);
 }
 
-fn through_resp3(frame: &Resp3<'_>, out: &mut BytesMut) {
-    let encoded = resp3::extend_encode_borrowed(out, frame, false);
-    debug_assert!(encoded.is_ok(), "scalars always encode: {encoded:?}");
+fn verbatim(text: &[u8], out: &mut BytesMut) {
+    const FORMAT: &[u8] = b"txt:";
+    length(b'=', FORMAT.len() + text.len(), out);
+    out.put_slice(FORMAT);
+    out.put_slice(text);
+    out.put_slice(b"\r\n");
 }
 
 /// RESP2 has one aggregate.
