@@ -124,7 +124,7 @@ impl Otlp {
         let endpoint =
             Endpoint::from_shared(url.to_owned())?.connect_timeout(EXPORT_TIMEOUT).timeout(EXPORT_TIMEOUT);
         let exporter = runtime.block_on(async {
-            let channel = endpoint.connect_with_connector_lazy(grpc::connector(tls));
+            let channel = grpc::connect_lazily(&endpoint, tls);
             opentelemetry_otlp::SpanExporter::builder().with_tonic().with_channel(channel).build()
         })?;
         Ok(Self { exporter, runtime, is_failing: AtomicBool::new(false) })

@@ -201,7 +201,7 @@ async fn beat_once(
     heard: &FrontendReports,
     registered: &mut bool,
 ) -> Result<(), Status> {
-    let channel = frontend.connect_with_connector(grpc::connector(tls)).await;
+    let channel = grpc::connect(frontend, tls).await;
     let channel = channel.map_err(|e| Status::unavailable(with_causes(&e)))?;
     let mut request = Request::new(each(beats));
     secret.attach(&mut request);

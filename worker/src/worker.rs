@@ -154,10 +154,9 @@ impl Worker {
         let (health, health_service) = tonic_health::server::health_reporter();
         until(&tasks, &stop, report_health(health, engine.watch_open()));
         let router = router(engine.clone(), secret.clone(), &stop_serving).add_service(health_service);
-        let incoming = grpc::incoming(listener, config.cluster_tls.clone());
-        let stopped = stop_serving.clone().cancelled_owned();
-        let server =
-            tokio::spawn(async { Ok(router.serve_with_incoming_shutdown(incoming, stopped).await?) });
+        let stopped = Box::pin(stop_serving.clone().cancelled_owned());
+        let served = grpc::serve(router, listener, config.cluster_tls.clone(), stopped);
+        let server = tokio::spawn(async { Ok(served.await?) });
 
         let address = config.advertise.clone().unwrap_or_else(|| local_addr.to_string());
         info!(worker = %config.id, %local_addr, address, "serving");

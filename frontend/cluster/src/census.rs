@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Keeps the count recent, for as long as it is polled.
-    pub async fn run_census(&self) {
+    pub(crate) async fn run_census(&self) {
         let (mut keys, mut counted_at, mut is_changing) = (0, None::<Instant>, true);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     /// Keeps the list current and stored, for as long as it is polled.
-    pub async fn watch_damage(&self, coordinator: &Coordinator) {
+    pub(crate) async fn watch_damage(&self, coordinator: &Coordinator) {
         let (coordinator, gauge) = (coordinator.as_stored(), DAMAGED_KEYS.share(&[]));
         let mut stored = loop {
             match coordinator.get(self.names().damaged()).await {

@@ -3,7 +3,7 @@
 
 pub(crate) mod progress;
 mod scrub_orders;
-pub mod shell;
+pub(crate) mod shell;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -8,6 +8,7 @@
 
 mod archive;
 mod asks;
+pub mod background;
 mod bodies;
 mod census;
 mod configure;

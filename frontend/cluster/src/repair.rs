@@ -195,7 +195,7 @@ impl RepairQueue {
 }
 
 /// Repairs workers that can be asked, for as long as it is polled.
-pub async fn run(cluster: &Cluster, coordinator: Coordinator) {
+pub(crate) async fn run(cluster: &Cluster, coordinator: Coordinator) {
     let coordinator = coordinator.as_stored();
     loop {
         tokio::time::sleep(INTERVAL).await;

@@ -365,7 +365,7 @@ impl Cluster {
 
     /// Deletes the overflow rows that earlier frontends have left behind. None is needed once the
     /// recovered steps are applied.
-    pub async fn delete_old_overflow_rows(&self, coordinator: &Coordinator) -> Result<(), OpError> {
+    pub(crate) async fn delete_old_overflow_rows(&self, coordinator: &Coordinator) -> Result<(), OpError> {
         self.recovered().await;
         self.transactor.applied().await?;
         let filter = KeyFilter { database: Database::OVERFLOW_ROWS, ..KeyFilter::default() };

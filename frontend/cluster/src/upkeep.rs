@@ -30,7 +30,7 @@ impl Traffic {
 
 impl Cluster {
     /// Works for as long as it is polled.
-    pub async fn run_upkeep(&self) {
+    pub(crate) async fn run_upkeep(&self) {
         let slots = self.partitions.to_string();
         let (operations, keys) = (m::SHARD_OPERATIONS.counter(&[&slots]), m::SHARD_KEYS.share(&[&slots]));
         let (owned, page_bytes) = (m::PARTITIONS_OWNED.share(&[]), m::PAGE_CACHE_BYTES.share(&[]));

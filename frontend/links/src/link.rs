@@ -384,8 +384,8 @@ impl Link {
             .initial_connection_window_size(CONNECTION_WINDOW);
         // A connection per lane: a large value must not hold up the small ones in the socket
         // either.
-        let small = endpoint.connect_with_connector(grpc::connector(tls.cloned())).await?;
-        let bulk = endpoint.connect_with_connector(grpc::connector(tls.cloned())).await?;
+        let small = grpc::connect(&endpoint, tls.cloned()).await?;
+        let bulk = grpc::connect(&endpoint, tls.cloned()).await?;
         *self.channel.lock() = Some(bulk.clone());
         let [small_lane, bulk_lane] = &self.lanes;
         for lane in &self.lanes {

@@ -25,14 +25,14 @@ pub struct Peer {
 
 impl Peer {
     pub fn new(config: &Config, address: &str) -> Result<Self, Status> {
-        let channel = Endpoint::from_shared(format!("http://{address}"))
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| Status::invalid_argument(error.to_string()))?
             .connect_timeout(TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .connect_with_connector_lazy(grpc::connector(config.cluster_tls.clone()));
+            .initial_connection_window_size(CONNECTION_WINDOW);
+        let channel = grpc::connect_lazily(&endpoint, config.cluster_tls.clone());
         Ok(Self { channel, secret: config.cluster_secret.clone() })
     }
 

@@ -40,6 +40,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub use embedded::Embedded;
+use futures_util::future::BoxFuture;
 use members::Members;
 pub use members::{Health, MembersView, Seen, Standing, WorkerView};
 use service::ControllerService;
@@ -154,12 +155,12 @@ pub struct MembershipHandle {
 /// Opens the gRPC listener and begins to form the cluster of `config.workers`. Returns at once: see
 /// [`MembershipHandle::ring`] and [`MembershipHandle::formation`]. The listener serves `routes`
 /// too.
-pub async fn start(
+pub fn start(
     config: &Config,
     incarnation: Incarnation,
     routes: Routes,
-) -> Result<MembershipHandle, StartError> {
-    start_with(config, incarnation, Timing::new(config.heartbeat_timeout), routes).await
+) -> BoxFuture<'_, Result<MembershipHandle, StartError>> {
+    Box::pin(start_with(config, incarnation, Timing::new(config.heartbeat_timeout), routes))
 }
 
 pub(crate) async fn start_with(
@@ -202,7 +203,7 @@ fn retry_policy() -> BackoffPolicy {
 async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>, routes: Routes) {
     let service = ControllerServer::new(ControllerService::new(shared.clone()))
         .max_decoding_message_size(HEARTBEAT_BYTES_MAX);
-    let served = Server::builder()
+    let router = Server::builder()
         .max_concurrent_streams(CALLS_PER_CONNECTION_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(shared.timing.heartbeat_timeout))
@@ -210,8 +211,8 @@ async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>, rou
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .add_routes(routes)
-        .add_service(service)
-        .serve_with_incoming_shutdown(grpc::incoming(listener, tls), shared.stop.clone().cancelled_owned());
+        .add_service(service);
+    let served = grpc::serve(router, listener, tls, Box::pin(shared.stop.clone().cancelled_owned()));
     if let Err(error) = served.await {
         tracing::error!(%error, "the gRPC server has ended");
     }

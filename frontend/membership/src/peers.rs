@@ -113,9 +113,7 @@ impl Peers {
         }
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let channel = endpoint
-            .connect_timeout(self.timeout)
-            .connect_with_connector_lazy(grpc::connector(self.tls.clone()));
+        let channel = grpc::connect_lazily(&endpoint.connect_timeout(self.timeout), self.tls.clone());
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

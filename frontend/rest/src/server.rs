@@ -73,7 +73,16 @@ pub async fn serve(
 type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// As [`serve`], with any way to answer requests.
-pub async fn serve_with(listener: Listener, config: &Config, handler: Handler, shutdown: CancellationToken) {
+pub fn serve_with(
+    listener: Listener,
+    config: &Config,
+    handler: Handler,
+    shutdown: CancellationToken,
+) -> BoxFuture<'_, ()> {
+    Box::pin(accept(listener, config, handler, shutdown))
+}
+
+async fn accept(listener: Listener, config: &Config, handler: Handler, shutdown: CancellationToken) {
     let grace = config.request_timeout * (1 + BODY_TIMEOUT_FACTOR) + ANSWER_MARGIN;
     let server = Arc::new(Server {
         handler,

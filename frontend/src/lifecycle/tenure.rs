@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_cluster::healing::shell::{HEAD_START, changes};
-use tercet_cluster::{Cluster, repair};
+use tercet_cluster::{Cluster, background};
 use tercet_common::shards::Shard;
 use tercet_common::shards::plan::Stage;
 use tercet_common::{Databases, Partitions, RingConfig};
+use tercet_coordinator::Coordinator;
 use tercet_coordinator::shards::OwnShard;
-use tercet_coordinator::{Coordinator, sweeper};
 use tercet_membership::MembershipHandle;
 use tercet_membership::reconciler::{CLOSE_TIMEOUT, Ending};
 use tercet_resp::server::drain_timeout;
@@ -25,7 +24,6 @@ use super::gateways::{Gateways, Instance};
 use super::watchdog::Watchdog;
 use super::{RETRY, Shared};
 
-const CLEANUP_RETRY: Duration = Duration::from_secs(1);
 /// How long the third copies of the last writes may take. A comparison finds those that don't make
 /// it.
 const LAST_COPIES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -147,7 +145,7 @@ impl Task {
         }
         let archive = tasks.spawn(cluster.clone().run_archive(&ring));
         tokio::select! {
-            () = Box::pin(self.run_chores(ring, &tasks, &stopped)) => {}
+            () = background::run(cluster, coordinator, &self.membership, ring, &tasks, &stopped) => {}
             () = self.serve(endings) => self.enter(Stage::Released),
             () = self.states.closed() => {}
         }
@@ -169,32 +167,6 @@ impl Task {
         tasks.close();
         tasks.wait().await;
         cluster.end();
-    }
-
-    /// Ring changes, healing and sweeps, which only the shard's active frontend may run.
-    async fn run_chores(&self, ring: Arc<RingConfig>, tasks: &TaskTracker, stopped: &CancellationToken) {
-        let Self { cluster, coordinator, membership, .. } = self;
-        let later = async {
-            sleep(HEAD_START).await;
-            tokio::join!(
-                sweeper::run(coordinator.clone(), cluster.config.sweep_interval),
-                cluster.run_census(),
-                coordinator.keep_reclaiming(),
-                async {
-                    while cluster.delete_old_overflow_rows(coordinator).await.is_err() {
-                        sleep(CLEANUP_RETRY).await;
-                    }
-                },
-            )
-        };
-        tokio::join!(
-            changes::run(cluster, ring, membership, tasks, stopped),
-            repair::run(cluster, coordinator.clone()),
-            cluster.run_sweeps(),
-            cluster.watch_damage(coordinator),
-            later,
-            cluster.run_upkeep(),
-        );
     }
 
     fn is_only(&self) -> bool {

@@ -1,14 +1,17 @@
 //! tonic over [`Stream`]s. tonic's own TLS support cannot reload certificates.
 //!
 //! Endpoints are written `http://host:port` with and without TLS.
+//!
+//! No generic function or unboxed future of tonic leaves this module. Each caller would compile its
+//! own copy of HTTP/2.
 
 use std::io;
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tercet_os::net::TcpListener;
-use tonic::transport::Uri;
-use tonic::transport::server::{Connected, TcpConnectInfo};
+use tonic::transport::server::{Connected, Router, TcpConnectInfo};
+use tonic::transport::{Channel, Endpoint, Error, Uri};
 use tower::Service;
 
 use crate::stream::connect_with_alpn;
@@ -29,10 +32,26 @@ pub fn incoming(
     })
 }
 
-/// A connector for `Endpoint::connect_with_connector`.
-pub fn connector(
+/// Serves until `stop`, and then until the open calls have ended.
+pub fn serve(
+    router: Router,
+    tcp: TcpListener,
     tls: Option<Tls>,
-) -> impl Service<Uri, Response = Io, Error = io::Error, Future: Send> + Send {
+    stop: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(router.serve_with_incoming_shutdown(incoming(tcp, tls), stop))
+}
+
+pub fn connect(endpoint: &Endpoint, tls: Option<Tls>) -> BoxFuture<'_, Result<Channel, Error>> {
+    Box::pin(endpoint.connect_with_connector(connector(tls)))
+}
+
+/// A channel that connects when it is first used.
+pub fn connect_lazily(endpoint: &Endpoint, tls: Option<Tls>) -> Channel {
+    endpoint.connect_with_connector_lazy(connector(tls))
+}
+
+fn connector(tls: Option<Tls>) -> impl Service<Uri, Response = Io, Error = io::Error, Future: Send> + Send {
     tower::service_fn(move |uri: Uri| -> BoxFuture<'static, io::Result<Io>> {
         let tls = tls.clone();
         Box::pin(async move {

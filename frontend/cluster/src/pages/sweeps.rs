@@ -38,7 +38,7 @@ type Listed = BTreeMap<RowId, Vec<PageName>>;
 
 impl Cluster {
     /// Works for as long as it is polled.
-    pub async fn run_sweeps(self: &Arc<Self>) {
+    pub(crate) async fn run_sweeps(self: &Arc<Self>) {
         // The roots in the previous frontend's log are pinned from here on.
         self.recovered().await;
         let (mut next_stretch, mut pause) = (self.partitions.first, PAUSE_MIN);

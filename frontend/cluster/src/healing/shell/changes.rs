@@ -50,7 +50,7 @@ const DECIDE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Heals a shard and follows ring changes, from the configuration `first` until its tenure ends. The
 /// first shard also plans the changes. Links and transactions run until `until` is cancelled.
-pub async fn run(
+pub(crate) async fn run(
     cluster: &Arc<Cluster>,
     first: Arc<RingConfig>,
     membership: &Arc<MembershipHandle>,

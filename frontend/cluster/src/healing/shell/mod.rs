@@ -9,7 +9,7 @@
 //! paced        the same for scrubs that can wait, with a much lower limit
 //! ```
 
-pub mod changes;
+pub(crate) mod changes;
 mod in_doubt;
 mod paced;
 mod peers;
@@ -17,4 +17,4 @@ mod tasks;
 
 /// How long a new frontend puts off work that can wait. Its clients' first commands find nothing in
 /// memory, and need the workers to themselves.
-pub const HEAD_START: std::time::Duration = std::time::Duration::from_secs(1);
+pub(crate) const HEAD_START: std::time::Duration = std::time::Duration::from_secs(1);

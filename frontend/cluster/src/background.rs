@@ -1,0 +1,51 @@
+//! Ring changes, healing and sweeps, which only the shard's active frontend may run.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tercet_common::RingConfig;
+use tercet_coordinator::{Coordinator, sweeper};
+use tercet_membership::MembershipHandle;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::healing::shell::{HEAD_START, changes};
+use crate::{Cluster, repair};
+
+const CLEANUP_RETRY: Duration = Duration::from_secs(1);
+
+/// Runs for as long as it is polled. What it adds to `tasks` goes on until `stopped`.
+pub fn run<'a>(
+    cluster: &'a Arc<Cluster>,
+    coordinator: &'a Coordinator,
+    membership: &'a Arc<MembershipHandle>,
+    ring: Arc<RingConfig>,
+    tasks: &'a TaskTracker,
+    stopped: &'a CancellationToken,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let later = async {
+            sleep(HEAD_START).await;
+            tokio::join!(
+                sweeper::run(coordinator.clone(), cluster.config.sweep_interval),
+                cluster.run_census(),
+                coordinator.keep_reclaiming(),
+                async {
+                    while cluster.delete_old_overflow_rows(coordinator).await.is_err() {
+                        sleep(CLEANUP_RETRY).await;
+                    }
+                },
+            )
+        };
+        tokio::join!(
+            changes::run(cluster, ring, membership, tasks, stopped),
+            repair::run(cluster, coordinator.clone()),
+            cluster.run_sweeps(),
+            cluster.watch_damage(coordinator),
+            later,
+            cluster.run_upkeep(),
+        );
+    })
+}
