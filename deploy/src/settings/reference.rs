@@ -29,7 +29,7 @@ fn the_page_lists_every_setting() {
     } else {
         assert!(
             page == expected,
-            "docs/settings.md is out of date: UPDATE_DOCS=1 cargo test --bin tercet reference"
+            "docs/settings.md is out of date: UPDATE_DOCS=1 cargo test --lib reference"
         );
     }
 }

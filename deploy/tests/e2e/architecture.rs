@@ -106,7 +106,7 @@ fn the_modules_of_the_binary_form_no_cycle() {
     for (module, code) in &files {
         // A glob of `super` belongs to an inline module, and names the file itself.
         for import in imports(module, &code.replace("super::*", "")) {
-            assert!(modules.contains(&top(&import)), "{module:?} imports {import:?} from main.rs");
+            assert!(modules.contains(&top(&import)), "{module:?} imports {import:?} from lib.rs");
             edges.insert((top(module), top(&import)));
         }
     }

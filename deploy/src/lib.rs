@@ -83,7 +83,7 @@ use crate::settings::{Problems, ProcessEnvironment};
 const _: () =
     assert!(tercet_common::PARTITIONS == 1_024, "the feature few-partitions changes the stored format");
 
-fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     allocator::configure();
     let cli = cli::parse();
     output::set_json(cli.json);
