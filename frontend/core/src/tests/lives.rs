@@ -178,7 +178,7 @@ fn conflicts(rows: [Option<Row>; 2]) -> (u64, Vec<(u16, Ballot)>) {
     restart(&mut world, 9);
     for (replica, row) in world.replicas.iter_mut().zip(rows) {
         if let Some(row) = row {
-            replica.rows.insert(row.key.clone(), row);
+            replica.rows.insert(row.key.clone(), row.with_checksum());
         }
     }
     world.incr(0, "k");
