@@ -68,7 +68,7 @@ impl World {
     /// After trouble: the replicas are compared until they are equal.
     pub(crate) fn make_equal(&mut self) {
         for _ in 0..COMPARISONS_MAX {
-            self.equal = true;
+            self.found_equal = 0;
             for partition in 0..self.plan.partitions {
                 let owner = self.owner(self.partition_id(partition));
                 match self.stable(owner, partition) {
@@ -78,7 +78,8 @@ impl World {
                 }
             }
             self.settle("while comparing");
-            if self.equal || self.violation.is_some() {
+            // A comparison never ends if a late claim deposes its frontend.
+            if self.found_equal >= self.plan.partitions || self.violation.is_some() {
                 return;
             }
         }

@@ -338,7 +338,9 @@ impl World {
         self.trace.say(self.now, || format!("f{} ended {done:?}", nth + 1));
         match done {
             Done::Copy { name, result } => self.copy_ended(nth, name, result.is_ok()),
-            Done::Compare { compared, result } => self.equal &= result.is_ok() && compared.was_equal(),
+            Done::Compare { compared, result } => {
+                self.found_equal += usize::from(result.is_ok() && compared.was_equal())
+            }
             // The gateway goes on.
             Done::Settle => self.with_core(nth, |_| ()),
             Done::Other => {}

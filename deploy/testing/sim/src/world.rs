@@ -213,8 +213,8 @@ pub(crate) struct World {
     pub(crate) ledger: Ledger,
     /// Each worker's backup, if one was taken.
     pub(crate) backups: Vec<Option<Backup>>,
-    /// Whether all comparisons since this was set found the replicas equal.
-    pub(crate) equal: bool,
+    /// How many comparisons have found the replicas equal since this was reset.
+    pub(crate) found_equal: usize,
     pub(crate) frontends: Vec<Frontend>,
     pub(crate) workers: Vec<Worker>,
     pub(crate) answers: Answers,
@@ -274,7 +274,7 @@ impl World {
             names,
             first: Arc::new(first),
             ledger: Ledger::default(),
-            equal: true,
+            found_equal: 0,
             backups: vec![None; plan.workers + plan.spares],
             frontends,
             workers,
