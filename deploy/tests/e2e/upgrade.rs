@@ -106,10 +106,19 @@ async fn a_crashed_cluster_of_format_6_opens_with_the_log_of_every_shard() {
 
 #[tokio::test]
 async fn a_crashed_cluster_of_format_4_opens_with_every_write_in_its_log() {
+    opens_with_every_write_in_its_log("format_4").await;
+}
+
+#[tokio::test]
+async fn a_crashed_cluster_of_format_7_opens_with_every_write_in_its_log() {
+    opens_with_every_write_in_its_log("format_7").await;
+}
+
+async fn opens_with_every_write_in_its_log(format: &str) {
     let postgres = TestPostgres::start(&[]);
     let items: Vec<String> = (1..=1000).map(|n| format!("{n:040}")).collect();
     let (_parts, mut client, mut logged) =
-        open(&postgres, "format_4", &[&LOGGED[..], &[&items[499]]].concat()).await;
+        open(&postgres, format, &[&LOGGED[..], &[&items[499]]].concat()).await;
     assert_eq!(logged.pop(), Some([Database::PAGES].into()));
     for (word, databases) in LOGGED.into_iter().zip(logged) {
         // A script's text is stored, and so is the name of the key that a page belongs to.
@@ -135,7 +144,7 @@ async fn a_crashed_cluster_of_format_4_opens_with_every_write_in_its_log() {
         ),
         ("LRANGE list 0 -1", list(&and(&items[1..], "logged-item"))),
         ("LRANGE logged-root 0 -1", list(&items)),
-        ("JSON.GET large", Reply::bulk(serde_json::to_vec(&and(&items, "logged-large")).unwrap())),
+        ("JSON.GET large", Reply::bulk(serde_json::json!(and(&items, "logged-large")).to_string())),
         ("JSON.GET small", Reply::bulk(r#"{"tags":["stored","logged-small"]}"#)),
         ("RPUSH list new", Reply::Integer(1001)),
         // It waits for a checkpoint.
