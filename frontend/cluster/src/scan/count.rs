@@ -28,6 +28,8 @@ struct Group {
     partitions: Vec<PartitionId>,
     /// One or two members, each of which counts them all.
     counters: Members,
+    /// Beside a single counter, a replica that may be behind. It only caps the bytes.
+    second_opinion: Option<usize>,
     /// Other members, whose shares add up to a third count. It may be empty.
     tie_breakers: BTreeMap<usize, Vec<PartitionId>>,
 }
@@ -115,11 +117,13 @@ fn groups(
         let replicas = ring.config.assignment(*id).replicas.iter().map(|member| usize::from(*member));
         let replicas = replicas.filter(|member| up[*member]);
         let least = replicas.clone().map(lag).min()?;
-        let best = replicas.filter(|member| lag(*member) == least).take(if compares { 3 } else { 1 });
+        let best = replicas.clone().filter(|member| lag(*member) == least).take(if compares { 3 } else { 1 });
         let (counters, third) = split(best.collect());
+        let others = replicas.filter(|member| compares && counters.len() == 1 && *member != counters[0]);
+        let second_opinion = others.min_by_key(|member| lag(*member));
         let group = groups
-            .entry((counters.clone(), third.is_some()))
-            .or_insert_with(|| Group { counters, ..Group::default() });
+            .entry((counters.clone(), second_opinion, third.is_some()))
+            .or_insert_with(|| Group { counters, second_opinion, ..Group::default() });
         group.partitions.push(*id);
         if let Some(third) = third {
             group.tie_breakers.entry(third).or_default().push(*id);
@@ -143,8 +147,11 @@ impl Group {
     where
         F: Future<Output = Result<KeyCounts, usize>>,
     {
-        let mut counts =
-            try_join_all(self.counters.iter().map(|member| ask(*member, &self.partitions))).await?;
+        let members = self.counters.iter().chain(&self.second_opinion);
+        let mut counts = try_join_all(members.map(|member| ask(*member, &self.partitions))).await?;
+        if self.second_opinion.is_some() {
+            return Ok(capped(counts.remove(0), &counts[0]));
+        }
         if counts.first() != counts.last() && !self.tie_breakers.is_empty() {
             let shares =
                 try_join_all(self.tie_breakers.iter().map(|(member, share)| ask(*member, share))).await?;
@@ -154,13 +161,25 @@ impl Group {
     }
 }
 
-/// Of two counts it takes the higher, because rows get lost more easily than they appear.
+/// No key is evicted for a size that one replica alone states.
+fn capped(mut counts: KeyCounts, second_opinion: &KeyCounts) -> KeyCounts {
+    for (database, count) in &mut counts {
+        let other = second_opinion.get(database).map_or(0, |other| other.bytes);
+        count.bytes = count.bytes.min(other);
+    }
+    counts
+}
+
+/// Of two counts it takes the higher number of keys, because rows get lost more easily than they appear. But it takes
+/// the lower size, because too high a one would evict keys.
 fn median(counts: &[KeyCounts]) -> KeyCounts {
     let of_database = |database: &Database| {
         let mut all: Vec<_> =
             counts.iter().map(|counts| counts.get(database).copied().unwrap_or_default()).collect();
         all.sort_unstable_by_key(|count| (count.live, count.bytes, count.expiring));
-        (*database, all[all.len() / 2])
+        let keys = all[all.len() / 2];
+        all.sort_unstable_by_key(|count| count.bytes);
+        (*database, KeyCount { bytes: all[(all.len() - 1) / 2].bytes, ..keys })
     };
     counts.iter().flat_map(KeyCounts::keys).map(of_database).filter(|(_, count)| count.live > 0).collect()
 }
@@ -250,6 +269,21 @@ mod tests {
         let keys = [None, Some(5), Some(0)];
         assert_eq!(count(&keys, &[true; 3]), Err(0));
         assert_eq!(count(&keys, &[false, true, true]), Ok((5 * ALL, 2)));
+    }
+
+    #[test]
+    fn no_single_replica_can_raise_the_size() {
+        let (ring, id) = (ring(3), PartitionId::MIN);
+        let ask = |member: usize, _: &[PartitionId]| {
+            let count = KeyCount { live: 1, expiring: 0, bytes: if member == 0 { 1 << 40 } else { 200 } };
+            std::future::ready(Ok(KeyCounts::from([(Database::ZERO, count)])))
+        };
+        for behind in [&[][..], &[1], &[1, 2]] {
+            let behind = behind.iter().map(|member| (id, ring.workers[*member])).collect();
+            let groups =
+                groups(&ring, &[id], &[true; 3], &Lagging { behind, ..Lagging::default() }, true).unwrap();
+            assert_eq!(groups[0].count(&ask).now_or_never().unwrap().unwrap()[&Database::ZERO].bytes, 200);
+        }
     }
 
     #[test]
