@@ -164,7 +164,7 @@ impl Replica {
             Task::Worker(job) => self.scans.push(Scan { ticket, weight, job }),
             Task::CheckFiles(id) => {
                 let nth = self.replicated().position(|other| other == id).ok_or(Refusal::NotMember)?;
-                let job = ScanJob::CheckFiles(Share { nth, of: self.replicated().count() });
+                let job = ScanJob::CheckFiles(Share { partition: id, nth, of: self.replicated().count() });
                 self.scans.push(Scan { ticket, weight, job });
             }
             Task::Scan(id, epoch, job) => {

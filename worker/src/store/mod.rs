@@ -483,9 +483,10 @@ impl DamagedRow {
     }
 }
 
-/// One of several equal parts.
+/// What the scrub of one partition checks beside its rows: one of several equal parts of the files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
+    pub partition: PartitionId,
     pub nth: usize,
     pub of: usize,
 }
@@ -604,7 +605,8 @@ pub trait Store: Send + Sync + 'static {
     /// named after its ballot.
     fn read_piece(&self, at: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>>;
 
-    /// Rereads a share of the database's files, and checks the worker's own records in it.
+    /// Rereads a share of the database's files, and checks the worker's own records in it. Corrects the
+    /// partition's key counters.
     fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>>;
     /// The body with the file that holds all of it here, whichever of the key's files that is. A
     /// row may name it.

@@ -44,7 +44,8 @@ pub(super) const READ_GROWN: &str = "SELECT min(b.start), string_agg(b.data, '' 
 
 /// A file of the key that holds a whole body: `$3` its name, `$4` the name of its copy, `$5` its
 /// length. The file that the key's row names comes first, because it is not about to be deleted.
-pub(super) const FILE: &str = "SELECT f.root FROM (SELECT body AS root, sum(octet_length(data)) AS len \
+pub(super) const FILE: &str = "SELECT f.root FROM (SELECT body AS root, \
+         sum(octet_length(data)) FILTER (WHERE nth >= 0 AND nth * 524288::bigint < $5::bigint) AS len \
        FROM tercet.piece WHERE partition = $1::smallint AND key_hash = $2::bytea GROUP BY body) AS f \
      WHERE f.root IN ($3::bytea, $4::bytea) AND f.len = $5::bigint \
        OR (SELECT t.body = $3 AND t.start + octet_length(t.data) = $5 FROM tercet.tail AS t \

@@ -8,6 +8,7 @@ use super::super::StoreError;
 use super::super::codec::FORMAT_VERSION;
 use super::connect::{Target, connect_within, within};
 use super::open::migrations;
+use super::{history, records};
 use crate::Config;
 
 const SERVER_VERSION_MIN: i32 = 130_000;
@@ -85,8 +86,8 @@ async fn server(client: &Client, timeout: Duration) -> Result<(), StoreError> {
 
 async fn schema(client: &Client, owner: &Owner, timeout: Duration) -> Result<(), StoreError> {
     const STATE: &str = "SELECT to_regnamespace('tercet') IS NOT NULL OR has_database_privilege(current_database(), 'CREATE'), \
-         to_regclass('tercet.identity') IS NOT NULL";
-    const VERSION: &str = "SELECT coalesce(max(version), 0) FROM tercet.schema_history";
+         to_regclass('tercet.identity') IS NOT NULL, to_regproc('tercet.checksum_of') IS NOT NULL";
+    const VERSION: &str = "SELECT coalesce(max(version), 0), count(*)::integer FROM tercet.schema_history";
     const IDENTITY: &str = "SELECT worker_id, cluster_id, format_version FROM tercet.identity";
     let state = within(timeout, client.query_one(STATE, &[])).await?;
     let (may_have_schema, has_tables): (bool, bool) = (state.get(0), state.get(1));
@@ -104,16 +105,20 @@ async fn schema(client: &Client, owner: &Owner, timeout: Duration) -> Result<(),
         .map(|m| m.version())
         .max()
         .unwrap_or_default();
-    let found: i32 = within(timeout, client.query_one(VERSION, &[])).await?.get(0);
-    if found > known {
+    let listed = within(timeout, client.query_one(VERSION, &[])).await?;
+    let (found, migrations, has_checksums): (i32, i32, bool) = (listed.get(0), listed.get(1), state.get(2));
+    if found > known && migrations > known {
         return Err(StoreError::Refused(format!(
             "the database has schema version {found}, this binary knows up to {known}"
         )));
     }
+    if has_checksums {
+        records::check(client, "identity", "true", timeout).await?;
+    }
     let Some(identity) = within(timeout, client.query_opt(IDENTITY, &[])).await? else { return Ok(()) };
     let (worker, cluster, format): (&str, &str, i32) = (identity.get(0), identity.get(1), identity.get(2));
     if (worker, cluster, format) == (&owner.worker_id, &owner.cluster_id, FORMAT_VERSION) {
-        return Ok(());
+        return if has_checksums { history::check(client, timeout).await } else { Ok(()) };
     }
     Err(StoreError::Refused(format!(
         "the database belongs to worker `{worker}` of cluster `{cluster}` (format version {format}), \

@@ -109,6 +109,19 @@ pub(super) fn has_damaged_header() -> String {
     format!("(e.header_checksum = {HEADER_CHECKSUM}) IS FALSE")
 }
 
+/// Checks the last column of a look-up, which says whether the index has led to a row that belongs there.
+/// It may not once a key hash is damaged, or a zeroed block is used again.
+pub(super) fn check_index(stored: &Stored) -> Result<(), StoreError> {
+    match stored.get(stored.len() - 1) {
+        Some(true) => Ok(()),
+        _ => Err(wrong_index()),
+    }
+}
+
+pub(super) fn wrong_index() -> StoreError {
+    StoreError::Broken("the index of tercet.entry disagrees with its rows".to_owned())
+}
+
 /// The columns of a whole row, in the order that [`row_at`] expects. `e` is the entry.
 pub(super) fn row_columns() -> String {
     format!(

@@ -16,6 +16,7 @@ use super::super::size::size;
 use super::super::{Count, Counts, StoreError};
 use super::Session;
 use super::columns::{HashColumn, database_at, partition_id, smallint};
+use super::commit::prepared;
 use super::connect::within;
 use super::purge::Purge;
 use super::read::{NOT_FLUSHED, query};
@@ -27,6 +28,8 @@ const UNFOLDED_MAX: u64 = 10_000;
 
 const DELTAS: &str = "SELECT unnest(added) AS counter, 1::bigint AS keys, unnest(added_bytes) AS bytes \
      FROM changes UNION ALL SELECT unnest(removed), -1, -unnest(removed_bytes) FROM changes";
+const ADD_UP: &str = "GROUP BY counter HAVING sum(keys) <> 0 OR sum(bytes) <> 0 \
+     ON CONFLICT (counter) DO UPDATE SET keys = c.keys + excluded.keys, bytes = c.bytes + excluded.bytes";
 const SIZE: &str = "tercet.size_of(e.key, e.value, e.outer_len)";
 
 /// `$1` the partitions whose database 0 is counted row by row, `$2` the latest expiry that is over,
@@ -74,10 +77,21 @@ static COUNT: LazyLock<String> = LazyLock::new(|| {
 static FOLD: LazyLock<String> = LazyLock::new(|| {
     format!(
         "WITH changes AS (DELETE FROM tercet.key_count_change RETURNING *) \
-         INSERT INTO tercet.key_count AS c SELECT counter, sum(keys), sum(bytes) FROM ({DELTAS}) AS d \
-         GROUP BY counter HAVING sum(keys) <> 0 OR sum(bytes) <> 0 \
-         ON CONFLICT (counter) DO UPDATE SET keys = c.keys + excluded.keys, bytes = c.bytes + excluded.bytes; \
+         INSERT INTO tercet.key_count AS c SELECT counter, sum(keys), sum(bytes) FROM ({DELTAS}) AS d {ADD_UP}; \
          DELETE FROM tercet.key_count WHERE keys = 0"
+    )
+});
+
+/// Adds to the counters of partition `$1` what they differ by from its rows. Both are read in one snapshot, so
+/// writes may go on.
+static CORRECT: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "WITH changes AS (SELECT * FROM tercet.key_count_change) \
+         INSERT INTO tercet.key_count AS c SELECT counter, -sum(keys), -sum(bytes) FROM ( \
+           SELECT * FROM tercet.key_count UNION ALL {DELTAS} \
+           UNION ALL SELECT tercet.counter_of(e.database, e.partition, e.expires_at), -1, -{SIZE} \
+           FROM tercet.entry AS e WHERE e.partition = $1::smallint AND e.kind > 0 AND e.database < 16384 \
+         ) AS d WHERE (counter >> 1) & 1023 = $1 {ADD_UP}"
     )
 });
 
@@ -232,7 +246,24 @@ pub(super) async fn fold(session: &Session) -> Result<(), StoreError> {
     if query(session, "SELECT FROM tercet.key_count_change LIMIT 1", &[]).await?.is_empty() {
         return Ok(());
     }
+    let _turn = session.counters_turn.lock().await;
     let _repair = session.repairs.acquire().await;
     let client = session.writers.get().await?;
     within(session.timeout, client.batch_execute(&FOLD)).await
+}
+
+/// Counts a partition's rows anew. The counters have no checksums, and damage to rows skews them too.
+pub(super) async fn correct(session: &Session, partition: PartitionId) -> Result<(), StoreError> {
+    let _turn = session.counters_turn.lock().await;
+    let _repair = session.repairs.acquire().await;
+    let (client, statement) = prepared(session, &CORRECT).await?;
+    match within(session.timeout, client.execute(&statement, &[&smallint(partition)])).await {
+        Ok(0) => return Ok(()),
+        Ok(_) => tracing::warn!(partition = partition.get(), "corrected wrong key counters"),
+        // A partition that is too large for one statement must still be scrubbed.
+        Err(StoreError::Timeout(_)) => drop(deadpool_postgres::Client::take(client)),
+        Err(error) => return Err(error),
+    }
+    session.memo.lock().recount(partition);
+    Ok(())
 }

@@ -10,7 +10,7 @@ use tokio_postgres::types::ToSql;
 
 use super::super::{StoreError, Stretch, merge};
 use super::Session;
-use super::columns::{HashColumn, ballot_at, has_damaged_header, smallint};
+use super::columns::{HashColumn, ballot_at, check_index, has_damaged_header, smallint, wrong_index};
 use super::read::{Reading, query};
 
 /// Rows that one call looks at.
@@ -29,7 +29,7 @@ fn columns() -> String {
 /// `$1` partition, `$2` first hash, `$3` rows. Walks the primary key. No value is read.
 pub(super) static DIGEST: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "SELECT {} FROM tercet.entry AS e \
+        "SELECT {}, e.partition = $1::smallint AND e.key_hash >= $2::bytea FROM tercet.entry AS e \
          WHERE e.partition = $1::smallint AND e.key_hash >= $2::bytea ORDER BY e.key_hash LIMIT $3::bigint",
         columns()
     )
@@ -38,9 +38,10 @@ pub(super) static DIGEST: LazyLock<String> = LazyLock::new(|| {
 /// `$1` partition, `$2` hashes. One index look-up per hash, as in [`super::read::READ`].
 pub(super) static LOOKUP: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "SELECT {} FROM unnest($2::bytea[]) AS k (hash) CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
+        "SELECT {}, (e.partition, e.key_hash) = ($1, k.hash) \
+         FROM unnest($2::bytea[]) AS k (hash) CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
            WHERE e.partition = $1::smallint AND e.key_hash = k.hash LIMIT 1) AS e",
-        columns().replacen("e.key_hash", "k.hash", 1)
+        columns()
     )
 });
 
@@ -56,6 +57,10 @@ pub(super) async fn digest(
     let params: [&(dyn ToSql + Sync); 3] = [&id, &first, &rows];
     let reading = Reading::begin(session).await;
     let found = query(session, &DIGEST, &params).await?;
+    found.iter().try_for_each(check_index)?;
+    if !found.iter().map(|stored| stored.get::<_, HashColumn>(4)).is_sorted_by(|a, b| a < b) {
+        return Err(wrong_index());
+    }
     let (mut stretch, flush) = (Stretch::default(), session.purge.lock().flush_of(partition));
     for (nth, stored) in found.iter().enumerate() {
         if nth == limit {
@@ -86,6 +91,7 @@ pub(super) async fn look(
     let mut found = Vec::new();
     for chunk in hashes.chunks(LOOKUP_HASHES_MAX) {
         for stored in query(session, &LOOKUP, &[&id, &chunk]).await? {
+            check_index(&stored)?;
             found.extend(entry(&stored, session.purge.lock().flush_of(partition)));
         }
     }

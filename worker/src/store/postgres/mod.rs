@@ -29,6 +29,7 @@ mod disk;
 mod error;
 mod excerpts;
 mod flight;
+mod history;
 pub(super) mod inspect;
 mod journal;
 mod leftovers;
@@ -168,6 +169,8 @@ struct Session {
     /// Rows applied since the key counters were folded, and the signal that those are many.
     unfolded: AtomicU64,
     fold_due: Notify,
+    /// Held by a statement that changes `key_count`. Taken before `repairs`.
+    counters_turn: tokio::sync::Mutex<()>,
     /// An estimate of the rows.
     rows: AtomicU64,
     lost: Lost,
@@ -241,11 +244,17 @@ impl PostgresStore {
         open::lock(&control, target, self.lock_timeout).await?;
         open::end_other_backends(&control, timeout).await?;
         if is_broken {
-            rebuild::restore_history(&control).await?;
+            history::restore(&control, timeout).await?;
         }
-        open::migrate(&mut control, target).await?;
+        open::migrate(&mut control, target).await.map_err(|error| match error {
+            // A rebuild needs the current schema.
+            StoreError::Broken(why) if is_broken => StoreError::Refused(format!(
+                "the database is too damaged to be migrated: give this worker an empty one: {why}"
+            )),
+            error => error,
+        })?;
         if is_broken {
-            Box::pin(rebuild::rebuild(&control)).await?;
+            Box::pin(rebuild::rebuild(&control, target)).await?;
         }
         let generation = open::start_generation(&control, &self.owner, timeout).await?;
         open::end_other_backends(&control, timeout).await?;
@@ -272,6 +281,7 @@ impl PostgresStore {
             table: tokio::sync::RwLock::new(()),
             unfolded: AtomicU64::new(0),
             fold_due: Notify::new(),
+            counters_turn: tokio::sync::Mutex::new(()),
             rows: AtomicU64::new(0),
             lost,
             breakage: self.breakage.clone(),
@@ -464,7 +474,10 @@ impl Store for PostgresStore {
     }
 
     fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.call(move |session| async move { records::check_files(&session, share).await })
+        self.call(move |session| async move {
+            records::check_files(&session, share).await?;
+            count::correct(&session, share.partition).await
+        })
     }
 
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {

@@ -14,8 +14,8 @@ use tokio_postgres::types::ToSql;
 use super::super::memtable::{Since, View};
 use super::super::{Damage, DamagedRow, Page, RowId, ScanOptions, StoreError, merge, row_id};
 use super::columns::{
-    HashColumn, VALUE_LEN_COLUMN, database_column, has_damaged_header, key_at, partition_id, place_at,
-    row_at, row_columns, smallint, unsigned,
+    HashColumn, VALUE_LEN_COLUMN, check_index, database_column, has_damaged_header, key_at, partition_id,
+    place_at, row_at, row_columns, smallint, unsigned,
 };
 use super::connect::within;
 use super::{Session, excerpts};
@@ -41,7 +41,8 @@ pub(super) const NOT_FLUSHED: &str = "(e.database <> 0 OR (e.epoch, e.n, e.incar
 pub(super) static READ: LazyLock<String> = LazyLock::new(|| {
     let columns = row_columns();
     format!(
-        "SELECT k.ord, CASE WHEN octet_length(e.value) <= $3::int THEN e.value END, {columns} \
+        "SELECT k.ord, CASE WHEN octet_length(e.value) <= $3::int THEN e.value END, {columns}, \
+           (e.partition, e.key_hash) = (k.partition, k.hash) \
          FROM unnest($1::smallint[], $2::bytea[]) WITH ORDINALITY AS k (partition, hash, ord) \
          CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
            WHERE e.partition = k.partition AND e.key_hash = k.hash LIMIT 1) AS e"
@@ -127,6 +128,7 @@ pub(super) async fn read(
         let partitions: Vec<i16> = chunk.iter().map(|at| smallint(keys[*at].0)).collect();
         let hashes: Vec<HashColumn> = chunk.iter().map(|at| HashColumn(keys[*at].1.0)).collect();
         for stored in query(session, &READ, &[&partitions, &hashes, &AT_ONCE_BYTES_MAX]).await? {
+            check_index(&stored)?;
             let nth = unsigned(stored.get(0))?.saturating_sub(1) as usize;
             let Some(at) = chunk.get(nth).copied() else { continue };
             match stored.get::<_, Option<i32>>(2 + VALUE_LEN_COLUMN) {

@@ -13,9 +13,8 @@ use tokio_postgres::error::SqlState;
 
 use super::super::StoreError;
 use super::columns::{has_damaged_header, unsigned};
-use super::connect::within;
+use super::connect::{Target, connect_within, within};
 use super::error::statement_error;
-use super::open::migrations;
 use super::records::{self, in_blocks};
 use super::redo;
 
@@ -29,6 +28,9 @@ const HOLE_HALVINGS_MAX: usize = 2_048;
 const RECOUNT: &str = "TRUNCATE tercet.key_count, tercet.key_count_change; \
     INSERT INTO tercet.key_count SELECT tercet.counter_of(database, partition, expires_at), count(*), \
       sum(tercet.size_of(key, value, outer_len)) FROM tercet.entry WHERE kind > 0 AND database BETWEEN 0 AND 16383 GROUP BY 1";
+
+/// Creates a file, and syncs the write-ahead log.
+const WRITE_TO_DISK: &str = "CREATE TABLE tercet.disk_test (); DROP TABLE tercet.disk_test";
 
 const LACKS_PROMISES: &str =
     "SELECT count(*) < 1024 OR NOT EXISTS (TABLE tercet.identity) FROM tercet.partition";
@@ -51,25 +53,8 @@ const RESTART_JOURNAL: &str = "UPDATE tercet.identity SET checkpoint_seq = \
 const GIVE_UP_IDENTITY: &str = "TRUNCATE tercet.identity, tercet.hole, tercet.peer_position; \
     UPDATE tercet.partition SET applied_seq = 0, copied = 0";
 
-/// Writes the list of migrations anew, if the schema can say its version.
-pub(super) async fn restore_history(client: &Client) -> Result<(), StoreError> {
-    let Ok(version) = client.query_one("SELECT tercet.schema_version()", &[]).await else { return Ok(()) };
-    let (version, runner): (i32, _) = (version.get(0), migrations::migrations::runner());
-    let applied =
-        Vec::from_iter(runner.get_migrations().iter().filter(|migration| migration.version() <= version));
-    if applied.iter().all(|migration| migration.version() < version) {
-        return Ok(());
-    }
-    let row = |m: &&refinery::Migration| {
-        format!("({}, '{}', '1970-01-01T00:00:00Z', '{}')", m.version(), m.name(), m.checksum())
-    };
-    let rows = Vec::from_iter(applied.iter().map(row)).join(", ");
-    run(client, &format!("TRUNCATE tercet.schema_history; INSERT INTO tercet.schema_history VALUES {rows}"))
-        .await
-}
-
 /// The caller is the only writer, and the schema is current. After an error the connection has to end.
-pub(super) async fn rebuild(client: &Client) -> Result<(), StoreError> {
+pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), StoreError> {
     run(client, "BEGIN; SET LOCAL statement_timeout = 0; SET LOCAL enable_seqscan = off; SET LOCAL client_min_messages = error").await?;
     let tables = within(TIMEOUT, client.query(records::TABLES, &[])).await?;
     if tables.is_empty() {
@@ -78,11 +63,11 @@ pub(super) async fn rebuild(client: &Client) -> Result<(), StoreError> {
         return Err(StoreError::Refused(advice.to_owned()));
     }
     // The old index knows which keys lay in the unreadable blocks.
-    let mut holes = failing(client, whole_partitions(), HOLE_HALVINGS_MAX, read_keys).await?;
+    let mut holes = failing(client, target, whole_partitions(), HOLE_HALVINGS_MAX, read_keys).await?;
     let mut lossy = BTreeSet::new();
     for table in &tables {
         let name: &str = table.get(0);
-        let has_lost_blocks = salvage(client, name, unsigned(table.get(1))?).await?;
+        let has_lost_blocks = salvage(client, target, name, unsigned(table.get(1))?).await?;
         if drop_damaged(client, name).await? || has_lost_blocks {
             lossy.insert(name);
         }
@@ -128,10 +113,14 @@ async fn restart_logs(client: &Client, records: &str) -> Result<(), StoreError> 
 }
 
 /// Gives a table new indexes, and new files if need be. Returns whether any block could not be read.
-async fn salvage(client: &Client, table: &str, blocks: u64) -> Result<bool, StoreError> {
+async fn salvage(client: &Client, target: &Target, table: &str, blocks: u64) -> Result<bool, StoreError> {
     let table = format!("tercet.{table}");
-    if succeeds(client, &format!("REINDEX TABLE {table}; SELECT sum(pg_column_size(t.*)) FROM {table} AS t"))
-        .await?
+    if succeeds(
+        client,
+        target,
+        &format!("REINDEX TABLE {table}; SELECT sum(pg_column_size(t.*)) FROM {table} AS t"),
+    )
+    .await?
     {
         return Ok(false);
     }
@@ -142,19 +131,22 @@ async fn salvage(client: &Client, table: &str, blocks: u64) -> Result<bool, Stor
         .step_by(BLOCKS_AT_ONCE as usize)
         .map(|first| (first, blocks.min(first + BLOCKS_AT_ONCE) - 1));
     for (block, _) in
-        failing(client, spans.collect(), usize::MAX, |(first, last)| copy(in_blocks(first, last))).await?
+        failing(client, target, spans.collect(), usize::MAX, |(first, last)| copy(in_blocks(first, last)))
+            .await?
     {
         // The block itself may be intact, and only one of its values not.
         let list = format!("SELECT ctid::text FROM {table} WHERE {}", in_blocks(block, block));
-        if succeeds(client, &list).await? {
+        if succeeds(client, target, &list).await? {
             for row in within(TIMEOUT, client.query(&list, &[])).await? {
-                succeeds(client, &copy(format!("ctid = '{}'", row.get::<_, &str>(0)))).await?;
+                succeeds(client, target, &copy(format!("ctid = '{}'", row.get::<_, &str>(0)))).await?;
             }
         }
     }
+    // An index that has lost an entry lets in a second row for that key.
+    let order = if table == "tercet.entry" { "ORDER BY (epoch, n, incarnation, seq) DESC" } else { "" };
     let refill = format!(
         "TRUNCATE {table}; ALTER TABLE {table} DISABLE TRIGGER USER; \
-         INSERT INTO {table} OVERRIDING SYSTEM VALUE SELECT * FROM tercet.salvaged ON CONFLICT DO NOTHING; \
+         INSERT INTO {table} OVERRIDING SYSTEM VALUE SELECT * FROM tercet.salvaged {order} ON CONFLICT DO NOTHING; \
          ALTER TABLE {table} ENABLE TRIGGER USER; DROP TABLE tercet.salvaged"
     );
     run(client, &refill).await.map(|()| true)
@@ -180,12 +172,12 @@ fn hashes((first, last): Span) -> [String; 2] {
     [hash(first), hash(last) | u128::MAX >> HOLE_BITS].map(|hash| format!("decode('{hash:032x}', 'hex')"))
 }
 
-/// A damaged header fails it too, by a division by zero: a new index may have that row in another place.
+/// A damaged header or a row from elsewhere fails it too, by a division by zero: a new index may lack that key.
 fn read_keys(span: Span) -> String {
     let (partition, hashes) = (span.0 >> HOLE_BITS, hashes(span).join(" AND "));
+    let in_span = format!("partition = {partition} AND key_hash BETWEEN {hashes}");
     format!(
-        "SELECT sum(pg_column_size(e.*) / (NOT {})::int) FROM tercet.entry AS e \
-         WHERE partition = {partition} AND key_hash BETWEEN {hashes}",
+        "SELECT sum(pg_column_size(e.*) / ({in_span} AND NOT {})::int) FROM tercet.entry AS e WHERE {in_span}",
         has_damaged_header()
     )
 }
@@ -193,13 +185,14 @@ fn read_keys(span: Span) -> String {
 /// Runs a statement for each span, and for both halves of one that fails. Returns the failures that are not halved.
 async fn failing(
     client: &Client,
+    target: &Target,
     mut spans: VecDeque<Span>,
     mut halvings: usize,
     statement: impl Fn(Span) -> String,
 ) -> Result<Vec<Span>, StoreError> {
     let mut failed = Vec::new();
     while let Some((first, last)) = spans.pop_front() {
-        if succeeds(client, &statement((first, last))).await? {
+        if succeeds(client, target, &statement((first, last))).await? {
             continue;
         }
         if first < last && halvings > 0 {
@@ -213,15 +206,28 @@ async fn failing(
 }
 
 /// Runs statements, or none of them if they meet damage.
-async fn succeeds(client: &Client, sql: &str) -> Result<bool, StoreError> {
+pub(super) async fn succeeds(client: &Client, target: &Target, sql: &str) -> Result<bool, StoreError> {
+    let damage = attempt(client, sql).await?;
+    if damage != Some(SqlState::IO_ERROR) {
+        return Ok(damage.is_none());
+    }
+    // A bad sector fails again on a disk that works. A disk that is only away for a while must cost no rows.
+    let (other, _driver) = connect_within(target, drop).await?;
+    within(target.timeout(), other.batch_execute(WRITE_TO_DISK)).await?;
+    Ok(attempt(client, sql).await?.is_none())
+}
+
+/// Returns the code of an error that means damage.
+async fn attempt(client: &Client, sql: &str) -> Result<Option<SqlState>, StoreError> {
     // Without data checksums, damage also shows as an internal error or as a broken constraint.
     let is_damage = |code: &SqlState| {
-        matches!(&code.code()[..2], "XX" | "22" | "23") || *code == SqlState::UNDEFINED_FILE
+        matches!(&code.code()[..2], "XX" | "22" | "23")
+            || [SqlState::UNDEFINED_FILE, SqlState::IO_ERROR].contains(code)
     };
     match client.batch_execute(&format!("SAVEPOINT attempt; {sql}; RELEASE attempt")).await {
-        Ok(()) => Ok(true),
+        Ok(()) => Ok(None),
         Err(error) if error.code().is_some_and(is_damage) => {
-            run(client, "ROLLBACK TO attempt; RELEASE attempt").await.map(|()| false)
+            run(client, "ROLLBACK TO attempt; RELEASE attempt").await.map(|()| error.code().cloned())
         }
         Err(error) => Err(statement_error(&error)),
     }

@@ -66,7 +66,7 @@ pub(super) async fn check(
 }
 
 /// Reads a share of the blocks of each table, also those that hold no live row.
-pub(super) async fn check_files(session: &Session, Share { nth, of }: Share) -> Result<(), StoreError> {
+pub(super) async fn check_files(session: &Session, Share { nth, of, .. }: Share) -> Result<(), StoreError> {
     for table in query(session, TABLES, &[]).await? {
         let [first, end] =
             [nth, nth + 1].map(|nth| table.get::<_, i64>(1).cast_unsigned() * nth as u64 / of as u64);

@@ -203,7 +203,8 @@ async fn write(session: &Session, batch: &[(Place, &Row)]) -> Result<(), StoreEr
 }
 
 /// Deals with the rows that the table rejected. Most are superseded. One that is still its key's newest replaces a
-/// damaged header. A hash collision, which has never been observed, is logged.
+/// damaged header, or one from before release 0.4 whatever ballot that claims. A hash collision, which has
+/// never been observed, is logged.
 async fn write_blocked(
     session: &Session,
     client: Pooled,
@@ -216,10 +217,12 @@ async fn write_blocked(
         let key_hash = || format!("{:032x}", u128::from_be_bytes(place.1.0));
         if outcome == RowOutcome::KeyCollision {
             tracing::error!(key = ?row.key, key_hash = key_hash(), "key hash collision: the value was not stored");
-        } else if outcome == RowOutcome::Damaged
+        } else if outcome != RowOutcome::Stored
             && session.memtable.lock().get(place).is_some_and(|newest| newest.ballot == row.ballot)
         {
-            tracing::warn!(key_hash = key_hash(), "a write replaces a damaged row");
+            if outcome == RowOutcome::Damaged {
+                tracing::warn!(key_hash = key_hash(), "a write replaces a damaged row");
+            }
             rows.replacing.push(HashColumn(place.1.0));
         }
     }

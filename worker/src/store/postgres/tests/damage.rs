@@ -10,9 +10,10 @@ use tercet_common::{Ballot, Body, BodyId, Incarnation, KeyFilter, PartitionId, P
 use super::*;
 use crate::engine::scans;
 use crate::replica::{ScanJob, ScanResult};
+use crate::store::postgres::{count, rebuild};
 use crate::store::{Damage, DamagedRow, Loaded, PieceOf, Share};
 
-const ALL: Share = Share { nth: 0, of: 1 };
+const ALL: Share = Share { partition: PartitionId::MIN, nth: 0, of: 1 };
 
 fn checked(key: &str, seq: u64) -> Row {
     row(key, seq, "value").with_checksum()
@@ -30,6 +31,17 @@ async fn rebuilt(store: &PostgresStore) -> Loaded {
     assert!(loaded.was_rebuilt);
     assert_eq!(store.check_files(ALL).await, Ok(()));
     loaded
+}
+
+/// Changes the file of a table or an index while the server is down.
+async fn overwrite(server: &mut TestPostgres, admin: &Client, relation: &str, at: u64, bytes: &[u8]) {
+    let path: String =
+        admin.query_one(&format!("SELECT pg_relation_filepath({relation})"), &[]).await.unwrap().get(0);
+    admin.batch_execute("CHECKPOINT").await.unwrap();
+    server.kill();
+    let file = std::fs::File::options().write(true).open(server.data().join(path)).unwrap();
+    file.write_all_at(bytes, at).unwrap();
+    server.resume();
 }
 
 #[tokio::test]
@@ -109,10 +121,13 @@ async fn an_acknowledged_write_is_not_lost_to_a_damaged_header_beneath_it() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     put(&store, checked("k", 5)).await;
-    admin.batch_execute("UPDATE tercet.entry SET seq = 99").await.unwrap();
-    log(&store, [checked("k", 6)]).await;
-    redo::settle(&store.session().unwrap(), &[checked("k", 6).key.partition()]).await.unwrap();
-    assert_eq!(read_one(&store, "k").await, Some(checked("k", 6)));
+    for (seq, change) in [(6, "seq = 99"), (7, "seq = 99, checksum = NULL, header_checksum = NULL")] {
+        admin.batch_execute(&format!("UPDATE tercet.entry SET {change}")).await.unwrap();
+        let row = checked("k", seq);
+        log(&store, [row.clone()]).await;
+        redo::settle(&store.session().unwrap(), &[row.key.partition()]).await.unwrap();
+        assert_eq!(read_one(&store, "k").await, Some(row), "{change}");
+    }
 }
 
 #[tokio::test]
@@ -151,6 +166,8 @@ async fn pieces_that_are_changed_or_missing_are_found_and_replaced() {
         admin.batch_execute(change).await.unwrap();
         assert_eq!(condition(&store, &row).await, Condition::DamagedPieces, "{change}");
     }
+    store.keep_piece(at, piece).await.unwrap();
+    assert_eq!(store.find_body(at.place, body).await, Ok(Some(body)), "a stray piece is not in the way");
 }
 
 #[tokio::test]
@@ -162,6 +179,7 @@ async fn damaged_promises_or_votes_cost_the_identity_and_no_row() {
     for change in [
         "UPDATE tercet.partition SET promised.n = 7",
         "UPDATE tercet.identity SET register_promised.n = 7",
+        "UPDATE tercet.identity SET worker_id = 'x', format_version = 9",
         "DELETE FROM tercet.partition WHERE id = 9",
     ] {
         admin.batch_execute(change).await.unwrap();
@@ -240,13 +258,7 @@ async fn an_unreadable_block_costs_only_its_rows_and_each_lies_in_a_hole() {
         let uuid = store.open().await.unwrap().identity.worker_uuid;
         suite::put(&store, rows.clone()).await;
         store.close().await;
-        let path: String =
-            admin.query_one(&format!("SELECT pg_relation_filepath({relation})"), &[]).await.unwrap().get(0);
-        admin.batch_execute("CHECKPOINT").await.unwrap();
-        server.kill();
-        let file = std::fs::File::options().write(true).open(server.data().join(path)).unwrap();
-        file.write_all_at(b"damage", block * 8_192 + 8_000).unwrap();
-        server.resume();
+        overwrite(&mut server, &admin, relation, block * 8_192 + 8_000, b"damage").await;
 
         let read = async {
             store.open().await?;
@@ -274,4 +286,75 @@ async fn the_schema_knows_its_version() {
     opened(&database).await;
     let sql = "SELECT tercet.schema_version() = max(version) FROM tercet.schema_history";
     assert!(admin.query_one(sql, &[]).await.unwrap().get::<_, bool>(0));
+}
+
+#[tokio::test]
+async fn a_damaged_list_of_migrations_is_restored() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    for change in ["version = 67", "name = 'x'", "checksum = 'x'", "applied_on = 'x'"] {
+        admin
+            .batch_execute(&format!("UPDATE tercet.schema_history SET {change} WHERE version = 3"))
+            .await
+            .unwrap();
+        assert!(matches!(store.open().await, Err(StoreError::Broken(_))), "{change}");
+        rebuilt(&store).await;
+    }
+    assert!(!store.open().await.unwrap().was_rebuilt);
+}
+
+#[tokio::test]
+async fn an_index_that_leads_to_another_row_leaves_a_hole() {
+    let mut server = TestPostgres::start(&[]);
+    let (lost, other) = (checked("lost", 5), checked("other", 5));
+    let (partition, hash) = place_of(&lost);
+    for way in ["read", "look", "digest"] {
+        let database = server.create_database();
+        let (store, admin) = (opened(&database).await, connect(&server.as_superuser(&database)).await);
+        put(&store, lost.clone()).await;
+        store.close().await;
+        overwrite(&mut server, &admin, "'tercet.entry'", 0, &[0; 8_192]).await;
+        store.open().await.unwrap();
+        put(&store, other.clone()).await;
+        let error = match way {
+            "read" => store.read(vec![(partition, hash)]).await.err(),
+            "look" => store.look(partition, vec![hash]).await.err(),
+            _ => store.digest(partition, hash, 10).await.err(),
+        };
+        assert!(matches!(error, Some(StoreError::Broken(_))), "{way}: {error:?}");
+        assert!(rebuilt(&store).await.partitions[partition.index()].holes.contains(hash));
+        assert_eq!(read_one(&store, "other").await, Some(other.clone()));
+    }
+}
+
+#[tokio::test]
+async fn only_a_read_error_that_repeats_counts_as_damage() {
+    let (database, _) = database().await;
+    let (store, client) = (opened(&database).await, connect(&database).await);
+    client.batch_execute("BEGIN; CREATE TEMPORARY SEQUENCE reads").await.unwrap();
+    for (fails, is_readable) in [("nextval('reads') = 1", true), ("true", false)] {
+        let read = format!("DO $$ BEGIN IF {fails} THEN RAISE io_error; END IF; END $$");
+        assert_eq!(rebuild::succeeds(&client, &store.target, &read).await, Ok(is_readable));
+    }
+}
+
+#[tokio::test]
+async fn a_scrub_corrects_the_key_counters() {
+    let (database, admin) = database().await;
+    let (store, row) = (opened(&database).await, checked("k", 5));
+    let share = Share { partition: row.key.partition(), ..ALL };
+    put(&store, row).await;
+    let counts =
+        async || store.count(vec![share.partition], Default::default(), UnixMillis(0)).await.unwrap();
+    let right = counts().await;
+    store.check_files(share).await.unwrap();
+    count::fold(&store.session().unwrap()).await.unwrap();
+    assert_eq!(counts().await, right, "changes that are not folded are no damage");
+    for change in ["keys = 9", "bytes = 1e12", "counter = counter + 2048"] {
+        admin.batch_execute(&format!("UPDATE tercet.key_count SET {change}")).await.unwrap();
+        store.open().await.unwrap();
+        assert_ne!(counts().await, right, "{change}");
+        store.check_files(share).await.unwrap();
+        assert_eq!(counts().await, right, "{change}");
+    }
 }

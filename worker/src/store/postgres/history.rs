@@ -1,0 +1,43 @@
+//! Checks and restores `tercet.schema_history`. It has no checksums, but follows from `tercet.schema_version()`.
+
+use std::time::Duration;
+
+use tokio_postgres::Client;
+
+use super::super::StoreError;
+use super::connect::within;
+use super::open::migrations;
+
+/// The version, name and checksum of each applied migration, in SQL. `None` if the schema cannot say its version, or
+/// is of a later release.
+async fn expected(client: &Client, timeout: Duration) -> Option<String> {
+    let version: i32 =
+        within(timeout, client.query_one("SELECT tercet.schema_version()", &[])).await.ok()?.get(0);
+    let runner = migrations::migrations::runner();
+    let applied = || runner.get_migrations().iter().filter(|m| m.version() <= version);
+    let rows = applied().map(|m| format!("({}, '{}', '{}')", m.version(), m.name(), m.checksum()));
+    applied()
+        .any(|m| m.version() == version)
+        .then(|| format!("(VALUES {}) AS m (version, name, checksum)", Vec::from_iter(rows).join(", ")))
+}
+
+pub(super) async fn check(client: &Client, timeout: Duration) -> Result<(), StoreError> {
+    let Some(expected) = expected(client, timeout).await else { return Ok(()) };
+    let differences = format!(
+        "SELECT FROM {expected} NATURAL FULL JOIN tercet.schema_history \
+         WHERE m.version IS NULL OR (applied_on ~ '^[0-9-]{{10}}T[0-9:.]+Z$') IS NOT TRUE"
+    );
+    match within(timeout, client.execute(&differences, &[])).await? {
+        0 => Ok(()),
+        _ => Err(StoreError::Broken("tercet.schema_history does not match the schema".to_owned())),
+    }
+}
+
+pub(super) async fn restore(client: &Client, timeout: Duration) -> Result<(), StoreError> {
+    let Some(expected) = expected(client, timeout).await else { return Ok(()) };
+    let restore = format!(
+        "TRUNCATE tercet.schema_history; INSERT INTO tercet.schema_history \
+         SELECT version, name, '1970-01-01T00:00:00Z', checksum FROM {expected}"
+    );
+    within(timeout, client.batch_execute(&restore)).await
+}
