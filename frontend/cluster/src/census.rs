@@ -111,7 +111,7 @@ impl Cluster {
         }
         let writes = self.census.writes();
         let logged = self.logged_keys(accuracy).await?;
-        let counts = count::at_workers(self, true, &logged).await?;
+        let counts = count::at_workers(self, accuracy, &logged).await?;
         // The stored size of a logged value is not known yet.
         let basis = if logged.is_empty() { Basis::Exact } else { Basis::Estimate };
         self.census.record(Counted { counts: counts.clone(), writes, basis });
@@ -135,7 +135,7 @@ impl Cluster {
 
     async fn estimate(&self) -> Result<KeyCounts, OpError> {
         let writes = self.census.writes();
-        let counts = count::at_workers(self, false, &[]).await?;
+        let counts = count::at_workers(self, Accuracy::Any, &[]).await?;
         self.census.record(Counted { counts: counts.clone(), writes, basis: Basis::Estimate });
         Ok(counts)
     }

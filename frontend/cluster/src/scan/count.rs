@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use smallvec::SmallVec;
 use tercet_common::{Database, PARTITIONS, PartitionId, Row, UnixMillis};
-use tercet_coordinator::api::{KeyCount, KeyCounts, OpError, RowId};
+use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError, RowId};
 use tercet_core::WorkerIx;
 use tercet_links::link::Link;
 use tercet_proto::v1;
@@ -41,13 +41,13 @@ struct Lagging {
     behind: HashSet<(PartitionId, WorkerIx)>,
 }
 
-/// Without concurrent writes the count is exact, if `is_exact`. An estimate takes one replica's word. A slow
+/// Without concurrent writes the count is exact, but [`Accuracy::Any`] takes one replica's estimate. A slow
 /// worker is soon skipped; the full timeout applies only when a partition has no other replica.
 ///
 /// The workers leave out the keys of `logged`, which count as those versions say.
 pub(crate) async fn at_workers(
     cluster: &Cluster,
-    is_exact: bool,
+    accuracy: Accuracy,
     logged: &[Arc<Row>],
 ) -> Result<KeyCounts, OpError> {
     let formed = cluster.formed().ok_or(OpError::STARTING)?;
@@ -71,11 +71,12 @@ pub(crate) async fn at_workers(
         let ask = |member: usize, share: &[PartitionId]| {
             let partitions = share.iter().map(|id| id.get().into()).collect();
             let except = share.iter().filter_map(|id| except.get(id)).flatten().cloned().collect();
-            let request = v1::CountRequest { partitions, now_ms, estimate: !is_exact, except };
+            let request =
+                v1::CountRequest { partitions, now_ms, estimate: accuracy == Accuracy::Any, except };
             let counts = count_at(&view.links[member], request, timeout);
             async move { counts.await.ok_or(member) }
         };
-        while let Some(groups) = groups(&view.ring, &left, &up, &lagging, is_exact) {
+        while let Some(groups) = groups(&view.ring, &left, &up, &lagging, accuracy) {
             left.clear();
             let counts = join_all(groups.iter().map(|group| group.count(&ask))).await;
             for (group, counts) in groups.into_iter().zip(counts) {
@@ -96,15 +97,16 @@ pub(crate) async fn at_workers(
 }
 
 /// Assigns each partition to those of its replicas that are not behind. If all are, it avoids those that are
-/// being written: a queued repair is often obsolete, an unanswered write is not. `None` if a partition has no
-/// replica that is up.
+/// being written: a queued repair is often obsolete, an unanswered write is not. `None` if a partition has too few
+/// replicas that are up: an exact size needs two.
 fn groups(
     ring: &RingState,
     partitions: &[PartitionId],
     up: &[bool],
     Lagging { being_written, behind }: &Lagging,
-    compares: bool,
+    accuracy: Accuracy,
 ) -> Option<Vec<Group>> {
+    let compares = accuracy != Accuracy::Any;
     let mut groups: BTreeMap<_, Group> = BTreeMap::new();
     // Most partitions need no look-up in the sets.
     let mut is_listed = [false; PARTITIONS as usize];
@@ -115,7 +117,11 @@ fn groups(
             is_listed[id.index()].then(|| (behind.contains(&replica), being_written.contains(&replica)))
         };
         let replicas = ring.config.assignment(*id).replicas.iter().map(|member| usize::from(*member));
+        let needed = if accuracy == Accuracy::ExactKeysAndBytes { replicas.len().min(2) } else { 1 };
         let replicas = replicas.filter(|member| up[*member]);
+        if replicas.clone().count() < needed {
+            return None;
+        }
         let least = replicas.clone().map(lag).min()?;
         let best = replicas.clone().filter(|member| lag(*member) == least).take(if compares { 3 } else { 1 });
         let (counters, third) = split(best.collect());
@@ -236,7 +242,7 @@ mod tests {
             std::future::ready(counts.ok_or(member))
         };
         let (all, mut total) = (PartitionId::all().collect::<Vec<_>>(), 0);
-        for group in groups(&ring, &all, up, &Lagging::default(), true).unwrap() {
+        for group in groups(&ring, &all, up, &Lagging::default(), Accuracy::ExactKeys).unwrap() {
             total += group.count(&ask).now_or_never().unwrap()?.values().map(|count| count.live).sum::<u64>();
         }
         Ok((total, requests.get()))
@@ -280,10 +286,20 @@ mod tests {
         };
         for behind in [&[][..], &[1], &[1, 2]] {
             let behind = behind.iter().map(|member| (id, ring.workers[*member])).collect();
-            let groups =
-                groups(&ring, &[id], &[true; 3], &Lagging { behind, ..Lagging::default() }, true).unwrap();
+            let groups = groups(
+                &ring,
+                &[id],
+                &[true; 3],
+                &Lagging { behind, ..Lagging::default() },
+                Accuracy::ExactKeys,
+            )
+            .unwrap();
             assert_eq!(groups[0].count(&ask).now_or_never().unwrap().unwrap()[&Database::ZERO].bytes, 200);
         }
+        assert!(
+            groups(&ring, &[id], &[true, false, false], &Lagging::default(), Accuracy::ExactKeysAndBytes)
+                .is_none()
+        );
     }
 
     #[test]
@@ -292,7 +308,7 @@ mod tests {
         let pairs = |members: &[usize]| members.iter().map(|member| (id, ring.workers[*member])).collect();
         let asked = |up: [bool; 3], being_written: &[usize], behind: &[usize]| {
             let lagging = Lagging { being_written: pairs(being_written), behind: pairs(behind) };
-            let group = groups(&ring, &[id], &up, &lagging, true)?.remove(0);
+            let group = groups(&ring, &[id], &up, &lagging, Accuracy::ExactKeys)?.remove(0);
             let mut asked: Vec<_> = group.tie_breakers.into_keys().chain(group.counters).collect();
             asked.sort_unstable();
             Some(asked)
