@@ -584,8 +584,7 @@ impl Engine {
         let took = began.elapsed();
         self.with(|replica| {
             replica.on_probe(outcome.is_ok());
-            if let Err(StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_)) = outcome
-            {
+            if outcome.as_ref().is_err_and(StoreError::needs_reopening) {
                 replica.lose();
             }
         });

@@ -413,7 +413,8 @@ fn store_status(error: StoreError) -> Status {
         StoreError::Unreachable(_)
         | StoreError::DiskFull(_)
         | StoreError::Refused(_)
-        | StoreError::Broken(_) => Status::unavailable(error.to_string()),
+        | StoreError::Broken(_)
+        | StoreError::Io(_) => Status::unavailable(error.to_string()),
         StoreError::Timeout(_) => Status::deadline_exceeded(error.to_string()),
         StoreError::Damaged(_) => Status::data_loss(error.to_string()),
         StoreError::Failed(_) => Status::internal(error.to_string()),

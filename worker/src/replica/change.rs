@@ -229,9 +229,10 @@ impl Replica {
                         self.read_only = true;
                         self.refuse_waiting_writes();
                     }
-                    StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_) => {
-                        self.lose()
-                    }
+                    StoreError::Unreachable(_)
+                    | StoreError::Refused(_)
+                    | StoreError::Broken(_)
+                    | StoreError::Io(_) => self.lose(),
                     StoreError::Timeout(_) | StoreError::Failed(_) | StoreError::Damaged(_) => {}
                 }
                 ReplicaReply::Refused(Refusal::Unavailable)

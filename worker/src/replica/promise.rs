@@ -189,7 +189,7 @@ impl Replica {
     /// promises still bind, since they may be durable.
     pub fn on_promises(&mut self, outcome: Result<(), StoreError>) {
         let kept = self.keeping.take().unwrap_or_default();
-        if let Err(StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_)) = outcome {
+        if outcome.as_ref().is_err_and(StoreError::needs_reopening) {
             self.lose();
         }
         for (id, promise) in kept {

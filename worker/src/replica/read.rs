@@ -124,7 +124,7 @@ impl Replica {
     /// read again.
     pub fn on_read(&mut self, id: ReadId, outcome: Result<Vec<Option<Row>>, StoreError>) {
         let Some(mut look_ups) = self.looking_up.remove(&id) else { return };
-        if let Err(StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_)) = outcome {
+        if outcome.as_ref().is_err_and(StoreError::needs_reopening) {
             self.lose();
         }
         if let (Err(StoreError::Damaged(damaged)), true) = (&outcome, self.is_open()) {

@@ -129,7 +129,7 @@ impl Replica {
 
     pub fn on_scan(&mut self, id: ScanId, outcome: Result<ScanResult, StoreError>) {
         let Some(Scanning { ticket, weight, about, holes }) = self.scanning.remove(&id) else { return };
-        if let Err(StoreError::Unreachable(_) | StoreError::Refused(_) | StoreError::Broken(_)) = outcome {
+        if outcome.as_ref().is_err_and(StoreError::needs_reopening) {
             self.lose();
         }
         let reply = match outcome {

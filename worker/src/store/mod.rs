@@ -514,9 +514,18 @@ pub enum StoreError {
     /// [`Store::open`] rebuilds it from what can be read.
     #[error("the database is damaged: {0}")]
     Broken(String),
+    /// The store is lost. If this happens again on a disk that takes writes, the database counts as [`Self::Broken`].
+    #[error("the database's disk has failed: {0}")]
+    Io(String),
     /// Anything else that the database answered.
     #[error("the database answered: {0}")]
     Failed(String),
+}
+
+impl StoreError {
+    pub(crate) fn needs_reopening(&self) -> bool {
+        matches!(self, Self::Unreachable(_) | Self::Refused(_) | Self::Broken(_) | Self::Io(_))
+    }
 }
 
 /// A worker's database. All calls may run concurrently, except [`Store::open`], which runs alone.

@@ -8,15 +8,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tercet_common::{Database, Databases, KeyHash, PARTITIONS, PartitionId, RowId, UnixMillis};
+use tokio_postgres::SimpleQueryMessage;
 
 use super::super::memo::{Sums, Tally};
 use super::super::size::size;
 use super::super::{Count, Counts, StoreError};
 use super::Session;
 use super::columns::{HashColumn, database_at, partition_id, smallint};
-use super::commit::prepared;
 use super::connect::within;
 use super::purge::Purge;
 use super::read::{NOT_FLUSHED, query};
@@ -25,6 +26,8 @@ use super::read::{NOT_FLUSHED, query};
 const SAMPLE_ROWS: usize = 256;
 /// Every count reads the changes that are not folded, so this many are folded without waiting.
 const UNFOLDED_MAX: u64 = 10_000;
+/// A correction waits so long for its turn, and runs so long. Both together are well below a scrub's patience.
+const CORRECTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 const DELTAS: &str = "SELECT unnest(added) AS counter, 1::bigint AS keys, unnest(added_bytes) AS bytes \
      FROM changes UNION ALL SELECT unnest(removed), -1, -unnest(removed_bytes) FROM changes";
@@ -82,18 +85,18 @@ static FOLD: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// Adds to the counters of partition `$1` what they differ by from its rows. Both are read in one snapshot, so
+/// Adds to the counters of a partition what they differ by from its rows. Both are read in one snapshot, so
 /// writes may go on.
-static CORRECT: LazyLock<String> = LazyLock::new(|| {
+fn correction(partition: u16) -> String {
     format!(
         "WITH changes AS (SELECT * FROM tercet.key_count_change) \
          INSERT INTO tercet.key_count AS c SELECT counter, -sum(keys), -sum(bytes) FROM ( \
            SELECT * FROM tercet.key_count UNION ALL {DELTAS} \
            UNION ALL SELECT tercet.counter_of(e.database, e.partition, e.expires_at), -1, -{SIZE} \
-           FROM tercet.entry AS e WHERE e.partition = $1::smallint AND e.kind > 0 AND e.database < 16384 \
-         ) AS d WHERE (counter >> 1) & 1023 = $1 {ADD_UP}"
+           FROM tercet.entry AS e WHERE e.partition = {partition} AND e.kind > 0 AND e.database < 16384 \
+         ) AS d WHERE (counter >> 1) & 1023 = {partition} {ADD_UP}"
     )
-});
+}
 
 pub(super) async fn count(
     session: &Session,
@@ -253,14 +256,21 @@ pub(super) async fn fold(session: &Session) -> Result<(), StoreError> {
 }
 
 /// Counts a partition's rows anew. The counters have no checksums, and damage to rows skews them too.
+/// It gives up if that takes long, because the rest of the scrub matters more.
 pub(super) async fn correct(session: &Session, partition: PartitionId) -> Result<(), StoreError> {
-    let _turn = session.counters_turn.lock().await;
-    let _repair = session.repairs.acquire().await;
-    let (client, statement) = prepared(session, &CORRECT).await?;
-    match within(session.timeout, client.execute(&statement, &[&smallint(partition)])).await {
-        Ok(0) => return Ok(()),
+    let turn = async { (session.counters_turn.lock().await, session.repairs.acquire().await) };
+    let Ok(_turn) = tokio::time::timeout(CORRECTION_TIMEOUT, turn).await else { return Ok(()) };
+    let sql = format!(
+        "SET LOCAL statement_timeout = {}; {}",
+        CORRECTION_TIMEOUT.as_millis(),
+        correction(partition.get())
+    );
+    let client = session.writers.get().await?;
+    match within(session.timeout, client.simple_query(&sql)).await {
+        Ok(answers) if matches!(answers.last(), Some(SimpleQueryMessage::CommandComplete(0))) => {
+            return Ok(());
+        }
         Ok(_) => tracing::warn!(partition = partition.get(), "corrected wrong key counters"),
-        // A partition that is too large for one statement must still be scrubbed.
         Err(StoreError::Timeout(_)) => drop(deadpool_postgres::Client::take(client)),
         Err(error) => return Err(error),
     }

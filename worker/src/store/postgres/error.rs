@@ -40,7 +40,9 @@ fn from_db(db: &DbError) -> StoreError {
     let code = db.code();
     if *code == SqlState::DISK_FULL {
         StoreError::DiskFull(text)
-    } else if code.code().starts_with("XX") || [SqlState::UNDEFINED_FILE, SqlState::IO_ERROR].contains(code) {
+    } else if *code == SqlState::IO_ERROR {
+        StoreError::Io(text)
+    } else if code.code().starts_with("XX") || *code == SqlState::UNDEFINED_FILE {
         // Without data checksums, a damaged block shows as any internal error.
         StoreError::Broken(text)
     } else if [SqlState::QUERY_CANCELED, SqlState::LOCK_NOT_AVAILABLE].contains(code) {

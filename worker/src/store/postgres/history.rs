@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use tokio_postgres::Client;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use tokio_postgres::{Client, Row};
 
 use super::super::StoreError;
 use super::connect::within;
@@ -23,14 +25,16 @@ async fn expected(client: &Client, timeout: Duration) -> Option<String> {
 
 pub(super) async fn check(client: &Client, timeout: Duration) -> Result<(), StoreError> {
     let Some(expected) = expected(client, timeout).await else { return Ok(()) };
-    let differences = format!(
-        "SELECT FROM {expected} NATURAL FULL JOIN tercet.schema_history \
-         WHERE m.version IS NULL OR (applied_on ~ '^[0-9-]{{10}}T[0-9:.]+Z$') IS NOT TRUE"
+    let dates = format!(
+        "SELECT CASE WHEN m.version IS NOT NULL THEN applied_on END FROM {expected} NATURAL FULL JOIN tercet.schema_history"
     );
-    match within(timeout, client.execute(&differences, &[])).await? {
-        0 => Ok(()),
-        _ => Err(StoreError::Broken("tercet.schema_history does not match the schema".to_owned())),
+    // The migrations' runner panics at a date that it cannot read.
+    let is_intact =
+        |row: &Row| row.try_get(0).is_ok_and(|date| OffsetDateTime::parse(date, &Rfc3339).is_ok());
+    if within(timeout, client.query(&dates, &[])).await?.iter().all(is_intact) {
+        return Ok(());
     }
+    Err(StoreError::Broken("tercet.schema_history does not match the schema".to_owned()))
 }
 
 pub(super) async fn restore(client: &Client, timeout: Duration) -> Result<(), StoreError> {

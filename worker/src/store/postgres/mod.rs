@@ -106,17 +106,28 @@ struct Breakage {
     /// Set until the store is open again.
     is_found: AtomicBool,
     count: AtomicU64,
+    /// Set from an [I/O error](StoreError::Io) until the disk is tested.
+    has_io_error: AtomicBool,
+    /// The disk has taken a write since an I/O error, so another one is more than an outage.
+    is_disk_tested: AtomicBool,
 }
 
 impl Breakage {
-    /// Returns whether the error calls for a rebuild.
+    /// Returns whether the error ends the session.
     fn note(&self, error: &StoreError) -> bool {
-        let is_broken = matches!(error, StoreError::Broken(_));
+        let is_broken = match error {
+            StoreError::Broken(_) => true,
+            StoreError::Io(_) => {
+                self.has_io_error.store(true, Ordering::SeqCst);
+                self.is_disk_tested.swap(false, Ordering::SeqCst)
+            }
+            _ => return false,
+        };
         if is_broken && !self.is_found.swap(true, Ordering::SeqCst) {
             self.count.fetch_add(1, Ordering::Relaxed);
             tracing::error!(%error, "rebuilding the database from what can be read: check this worker's disk");
         }
-        is_broken
+        true
     }
 }
 
@@ -231,8 +242,12 @@ impl PostgresStore {
 
         checks::own_backend(&control, target).await?;
         let is_broken = self.breakage.is_found.load(Ordering::SeqCst);
+        if self.breakage.has_io_error.swap(false, Ordering::SeqCst) && !is_broken {
+            within(timeout, control.batch_execute(rebuild::WRITE_TO_DISK)).await?;
+            self.breakage.is_disk_tested.store(true, Ordering::SeqCst);
+        }
         match checks::database(&control, &self.owner, timeout).await {
-            Err(StoreError::Broken(_)) if is_broken => {}
+            Err(StoreError::Broken(_) | StoreError::Io(_)) if is_broken => {}
             checked => checked?,
         }
         if checks::stops_at_drive_cache(&control, timeout).await? {

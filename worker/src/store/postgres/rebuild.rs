@@ -30,7 +30,7 @@ const RECOUNT: &str = "TRUNCATE tercet.key_count, tercet.key_count_change; \
       sum(tercet.size_of(key, value, outer_len)) FROM tercet.entry WHERE kind > 0 AND database BETWEEN 0 AND 16383 GROUP BY 1";
 
 /// Creates a file, and syncs the write-ahead log.
-const WRITE_TO_DISK: &str = "CREATE TABLE tercet.disk_test (); DROP TABLE tercet.disk_test";
+pub(super) const WRITE_TO_DISK: &str = "CREATE TABLE tercet.disk_test (); DROP TABLE tercet.disk_test";
 
 const LACKS_PROMISES: &str =
     "SELECT count(*) < 1024 OR NOT EXISTS (TABLE tercet.identity) FROM tercet.partition";
@@ -62,12 +62,11 @@ pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), Stor
             "the database is damaged, and PostgreSQL 13 cannot rebuild it: give this worker an empty one";
         return Err(StoreError::Refused(advice.to_owned()));
     }
-    // The old index knows which keys lay in the unreadable blocks.
-    let mut holes = failing(client, target, whole_partitions(), HOLE_HALVINGS_MAX, read_keys).await?;
+    let mut holes = find_holes(client, target).await?;
     let mut lossy = BTreeSet::new();
     for table in &tables {
         let name: &str = table.get(0);
-        let has_lost_blocks = salvage(client, target, name, unsigned(table.get(1))?).await?;
+        let has_lost_blocks = salvage(client, target, name, unsigned(table.get(1))?, &mut holes).await?;
         if drop_damaged(client, name).await? || has_lost_blocks {
             lossy.insert(name);
         }
@@ -81,7 +80,7 @@ pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), Stor
         restart_logs(client, RESTART_JOURNAL).await?;
     }
     if !has_lost_promises && (lossy.contains("redo") || lossy.contains("hole")) {
-        holes = whole_partitions().into();
+        holes = whole_partitions().into_iter().collect();
     }
     if !holes.is_empty() {
         let row =
@@ -95,6 +94,11 @@ pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), Stor
     run(client, &format!("{RECOUNT}; COMMIT")).await?;
     tracing::warn!(damaged_tables = ?lossy, holes = holes.len(), new_identity = has_lost_promises, "rebuilt the database");
     Ok(())
+}
+
+/// Needs the old index, which knows the keys that lay in the unreadable blocks.
+async fn find_holes(client: &Client, target: &Target) -> Result<BTreeSet<Span>, StoreError> {
+    failing(client, target, whole_partitions(), HOLE_HALVINGS_MAX, read_keys).await.map(BTreeSet::from_iter)
 }
 
 /// Applies what is left of the redo log, runs `records`, and empties both logs.
@@ -113,7 +117,13 @@ async fn restart_logs(client: &Client, records: &str) -> Result<(), StoreError> 
 }
 
 /// Gives a table new indexes, and new files if need be. Returns whether any block could not be read.
-async fn salvage(client: &Client, target: &Target, table: &str, blocks: u64) -> Result<bool, StoreError> {
+async fn salvage(
+    client: &Client,
+    target: &Target,
+    table: &str,
+    blocks: u64,
+    holes: &mut BTreeSet<Span>,
+) -> Result<bool, StoreError> {
     let table = format!("tercet.{table}");
     if succeeds(
         client,
@@ -142,8 +152,13 @@ async fn salvage(client: &Client, target: &Target, table: &str, blocks: u64) -> 
             }
         }
     }
-    // An index that has lost an entry lets in a second row for that key.
-    let order = if table == "tercet.entry" { "ORDER BY (epoch, n, incarnation, seq) DESC" } else { "" };
+    let mut order = "";
+    if table == "tercet.entry" {
+        // More blocks may have failed meanwhile.
+        holes.extend(find_holes(client, target).await?);
+        // An index that has lost an entry lets in a second row for that key.
+        order = "ORDER BY (epoch, n, incarnation, seq) DESC";
+    }
     let refill = format!(
         "TRUNCATE {table}; ALTER TABLE {table} DISABLE TRIGGER USER; \
          INSERT INTO {table} OVERRIDING SYSTEM VALUE SELECT * FROM tercet.salvaged {order} ON CONFLICT DO NOTHING; \
@@ -172,12 +187,13 @@ fn hashes((first, last): Span) -> [String; 2] {
     [hash(first), hash(last) | u128::MAX >> HOLE_BITS].map(|hash| format!("decode('{hash:032x}', 'hex')"))
 }
 
-/// A damaged header or a row from elsewhere fails it too, by a division by zero: a new index may lack that key.
+/// A damaged header or a wrong index entry fails it too, by a division by zero: a new index may lack that key.
 fn read_keys(span: Span) -> String {
     let (partition, hashes) = (span.0 >> HOLE_BITS, hashes(span).join(" AND "));
     let in_span = format!("partition = {partition} AND key_hash BETWEEN {hashes}");
     format!(
-        "SELECT sum(pg_column_size(e.*) / ({in_span} AND NOT {})::int) FROM tercet.entry AS e WHERE {in_span}",
+        "SELECT sum(pg_column_size(e.*) / ({in_span} AND NOT {})::int) / (count(*) = count(DISTINCT ctid))::int \
+         FROM tercet.entry AS e WHERE {in_span}",
         has_damaged_header()
     )
 }

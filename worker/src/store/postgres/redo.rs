@@ -54,6 +54,10 @@ const MANY_ROWS: usize = 10_000;
 pub(super) const TRIM: &str = "DELETE FROM tercet.redo WHERE seq = ANY (ARRAY( \
      SELECT seq FROM tercet.redo WHERE seq < $1::bigint ORDER BY seq LIMIT $2::bigint))";
 
+/// A row from before release 0.4 is older than any logged one that has a checksum, whatever ballot it claims.
+const DELETE_UNCHECKED: &str = "DELETE FROM tercet.entry WHERE header_checksum IS NULL \
+     AND (partition, key_hash) IN (SELECT * FROM unnest($1::smallint[], $2::bytea[]))";
+
 /// A request to apply all rows of these partitions.
 pub(super) struct Settle {
     partitions: Vec<PartitionId>,
@@ -299,7 +303,15 @@ pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) 
     let all: Vec<_> = PartitionId::all().collect();
     for part in memtable.all_of(&all).chunks(APPLY_ROWS) {
         let rows = RowColumns::new(part.iter().map(|(place, row)| (*place, &**row)))?;
-        within(timeout, client.execute(&statement, &rows.params())).await?;
+        if within(timeout, client.execute(&statement, &rows.params())).await? < part.len() as u64 {
+            let checked = part.iter().filter(|(_, row)| row.checksum.is_some());
+            let checked = RowColumns::new(checked.map(|(place, row)| (*place, &**row)))?;
+            if within(timeout, client.execute(DELETE_UNCHECKED, &[&checked.partition, &checked.hash])).await?
+                > 0
+            {
+                within(timeout, client.execute(&statement, &checked.params())).await?;
+            }
+        }
     }
     tracing::debug!(rows, took = ?now.elapsed(), "applied the redo log");
     Ok(())

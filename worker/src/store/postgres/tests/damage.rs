@@ -10,6 +10,7 @@ use tercet_common::{Ballot, Body, BodyId, Incarnation, KeyFilter, PartitionId, P
 use super::*;
 use crate::engine::scans;
 use crate::replica::{ScanJob, ScanResult};
+use crate::store::postgres::error::statement_error;
 use crate::store::postgres::{count, rebuild};
 use crate::store::{Damage, DamagedRow, Loaded, PieceOf, Share};
 
@@ -128,6 +129,13 @@ async fn an_acknowledged_write_is_not_lost_to_a_damaged_header_beneath_it() {
         redo::settle(&store.session().unwrap(), &[row.key.partition()]).await.unwrap();
         assert_eq!(read_one(&store, "k").await, Some(row), "{change}");
     }
+    admin
+        .batch_execute("UPDATE tercet.entry SET seq = 99, checksum = NULL, header_checksum = NULL")
+        .await
+        .unwrap();
+    log(&store, [checked("k", 8)]).await;
+    store.open().await.unwrap();
+    assert_eq!(read_one(&store, "k").await, Some(checked("k", 8)), "after a replay");
 }
 
 #[tokio::test]
@@ -292,7 +300,7 @@ async fn the_schema_knows_its_version() {
 async fn a_damaged_list_of_migrations_is_restored() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
-    for change in ["version = 67", "name = 'x'", "checksum = 'x'", "applied_on = 'x'"] {
+    for change in ["version = 67", "name = 'x'", "checksum = 'x'", "applied_on = '2026-92-01T00:00:00Z'"] {
         admin
             .batch_execute(&format!("UPDATE tercet.schema_history SET {change} WHERE version = 3"))
             .await
@@ -306,16 +314,16 @@ async fn a_damaged_list_of_migrations_is_restored() {
 #[tokio::test]
 async fn an_index_that_leads_to_another_row_leaves_a_hole() {
     let mut server = TestPostgres::start(&[]);
-    let (lost, other) = (checked("lost", 5), checked("other", 5));
+    let lost = checked("lost", 5);
     let (partition, hash) = place_of(&lost);
-    for way in ["read", "look", "digest"] {
+    for (way, other) in [("read", "{lost}beside"), ("look", "elsewhere"), ("digest", "elsewhere")] {
         let database = server.create_database();
         let (store, admin) = (opened(&database).await, connect(&server.as_superuser(&database)).await);
         put(&store, lost.clone()).await;
         store.close().await;
         overwrite(&mut server, &admin, "'tercet.entry'", 0, &[0; 8_192]).await;
         store.open().await.unwrap();
-        put(&store, other.clone()).await;
+        put(&store, checked(other, 5)).await;
         let error = match way {
             "read" => store.read(vec![(partition, hash)]).await.err(),
             "look" => store.look(partition, vec![hash]).await.err(),
@@ -323,7 +331,7 @@ async fn an_index_that_leads_to_another_row_leaves_a_hole() {
         };
         assert!(matches!(error, Some(StoreError::Broken(_))), "{way}: {error:?}");
         assert!(rebuilt(&store).await.partitions[partition.index()].holes.contains(hash));
-        assert_eq!(read_one(&store, "other").await, Some(other.clone()));
+        assert_eq!(read_one(&store, other).await, Some(checked(other, 5)));
     }
 }
 
@@ -356,5 +364,27 @@ async fn a_scrub_corrects_the_key_counters() {
         assert_ne!(counts().await, right, "{change}");
         store.check_files(share).await.unwrap();
         assert_eq!(counts().await, right, "{change}");
+    }
+}
+
+#[tokio::test]
+async fn a_correction_that_takes_long_does_not_fail_the_scrub() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    admin.batch_execute("BEGIN; LOCK tercet.key_count IN SHARE MODE").await.unwrap();
+    let outcomes = tokio::join!(store.check_files(ALL), store.check_files(ALL), store.check_files(ALL));
+    assert_eq!(outcomes, (Ok(()), Ok(()), Ok(())));
+}
+
+#[tokio::test]
+async fn one_outage_of_the_disk_causes_no_rebuild() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    let error = admin.batch_execute("DO $$ BEGIN RAISE io_error; END $$").await.unwrap_err();
+    for is_rebuilt in [false, true, false] {
+        let session = store.session().unwrap();
+        (0..2).for_each(|_| session.failed(&statement_error(&error)));
+        store.lost().await;
+        assert_eq!(store.open().await.unwrap().was_rebuilt, is_rebuilt);
     }
 }
