@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::{Fault, any_worker};
 use crate::cluster::Cluster;
 
-/// Long enough to rebuild the worker, and to scrub several times.
-const REPAIR_DEADLINE: Duration = Duration::from_secs(300);
+/// Long enough to rebuild the worker, and for several scrubs. Each takes minutes, because it yields to the load.
+const REPAIR_DEADLINE: Duration = Duration::from_secs(1_200);
 const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 const PLACES_MAX: usize = 4;
 /// From one byte to a page of PostgreSQL.
