@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 /// Work and its pause together take this many times as long as the work.
-const PERIOD_FACTOR: u32 = 12;
+const PERIOD_FACTOR: u32 = 16;
 /// Pauses are put off until they add up to this, so that the replicas of a key are mostly read close together.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// A request that earns a longer pause has spent its time waiting rather than working.
@@ -47,9 +47,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_takes_a_twelfth_of_the_time_beside_clients_and_otherwise_all() {
+    fn work_takes_a_sixteenth_of_the_time_beside_clients_and_otherwise_all() {
         for (millis, at_once, has_clients, percent) in
-            [(1, 1, true, 8), (900, 3, true, 8), (5, 3, false, 100)]
+            [(1, 1, true, 6), (900, 3, true, 6), (5, 3, false, 100)]
         {
             let (mut cycle, mut now) = (DutyCycle::default(), Duration::ZERO);
             for _ in 0..1_000 {
