@@ -27,6 +27,7 @@ Examples:
   cargo run --release -p tercet-bench -- --only growth-workers,growth-values,growth-clients
   cargo run --release -p tercet-bench -- --only applications --rounds 1 --seconds 60 --delay-ms 1
   cargo run --release -p tercet-bench -- --only large --workloads setbit,append --scale 10
+  cargo run --release -p tercet-bench -- --only cost --baseline /usr/bin/tercet --read-lease 100ms
   cargo run --release -p tercet-bench -- --list"
 )]
 pub(crate) struct Args {
@@ -91,6 +92,12 @@ pub(crate) struct Args {
     /// The program under test [default: the one of this workspace, built first if cargo runs this]
     #[arg(long, value_name = "FILE", env = "TERCET_BIN")]
     pub(crate) tercet: Option<PathBuf>,
+    /// Another build, which the rows cost and loops measure too
+    #[arg(long, value_name = "FILE")]
+    pub(crate) baseline: Option<PathBuf>,
+    /// The rows cost and loops also measure the program with this setting, such as 100ms
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) read_lease: Option<String>,
     /// Directory with PostgreSQL's programs [default: the newest of /usr/lib/postgresql, else the
     /// one of pg_config]
     #[arg(long, value_name = "DIR", env = "TERCET_POSTGRES_BIN")]

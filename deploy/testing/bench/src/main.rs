@@ -52,12 +52,15 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let (rows, settings) = (args.rows(), args.settings());
+    let baseline = args.baseline.as_deref().map(Path::canonicalize).transpose().context("--baseline")?;
     let place = Place {
         dir: args.dir.clone().unwrap_or_else(std::env::temp_dir),
         postgres: postgres_programs(args.postgres_bin.as_deref())?,
         delay: Duration::from_millis(args.delay_ms),
         has_long_deadlines: args.patient,
         tercet: Binary::locate(args.tercet.clone()).await?,
+        baseline: baseline.map(Binary),
+        read_lease: args.read_lease.clone(),
     };
     // Nothing is written to an idle cluster, and its many databases start much sooner in memory.
     if !rows.iter().all(|row| matches!(row.does, Does::Upkeep(_))) {

@@ -31,7 +31,7 @@ const TRAIL_MAX: Duration = Duration::from_secs(120);
 pub(crate) enum Workload {
     /// Runs for the time of a measurement.
     Timed(Work),
-    /// A template of one pipeline. Both systems get the same number, so they end with equal data.
+    /// A template of one pipeline. All systems get the same number, so they end with equal data.
     Bulk(&'static str),
 }
 
@@ -48,6 +48,8 @@ pub(super) const COMMANDS: &[(&str, Workload)] = &[
     ("load-strings", Bulk("*200 SET string:{i} {v}")),
     ("load-hashes", Bulk("*200 HSET hash:{i} field {v}")),
     ("load-zset", Bulk("*200 ZADD zset {r}.{r} member:{i}")),
+    ("load-list", Bulk("*200 RPUSH list {v}")),
+    ("load-counters", Bulk("*200 INCR counter:{r1000}")),
 ];
 
 #[rustfmt::skip] // A table.
@@ -69,15 +71,19 @@ impl Bench<'_> {
     ) -> anyhow::Result<()> {
         report.wide = true;
         let wanted: Vec<_> = workloads.iter().filter(|(name, _)| self.args.wants(name)).collect();
+        let ours = [Some(Kind::Tercet4), self.place.read_lease.as_ref().map(|_| Kind::Leasing)]
+            .into_iter()
+            .flatten();
+        let baseline = self.place.baseline.as_ref().map(|_| Kind::Baseline);
         // Each round starts its own systems, so that loaded keys are new.
         for _ in 0..if wanted.is_empty() { 0 } else { self.settings.rounds } {
-            let mut both = Vec::new();
-            for kind in [Kind::Tercet4, Kind::Redis] {
+            let mut systems = Vec::new();
+            for kind in ours.clone().chain(baseline).chain([Kind::Redis]) {
                 let system = System::start(kind, self.place).await?.context("Redis is not installed")?;
-                both.push((kind, Metered::new(system).await?));
+                systems.push((kind, Metered::new(system).await?));
             }
             for (name, workload) in &wanted {
-                for (kind, metered) in &mut both {
+                for (kind, metered) in &mut systems {
                     if let Timed(work @ Work { command: Set | Get, .. }) = workload {
                         metered.fill(work.among(self.settings.keys)).await?;
                     }
@@ -89,13 +95,18 @@ impl Bench<'_> {
                     report.add(&name, "s until idle", trail);
                 }
             }
-            for (_, Metered { system, .. }) in both {
+            for (_, Metered { system, .. }) in systems {
                 system.check_durable().await?;
                 system.end().await?;
             }
         }
         let names: Vec<_> = wanted.iter().map(|(name, _)| (name.to_string(), true)).collect();
-        add_ratios(&names, [Kind::Tercet4, Kind::Redis], Some([Target::AtLeast(0.3), mean]), report);
+        for kind in ours {
+            add_ratios(&names, [kind, Kind::Redis], Some([Target::AtLeast(0.3), mean]), report);
+            if let Some(baseline) = baseline {
+                add_ratios(&names, [kind, baseline], None, report);
+            }
+        }
         Ok(())
     }
 

@@ -43,6 +43,10 @@ pub(crate) enum Kind {
     Tercet3,
     /// Four workers, and an archive on the same disk.
     Archiving,
+    /// Four workers, and [`Place::read_lease`].
+    Leasing,
+    /// Four workers of [`Place::baseline`].
+    Baseline,
     /// A primary and two standbys, one of which must have the commit on its disk before it is
     /// acknowledged.
     Trio,
@@ -62,6 +66,8 @@ impl Kind {
             Self::Tercet4 => "Tercet, 4 workers",
             Self::Tercet3 => "Tercet, 3 workers",
             Self::Archiving => "Tercet, archive on",
+            Self::Leasing => "Tercet, read leases",
+            Self::Baseline => "Tercet, baseline",
             Self::Trio => "synchronous PostgreSQL trio",
             Self::Postgres => "one PostgreSQL",
             Self::Redis => "one Redis, appendfsync always",
@@ -77,6 +83,10 @@ pub(crate) struct Place {
     /// Their data go into directories of their own in here.
     pub(crate) dir: PathBuf,
     pub(crate) tercet: Binary,
+    /// Another build to compare it with.
+    pub(crate) baseline: Option<Binary>,
+    /// The setting `read-lease` of [`Kind::Leasing`].
+    pub(crate) read_lease: Option<String>,
     /// PostgreSQL's programs.
     pub(crate) postgres: PathBuf,
     /// Added to the round trip to Tercet's workers and to Redis's replicas.
@@ -94,12 +104,22 @@ pub(crate) enum System {
 }
 
 impl System {
-    /// `None`: it is not installed.
+    /// `None`: it is not installed, or was not asked for.
     pub(crate) async fn start(kind: Kind, place: &Place) -> anyhow::Result<Option<Self>> {
         Ok(match kind {
             Kind::Tercet4 => Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?)),
             Kind::Tercet3 => Some(Self::Tercet(Tercet::start(place, 3).await?.delayed(place).await?)),
             Kind::Archiving => Some(Self::Tercet(Tercet::archiving(place, 4).await?.delayed(place).await?)),
+            Kind::Leasing => {
+                let Some(lease) = &place.read_lease else { return Ok(None) };
+                let tercet = Tercet::start_with(place, 4, &[], &[("TERCET_READ_LEASE", lease)]).await?;
+                Some(Self::Tercet(tercet.delayed(place).await?))
+            }
+            Kind::Baseline => {
+                let Some(tercet) = place.baseline.clone() else { return Ok(None) };
+                let place = &Place { tercet, ..place.clone() };
+                Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?))
+            }
             Kind::Trio => Some(Self::Postgres(Postgres::start(place, 2).await?)),
             Kind::Postgres => Some(Self::Postgres(Postgres::start(place, 0).await?)),
             Kind::Redis => Redis::start(place, 0)?.map(Self::Redis),
