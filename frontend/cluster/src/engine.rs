@@ -47,6 +47,10 @@ impl Operations for ClusterEngine {
         Box::pin(async { Err(refusal) })
     }
 
+    fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
+        self.0.are_in_memory(keys)
+    }
+
     fn pieces_moved(&self) -> u64 {
         self.0.bodies.pieces_moved() + self.0.pages.moved()
     }

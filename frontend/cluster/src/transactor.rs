@@ -244,6 +244,14 @@ impl Cluster {
         self.with_transactions(|transactions, cores| transactions.is_log_up(cores)) == Some(true)
     }
 
+    /// See [`Transactions::is_in_memory`].
+    pub(super) fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
+        self.with_transactions(|transactions, cores| {
+            keys.iter().map(|key| transactions.is_in_memory(cores, key)).collect()
+        })
+        .unwrap_or_else(|| vec![false; keys.len()])
+    }
+
     /// See [`Transactions::close`]. The future is ready once the log is closed.
     pub fn close_log(&self) -> impl Future<Output = ()> {
         self.with_transactions(|transactions, _| transactions.close());

@@ -199,6 +199,14 @@ impl Coordinator {
         Self { reservation, ..self.clone() }
     }
 
+    /// Whether a command could run with either handle.
+    pub fn is_same_handle(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.engine, &other.engine)
+            && self.hub.caller() == other.hub.caller()
+            && self.reservation.is_none()
+            && other.reservation.is_none()
+    }
+
     pub(super) fn reservation(&self) -> Option<Reservation> {
         self.reservation.clone()
     }

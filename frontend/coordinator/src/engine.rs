@@ -60,6 +60,11 @@ pub trait Operations: Send + Sync {
         need: Need,
         intent: Intent,
     ) -> BoxFuture<'static, Result<Locked, OpError>>;
+    /// For each key, whether a transaction that has its lock would need no worker to read it. It is a hint,
+    /// and `false` is always safe.
+    fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
+        vec![false; keys.len()]
+    }
     /// Rises while large values move to or from workers.
     fn pieces_moved(&self) -> u64;
 }

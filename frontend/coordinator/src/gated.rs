@@ -94,16 +94,20 @@ impl Operations for GatedEngine {
         Box::pin(async { tokio::task::unconstrained(told).await.map_err(|_| OpError::MOVING)?.await })
     }
 
+    fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
+        vec![self.held.lock().is_none(); keys.len()]
+    }
+
     fn pieces_moved(&self) -> u64 {
         self.inner.pieces_moved()
     }
 }
 
 pub fn engine() -> (Arc<GatedEngine>, Coordinator) {
-    let engine = Arc::new(GatedEngine {
-        inner: MemoryEngine::new(),
-        held: Mutex::default(),
-        submitted: watch::Sender::new(0),
-    });
+    engine_over(MemoryEngine::new())
+}
+
+pub fn engine_over(inner: Arc<MemoryEngine>) -> (Arc<GatedEngine>, Coordinator) {
+    let engine = Arc::new(GatedEngine { inner, held: Mutex::default(), submitted: watch::Sender::new(0) });
     (engine.clone(), engine.coordinator())
 }

@@ -22,13 +22,15 @@ pub fn ask<T: Send + 'static, E: Send + 'static>(
 /// Begins a transaction whose events go to `send`. Dropping the future or the locks aborts it.
 pub fn begin(
     id: TransactionId,
-    keys: Vec<Key>,
+    mut keys: Vec<Key>,
     need: Need,
     intent: Intent,
     send: impl Fn(Event) + Send + 'static,
 ) -> BoxFuture<'static, Result<Locked, OpError>> {
-    let event = if intent == Intent::Read { Event::BeginRead } else { Event::Begin };
-    let granted = ask(OpError::MOVING.into(), |granted| send(event(Lock { id, keys, need, granted })));
+    let optional = intent.split_optional(&mut keys);
+    let event = if intent.only_reads() { Event::BeginRead } else { Event::Begin };
+    let granted =
+        ask(OpError::MOVING.into(), |granted| send(event(Lock { id, keys, optional, need, granted })));
     let locks = Box::new(Held { id, send, is_committed: false });
     Box::pin(async move { Ok(Locked { versions: granted.await.map_err(CommitError::refusal)?, locks }) })
 }
@@ -42,7 +44,9 @@ struct Held<F: Fn(Event)> {
 impl<F: Fn(Event) + Send> Locks for Held<F> {
     fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
         let (id, need) = (self.id, Need::Whole);
-        ask(OpError::MOVING.into(), |granted| (self.send)(Event::Extend(Lock { id, keys, need, granted })))
+        ask(OpError::MOVING.into(), |granted| {
+            (self.send)(Event::Extend(Lock { id, keys, optional: None, need, granted }))
+        })
     }
 
     fn commit(mut self: Box<Self>, changes: Vec<KeyChange>, keeps_order: bool, done: Committed) {

@@ -230,9 +230,19 @@ impl Operations for MemoryEngine {
         }
     }
 
-    fn begin(&self, keys: Vec<Key>, need: Need, _: Intent) -> BoxFuture<'static, Result<Locked, OpError>> {
+    fn begin(
+        &self,
+        mut keys: Vec<Key>,
+        need: Need,
+        intent: Intent,
+    ) -> BoxFuture<'static, Result<Locked, OpError>> {
         let this = self.this.upgrade();
-        Box::pin(async move { this.ok_or(OpError::MOVING)?.lock(keys, need).await })
+        let optional = intent.split_optional(&mut keys).unwrap_or_default();
+        Box::pin(async move { this.ok_or(OpError::MOVING)?.lock(keys, optional, need).await })
+    }
+
+    fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
+        vec![true; keys.len()]
     }
 
     fn pieces_moved(&self) -> u64 {

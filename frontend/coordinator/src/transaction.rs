@@ -66,6 +66,13 @@ impl KeyList {
         self.keys.iter().take(Self::UNHASHED).position(|other| other == key).or_else(hashed)
     }
 
+    fn truncate(&mut self, len: usize) {
+        if len < self.keys.len() {
+            self.keys.truncate(len);
+            self.places.retain(|at| *at < len);
+        }
+    }
+
     /// Returns those that are new.
     fn add(&mut self, mut keys: Vec<Key>) -> Vec<Key> {
         self.keys.reserve(keys.len());
@@ -246,11 +253,14 @@ impl Transaction {
             written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
         }
         trace::commits();
+        // Changes that cancel out write nothing, but have their events.
         let keeps_order = !announcement.unblocked.is_empty()
+            || !announcement.changed.is_empty() && !announcement.notices.is_empty()
             || announcement.notices.iter().any(|notice| matches!(notice, Notice::Message(_)));
         let (tell, told) = oneshot::channel();
         let done = move |outcome: Result<(), CommitError>| {
-            if outcome.is_err() {
+            // Nobody has seen the changes of a transaction that has to begin again.
+            if matches!(outcome, Err(CommitError::Failed(_))) {
                 inclusion.write_failed();
             }
             if let Some(renaming) = renaming {
@@ -283,11 +293,20 @@ pub struct Commit {
 impl Commit {
     /// Whether it was refused on the spot with [`CommitError::Again`].
     pub fn must_begin_again(&mut self) -> bool {
-        self.early = match self.told.try_recv() {
+        self.early_error() == Some(&CommitError::Again)
+    }
+
+    /// Whether it has failed on the spot, and has changed nothing.
+    pub fn is_refused(&mut self) -> bool {
+        self.early_error().is_some_and(|error| *error != OpError::Uncertain.into())
+    }
+
+    fn early_error(&mut self) -> Option<&CommitError> {
+        self.early = self.early.take().or_else(|| match self.told.try_recv() {
             Err(oneshot::error::TryRecvError::Empty) => None,
             told => Some(told.unwrap_or(Err(OpError::Uncertain.into()))),
-        };
-        self.early == Some(Err(CommitError::Again))
+        });
+        self.early.as_ref()?.as_ref().err()
     }
 }
 
@@ -310,6 +329,23 @@ pub enum Intent {
     /// It neither changes them nor asks for more. They may not be locked at all.
     Read,
     Write,
+    /// For the commands of a pipeline. The keys after the first `required` are
+    /// [optional](tercet_core::transactions::Lock::optional).
+    Squash {
+        required: usize,
+        only_reads: bool,
+    },
+}
+
+impl Intent {
+    pub(crate) fn only_reads(self) -> bool {
+        matches!(self, Self::Read | Self::Squash { only_reads: true, .. })
+    }
+
+    pub(crate) fn split_optional(self, keys: &mut Vec<Key>) -> Option<Vec<Key>> {
+        let Self::Squash { required, .. } = self else { return None };
+        Some(keys.split_off(required))
+    }
 }
 
 impl Coordinator {
@@ -324,12 +360,15 @@ impl Coordinator {
         &self,
         names: Vec<Key>,
         need: Need,
-        intent: Intent,
+        mut intent: Intent,
     ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
         let mut keys = KeyList::default();
+        if let Intent::Squash { required: required @ 2.., .. } = &mut intent {
+            *required = names[..*required].iter().collect::<HashSet<_>>().len();
+        }
         let names = keys.add(names);
         let ticket = self.snapshots().ticket();
-        let need = if intent == Intent::Write && names.iter().any(|key| ticket.needs(key)) {
+        let need = if !intent.only_reads() && names.iter().any(|key| ticket.needs(key)) {
             Need::Whole
         } else {
             need
@@ -352,6 +391,7 @@ impl Coordinator {
         async move {
             let (shares, locked) = begun.await.unwrap_or(Err(OpError::MOVING))?;
             let Locked { versions: Versions { now, rows }, locks } = locked.await?;
+            keys.truncate(rows.len());
             Ok(Transaction {
                 now,
                 keys,

@@ -60,12 +60,18 @@ impl Keys {
             for used in &call.keys {
                 keys.names.push(used.key.clone());
                 keys.whole |= used.part != Part::Outline;
-                keys.is_blind &= used.access == Access::Overwrite;
                 keys.only_reads &= used.access == Access::Read;
             }
+            keys.is_blind &= is_blind(call);
             keys.is_slow |= call.is_slow;
         }
         keys
+    }
+
+    /// For a call that has its transaction to itself.
+    pub(super) fn of_single(call: &Call) -> Self {
+        let keys = Self::of([call]);
+        Self { whole: keys.whole && !call.is_expiry_only, ..keys }
     }
 
     /// These keys are needed, and nothing is known of what for.
@@ -74,7 +80,12 @@ impl Keys {
         (self.whole, self.is_blind, self.only_reads) = (true, false, false);
     }
 
-    fn need(&self, coordinator: &Coordinator) -> Need {
+    pub(super) fn intent(&self, coordinator: &Coordinator) -> Intent {
+        // A key is tracked under its lock, or a write in between would go unnoticed.
+        if self.only_reads && !coordinator.hub().is_caching() { Intent::Read } else { Intent::Write }
+    }
+
+    pub(super) fn need(&self, coordinator: &Coordinator) -> Need {
         match (self.is_blind, self.whole) {
             (true, _) if !coordinator.hub().needs_old_version() => Need::Nothing,
             (false, true) => Need::Whole,
@@ -90,9 +101,32 @@ impl Keys {
         let fetched = coordinator.lock(self.names, Need::Outline, Intent::Read).await;
         fetched.map(drop).map_err(|error| failure(error, self.only_reads))
     }
+
+    /// Fetches the keys of a command that waits for earlier ones. An error is its answer, because trying again
+    /// would add up the timeouts of a whole pipeline.
+    pub(super) async fn fetch_ahead(self, coordinator: &Coordinator) -> Result<(), Failure> {
+        match self.fetch(coordinator).await {
+            // An earlier command may have held the key.
+            Err(Failure::Op(OpError::Busy(_))) => Ok(()),
+            fetched => fetched,
+        }
+    }
 }
 
-fn failure(error: OpError, only_reads: bool) -> Failure {
+/// See [`Keys::is_blind`].
+pub(super) fn is_blind(call: &Call) -> bool {
+    call.keys.iter().all(|used| used.access == Access::Overwrite)
+}
+
+/// For a commit that later commands may have followed, so that it is too late to begin again.
+pub(super) fn commit_error(error: CommitError) -> OpError {
+    match error {
+        CommitError::Again => OpError::NotTaken,
+        CommitError::Failed(error) => error,
+    }
+}
+
+pub(super) fn failure(error: OpError, only_reads: bool) -> Failure {
     match error {
         OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Uncertain if only_reads => {
             OpError::ReadUnavailable.into()
@@ -116,9 +150,7 @@ impl<T> Executed<T> {
     pub async fn durable(self) -> Result<T, Failure> {
         match self.commit.await {
             Ok(()) => Ok(self.output),
-            // Later commands may have executed, so it is too late to begin again.
-            Err(CommitError::Again) => Err(OpError::NotTaken.into()),
-            Err(CommitError::Failed(error)) => Err(failure(error, self.only_reads)),
+            Err(error) => Err(failure(commit_error(error), self.only_reads)),
         }
     }
 }
@@ -187,9 +219,7 @@ pub async fn execute<T: Send + 'static>(
 impl<T: Send + 'static> Execution<T> {
     fn lock(&self) -> impl Future<Output = Result<Transaction, Failure>> + use<T> {
         let keys @ &Keys { only_reads, .. } = &self.program.keys;
-        // A key is tracked under its lock, or a write in between would go unnoticed.
-        let intent =
-            if only_reads && !self.coordinator.hub().is_caching() { Intent::Read } else { Intent::Write };
+        let intent = keys.intent(&self.coordinator);
         let locked = self.coordinator.lock(keys.names.clone(), keys.need(&self.coordinator), intent);
         locked.map(move |locked| locked.map_err(|error| failure(error, only_reads)))
     }
@@ -340,7 +370,7 @@ impl<T: Send + 'static> Execution<T> {
     }
 }
 
-fn commit(mut draft: Draft) -> Commit {
+pub(super) fn commit(mut draft: Draft) -> Commit {
     let changes = draft.take_changes();
     let Draft { transaction, notices, served, unblocked, .. } = draft;
     served.iter().for_each(|(claim, _)| claim.waiter().leave_lines());

@@ -11,7 +11,7 @@ use tercet_commands::{
     Access, Call, Change, CommandError, Entry, KeyUse, Limits, Notice, Part, Random, Reply, Slot, View,
 };
 use tercet_common::pages::{self, Interrupt};
-use tercet_common::{DataType, Databases, Key, Row, UnixMillis};
+use tercet_common::{DataType, Databases, Key, Row, UnixMillis, Value};
 use tercet_coordinator::hub::{Hub, Unblocked};
 use tercet_coordinator::waiters::Claim;
 use tercet_coordinator::{CommitError, Transaction};
@@ -32,6 +32,12 @@ pub struct Draft {
     cells: Vec<Cell>,
     /// The places of changed keys, in the order of their first changes.
     changed: SmallVec<[usize; 4]>,
+    /// Lets a call edit the collection that an earlier one has made, which saves copying its nodes.
+    pub(super) edits_in_place: bool,
+    /// Such a call has failed halfway. Nothing of the draft counts then.
+    is_spoiled: bool,
+    /// How many times a call has changed a key.
+    pub(super) change_count: usize,
     /// `None` if only the keys that calls name may be locked.
     pub(super) listed: Option<Listed>,
     /// Keys that calls wanted and that could not be locked without waiting. Calls go on as if these
@@ -81,6 +87,9 @@ impl Draft {
             random: Random::new(seed),
             limits,
             changed: SmallVec::new(),
+            edits_in_place: false,
+            is_spoiled: false,
+            change_count: 0,
             listed: None,
             missing: Vec::new(),
             refusal: None,
@@ -98,6 +107,14 @@ impl Draft {
     pub(super) fn into_transaction(mut self) -> Transaction {
         self.transaction.undo_swaps();
         self.transaction
+    }
+
+    /// Whether the calls so far have had all that they needed.
+    pub(super) fn counts(&self) -> bool {
+        self.missing.is_empty()
+            && self.interrupt.is_none()
+            && self.wanted_databases.is_empty()
+            && !self.is_spoiled
     }
 
     /// The time for all calls.
@@ -134,18 +151,29 @@ impl Draft {
 
     /// Runs a call whose first `spared` keys count as absent unless they are locked already.
     pub(super) fn run_sparing(&mut self, call: &mut Call, spared: usize) -> Result<Reply, CommandError> {
-        let places_in = |transaction: &Transaction| {
-            call.keys.iter().map(|used| transaction.place_of(&used.key)).collect()
-        };
-        let mut places: SmallVec<[Option<usize>; 4]> = places_in(&self.transaction);
+        let mut places = self.places_of(call);
         if places[spared..].contains(&None) {
             self.lock_if(self.may_extend, call.keys[spared..].iter().map(|used| &used.key))?;
-            places = places_in(&self.transaction);
+            places = self.places_of(call);
         }
+        self.run_at(call, &places)
+    }
+
+    /// The place of each of a call's keys, if it is locked.
+    pub(super) fn places_of(&self, call: &Call) -> SmallVec<[Option<usize>; 4]> {
+        call.keys.iter().map(|used| self.transaction.place_of(&used.key)).collect()
+    }
+
+    /// Runs a call with its [places](Self::places_of). Keys without one count as absent.
+    pub(super) fn run_at(
+        &mut self,
+        call: &mut Call,
+        places: &[Option<usize>],
+    ) -> Result<Reply, CommandError> {
         let mut others = HashMap::new();
         let (reply, changes) = loop {
             let turn = if call.is_slow { self.wait(look::SLOW.acquire()) } else { None };
-            match self.with_pages(|draft| draft.attempt(call, &places, &others)) {
+            match self.with_pages(|draft| draft.attempt(call, places, &others)) {
                 Err(CommandError::Undeclared(found)) => {
                     drop(turn);
                     self.lock_if(self.may_extend, &found)?;
@@ -156,7 +184,7 @@ impl Draft {
                 ran => break ran?,
             }
         };
-        for (at, change) in places.into_iter().zip(changes) {
+        for (at, change) in places.iter().copied().zip(changes) {
             let Some(at) = at else { continue };
             let existed = self.cells[at]
                 .entry
@@ -168,6 +196,7 @@ impl Draft {
                 Change::Delete => Some(None),
                 Change::Write(entry) => Some(Some(entry)),
             };
+            self.change_count += 1;
             self.cells[at].alerts_watchers |= !call.is_unwatched || !existed;
             if !std::mem::replace(&mut self.cells[at].is_changed, true) {
                 self.changed.push(at);
@@ -190,11 +219,37 @@ impl Draft {
                 None => Slot::whole(used.key.clone(), None),
             });
         }
+        let lent = self.lend(call, places);
         let view = View::new(&mut slots, now, &mut self.random, self.limits);
         let mut view = view.with_others(others).with_server(self.transaction.hub());
-        let reply = call.run(&mut view)?;
-        self.notices.extend(view.into_notices());
-        Ok((reply, slots.into_iter().map(|slot| slot.into_change(now)).collect()))
+        let reply = call.run(&mut view);
+        if lent.is_none()
+            && let Err(error) = reply
+        {
+            return Err(error);
+        }
+        let (returned, notices) = (lent.and_then(|_| view.entry(0).cloned()), view.into_notices());
+        let changes: SmallVec<_> = slots.into_iter().map(|slot| slot.into_change(now)).collect();
+        match (lent, &changes[..]) {
+            (Some(at), [Change::Keep]) => (self.cells[at].entry, self.is_spoiled) = (Some(returned), false),
+            (Some(_), _) => self.is_spoiled = reply.is_err(),
+            (None, _) => {}
+        }
+        let reply = reply?;
+        self.notices.extend(notices);
+        Ok((reply, changes))
+    }
+
+    /// Leaves the call's slot as the only owner of its collection, if it may be edited in place. Returns the
+    /// key's place then. The draft is spoiled until the collection comes back.
+    fn lend(&mut self, call: &Call, places: &[Option<usize>]) -> Option<usize> {
+        let (&[Some(at)], true) = (places, self.edits_in_place && !self.is_spoiled) else { return None };
+        if call.keys[0].access != Access::Update || matches!(self.changed_value(at)?, Value::String(_)) {
+            return None;
+        }
+        // The key still exists meanwhile.
+        (self.cells[at].entry, self.is_spoiled) = (Some(Some(Entry::string("", None))), true);
+        Some(at)
     }
 
     /// Runs work that looks into values. It must not lock keys, because an interruption would unwind
@@ -347,6 +402,12 @@ impl Draft {
     pub fn changed(&self) -> impl ExactSizeIterator<Item = (&Key, Option<DataType>)> {
         let data_type = |at: usize| Some(self.cells[at].entry.as_ref()?.as_ref()?.value.data_type());
         self.changed.iter().map(move |at| (&self.transaction.keys()[*at], data_type(*at)))
+    }
+
+    /// The value that calls have given the key at this place.
+    pub(super) fn changed_value(&self, at: usize) -> Option<&Value> {
+        let Cell { entry: Some(Some(entry)), is_changed: true, .. } = &self.cells[at] else { return None };
+        Some(&entry.value)
     }
 
     pub fn is_changed(&self, key: &Key) -> bool {

@@ -5,6 +5,8 @@
 //! one key that is overwritten   function ─▶ put ─▶ reply
 //! anything else                 a transaction ([`atomic`])
 //! ```
+//!
+//! The commands of a pipeline share their reads and transactions: [`Sequence::gather`].
 
 pub mod atomic;
 pub mod batch;
@@ -18,6 +20,7 @@ pub mod reaper;
 mod receipts;
 pub mod rows;
 mod sequence;
+mod squash;
 #[cfg(test)]
 mod tests;
 pub mod watch;
@@ -36,6 +39,7 @@ use self::look::SingleRead;
 pub use self::look::aside;
 pub use self::pending::{Failure, Pending};
 pub use self::sequence::Sequence;
+pub use self::squash::{SizeLimits, Ticket};
 
 /// Keys that one command or transaction may name. All of them are in memory while it runs.
 pub const KEYS_MAX: usize = 1 << 20;
@@ -69,8 +73,8 @@ pub fn limits(coordinator: &Coordinator) -> Limits {
     }
 }
 
-/// Starts a call that reads at most one key.
-fn read(coordinator: &Coordinator, call: Call) -> Pending {
+/// Starts a call that reads at most one key. It holds `lone_reads` until it has its row.
+fn read(coordinator: &Coordinator, call: Call, lone_reads: &Arc<()>) -> Pending {
     let Some(used) = call.keys.first() else {
         return atomic::start(look::answer(coordinator.clone(), call, Rows::new()));
     };
@@ -78,6 +82,7 @@ fn read(coordinator: &Coordinator, call: Call) -> Pending {
     Pending::Read(Box::new(SingleRead {
         found: look_up(coordinator, used),
         call,
+        _lone_reads: lone_reads.clone(),
         coordinator: coordinator.clone(),
     }))
 }

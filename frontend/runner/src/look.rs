@@ -44,22 +44,19 @@ pub struct SingleRead {
     pub(super) found: Answer<Option<Found>>,
     pub(super) call: Call,
     pub(super) coordinator: Coordinator,
+    pub(super) _lone_reads: Arc<()>,
 }
 
-impl SingleRead {
-    /// Goes on with the row that was found.
-    pub(super) fn proceed(mut self, row: Option<Arc<Row>>) -> Result<Pending, CommandError> {
-        let rows = [row];
-        if self.call.is_slow || missing_bytes(&self.call, &rows).is_some() {
-            return Ok(Pending::later(answer(self.coordinator, self.call, rows.into())));
-        }
-        match pages::inline(|| run(&self.coordinator, &mut self.call, &rows, None)) {
-            Ok(Err(CommandError::Undeclared(missing))) => {
-                Ok(with_more_keys(self.coordinator, self.call, missing))
-            }
-            Ok(reply) => reply.map(Pending::Ready),
-            Err(_) => Ok(atomic::start(on_thread(self.coordinator, self.call, rows.into(), None))),
-        }
+/// Goes on with the row that was found for a call's only key.
+pub(super) fn proceed(coordinator: &Coordinator, mut call: Call, row: Option<Arc<Row>>) -> Pending {
+    let rows = [row];
+    if call.is_slow || missing_bytes(&call, &rows).is_some() {
+        return Pending::later(answer(coordinator.clone(), call, rows.into()));
+    }
+    match pages::inline(|| run(coordinator, &mut call, &rows, None)) {
+        Ok(Err(CommandError::Undeclared(missing))) => with_more_keys(coordinator.clone(), call, missing),
+        Ok(reply) => reply.map_err(Failure::from).into(),
+        Err(_) => atomic::start(on_thread(coordinator.clone(), call, rows.into(), None)),
     }
 }
 

@@ -8,7 +8,8 @@ use futures_util::future::BoxFuture;
 use tercet_commands::{CommandError, Reply};
 use tercet_coordinator::{Answer, OpError};
 
-use super::{SingleRead, WrittenReply};
+use super::squash::Ticket;
+use super::{SingleRead, WrittenReply, look};
 
 /// A command that has been parsed and started.
 pub enum Pending {
@@ -16,17 +17,28 @@ pub enum Pending {
     Read(Box<SingleRead>),
     /// A write of one key, with the reply that its function gave.
     Written(Answer<WrittenReply>),
+    /// From [`super::Sequence::gather`]. Only a read can be direct.
+    Gathered {
+        ticket: Ticket,
+        is_direct: bool,
+    },
     Later(BoxFuture<'static, Result<Reply, Failure>>),
 }
 
 impl Pending {
     /// Whether it has gone straight to its key's replicas, so that later commands can overtake it.
     pub fn is_direct(&self) -> bool {
-        matches!(self, Self::Read(_) | Self::Written(_))
+        matches!(self, Self::Read(_) | Self::Written(_) | Self::Gathered { is_direct: true, .. })
     }
 
     pub fn later(future: impl Future<Output = Result<Reply, Failure>> + Send + 'static) -> Self {
         Self::Later(Box::pin(future))
+    }
+}
+
+impl From<Result<Reply, Failure>> for Pending {
+    fn from(answer: Result<Reply, Failure>) -> Self {
+        answer.map_or_else(|failure| Self::later(std::future::ready(Err(failure))), Self::Ready)
     }
 }
 
@@ -41,10 +53,14 @@ impl Future for Pending {
                 Self::Ready(reply) => return Poll::Ready(Ok(std::mem::replace(reply, Reply::Null))),
                 Self::Written(answer) => return Pin::new(answer).poll(cx).map(|written| Ok(written?.1?)),
                 Self::Later(future) => return future.as_mut().poll(cx),
+                Self::Gathered { ticket, .. } => {
+                    *this = ready!(ticket.poll(cx))?;
+                    continue;
+                }
                 Self::Read(read) => ready!(Pin::new(&mut read.found).poll(cx))?,
             };
             if let Self::Read(read) = std::mem::replace(this, Self::Ready(Reply::Null)) {
-                *this = read.proceed(found.map(|found| found.row))?;
+                *this = look::proceed(&read.coordinator, read.call, found.map(|found| found.row));
             }
         }
     }

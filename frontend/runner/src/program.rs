@@ -28,8 +28,7 @@ type Run<T> = Box<dyn FnMut(&Arc<Scope>) -> Result<T, Halt> + Send>;
 
 impl From<Call> for Program<Result<Reply, CommandError>> {
     fn from(mut call: Call) -> Self {
-        let mut keys = Keys::of([&call]);
-        keys.whole &= !call.is_expiry_only;
+        let keys = Keys::of_single(&call);
         Self { keys, run: Box::new(move |scope| Ok(scope.draft().run(&mut call))) }
     }
 }

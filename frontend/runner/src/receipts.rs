@@ -66,8 +66,8 @@ impl Draft {
 
     /// Call it after [`Self::find_receipt`] and the command.
     pub fn record(&mut self, id: &CommandId, reply: &Reply) -> Result<(), CommandError> {
-        if !self.missing.is_empty() || self.interrupt.is_some() || !self.wanted_databases.is_empty() {
-            // This run does not count, so its reply must not be remembered.
+        if !self.counts() {
+            // Its reply must not be remembered.
             return Ok(());
         }
         let has_effect = self.changed().len() > 0

@@ -4,20 +4,22 @@
 //! has to wait, its keys are fetched, so a pipeline's misses overlap.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
+use tercet_coordinator::Coordinator;
 use tercet_coordinator::receipts::CommandId;
-use tercet_coordinator::{Coordinator, OpError};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::atomic::{self, Executed, Keys};
 use super::program::Program;
 use super::receipts::Output;
+use super::squash::transactions::Squash;
+use super::squash::{Group, Kind, SizeLimits, reads};
 use super::{Failure, Pending, check_key_count};
 
 /// Other clients have their turn after a waiting command that took this long to execute.
@@ -32,14 +34,43 @@ pub struct Sequence {
     unanswered: Arc<()>,
     /// Of the command that is being started, if it needs a receipt.
     pub id: Option<CommandId>,
-    written_bytes: Arc<AtomicUsize>,
+    /// Shared with each direct read that is not part of a group's, until it has its row.
+    lone_reads: Arc<()>,
+    /// They follow all started commands, and start before any other does.
+    gathered: Option<Box<Group>>,
+    cost: Arc<Cost>,
+}
+
+/// What a client's commands have cost beyond their arguments.
+#[derive(Default)]
+pub(super) struct Cost {
+    written_bytes: AtomicUsize,
+    squashed_micros: AtomicU64,
+}
+
+impl Cost {
+    fn wrote(&self, bytes: usize) {
+        self.written_bytes.fetch_max(bytes, Relaxed);
+    }
+
+    pub(super) fn shared_by(&self, commands: usize, bytes: usize, computed: Duration) {
+        self.wrote(bytes / commands);
+        self.squashed_micros.store(computed.as_micros() as u64 / commands as u64, Relaxed);
+    }
+}
+
+/// The way that a call takes.
+enum Way {
+    DirectRead,
+    DirectWrite,
+    Transaction,
 }
 
 /// Executes the program of one command.
 pub struct Executor {
-    coordinator: Coordinator,
-    id: Option<CommandId>,
-    written_bytes: Arc<AtomicUsize>,
+    pub(super) coordinator: Coordinator,
+    pub(super) id: Option<CommandId>,
+    pub(super) cost: Arc<Cost>,
 }
 
 impl Executor {
@@ -48,25 +79,25 @@ impl Executor {
         self,
         program: Program<T>,
     ) -> impl Future<Output = Result<Executed<T>, Failure>> {
-        let Self { coordinator, id, written_bytes } = self;
+        let Self { coordinator, id, cost } = self;
         let program = if let Some(id) = id { program.with_receipt(id) } else { program };
-        atomic::execute(coordinator, program)
-            .inspect_ok(move |executed| _ = written_bytes.fetch_max(executed.written_bytes(), Relaxed))
+        atomic::execute(coordinator, program).inspect_ok(move |executed| cost.wrote(executed.written_bytes()))
     }
 }
 
 impl Sequence {
     /// About the most bytes that a command has written as a transaction since the last call.
     pub fn take_written_bytes(&self) -> usize {
-        self.written_bytes.swap(0, Relaxed)
+        self.cost.written_bytes.swap(0, Relaxed)
+    }
+
+    /// How long each command of the last shared transaction has computed, on average.
+    pub fn squashed_time(&self) -> Duration {
+        Duration::from_micros(self.cost.squashed_micros.load(Relaxed))
     }
 
     pub fn executor(&mut self, coordinator: &Coordinator) -> Executor {
-        Executor {
-            coordinator: coordinator.clone(),
-            id: self.id.take(),
-            written_bytes: self.written_bytes.clone(),
-        }
+        Executor { coordinator: coordinator.clone(), id: self.id.take(), cost: self.cost.clone() }
     }
 
     /// Starts a call. It keeps its place whether or not anybody polls the reply.
@@ -75,23 +106,11 @@ impl Sequence {
     /// ([`Pending::is_direct`]), unless it would overtake a transaction or needs a receipt.
     pub fn start(&mut self, coordinator: &Coordinator, call: Call) -> Result<Pending, CommandError> {
         check_key_count(call.keys.len())?;
-        let is_alone = Arc::strong_count(&self.unanswered) == 1;
-        match &call.keys[..] {
-            _ if self.id.as_ref().is_some_and(|id| id.key().is_some()) => {}
-            [] if is_alone => return Ok(super::read(coordinator, call)),
-            [used]
-                if used.access == Access::Overwrite && is_alone && !coordinator.waiters().has(&used.key) =>
-            {
-                return Ok(super::overwrite(coordinator, call));
-            }
-            // Only a direct read can fetch a part of a large value.
-            [used]
-                if used.access == Access::Read
-                    && (is_alone || matches!(used.part, Part::Slice { .. }) && !self.must_wait()) =>
-            {
-                return Ok(super::read(coordinator, call));
-            }
-            _ => {}
+        self.start_gathered();
+        match self.way_of(coordinator, &call) {
+            Way::DirectRead => return Ok(super::read(coordinator, call, &self.lone_reads)),
+            Way::DirectWrite => return Ok(super::overwrite(coordinator, call)),
+            Way::Transaction => {}
         }
         let program = Program::from(call);
         let keys = self.must_wait().then(|| program.keys.clone());
@@ -103,8 +122,81 @@ impl Sequence {
         ))
     }
 
+    fn way_of(&mut self, coordinator: &Coordinator, call: &Call) -> Way {
+        let is_alone = Arc::strong_count(&self.unanswered) == 1
+            && self.gathered.as_ref().is_none_or(|group| group.kind == Kind::DirectReads);
+        match &call.keys[..] {
+            _ if self.id.as_ref().is_some_and(|id| id.key().is_some()) => Way::Transaction,
+            [] if is_alone => Way::DirectRead,
+            [used]
+                if used.access == Access::Overwrite && is_alone && !coordinator.waiters().has(&used.key) =>
+            {
+                Way::DirectWrite
+            }
+            // Only a direct read can fetch a part of a large value.
+            [used]
+                if used.access == Access::Read
+                    && (is_alone || matches!(used.part, Part::Slice { .. }) && !self.must_wait()) =>
+            {
+                Way::DirectRead
+            }
+            _ => Way::Transaction,
+        }
+    }
+
+    /// Like [`Self::start`], but the call may be kept to run together with the next ones. It must name all its
+    /// keys, and have few `bytes` of arguments.
+    ///
+    /// The caller must call [`Self::start_gathered`] before it waits for anything, and await the replies in order.
+    pub fn gather(
+        &mut self,
+        coordinator: &Coordinator,
+        call: Call,
+        bytes: usize,
+        limits: SizeLimits,
+    ) -> Result<Pending, CommandError> {
+        let Some(first) = call.keys.first() else { return self.start(coordinator, call) };
+        // Another database may be held by a flush.
+        let is_plain = !call.is_slow
+            && call.keys.iter().all(|used| used.key.database() == first.key.database())
+            && !matches!(self.id, Some(CommandId::Request { .. }));
+        let kind = match self.way_of(coordinator, &call) {
+            Way::DirectRead if is_plain && Arc::strong_count(&self.lone_reads) == 1 => Kind::DirectReads,
+            Way::Transaction if is_plain => Kind::Transactions,
+            _ => return self.start(coordinator, call),
+        };
+        if self.gathered.as_ref().is_some_and(|group| !group.takes(kind, coordinator, bytes)) {
+            self.start_gathered();
+        }
+        let group =
+            self.gathered.get_or_insert_with(|| Box::new(Group::new(kind, coordinator.clone(), limits)));
+        Ok(group.add(call, self.id.take(), bytes))
+    }
+
+    pub fn has_gathered(&self) -> bool {
+        self.gathered.is_some()
+    }
+
+    /// Starts the calls that [`Self::gather`] has kept.
+    pub fn start_gathered(&mut self) {
+        let Some(group) = self.gathered.take() else { return };
+        if group.kind == Kind::DirectReads {
+            return reads::start(*group, &self.lone_reads);
+        }
+        let squash = Squash::new(*group, self.unanswered.clone(), self.cost.clone());
+        let mut execute = Box::pin(squash.execute(self.last.take()));
+        if tokio::task::unconstrained(&mut execute).now_or_never().is_none() {
+            let (is_executing, last) = oneshot::channel();
+            self.last = Some(last);
+            tokio::spawn(execute.map(|()| drop(is_executing)));
+        }
+    }
+
     /// Whether an earlier command has yet to execute.
     pub fn must_wait(&mut self) -> bool {
+        if self.gathered.as_ref().is_some_and(|group| group.kind == Kind::Transactions) {
+            self.start_gathered();
+        }
         self.last.take_if(|last| last.try_recv() != Err(oneshot::error::TryRecvError::Empty));
         self.last.is_some()
     }
@@ -137,13 +229,9 @@ impl Sequence {
             if let Some(mut before) = before
                 && before.try_recv() == Err(oneshot::error::TryRecvError::Empty)
             {
-                let fetched = keys.unwrap_or_default().fetch(&coordinator).await;
+                let fetched = keys.unwrap_or_default().fetch_ahead(&coordinator).await;
                 let _ = before.await;
-                // Trying again would add up the timeouts of a whole pipeline. But a busy key may have been
-                // held by the earlier command.
-                if !matches!(fetched, Err(Failure::Op(OpError::Busy(_)))) {
-                    fetched?;
-                }
+                fetched?;
             }
             let began_at = Instant::now();
             let executed = execute.await;

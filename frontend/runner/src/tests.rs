@@ -282,3 +282,29 @@ async fn the_expiry_of_a_large_value_changes_without_its_bytes() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_squashed_call_that_stops_halfway_leaves_no_trace() {
+    type End = fn() -> Result<(), CommandError>;
+    let push = |end: End| {
+        Call::update(key("l"), move |view| {
+            let list = view.list_mut(0)?;
+            list.insert(0, "item".into());
+            end().map(|()| Reply::length(list.len()))
+        })
+    };
+    let (succeed, fail): (End, End) = (|| Ok(()), || Err(CommandError::WRONG_TYPE));
+    let take_long: End = || {
+        tercet_common::pages::spend(usize::MAX);
+        Ok(())
+    };
+    let ((_, coordinator), mut sequence) = (engine(), Sequence::default());
+    let limits = SizeLimits { string_bytes_max: 999, collection_bytes_max: 999, collection_len_max: 999 };
+    let replies = [succeed, succeed, fail, succeed, succeed, take_long, succeed]
+        .map(|end| sequence.gather(&coordinator, push(end), 0, limits).unwrap());
+    sequence.start_gathered();
+    for (reply, len) in replies.into_iter().zip([Some(1), Some(2), None, Some(3), Some(4), Some(5), Some(6)])
+    {
+        assert_eq!(reply.await.ok(), len.map(Reply::Integer));
+    }
+}

@@ -17,14 +17,14 @@ use tercet_coordinator::memory_budget::BudgetQueue;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_links::trace;
-use tercet_runner::{Failure, Pending};
+use tercet_runner::{Failure, Pending, SizeLimits};
 
 use self::stages::{Admitted, Attempt, Stop};
 use super::access::guard;
 use super::admission::{Turn, Turns};
 use super::blocked::Blocked;
 use super::budget::Reserved;
-use super::command::table::Entry;
+use super::command::table::{Entry, Overlap};
 use super::command::{Handler, SessionContext};
 use super::failover::HOLD;
 use super::freshness::Confirmation;
@@ -208,7 +208,7 @@ impl Dispatcher {
             Ok(admitted) => {
                 hooks.before_run(&self.session, entry, &command.words);
                 self.session.sequence.id = hooks.id(&self.session, entry);
-                self.launch(entry, command.words, admitted, now);
+                self.launch(entry, command, admitted, now);
             }
             Err(Stop::Wait) => return Some(command),
             Err(Stop::Queue) => self.queue(entry, command.words, now),
@@ -263,8 +263,9 @@ impl Dispatcher {
         self.memory_queue.leave();
     }
 
-    /// Call it when the gateway has started all the commands that it can for the moment.
+    /// Call it when the gateway has started all the commands that it can for the moment, and before it waits.
     pub fn pause(&mut self) {
+        self.session.sequence.start_gathered();
         self.turns.pause();
     }
 
@@ -285,7 +286,7 @@ impl Dispatcher {
     fn launch(
         &mut self,
         entry: &'static Entry,
-        mut words: Vec<Bytes>,
+        Command { mut words, behind, .. }: Command,
         Admitted { turn, footprint, weight, reservation, stay }: Admitted,
         now: Instant,
     ) {
@@ -324,6 +325,11 @@ impl Dispatcher {
             .config
             .trace_sample
             .and_then(|share| trace::Command::sample(share, entry.name, None));
+        let has_company = behind > 0 || self.session.sequence.has_gathered();
+        let may_gather = has_company && is_squashable(entry) && self.turns.is_cheap() && traced.is_none();
+        if !may_gather {
+            self.session.sequence.start_gathered();
+        }
         let _entered = traced.as_ref().map(trace::Command::enter);
         let mut restart = None;
         let mut answer = match entry.spec.run {
@@ -336,7 +342,12 @@ impl Dispatcher {
                     (disposition, restart) = (Disposition::Waited, again);
                     return Ok(pending);
                 }
-                self.session.sequence.start(coordinator, call)
+                match may_gather {
+                    true => {
+                        self.session.sequence.gather(coordinator, call, weight, size_limits(&self.gateway))
+                    }
+                    false => self.session.sequence.start(coordinator, call),
+                }
             }),
             Some(Handler::Data(run)) => run(coordinator, args),
             Some(Handler::Session(run)) => {
@@ -368,7 +379,12 @@ impl Dispatcher {
             _turn: turn,
         });
         if uses_data(entry) {
-            self.turns.computed(now.elapsed());
+            let sequence = &self.session.sequence;
+            self.turns.computed(if sequence.has_gathered() {
+                sequence.squashed_time()
+            } else {
+                now.elapsed()
+            });
         }
     }
 
@@ -467,6 +483,19 @@ impl Dispatcher {
                 gateway.slowlog.push(took, words, self.session.client.peer.remote.clone(), name.clone());
             }
         }
+    }
+}
+
+/// Whether the command is a call that names all its keys and never blocks.
+fn is_squashable(entry: &Entry) -> bool {
+    entry.is_data() && matches!(entry.overlap, Overlap::OneKey | Overlap::Independent)
+}
+
+fn size_limits(Gateway { config, .. }: &Gateway) -> SizeLimits {
+    SizeLimits {
+        string_bytes_max: config.value_bytes_max,
+        collection_bytes_max: config.collection_bytes_max,
+        collection_len_max: config.collection_len_max,
     }
 }
 

@@ -60,7 +60,7 @@ impl Footprint {
     pub fn started(self, pending: Option<&Pending>) -> Self {
         let is_read = match pending {
             _ if self == Self::Barrier => return self,
-            Some(pending) if pending.is_direct() => matches!(pending, Pending::Read(_)),
+            Some(pending) if pending.is_direct() => !matches!(pending, Pending::Written(_)),
             _ => return Self::Ordered,
         };
         let key = match self {

@@ -52,7 +52,7 @@ impl Running {
             Ok(versions) => self.run(versions),
             Err(error) => self.finish(Err(error)),
         });
-        mailbox.send(event(Lock { id, keys, need, granted }));
+        mailbox.send(event(Lock { id, keys, optional: None, need, granted }));
     }
 
     fn run(mut self, Versions { now, rows }: Versions) {

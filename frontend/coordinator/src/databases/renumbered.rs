@@ -118,6 +118,10 @@ impl Renumbered {
         self.stored.values.remembers_absence(&self.numbering.get().stored_key(key.clone()))
     }
 
+    pub fn are_in_memory(&self, keys: Vec<Key>) -> Vec<bool> {
+        self.stored.operations.are_in_memory(&stored_keys(&self.numbering.get(), keys))
+    }
+
     pub(crate) fn begin(
         &self,
         keys: Vec<Key>,

@@ -61,7 +61,12 @@ impl Locks for Held {
 }
 
 impl MemoryEngine {
-    pub(super) async fn lock(self: Arc<Self>, keys: Vec<Key>, need: Need) -> Result<Locked, OpError> {
+    pub(super) async fn lock(
+        self: Arc<Self>,
+        mut keys: Vec<Key>,
+        optional: Vec<Key>,
+        need: Need,
+    ) -> Result<Locked, OpError> {
         let mut locks = Vec::with_capacity(keys.len());
         for key in keys.iter().collect::<std::collections::BTreeSet<_>>() {
             locks.push(self.clone().lock_key(key.clone()).await?);
@@ -69,7 +74,15 @@ impl MemoryEngine {
         if let Some(failure) = self.failure.lock().clone() {
             return Err(failure);
         }
-        let (now, state) = (self.now(), self.state.lock());
+        let (now, mut state) = (self.now(), self.state.lock());
+        for key in optional {
+            if state.locked.contains_key(&key) {
+                break;
+            }
+            state.locked.insert(key.clone(), VecDeque::new());
+            locks.push(KeyLock { engine: self.clone(), key: key.clone() });
+            keys.push(key);
+        }
         let row = |key| state.live(key, now).filter(|_| need != Need::Nothing).cloned().map(Arc::new);
         let rows = keys.iter().map(row).collect();
         let flushes = state.flushes;

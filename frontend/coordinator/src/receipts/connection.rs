@@ -111,17 +111,25 @@ impl ReceiptLog {
         Receipt { generation: self.origin.generation, position, ..Receipt::default() }
     }
 
-    pub(super) fn remember(&self, position: u64, reply: &Reply) {
-        let reply = format::encode(reply, REMEMBERED_BYTES_MAX);
-        let remembered = &mut self.state.lock().remembered;
-        remembered.pop_back_if(|earlier_run| earlier_run.position == position);
-        remembered.extend(reply.map(|reply| Receipt { reply, ..self.receipt(position) }));
+    /// `None` for a command without effect whose reply is too large to keep.
+    pub(super) fn receipt_of(&self, position: u64, reply: &Reply, has_effect: bool) -> Option<Receipt> {
+        let reply = match has_effect {
+            true => format::encode(reply, REPLY_BYTES_MAX).unwrap_or_default(),
+            false => format::encode(reply, REMEMBERED_BYTES_MAX)?,
+        };
+        Some(Receipt { reply, ..self.receipt(position) })
     }
 
-    /// The call that adds a receipt after the remembered ones, and drops those that are confirmed.
-    pub(super) fn record(self: &Arc<Self>, position: u64, reply: &Reply) -> Call {
-        let reply = format::encode(reply, REPLY_BYTES_MAX).unwrap_or_default();
-        let (log, receipt) = (self.clone(), Receipt { reply, ..self.receipt(position) });
+    pub(super) fn remember(&self, position: u64, reply: &Reply) {
+        let receipt = self.receipt_of(position, reply, false);
+        let remembered = &mut self.state.lock().remembered;
+        remembered.pop_back_if(|earlier_run| earlier_run.position == position);
+        remembered.extend(receipt);
+    }
+
+    /// The call that adds receipts after the remembered ones, and drops those that are confirmed.
+    pub(super) fn record(self: &Arc<Self>, receipts: Vec<Receipt>) -> Call {
+        let (log, position) = (self.clone(), receipts.first().map_or(0, |first| first.position));
         change_list(&self.key, move |view| {
             let stored = last_receipt(view.entry(0))?.map_or(0, |last| last.position);
             // The list may have to wait for pages, so the lock is not held meanwhile.
@@ -137,7 +145,7 @@ impl ReceiptLog {
             {
                 list.remove(0);
             }
-            remembered.iter().chain([&receipt]).try_for_each(|receipt| append(view, receipt))?;
+            remembered.iter().chain(&receipts).try_for_each(|receipt| append(view, receipt))?;
             Ok(Reply::OK)
         })
     }

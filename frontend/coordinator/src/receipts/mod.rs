@@ -7,6 +7,7 @@
 mod connection;
 mod format;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -63,7 +64,7 @@ impl CommandId {
     pub fn record(&self, reply: &Reply, has_effect: bool) -> Option<Call> {
         match self {
             Self::Relayed { log, position, may_write: true } if has_effect => {
-                Some(log.record(*position, reply))
+                Some(log.record(Vec::from_iter(log.receipt_of(*position, reply, true))))
             }
             Self::Relayed { log, position, .. } => {
                 log.remember(*position, reply);
@@ -74,6 +75,39 @@ impl CommandId {
                 let receipt = Receipt { fingerprint: fingerprint.clone(), reply, ..Receipt::default() };
                 Some(change_list(key, move |view| append(view, &receipt).map(|()| Reply::OK)))
             }
+        }
+    }
+}
+
+/// One of several relayed commands that have run in one transaction.
+pub struct Finished<'a> {
+    pub id: &'a CommandId,
+    pub reply: Cow<'a, Reply>,
+    pub has_effect: bool,
+}
+
+impl Finished<'_> {
+    /// The call that stores the receipts up to the last command with an effect, just as if each had run alone.
+    /// Also returns the commands after that one, which are to be remembered if the transaction commits.
+    pub fn record_all(all: &[Self]) -> (Option<Call>, &[Self]) {
+        let Some(last) = all.iter().rposition(|one| one.has_effect && one.id.key().is_some()) else {
+            return (None, all);
+        };
+        let (log, _) = all[last].place();
+        let receipt = |one: &Self| log.receipt_of(one.place().1, &one.reply, one.has_effect);
+        (Some(log.record(all[..=last].iter().filter_map(receipt).collect())), &all[last + 1..])
+    }
+
+    /// Keeps the reply, to be stored with the connection's next receipt.
+    pub fn remember(&self) {
+        let (log, position) = self.place();
+        log.remember(position, &self.reply);
+    }
+
+    fn place(&self) -> (&Arc<ReceiptLog>, u64) {
+        match self.id {
+            CommandId::Relayed { log, position, .. } => (log, *position),
+            CommandId::Request { .. } => unreachable!("an HTTP request with a receipt runs alone"),
         }
     }
 }

@@ -3,6 +3,7 @@
 mod closing;
 mod counts;
 mod exits;
+mod optional;
 mod slices;
 mod tap;
 
@@ -209,8 +210,13 @@ impl Tenures {
             };
             events.lock().push(Event::Commit { id, changes, keeps_order: false, done: Box::new(done) });
         });
-        let lock =
-            Lock { id, keys: names.iter().map(|name| key(name)).collect(), need: Need::Whole, granted };
+        let lock = Lock {
+            id,
+            keys: names.iter().map(|name| key(name)).collect(),
+            optional: None,
+            need: Need::Whole,
+            granted,
+        };
         self.frontends[nth].1.lock().push(Event::Begin(lock));
         answer
     }
@@ -253,7 +259,8 @@ fn only_the_active_frontend_can_prove_that_its_listings_are_complete() {
     assert!(is_proven(&mut all, 0));
     for nth in 0..2 {
         let keys = vec![names::probe(Names::UNSHARDED.partition(), nth)];
-        let lock = Lock { id: 100 + nth as u64, keys, need: Need::Whole, granted: Box::new(drop) };
+        let lock =
+            Lock { id: 100 + nth as u64, keys, optional: None, need: Need::Whole, granted: Box::new(drop) };
         all.frontends[0].1.lock().push(Event::Begin(lock));
         all.run(0);
         assert!(is_proven(&mut all, 0), "a probe waits for no lock");
@@ -430,6 +437,7 @@ fn a_pause_holds_back_only_database_0() {
         all.frontends[0].1.lock().extend(before.into_iter().chain([event(Lock {
             id,
             keys,
+            optional: None,
             need: Need::Whole,
             granted,
         })]));
@@ -519,6 +527,7 @@ fn time_stands_still_for_a_transaction_that_asks_for_more_keys() {
             all.frontends[0].1.lock().push(event(Lock {
                 id: 99,
                 keys: vec![key(name)],
+                optional: None,
                 need: Need::Whole,
                 granted,
             }));

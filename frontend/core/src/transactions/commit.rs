@@ -68,6 +68,8 @@ pub(super) struct Commit {
     rest: VecDeque<KeyChange>,
     /// Its only change is put straight to its key, and not logged.
     is_direct: bool,
+    /// See [`super::Lock::optional`].
+    is_squashed: bool,
     staged: Vec<Staged>,
     /// The changes for the archive.
     tapped: Vec<(Key, Redo)>,
@@ -81,6 +83,13 @@ pub(super) struct Commit {
     /// The last put that succeeded, and the first error.
     written: Option<Written>,
     error: Option<CommitError>,
+}
+
+impl Commit {
+    /// Call it before anything that the commit would have to wait for.
+    fn check_may_wait(&self) -> Result<(), CommitError> {
+        if self.is_squashed { Err(CommitError::Again) } else { Ok(()) }
+    }
 }
 
 /// A change that is checked and encoded.
@@ -128,6 +137,7 @@ impl Transactions {
             rest: changes.into(),
             tapped,
             is_direct,
+            is_squashed: transaction.optional.is_some(),
             parts: Vec::new(),
             records: Vec::with_capacity(256),
             overflow_rows: Vec::new(),
@@ -165,7 +175,10 @@ impl Transactions {
                 break;
             }
             let Some(change) = commit.rest.pop_front() else { break };
-            commit.error = self.stage(cores, id, &mut commit, change).err().map(Into::into);
+            commit.error = self.stage(cores, id, &mut commit, change).err();
+        }
+        if commit.error.is_none() && !commit.rest.is_empty() {
+            commit.error = commit.check_may_wait().err();
         }
         if commit.puts > 0 || commit.error.is_none() && !commit.rest.is_empty() {
             if commit.puts == 0 {
@@ -194,7 +207,7 @@ impl Transactions {
         id: TransactionId,
         commit: &mut Commit,
         change: KeyChange,
-    ) -> Result<(), OpError> {
+    ) -> Result<(), CommitError> {
         let KeyChange { key, content, edits, .. } = change;
         let edits = edits.filter(|edits| edits.len() <= EDITS_BYTES_MAX);
         let at =
@@ -215,6 +228,7 @@ impl Transactions {
         })?;
         let (content, len, expires_at) = (&row.content, row.content.data_len(), row.content.expires_at());
         if commit.is_direct {
+            commit.check_may_wait()?;
             Branch::DirectCommit.reached();
             assert_eq!(entry.logged, Logged::No, "a replay would overwrite a direct put");
             entry.version = Version::Unfenced;
@@ -236,6 +250,7 @@ impl Transactions {
         let mut redo = match edits.filter(|_| !has_bytes || len > whole_max || content.is_paged()) {
             Some(edits) => {
                 if !is_sealed {
+                    commit.check_may_wait()?;
                     Branch::BaseSealed.reached();
                     let (ballot, is_open) = base.ok_or(OpError::NotTaken)?;
                     entry.version = Version::Unread;
@@ -244,7 +259,7 @@ impl Transactions {
                 Branch::EditLogged.reached();
                 Redo::Edit { edits, expires_at }
             }
-            None if !has_bytes => return Err(OpError::NotTaken),
+            None if !has_bytes => return Err(OpError::NotTaken.into()),
             None if is_small && paged.is_none() => Redo::Put(content.clone()),
             // It is encoded at once, because its nodes may be evicted later.
             None if is_small && paged.is_some_and(|open| open.is_new()) => {
@@ -252,6 +267,7 @@ impl Transactions {
             }
             None if paged.is_some() => {
                 let Some(root) = content.as_root(&key) else {
+                    commit.check_may_wait()?;
                     commit.puts += 1;
                     self.write_pages(cores, row, Purpose::Pages(id));
                     return Ok(());
@@ -260,12 +276,14 @@ impl Transactions {
                 Redo::Put(root)
             }
             None => {
+                commit.check_may_wait()?;
                 let name = self.put_overflow_row(cores, id, commit, content.expiring(None));
                 Redo::Overflow { name, content: Some(content.clone()), expires_at }
             }
         };
         redo.encode(&key, None, &mut commit.records);
         if commit.records.len() > self.limits.batch_max {
+            commit.check_may_wait()?;
             let part = Content::string(std::mem::take(&mut commit.records), None);
             let name = self.put_overflow_row(cores, id, commit, part);
             record::encode_part(&name, &mut commit.parts);

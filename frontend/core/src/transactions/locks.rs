@@ -21,12 +21,25 @@ use crate::rare::Branch;
 const PREFETCHED_KEYS_MIN: usize = 4;
 
 /// Whether a version shows as much as is needed.
-fn suffices(row: Option<&Arc<Row>>, need: Need, wall: UnixMillis) -> bool {
+pub(super) fn suffices(row: Option<&Arc<Row>>, need: Need, wall: UnixMillis) -> bool {
     need != Need::Whole || row.is_none_or(|row| row.content.body().is_none() || row.content.is_expired(wall))
 }
 
 impl Entry {
-    fn satisfies(&self, need: Need, wall: UnixMillis) -> bool {
+    /// Takes the version from the owner cache, if the key is settled. It must have no steps.
+    pub(super) fn load_from_cache(&mut self, cores: &mut impl Cores, need: Need) {
+        cores.with(self.partition, |core| {
+            if core.is_settled(&self.key) {
+                // This is as good as a load that succeeds, even if an earlier one has failed.
+                self.load_failure = None;
+                let cached =
+                    if need == Need::Nothing { None } else { core.peek(&self.key, need == Need::Whole) };
+                self.version = cached.map_or(Version::Unread, Version::Loaded);
+            }
+        });
+    }
+
+    pub(super) fn satisfies(&self, need: Need, wall: UnixMillis) -> bool {
         match &self.version {
             Version::Unfenced => false,
             Version::Unread => need == Need::Nothing,
@@ -45,7 +58,18 @@ impl Caller {
 impl Transaction {
     fn new(need: Need, deadline: Duration, phase: Phase, caller: Caller) -> Self {
         let (keys, expired, seen) = (SmallVec::new(), Vec::new(), Seen::default());
-        Self { keys, need, wall: None, expired, first_expiry: None, seen, deadline, phase, caller }
+        Self {
+            keys,
+            optional: None,
+            need,
+            wall: None,
+            expired,
+            first_expiry: None,
+            seen,
+            deadline,
+            phase,
+            caller,
+        }
     }
 
     fn is_extending(&self) -> bool {
@@ -58,10 +82,11 @@ impl Transactions {
         if self.is_paused(&lock.keys) {
             return self.barriers.paused.push_back((deadline, lock));
         }
-        let Lock { id, keys, need, granted } = lock;
+        let Lock { id, keys, optional, need, granted } = lock;
         let rank = if keys.len() > self.limits.slice_keys { Rank::Large(id) } else { Rank::Ordinary };
         let phase = Phase::Locking { from: 0, missing: 0, rest: keys.into_iter(), rank };
-        self.open.insert(id, Transaction::new(need, deadline, phase, Caller::Lock(granted)));
+        let transaction = Transaction::new(need, deadline, phase, Caller::Lock(granted));
+        self.open.insert(id, Transaction { optional, ..transaction });
         self.join_queues(cores, id);
     }
 
@@ -74,7 +99,12 @@ impl Transactions {
             if lock.keys.len() >= PREFETCHED_KEYS_MIN {
                 cores.each_of(&lock.keys, |core| core.prefetch(&lock.keys));
             }
-            lock.keys.iter().map(|key| self.committed_version(cores, key, lock.need, &mut seen)).collect()
+            let rows = lock.keys.iter().map(|key| self.committed_version(cores, key, lock.need, &mut seen));
+            let mut rows = rows.collect::<Option<_>>()?;
+            if let Some(optional) = &lock.optional {
+                self.read_optional(cores, (optional, lock.need), &mut rows, &mut seen);
+            }
+            Some(rows)
         });
         let Some(rows) = rows else { return self.admit(cores, lock) };
         let transaction = Transaction::new(lock.need, self.deadline(), Phase::Running, Caller::Nobody);
@@ -83,7 +113,7 @@ impl Transactions {
     }
 
     /// The live version of a key, if it is in memory and no write of it is on its way.
-    fn committed_version(
+    pub(super) fn committed_version(
         &self,
         cores: &mut impl Cores,
         key: &Key,
@@ -91,31 +121,32 @@ impl Transactions {
         seen: &mut Seen,
     ) -> Option<Option<Arc<Row>>> {
         let partition = key.partition();
-        let row = match self.entries.find(key).map(|id| &self.entries[id]) {
+        let (row, changed_in) = match self.entries.find(key).map(|id| &self.entries[id]) {
             None => {
-                seen.add(partition, 0);
-                cores.with(partition, |core| {
+                let cached = cores.with(partition, |core| {
                     core.is_settled(key).then(|| core.peek(key, need == Need::Whole))
-                })??
+                });
+                (cached??, 0)
             }
             Some(entry) => {
-                seen.add(partition, entry.changed_in);
                 let is_running =
                     |id| matches!(self.open.get(id), Some(Transaction { phase: Phase::Running, .. }));
                 let is_current = entry.queue.iter().all(|(_, id)| is_running(id))
                     && !cores.with(partition, |core| core.has_parked(key));
-                entry.loaded().filter(|_| is_current)?.clone()
+                (entry.loaded().filter(|_| is_current)?.clone(), entry.changed_in)
             }
         };
         // An expired key needs its tombstone first.
         let is_expired = row.as_ref().is_some_and(|row| row.content.is_expired(self.wall));
-        (!is_expired && suffices(row.as_ref(), need, self.wall))
-            .then(|| row.filter(|row| row.content.is_live(self.wall)))
+        (!is_expired && suffices(row.as_ref(), need, self.wall)).then(|| {
+            seen.add(partition, changed_in);
+            row.filter(|row| row.content.is_live(self.wall))
+        })
     }
 
     /// A running transaction goes ahead of all that have not begun to run. It never waits for one
     /// that is waiting for more keys itself, so waits cannot form a circle.
-    pub(super) fn extend(&mut self, cores: &mut impl Cores, Lock { id, keys, need, granted }: Lock) {
+    pub(super) fn extend(&mut self, cores: &mut impl Cores, Lock { id, keys, need, granted, .. }: Lock) {
         let deadline = self.deadline();
         let Some(transaction) = self.open.get_mut(&id) else { return granted(Err(CommitError::Again)) };
         let (from, rest) = (transaction.keys.len(), keys.into_iter());
@@ -269,14 +300,7 @@ impl Transactions {
             return entry.satisfies(need, wall);
         }
         assert!(entry.steps.is_empty(), "a key is loaded only when its replicas have all its changes");
-        cores.with(entry.partition, |core| {
-            if core.is_settled(&entry.key) {
-                // This is as good as a load that succeeds, even if an earlier one has failed.
-                entry.load_failure = None;
-                let cached = if need == Need::Nothing { None } else { core.peek(&entry.key, whole) };
-                entry.version = cached.map_or(Version::Unread, Version::Loaded);
-            }
-        });
+        entry.load_from_cache(cores, need);
         if entry.satisfies(need, wall) {
             return true;
         }
@@ -317,6 +341,10 @@ impl Transactions {
                 self.sliced.push(id);
             }
             return;
+        }
+        if transaction.optional.as_ref().is_some_and(|optional| !optional.is_empty()) {
+            self.lock_optional(cores, id);
+            return self.run_if_ready(cores, id);
         }
         transaction.phase = Phase::Running;
         let wall = *transaction.wall.get_or_insert(self.wall);

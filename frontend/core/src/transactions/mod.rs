@@ -26,6 +26,7 @@ mod locks;
 mod log;
 pub mod names;
 mod operations;
+mod optional;
 pub mod record;
 mod recovery;
 pub mod tap;
@@ -141,6 +142,9 @@ pub struct Lock {
     pub id: TransactionId,
     /// Without duplicates, and without keys that the transaction holds already.
     pub keys: Vec<Key>,
+    /// Set for a squashed pipeline. Once it has `keys`, it also gets these, up to the first that is not free
+    /// and in memory. Its commit never waits with its locks held: it enters the log, or is refused at once.
+    pub optional: Option<Vec<Key>>,
     pub need: Need,
     pub granted: Granted,
 }
@@ -186,6 +190,8 @@ struct Transaction {
     /// The keys that it holds or waits for. It is in the queue of each, and holds all unless it is
     /// [`Phase::Locking`].
     keys: SmallVec<[EntryId; 4]>,
+    /// See [`Lock::optional`]. Empty once it has begun to run.
+    optional: Option<Vec<Key>>,
     need: Need,
     /// The time by which it judges expiry, fixed when it begins to run.
     wall: Option<UnixMillis>,

@@ -17,6 +17,7 @@ mod scripts;
 mod server;
 mod sessions;
 mod shards;
+mod squashing;
 mod support;
 mod tls;
 mod tracking;

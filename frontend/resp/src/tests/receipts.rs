@@ -51,6 +51,9 @@ async fn no_write_runs_again_after_a_later_effect() {
         &["DEL k", "EVAL \"return redis.call('publish', 'c', 'm')\" 0"],
         &["MULTI", "PING", "DISCARD", "MULTI", "INCR k", "EXEC"],
         &["MULTI", "INCR n", "EXEC", "MULTI", "INCR k", "EXEC", "INCR n"],
+        &["INCR n", "GET k", "DEL k", "LPOP n", "SET k 1", "GET k", "INCR n"],
+        &["INCR n", "INCR n", "GET k", "DEL k", "PING", "INCR n"],
+        &["SET a 1", "SET b 2", "SET k 3", "SET a 4", "INCR a"],
         &["SADD s a b c d e f", "SPOP s", "SPOP s", "RENAME s k"],
     ] {
         lose_replies(&TestServer::new(), commands).await.play("GET k => newer").await;

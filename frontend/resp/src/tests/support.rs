@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use tercet_config::{Config, Secret};
-use tercet_coordinator::gated::{GatedEngine, engine};
+use tercet_coordinator::gated::{GatedEngine, engine_over};
+use tercet_coordinator::memory::MemoryEngine;
 use tercet_session::clients::Peer;
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
@@ -29,7 +30,18 @@ impl TestServer {
     }
 
     pub(super) fn with(change: impl FnOnce(&mut Config)) -> Self {
-        let (engine, coordinator) = engine();
+        Self::over(MemoryEngine::new(), change)
+    }
+
+    /// The limit holds for strings and collections.
+    pub(super) fn with_value_bytes_max(max: usize) -> Self {
+        Self::over(MemoryEngine::with_value_bytes_max(max), |config| {
+            (config.value_bytes_max, config.collection_bytes_max) = (max, max)
+        })
+    }
+
+    fn over(inner: Arc<MemoryEngine>, change: impl FnOnce(&mut Config)) -> Self {
+        let (engine, coordinator) = engine_over(inner);
         let mut config = Config::new(Vec::new());
         change(&mut config);
         let gateway = Arc::new(Gateway::new(Arc::new(config), coordinator, &TABLE, 6379));

@@ -24,6 +24,9 @@ const SHORT_COST: usize = 4 * 1024;
 /// pipelines are a burst too.
 const CROWDED_COMMANDS: usize = 2_048;
 
+/// A dearer command is not squashed with others, so that its true cost is known before the next one starts.
+const SQUASHED_COST_MAX: usize = 4 * 1024;
+
 /// A command that wants to start.
 pub(crate) struct Demand {
     pub(crate) writes: bool,
@@ -43,6 +46,7 @@ pub(crate) struct Turns {
     /// The cost that is left of the present or the awaited turn, and the cost that is used.
     credit: usize,
     used: usize,
+    last_cost: usize,
     reply_bytes: usize,
     /// Of the last two commands. The shorter time counts, as the thread may have been preempted.
     computed: [Duration; 2],
@@ -60,6 +64,7 @@ impl Turns {
         let computed = self.computed[0].min(self.computed[1]).as_micros() as usize * COST_PER_MICROSECOND;
         let replied = if demand.writes { 0 } else { self.reply_bytes / REPLY_BYTES_PER_COST };
         let cost = COMMAND_COST.max(computed) + demand.bytes + replied;
+        self.last_cost = cost;
         // A turn for writes covers reads too, or a mixed pipeline would queue for every command.
         let covers = |turn: &Arc<Turn>| !demand.writes || Arc::ptr_eq(&turn.gate, &admission.writes);
         if self.awaited.is_none() && !(cost <= self.credit && self.present.as_ref().is_some_and(covers)) {
@@ -84,6 +89,11 @@ impl Turns {
         }
         (self.credit, self.used) = (self.credit.saturating_sub(cost), self.used + cost);
         Poll::Ready(self.present.clone())
+    }
+
+    /// Whether the command that was admitted last is cheap enough to be squashed.
+    pub(crate) fn is_cheap(&self) -> bool {
+        self.last_cost <= SQUASHED_COST_MAX
     }
 
     /// Gives up the rest of the present turn, which then ends with its last answer.

@@ -37,7 +37,7 @@ impl Tenures {
             given.give(versions.map(drop).map_err(CommitError::refusal))
         });
         let keys = names.iter().map(|name| key(name)).collect();
-        self.send(nth, event(Lock { id: 0, keys, need: Need::Whole, granted }));
+        self.send(nth, event(Lock { id: 0, keys, optional: None, need: Need::Whole, granted }));
         answer.take().unwrap()
     }
 }

@@ -1,0 +1,89 @@
+//! Runs neighbouring commands of a pipeline together: `docs/protocol.md#pipelines`.
+//!
+//! ```text
+//! gather ─┬─ direct reads ─▶ one read of the keys that are in memory ─┬─▶ replies, in order
+//!         └─ the others ───▶ as few transactions as possible ─────────┘
+//! ```
+//!
+//! It only saves work. Whatever might tie the fate of one command to another's, that command runs alone.
+
+pub(super) mod reads;
+mod replies;
+pub(super) mod transactions;
+
+use tercet_commands::Call;
+use tercet_common::value::Open;
+use tercet_common::{DataType, Value};
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::receipts::CommandId;
+
+pub use self::replies::Ticket;
+use self::replies::{Replies, Tickets};
+use super::Pending;
+
+/// The most commands in a group, and the most bytes of their arguments. What they write then fits into the
+/// log without overflow rows.
+const COMMANDS_MAX: usize = 256;
+const BYTES_MAX: usize = 32 * 1024;
+
+/// The engine's limits on a value. A commit sees only the last value of each key, so those in between
+/// are checked here.
+#[derive(Clone, Copy)]
+pub struct SizeLimits {
+    pub string_bytes_max: usize,
+    pub collection_bytes_max: usize,
+    pub collection_len_max: usize,
+}
+
+impl SizeLimits {
+    fn allow(&self, value: &Value) -> bool {
+        let bytes = value.stored_len();
+        if value.data_type() == DataType::String {
+            return bytes <= self.string_bytes_max;
+        }
+        // An element takes at least a byte.
+        let len_max = self.collection_len_max;
+        bytes <= self.collection_bytes_max
+            && (bytes <= len_max || Open::made(value.clone()).count() <= len_max)
+    }
+}
+
+/// How the commands of a group would run alone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    DirectReads,
+    Transactions,
+}
+
+/// Commands that have been gathered, and have not started.
+pub(super) struct Group {
+    pub(super) kind: Kind,
+    coordinator: Coordinator,
+    limits: SizeLimits,
+    /// Each has keys, all in one database.
+    calls: Vec<(Call, Option<CommandId>)>,
+    bytes: usize,
+    tickets: Tickets,
+    replies: Replies,
+}
+
+impl Group {
+    pub(super) fn new(kind: Kind, coordinator: Coordinator, limits: SizeLimits) -> Self {
+        let (replies, tickets) = replies::channel();
+        Self { kind, coordinator, limits, calls: Vec::with_capacity(16), bytes: 0, tickets, replies }
+    }
+
+    /// Whether a command with this many bytes of arguments can join.
+    pub(super) fn takes(&self, kind: Kind, coordinator: &Coordinator, bytes: usize) -> bool {
+        self.kind == kind
+            && self.coordinator.is_same_handle(coordinator)
+            && self.calls.len() < COMMANDS_MAX
+            && self.bytes + bytes <= BYTES_MAX
+    }
+
+    pub(super) fn add(&mut self, call: Call, id: Option<CommandId>, bytes: usize) -> Pending {
+        self.calls.push((call, id));
+        self.bytes += bytes;
+        Pending::Gathered { ticket: self.tickets.issue(), is_direct: self.kind == Kind::DirectReads }
+    }
+}

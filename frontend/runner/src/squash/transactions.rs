@@ -1,0 +1,261 @@
+//! Commands that share a transaction, in which each succeeds or fails alone.
+//!
+//! A transaction waits only for the keys of its first command, which would have had to wait for them
+//! anyway. Others follow it for as long as their keys were free and in memory.
+
+use std::collections::VecDeque;
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tercet_commands::{Call, CommandError, Reply};
+use tercet_coordinator::receipts::{CommandId, Finished};
+use tercet_coordinator::transaction::{Commit, Intent};
+use tercet_coordinator::{Coordinator, OpError, Transaction};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::replies::Replies;
+use super::{Group, SizeLimits};
+use crate::atomic::{self, Keys};
+use crate::draft::Draft;
+use crate::program::Program;
+use crate::receipts::Output;
+use crate::sequence::{Cost, Executor};
+use crate::{Failure, Pending};
+
+/// A transaction takes no further command after this long, and other clients have their turn.
+const SLICE: Duration = Duration::from_micros(500);
+/// After a transaction that ended early, the next asks for the keys of this many times as many commands.
+/// So the work on keys that go unused stays in proportion.
+const GROWTH: usize = 8;
+
+struct Command {
+    call: Call,
+    id: Option<CommandId>,
+    /// Brings its keys into memory while earlier commands wait.
+    fetch: Option<JoinHandle<Result<(), Failure>>>,
+    /// It has failed to run with others.
+    runs_alone: bool,
+}
+
+/// What a command has done to a draft.
+struct Ran {
+    reply: Result<Reply, CommandError>,
+    only_reads: bool,
+    has_effect: bool,
+}
+
+/// A group on its way through the locks.
+pub(crate) struct Squash {
+    coordinator: Coordinator,
+    limits: SizeLimits,
+    /// Those that have not executed. All earlier ones have their place in `replies`.
+    commands: VecDeque<Command>,
+    replies: Replies,
+    /// The most commands of the next transaction.
+    len_max: usize,
+    has_fetched: bool,
+    /// Held until the last command is answered.
+    unanswered: Arc<()>,
+    cost: Arc<Cost>,
+}
+
+impl Squash {
+    pub(crate) fn new(group: Group, unanswered: Arc<()>, cost: Arc<Cost>) -> Self {
+        let Group { coordinator, limits, calls, replies, .. } = group;
+        let command = |(call, id)| Command { call, id, fetch: None, runs_alone: false };
+        let (len_max, commands) = (calls.len(), calls.into_iter().map(command).collect());
+        Self { coordinator, limits, commands, replies, len_max, has_fetched: false, unanswered, cost }
+    }
+
+    /// Executes all commands in order, once `before` has closed.
+    pub(crate) async fn execute(mut self, before: Option<oneshot::Receiver<()>>) {
+        if let Some(before) = before {
+            let _ = self.fetching_from(0, before).await;
+        }
+        let mut slice_began_at = Instant::now();
+        while let Some(first) = self.commands.front_mut() {
+            if slice_began_at.elapsed() > SLICE {
+                tokio::task::yield_now().await;
+                slice_began_at = Instant::now();
+            }
+            if let Some(fetch) = first.fetch.take()
+                && let Ok(Err(failure)) = fetch.await
+            {
+                self.refuse_first(failure);
+                continue;
+            }
+            match self.next_len() {
+                0 | 1 => Box::pin(self.execute_first()).await,
+                len => self.execute_together(len).await,
+            }
+        }
+    }
+
+    /// Awaits a future. If that takes a wait, the misses of the commands from this place on overlap with it.
+    async fn fetching_from<T>(&mut self, from: usize, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        if let Some(output) = future.as_mut().now_or_never() {
+            return output;
+        }
+        if !std::mem::replace(&mut self.has_fetched, true) && from < self.commands.len() {
+            let names = Keys::of(self.commands.range(from..).map(|command| &command.call)).names;
+            let mut in_memory = &self.coordinator.engine().are_in_memory(names)[..];
+            for Command { call, fetch, .. } in self.commands.range_mut(from..) {
+                if in_memory.split_off(..call.keys.len()).is_none_or(|own| own.contains(&false)) {
+                    let (keys, coordinator) = (Keys::of([&*call]), self.coordinator.clone());
+                    *fetch = (!keys.is_blind)
+                        .then(|| tokio::spawn(async move { keys.fetch_ahead(&coordinator).await }));
+                }
+            }
+        }
+        future.await
+    }
+
+    /// How many of the first commands may share a transaction.
+    fn next_len(&self) -> usize {
+        let can_join = |command: &&Command| {
+            !command.runs_alone
+                && command.fetch.as_ref().is_none_or(JoinHandle::is_finished)
+                && !is_awaited(&self.coordinator, &command.call)
+        };
+        let len = self.commands.iter().take(self.len_max).take_while(can_join).count();
+        if len < 2 {
+            return len;
+        }
+        // All keys are read alike, and the first command must not wait for more than it needs.
+        let first = Keys::of_single(&self.commands[0].call);
+        let blind = self.commands.range(..len).take_while(|command| atomic::is_blind(&command.call)).count();
+        let loads_no_more = blind == len
+            || first.whole && !first.is_blind
+            || !self.coordinator.engine().are_in_memory(first.names).contains(&false);
+        if loads_no_more { len } else { blind }
+    }
+
+    fn refuse_first(&mut self, failure: Failure) {
+        self.commands.pop_front();
+        self.replies.send(ready([Pending::from(Err(failure))]));
+    }
+
+    async fn execute_first(&mut self) {
+        let Some(Command { call, id, .. }) = self.commands.pop_front() else { return };
+        let executor = Executor { coordinator: self.coordinator.clone(), id, cost: self.cost.clone() };
+        let executed = self.fetching_from(0, executor.execute(Program::from(call))).await;
+        let unanswered = self.unanswered.clone();
+        self.replies.send(ready([Pending::later(async move {
+            let _unanswered = unanswered;
+            Ok(executed?.durable().await??)
+        })]));
+    }
+
+    /// Executes some of the first `len` commands, or finds one that has to run alone.
+    async fn execute_together(&mut self, len: usize) {
+        let mut keys = Keys::of(self.commands.range(..len).map(|command| &command.call));
+        let writer =
+            self.commands.range(..len).find_map(|command| command.id.clone().filter(|id| id.key().is_some()));
+        keys.only_reads &= writer.is_none();
+        let first = &self.commands[0].call;
+        let (required, first_only_reads) = (first.keys.len(), first.only_reads());
+        let intent = Intent::Squash { required, only_reads: keys.intent(&self.coordinator) == Intent::Read };
+        let need = keys.need(&self.coordinator);
+        let locked = self.coordinator.lock(keys.names, need, intent);
+        match self.fetching_from(1, locked).await {
+            Ok(transaction) => self.transact(transaction, keys.is_blind, writer, len),
+            Err(error) => self.refuse_first(atomic::failure(error, first_only_reads)),
+        }
+    }
+
+    /// `writer` is one of the commands that need a receipt.
+    fn transact(&mut self, transaction: Transaction, is_blind: bool, writer: Option<CommandId>, len: usize) {
+        let (began_at, limits) = (Instant::now(), crate::limits(&self.coordinator));
+        let mut draft = Draft::new(transaction, is_blind, false, rand::random(), limits);
+        draft.edits_in_place = true;
+        if writer.is_some_and(|id| draft.find_receipt(&id) != Ok(None) || !draft.counts()) {
+            return self.separate(1);
+        }
+        let Some(ran) = self.run(&mut draft, len, began_at + SLICE) else { return };
+        self.len_max = GROWTH * ran.len().max(1);
+        if ran.is_empty() {
+            return self.separate(1);
+        }
+        let Some(commit) = self.commit(draft, &ran) else { return self.separate(ran.len()) };
+        tracing::trace!(commands = ran.len(), "commands share a transaction");
+        self.commands.drain(..ran.len());
+        self.cost.shared_by(ran.len(), commit.bytes, began_at.elapsed());
+        let unanswered = self.unanswered.clone();
+        self.replies.send(commit.map(move |outcome| {
+            drop(unanswered);
+            ran.into_iter().map(move |Ran { reply, only_reads, has_effect }| {
+                Pending::from(match outcome.clone().map_err(atomic::commit_error) {
+                    Ok(()) => reply.map_err(Failure::from),
+                    Err(OpError::Uncertain) if !has_effect => Err(OpError::ReadUnavailable.into()),
+                    Err(error) => Err(atomic::failure(error, only_reads)),
+                })
+            })
+        }));
+    }
+
+    /// Has the first commands run alone.
+    fn separate(&mut self, count: usize) {
+        self.commands.range_mut(..count).for_each(|command| command.runs_alone = true);
+    }
+
+    /// Runs commands until one cannot follow. `None` if that one has made the draft useless. It then runs alone.
+    fn run(&mut self, draft: &mut Draft, len: usize, until: Instant) -> Option<Vec<Ran>> {
+        let mut ran = Vec::with_capacity(len);
+        for Command { call, runs_alone, .. } in self.commands.range_mut(..len) {
+            let places = draft.places_of(call);
+            // Clients block while they hold the key's lock, so only this look is sure.
+            if places.contains(&None) || is_awaited(&self.coordinator, call) {
+                break;
+            }
+            let changes_before = draft.change_count;
+            let reply = draft.run_at(call, &places);
+            let (has_effect, is_interrupted) =
+                (draft.change_count > changes_before, draft.interrupt.take().is_some());
+            let mut values = places.iter().filter_map(|at| draft.changed_value((*at)?));
+            let counts = draft.counts() && values.all(|value| self.limits.allow(value));
+            if is_interrupted || !counts {
+                *runs_alone = true;
+                return counts.then_some(ran);
+            }
+            draft.hub().track(call);
+            ran.push(Ran { reply, only_reads: call.only_reads(), has_effect });
+            if Instant::now() > until {
+                break;
+            }
+        }
+        Some(ran)
+    }
+
+    /// Commits the draft with the commands' receipts. `None` if it is refused, and so has no effect.
+    fn commit(&self, mut draft: Box<Draft>, ran: &[Ran]) -> Option<Commit> {
+        let finished = self.commands.iter().zip(ran).filter_map(|(command, ran)| {
+            Some(Finished {
+                id: command.id.as_ref()?,
+                reply: ran.reply.to_reply(),
+                has_effect: ran.has_effect,
+            })
+        });
+        let finished: Vec<_> = finished.collect();
+        let (record, unrecorded) = Finished::record_all(&finished);
+        if let Some(mut record) = record {
+            draft.run_sparing(&mut record, 0).ok().filter(|_| draft.counts())?;
+        }
+        let mut commit = atomic::commit(*draft);
+        if commit.is_refused() {
+            return None;
+        }
+        unrecorded.iter().for_each(Finished::remember);
+        Some(commit)
+    }
+}
+
+/// A blocked client is served right after the command that gives it something, and may need other keys.
+fn is_awaited(coordinator: &Coordinator, call: &Call) -> bool {
+    call.keys.iter().any(|used| coordinator.waiters().has(&used.key))
+}
