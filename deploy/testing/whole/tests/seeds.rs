@@ -19,3 +19,9 @@ fn a_seed_repeats_exactly_with_and_without_a_trace() {
         assert!(has_passed && report.contains("digest") && first.ends_with(&report), "{report}");
     }
 }
+
+#[test]
+fn pipelines_are_squashed() {
+    let (trace, _) = simulate(&["--trace", "2", "--without-faults", "--log", "tercet_runner=trace"]);
+    assert!(trace.contains("commands share a transaction") && trace.contains("commands share a read"));
+}

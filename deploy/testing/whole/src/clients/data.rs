@@ -74,6 +74,22 @@ impl Request {
         Self { group, form, steps }
     }
 
+    fn draw_pipeline(run: &Run, group: impl Fn() -> usize, role: Role) -> Vec<Self> {
+        let any = |_| Self::draw(run, group(), role);
+        let plain = |Self { group, steps, .. }| Self { group, form: Form::Plain, steps: steps[..1].to_vec() };
+        let read = |group| {
+            let step = if group < FIRST_QUEUE { Step::Get } else { Step::Range };
+            Self { group, form: Form::Plain, steps: vec![step(within(0..2))] }
+        };
+        match within(0..10) {
+            _ if role != Role::Anything => vec![any(0)],
+            // The frontend squashes these.
+            0 => (0..4).map(|_| read(group())).collect(),
+            1 => (0..4).map(any).map(plain).collect(),
+            _ => (0..pick(&[1, 1, 1, 2, 4])).map(any).collect(),
+        }
+    }
+
     fn key(&self, key: usize) -> String {
         format!("{{{}}}{key}", TAGS[self.group])
     }
@@ -205,9 +221,8 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
         let group = within(groups.clone());
         let place @ (frontend, database) =
             (routes[group], usize::from(run.scenario.clients.swap && chance(0.4)));
-        let draw = |_| Request::draw(&run, if chance(0.8) { group } else { within(groups.clone()) }, role);
-        let requests: Vec<_> =
-            (0..if role == Role::Anything { pick(&[1, 1, 1, 2, 4]) } else { 1 }).map(draw).collect();
+        let requests =
+            Request::draw_pipeline(&run, || if chance(0.8) { group } else { within(groups.clone()) }, role);
         let patience = if requests.iter().any(|request| request.form == Form::Blocking) {
             millis(20.0, 1_000.0)
         } else {
