@@ -114,8 +114,7 @@ impl MemoryEngine {
         *self.failure.lock() = failure;
     }
 
-    #[cfg(test)]
-    pub(crate) fn lose_next_commit_answer(&self) {
+    pub fn lose_next_commit_answer(&self) {
         self.state.lock().loses_answer = true;
     }
 

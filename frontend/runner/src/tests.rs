@@ -283,7 +283,65 @@ async fn the_expiry_of_a_large_value_changes_without_its_bytes() {
     }
 }
 
-#[tokio::test]
+const LIMITS: SizeLimits =
+    SizeLimits { string_bytes_max: 999, collection_bytes_max: 999, collection_len_max: 999 };
+
+/// Starts the calls together.
+fn squash(
+    sequence: &mut Sequence,
+    coordinator: &Coordinator,
+    calls: impl IntoIterator<Item = Call>,
+) -> Vec<Pending> {
+    let replies =
+        calls.into_iter().map(|call| sequence.gather(coordinator, call, 0, LIMITS).unwrap()).collect();
+    sequence.start_gathered();
+    replies
+}
+
+#[tokio::test(start_paused = true)]
+async fn squashed_calls_are_one_operation_unless_they_would_overtake_a_read() {
+    let ((engine, coordinator), mut sequence) = (engine(), Sequence::default());
+    let reads = || ["a", "b", "a", "c"].map(|name| get(&[name]));
+    let mixed = [get(&["a", "b"]), set("a", "1"), set("b", "2"), get(&["a"])];
+    for (calls, operations) in [(mixed, 1), (reads(), 2)] {
+        for reply in squash(&mut sequence, &coordinator, calls) {
+            reply.await.unwrap();
+        }
+        assert_eq!(engine.submitted(), operations);
+    }
+    let _unanswered = sequence.start(&coordinator, get(&["a"]));
+    squash(&mut sequence, &coordinator, reads());
+    assert_eq!(engine.submitted(), 2 + 1 + 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_squash_that_takes_long_frees_its_keys_in_between() {
+    let (_, coordinator) = engine();
+    let slow = || {
+        Call::update(key("k"), |view| {
+            tokio::time::advance(std::time::Duration::from_millis(1)).now_or_never();
+            view.set(0, Entry::string([&view.string(0)?.unwrap_or_default()[..], b"x"].concat(), None));
+            Ok(Reply::OK)
+        })
+    };
+    let replies = squash(&mut Sequence::default(), &coordinator, [slow(), slow(), slow()]);
+    assert_eq!(run(&coordinator, get(&["k", "other"])), Ok(Reply::array([Reply::bulk("x"), Reply::Null])));
+    for reply in replies {
+        assert_eq!(reply.await, Ok(Reply::OK));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_squashed_calls_that_wrote_are_uncertain() {
+    let (engine, coordinator) = engine();
+    engine.inner.lose_next_commit_answer();
+    let replies = squash(&mut Sequence::default(), &coordinator, [get(&["a", "b"]), set("a", "1")]);
+    for (reply, code) in replies.into_iter().zip(["CLUSTERDOWN", "UNCERTAIN"]) {
+        assert!(reply.await.unwrap_err().line().starts_with(code));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_squashed_call_that_stops_halfway_leaves_no_trace() {
     type End = fn() -> Result<(), CommandError>;
     let push = |end: End| {
@@ -299,10 +357,8 @@ async fn a_squashed_call_that_stops_halfway_leaves_no_trace() {
         Ok(())
     };
     let ((_, coordinator), mut sequence) = (engine(), Sequence::default());
-    let limits = SizeLimits { string_bytes_max: 999, collection_bytes_max: 999, collection_len_max: 999 };
-    let replies = [succeed, succeed, fail, succeed, succeed, take_long, succeed]
-        .map(|end| sequence.gather(&coordinator, push(end), 0, limits).unwrap());
-    sequence.start_gathered();
+    let calls = [succeed, succeed, fail, succeed, succeed, take_long, succeed].map(push);
+    let replies = squash(&mut sequence, &coordinator, calls);
     for (reply, len) in replies.into_iter().zip([Some(1), Some(2), None, Some(3), Some(4), Some(5), Some(6)])
     {
         assert_eq!(reply.await.ok(), len.map(Reply::Integer));
