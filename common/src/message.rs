@@ -1,8 +1,11 @@
 //! The requests and replies between frontend and worker. Their wire form is in `proto`.
 
+use std::time::Duration;
+
 use crate::damage::{Flaw, Vote};
 use crate::{
-    Ballot, Body, Epoch, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock, WorkerIx,
+    Ballot, Body, Epoch, Incarnation, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock,
+    WorkerIx,
 };
 
 /// The feature level of a worker that can leave keys out of a count, up to [`COUNT_EXCEPTIONS_MAX`] of
@@ -12,6 +15,9 @@ pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
 pub const KNOWS_SHARDS: u32 = 7;
 
 pub const COUNT_EXCEPTIONS_MAX: usize = 16 * 1024;
+
+/// The longest read lease that a worker grants.
+pub const LEASE_MAX: Duration = Duration::from_secs(10);
 
 /// A request of a frontend to one replica. Requests travel in batches, each under a number of its
 /// own.
@@ -35,7 +41,7 @@ pub enum ReplicaRequest {
     /// epoch) it installs without the promise check. → [`ReplicaReply::Stored`]
     Flush { partition: PartitionId, ballot: Ballot, clock: VectorClock, chosen: Option<Epoch> },
     /// List the promises raised after `since`. → [`ReplicaReply::Promises`]
-    Promises { since: u64 },
+    Promises { since: u64, lease: Option<LeaseRequest> },
     /// A request for healing. → [`ReplicaReply::Synced`]
     Sync(Box<SyncRequest>),
 }
@@ -97,6 +103,14 @@ impl ReplicaRequest {
     }
 }
 
+/// Asks for a read lease on the partitions that are promised to `holder`: `docs/protocol.md#read-leases`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseRequest {
+    pub holder: Incarnation,
+    /// Zero gives the lease back. The holder must never use one again.
+    pub length: Duration,
+}
+
 /// A replica's answer. No answer at all means: unknown.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplicaReply {
@@ -133,6 +147,8 @@ pub struct Promises {
     /// The current value of each promise raised after `since`. They bind, but may not be durable
     /// yet.
     pub raised: Vec<(PartitionId, Promise)>,
+    /// The length of the lease that was granted, or zero.
+    pub lease: Duration,
 }
 
 /// A replica's version of a key.

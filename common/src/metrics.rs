@@ -101,6 +101,8 @@ metrics! {
         "Reads that asked the third replica, by reason (unequal, slow, failed).";
     REMEMBERED_READS = Counter "tercet_remembered_reads_total" ["result"]
         "Reads that hit the frontend's cache, by result: proven (answered from it), unproven (sent to the replicas anyway).";
+    LEASE_CHECKS = Counter "tercet_lease_checks_total" ["result"]
+        "Reads from memory while `read-lease` is set, by result: held (no worker was asked), missed (the workers were asked).";
     PAGES = Counter "tercet_pages_total" ["event"] "Pages of large values, by event (read, written, deleted).";
     DAMAGED_KEYS = Gauge "tercet_damaged_keys" [] "Keys whose stored value is known to be unreadable.";
     ARCHIVE_LAG = Gauge "tercet_archive_lag_seconds" [] "Age of the latest moment that the archive has.";

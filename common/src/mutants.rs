@@ -231,6 +231,36 @@ mutants! {
     CloseUntrimmed => "close-untrimmed",
     /// A closed log takes further transactions.
     BeginAfterClose => "begin-after-close",
+    /// A frontend uses its lease after the end.
+    ReadPastLease => "read-past-lease",
+    /// A worker answers a prepare during another frontend's lease.
+    ClaimPastLease => "claim-past-lease",
+    /// A partition is copied during the lease of a frontend that does not know of the ring change.
+    CopyPastLease => "copy-past-lease",
+    /// A frontend counts its lease from the answer, and not from the request.
+    LeaseFromAnswer => "lease-from-answer",
+    /// A frontend allows for no drift between the clocks.
+    LeaseWithoutMargin => "lease-without-margin",
+    /// The lease of one replica is enough.
+    LeaseOfOne => "lease-of-one",
+    /// A frontend counts on the lease that it asked for, whatever was granted.
+    LeaseUngranted => "lease-ungranted",
+    /// A lease counts for a partition that the worker has not promised to its holder.
+    LeaseUnpromised => "lease-unpromised",
+    /// A key is read under a lease that does not cover the log's partition.
+    LeaseWithoutLog => "lease-without-log",
+    /// A lease counts in a joint epoch.
+    LeaseWhileJoint => "lease-while-joint",
+    /// A frontend uses a lease that it has given back.
+    LeaseAfterReturn => "lease-after-return",
+    /// A worker that starts does not wait for the leases that it may have granted.
+    LeaseForgotten => "lease-forgotten",
+    /// A worker grants a lease before its length is durable.
+    LeaseUnrecorded => "lease-unrecorded",
+    /// A worker lowers the recorded length while leases from before its start may last.
+    LeaseRecordLowered => "lease-record-lowered",
+    /// A worker renews a lease on a partition that it has promised to another frontend.
+    RenewalPastClaim => "renewal-past-claim",
 }
 
 #[cfg(any(test, feature = "mutants"))]

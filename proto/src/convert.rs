@@ -1,12 +1,13 @@
 //! Wire ⇄ domain. Everything that arrives is checked here, once.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_common::clock::ClockError;
 use tercet_common::damage::Flaw;
 use tercet_common::key::KeyTooLong;
-use tercet_common::message::{Held, Promises};
+use tercet_common::message::{Held, LeaseRequest, Promises};
 use tercet_common::ring::{MEMBERS_MAX, REPLICAS_MAX};
 use tercet_common::ring_config::Replicas;
 use tercet_common::ring_register::{Ask, RegisterState, Vote};
@@ -105,11 +106,27 @@ impl TryFrom<wire::VectorClock> for VectorClock {
     }
 }
 
+fn micros(lease: Duration) -> u32 {
+    u32::try_from(lease.as_micros()).unwrap_or(u32::MAX)
+}
+
+impl From<LeaseRequest> for v1::LeaseRequest {
+    fn from(LeaseRequest { holder, length }: LeaseRequest) -> Self {
+        Self { holder: holder.0, micros: micros(length) }
+    }
+}
+
+impl From<v1::LeaseRequest> for LeaseRequest {
+    fn from(wire: v1::LeaseRequest) -> Self {
+        Self { holder: Incarnation(wire.holder), length: Duration::from_micros(wire.micros.into()) }
+    }
+}
+
 impl From<Promises> for v1::Promises {
-    fn from(Promises { since, upto, raised }: Promises) -> Self {
+    fn from(Promises { since, upto, raised, lease }: Promises) -> Self {
         let (partitions, promises) =
             raised.into_iter().map(|(id, promise)| (u32::from(id.get()), v1::Promise::from(promise))).unzip();
-        Self { since, upto, partitions, promises }
+        Self { since, upto, partitions, promises, lease_micros: micros(lease) }
     }
 }
 
@@ -122,7 +139,8 @@ impl TryFrom<v1::Promises> for Promises {
         let raised = wire.partitions.into_iter().zip(wire.promises);
         let raised = raised.map(|(id, promise)| Ok((partition_from_wire(id)?, promise.try_into()?)));
         let raised = raised.collect::<Result<_, WireError>>()?;
-        Ok(Self { since: bounded(wire.since)?, upto: bounded(wire.upto)?, raised })
+        let lease = Duration::from_micros(wire.lease_micros.into());
+        Ok(Self { since: bounded(wire.since)?, upto: bounded(wire.upto)?, raised, lease })
     }
 }
 
@@ -259,7 +277,9 @@ pub fn request_to_wire(id: u64, request: ReplicaRequest) -> v1::Request {
             chosen: chosen.is_some(),
             epoch: chosen.unwrap_or_default().0,
         }),
-        ReplicaRequest::Promises { since } => Op::Promises(v1::PromisesRequest { since }),
+        ReplicaRequest::Promises { since, lease } => {
+            Op::Promises(v1::PromisesRequest { since, lease: lease.map(Into::into) })
+        }
         ReplicaRequest::Sync(request) => Op::Sync(Box::new((*request).into())),
     };
     v1::Request { id, op: Some(op) }
@@ -297,7 +317,9 @@ fn op_from_wire(op: v1::request::Op) -> Result<ReplicaRequest, WireError> {
                 chosen: f.chosen.then_some(epoch),
             }
         }
-        Op::Promises(p) => ReplicaRequest::Promises { since: bounded(p.since)? },
+        Op::Promises(p) => {
+            ReplicaRequest::Promises { since: bounded(p.since)?, lease: p.lease.map(Into::into) }
+        }
         Op::Sync(sync) => ReplicaRequest::Sync(Box::new((*sync).try_into()?)),
     })
 }

@@ -4,13 +4,15 @@
 // Helpers of tests are no tests to clippy, and a test may unwrap.
 #![allow(clippy::unwrap_used)]
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
 use tercet_common::clock::{CLOCK_ENTRIES_MAX, ClockError};
 use tercet_common::damage::Flaw;
 use tercet_common::key::KEY_BYTES_MAX;
-use tercet_common::message::{Held, Promises};
+use tercet_common::message::{Held, LeaseRequest, Promises};
 use tercet_common::ring::{MEMBERS_MAX, REPLICAS_MAX, VIRTUAL_NODES_MAX};
 use tercet_common::{
     Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, Member, PARTITIONS,
@@ -33,6 +35,15 @@ fn promise() -> impl Strategy<Value = Promise> {
         epoch: Epoch(epoch),
         term: Term { n, incarnation: Incarnation(incarnation) },
     })
+}
+
+fn lease_length() -> impl Strategy<Value = Duration> {
+    any::<u32>().prop_map(|micros| Duration::from_micros(micros.into()))
+}
+
+fn lease() -> impl Strategy<Value = LeaseRequest> {
+    (number(), lease_length())
+        .prop_map(|(holder, length)| LeaseRequest { holder: Incarnation(holder), length })
 }
 
 fn ballot() -> impl Strategy<Value = Ballot> {
@@ -100,7 +111,8 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
             digest
         }),
         (promise(), key()).prop_map(|(promise, key)| ReplicaRequest::GetForWrite { promise, key }),
-        number().prop_map(|since| ReplicaRequest::Promises { since }),
+        (number(), prop::option::of(lease()))
+            .prop_map(|(since, lease)| ReplicaRequest::Promises { since, lease }),
         (row(), any::<bool>(), epoch()).prop_map(|(row, chosen, epoch)| ReplicaRequest::Replicate {
             row,
             chosen,
@@ -134,8 +146,9 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
     prop_oneof![
         (clock(), ballot()).prop_map(|(vector, highest)| ReplicaReply::Prepared { vector, highest }),
         Just(ReplicaReply::Stored),
-        (number(), number(), prop::collection::vec((partition(), promise()), 0..5))
-            .prop_map(|(since, upto, raised)| ReplicaReply::Promises(Promises { since, upto, raised })),
+        (number(), number(), prop::collection::vec((partition(), promise()), 0..5), lease_length()).prop_map(
+            |(since, upto, raised, lease)| ReplicaReply::Promises(Promises { since, upto, raised, lease })
+        ),
         held,
         refusal().prop_map(ReplicaReply::Refused),
         Just(ReplicaReply::Unknown),

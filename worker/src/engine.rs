@@ -13,6 +13,7 @@
 //! only after every call has ended, and no stale outcome reaches the reloaded replica.
 
 mod bodies;
+mod leases;
 mod leftovers;
 mod metrics;
 mod register;
@@ -71,6 +72,7 @@ pub struct Engine {
     commits: Notify,
     reads: Notify,
     promises: Notify,
+    lease_timer: Notify,
     scans: Notify,
     changes: Notify,
     conflicts: Notify,
@@ -113,6 +115,7 @@ impl Engine {
             commits: Notify::new(),
             reads: Notify::new(),
             promises: Notify::new(),
+            lease_timer: Notify::new(),
             scans: Notify::new(),
             changes: Notify::new(),
             conflicts: Notify::new(),
@@ -185,7 +188,7 @@ impl Engine {
         let _alone = self.gate.write().await;
         let loaded = self.store.open().await?;
         let register = self.check(&loaded)?;
-        let Loaded { identity, partitions, .. } = loaded;
+        let Loaded { identity, partitions, lease, .. } = loaded;
         let member =
             |config: &Arc<RingConfig>| Membership::from_config(config, &self.id, &identity.worker_uuid);
         let membership = register.decided.as_ref().map(member);
@@ -203,6 +206,7 @@ impl Engine {
             if let Some(membership) = membership {
                 replica.set_membership(membership);
             }
+            replica.inherit_leases(lease, self.now_us());
             replica.open(partitions);
         });
         self.open.send_replace(true);
@@ -305,6 +309,7 @@ impl Engine {
             tokio::select! {
                 () = token.cancelled() => {}
                 () = engine.reopen_when_lost() => {}
+                () = engine.end_leases() => {}
             }
         });
     }
@@ -331,7 +336,10 @@ impl Engine {
         if work.read {
             self.reads.notify_one();
         }
-        if work.promises {
+        if work.lease_timer {
+            self.lease_timer.notify_one();
+        }
+        if work.promises || work.lease_record {
             self.promises.notify_one();
         }
         if work.scan {
@@ -506,6 +514,7 @@ impl Engine {
                 }
                 self.with(|replica| replica.on_promises(outcome));
             }
+            self.record_lease().await;
             drop(gate);
             tokio::select! {
                 () = self.promises.notified() => {}

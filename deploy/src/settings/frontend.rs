@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use tercet_common::message::LEASE_MAX;
 use tercet_common::ring::ADDRESS_BYTES_MAX;
 use tercet_common::{Database, WorkerId};
 use tercet_config::{Config, RingWorker, Secret};
@@ -113,6 +114,12 @@ impl Role for FrontendRole {
             "512MiB",
             "Memory for the collections and pages in use",
         ),
+        Setting::new(
+            "read-lease",
+            "DURATION",
+            "0",
+            "Answer cached reads without asking a worker, under a lease this long, such as 100ms; relies on clocks. 0: never",
+        ),
         Setting::new("hedge-after", "DURATION", "50ms", "Delay before a read also asks the third replica"),
         Setting::new(
             "replica-timeout",
@@ -219,6 +226,7 @@ pub(crate) fn read(
     r.apply("collection-len-max", &mut c.collection_len_max, count);
     r.apply("collection-bytes-max", &mut c.collection_bytes_max, crate::units::bytes);
     r.apply("collection-memory-bytes", &mut c.collection_memory_bytes, crate::units::bytes);
+    r.apply("read-lease", &mut c.read_lease, crate::units::duration);
     r.apply("hedge-after", &mut c.hedge_after, timeout);
     r.apply("replica-timeout", &mut c.replica_timeout, timeout);
     if let Some(deadline) = r.get("request-timeout", timeout) {
@@ -276,6 +284,9 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
              TERCET_CLUSTER_SECRET_FILE) to the same text on every part",
             c.grpc_listen
         ));
+    }
+    if c.read_lease > LEASE_MAX {
+        r.problem(format!("`read-lease` must be at most {LEASE_MAX:?}, since a failover waits for it"));
     }
     if c.hedge_after >= c.replica_timeout {
         r.problem("`hedge-after` must be below `replica-timeout`, or the third replica is never asked");
@@ -431,6 +442,7 @@ mod tests {
             ("collection-len-max", "7"),
             ("collection-bytes-max", "7kB"),
             ("collection-memory-bytes", "7kB"),
+            ("read-lease", "100ms"),
             ("hedge-after", "7ms"),
             ("replica-timeout", "8ms"),
             ("request-timeout", "9ms"),

@@ -13,7 +13,7 @@ use tercet_links::link::Link;
 use super::gather::Survey;
 use super::repair::RepairQueue;
 use super::roster::{Peer, RingState, Roster};
-use super::{Cluster, CoreCell, Formed, OPENED_SHARE, gather};
+use super::{Cluster, CoreCell, Formed, OPENED_SHARE, gather, lease};
 
 /// Bloom filters may take this fraction of `owner-cache-bytes`, in addition to the owner cache.
 const FILTER_SHARE: usize = 2;
@@ -38,7 +38,8 @@ impl Cluster {
                 }
                 for cell in 0..formed.cells.len() {
                     self.with_core(formed, cell, |core| {
-                        for id in self.partitions_of(cell) {
+                        // The leases of every core depend on the log's partition.
+                        for id in self.partitions_of(cell).chain([self.names().partition()]) {
                             core.reconfigure(id, ring.group(id));
                         }
                     });
@@ -108,6 +109,8 @@ impl Cluster {
         if self.config.owner_cache_bytes > 0 {
             core.keep_filters(filters.clone());
         }
+        let log = self.names().partition();
+        core.use_leases(self.config.read_lease, Box::new(lease::now), Some((log, ring.group(log))));
         CoreCell {
             core: Mutex::new(Some(core)),
             next_timer: AtomicU64::new(u64::MAX),

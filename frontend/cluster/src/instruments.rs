@@ -27,6 +27,7 @@ pub(super) struct Instruments {
     repairs: [Counter; 2],
     hedged: [Counter; 3],
     remembered: [Counter; 2],
+    lease_checks: [Counter; 2],
     takeovers: [Counter; 2],
     clock_conflicts: Counter,
     expired: Counter,
@@ -65,6 +66,7 @@ impl Instruments {
             repairs: ["replicated", "rewritten"].map(|result| m::READ_REPAIRS.counter(&[result])),
             hedged: ["unequal", "slow", "failed"].map(|reason| m::HEDGED_READS.counter(&[reason])),
             remembered: ["proven", "unproven"].map(|result| m::REMEMBERED_READS.counter(&[result])),
+            lease_checks: ["held", "missed"].map(|result| m::LEASE_CHECKS.counter(&[result])),
             takeovers: ["owned", "failed"].map(|outcome| m::TAKEOVERS.counter(&[outcome])),
             clock_conflicts: m::CLOCK_CONFLICTS.counter(&[]),
             expired: m::EXPIRED_KEYS.counter(&[]),
@@ -132,6 +134,8 @@ impl Instruments {
         self.hedged[2].increment(counts.hedged_failed);
         self.remembered[0].increment(counts.cached);
         self.remembered[1].increment(counts.unproven);
+        self.lease_checks[0].increment(counts.lease_held);
+        self.lease_checks[1].increment(counts.lease_missed);
         self.takeovers[0].increment(counts.takeovers);
         self.takeovers[1].increment(counts.takeovers_failed);
         self.clock_conflicts.increment(counts.clock_conflicts);

@@ -22,6 +22,7 @@ pub mod healing;
 mod health;
 mod inspect;
 mod instruments;
+mod lease;
 mod pace;
 mod pages;
 mod reach;

@@ -279,13 +279,18 @@ impl Cluster {
 
     pub(super) fn handle(&self, event: Event) {
         let mut event = Some(event);
-        self.with_transactions(|transactions, cores| {
-            event.take().map(|event| transactions.handle(cores, event))
+        let is_at_rest = self.with_transactions(|transactions, cores| {
+            if let Some(event) = event.take() {
+                transactions.handle(cores, event);
+            }
+            transactions.is_at_rest()
         });
         if let Some(Event::Commit { done, .. }) = event {
             done(Err(OpError::MOVING.into()));
         }
-        self.transactor.turn_due.notify_one();
+        if is_at_rest == Some(false) {
+            self.transactor.turn_due.notify_one();
+        }
     }
 
     pub(super) fn begin(

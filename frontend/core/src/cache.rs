@@ -116,9 +116,13 @@ impl Core {
     }
 
     /// Queues a read for the next batch of cache lookups, or returns it if it cannot use the cache.
+    /// With leases it is looked up at once, since it may need no round.
     pub(super) fn defer(&mut self, op: ReadOp, deadline: Duration) -> Option<ReadOp> {
         if op.level != ReadLevel::Quorum || self.is_in_use(&op.key) {
             return Some(op);
+        }
+        if self.lease.is_some() {
+            return self.try_cache(op, self.now, deadline);
         }
         self.cache.arrived.push(Arrived { op, since: self.now, deadline });
         self.out.read_index_due = true;
@@ -136,7 +140,7 @@ impl Core {
         }
     }
 
-    /// Queues a cache hit for the next read-index check, or returns the read on a miss.
+    /// Takes a cache hit on, or returns the read on a miss.
     fn try_cache(&mut self, op: ReadOp, since: Duration, deadline: Duration) -> Option<ReadOp> {
         let partition = op.key.partition();
         if self.is_in_use(&op.key) {
@@ -158,7 +162,14 @@ impl Core {
         if mutants::on(Mutant::GetFromOwnerMemory) {
             return self.answer_cached(read, self.name(0));
         }
+        if self.read_under_lease(read.partition)
+            && let Some(&holder) = read.cached.holders.first()
+        {
+            return self.answer_cached(read, self.name(holder));
+        }
         self.read_index.add_read(read);
+        // Without leases, the caller is beginning a round or has asked for one.
+        self.out.read_index_due |= self.lease.is_some();
     }
 
     /// Serves a key queue from its last put, if only reads wait in it.

@@ -120,7 +120,7 @@ impl Core {
             Target::KeyQueue(id, round) => self.awaits(id, round),
             Target::Prepare(id, round) => self.partition(id).is_some_and(|p| p.awaits_prepare(round)),
             Target::Flush(id, round) => self.partition(id).is_some_and(|p| p.awaits_flush(round)),
-            Target::Filter(..) | Target::ReadIndex(_) | Target::Repair(_) => false,
+            Target::Filter(..) | Target::Promises { .. } | Target::Repair(_) => false,
         }
     }
 }

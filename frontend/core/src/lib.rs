@@ -15,8 +15,8 @@
 //!
 //! Each key has at most one put in flight. Operations that arrive meanwhile wait in its key queue,
 //! then share the next put and its outcome. Reads of a busy key join that queue. Other reads are
-//! answered from the owner cache after a read-index check (`cache`, `read_index`), or ask two replicas, which
-//! needs no ownership.
+//! answered from the owner cache after a read-index check (`cache`, `read_index`) or under a `lease`, or
+//! ask two replicas, which needs no ownership.
 //!
 //! # Being deposed
 //!
@@ -45,6 +45,7 @@ mod group;
 mod in_doubt;
 mod invariants;
 mod key_queue;
+mod lease;
 pub mod op;
 mod opened;
 mod paging;
@@ -84,6 +85,8 @@ pub use self::filter::FilterBudget;
 use self::filter::Filters;
 pub use self::group::{Group, Replicas};
 use self::key_queue::{KeyQueue, Queued};
+use self::lease::Lease;
+pub use self::lease::LeaseClock;
 use self::opened::Opened;
 pub use self::paging::{Packing, Waiter};
 use self::partition::Partition;
@@ -239,6 +242,7 @@ impl Outbox {
             || !self.packings.is_empty()
             || self.read_index_due
             || self.internal_operations > 0
+            || self.counts.lease_held > 0
     }
 }
 
@@ -296,6 +300,9 @@ pub struct Counts {
     /// Reads answered from the owner cache, and hits whose read-index check failed.
     pub cached: u64,
     pub unproven: u64,
+    /// Reads that a lease has proven, and those that it could not.
+    pub lease_held: u64,
+    pub lease_missed: u64,
 }
 
 /// A replica call that ended.
@@ -363,8 +370,11 @@ enum Target {
     Flush(PartitionId, u32),
     /// A stretch of a Bloom filter.
     Filter(PartitionId, u32),
-    /// A round of read-index checks.
-    ReadIndex(Id),
+    /// A round of read-index checks, or else the renewal of a lease. `asked_at` is on the [`LeaseClock`].
+    Promises {
+        round: Option<Id>,
+        asked_at: Duration,
+    },
     /// A repair of a row or a flush. No client waits for it.
     Repair(PartitionId),
 }
@@ -427,6 +437,8 @@ pub struct Core {
     cache: OwnerCache,
     filters: Filters,
     read_index: ReadIndex,
+    /// `None`: no read depends on a clock.
+    lease: Option<Lease>,
     opened: Opened,
 
     straggler: Straggler,
@@ -483,6 +495,7 @@ impl Core {
             cache,
             filters: Filters::default(),
             read_index: ReadIndex::new(),
+            lease: None,
             opened,
 
             straggler,
@@ -658,7 +671,9 @@ impl Core {
             Target::Prepare(id, round) => self.prepare_answer(id, round, call.worker, answer),
             Target::Flush(id, round) => self.flush_answer(id, round, call.worker, answer),
             Target::Filter(id, round) => self.filter_answer(id, round, answer),
-            Target::ReadIndex(id) => self.read_index_answer(id, call.worker, answer),
+            Target::Promises { round, asked_at } => {
+                self.promises_answer(round, asked_at, call.worker, answer)
+            }
             Target::Repair(partition) => self.repair_answer(partition, call, &answer),
         }
     }

@@ -12,6 +12,7 @@ use tercet_common::{PARTITIONS, PartitionId, Promise, ReplicaReply, ReplicaReque
 
 use super::arena::{Arena, Id};
 use super::cache::CachedRead;
+use super::lease::Lease;
 use super::spared::Spared;
 use super::timer::Timer;
 use super::{Answer, CallId, Core, Group, Replicas, Target, WorkerIx};
@@ -34,15 +35,17 @@ struct Reported {
     upto: u64,
     /// By partition, as far as any is known. Others are zero.
     promises: Vec<Promise>,
+    /// The end of the lease that came with these very promises.
+    lease_end: Duration,
 }
 
 impl Reported {
     /// Applies a report. Returns `false` if it does not continue the previous one.
-    fn update(&mut self, told: Promises) -> bool {
+    fn update(&mut self, told: Promises, lease_end: Duration) -> bool {
         if told.since > self.upto || told.upto < self.upto {
             return false;
         }
-        self.upto = told.upto;
+        (self.upto, self.lease_end) = (told.upto, lease_end);
         for (id, promise) in told.raised {
             if self.promises.len() <= id.index() {
                 self.promises.resize(id.index() + 1, Promise::ZERO);
@@ -121,6 +124,11 @@ impl ReadIndex {
         reported.is_none_or(|reported| reported.promise(id) <= promise)
     }
 
+    /// The promise in a worker's last report, and the end of the lease that came with it.
+    pub(super) fn grant(&self, worker: WorkerIx, id: PartitionId) -> Option<(Promise, Duration)> {
+        self.reports.get(usize::from(worker)).map(|reported| (reported.promise(id), reported.lease_end))
+    }
+
     /// Whether so many replicas have reported a higher promise that no read-index check can pass.
     pub(super) fn is_outranked(&self, id: PartitionId, promise: Promise, group: &Group) -> bool {
         !group.is_quorum(|w| self.stands(w, id, promise))
@@ -150,15 +158,20 @@ impl Core {
         });
         let mut asked = 0;
         for worker in workers {
-            let since = self.read_index.reported(worker).upto;
-            asked +=
-                usize::from(self.call(worker, Target::ReadIndex(id), ReplicaRequest::Promises { since }));
+            asked += usize::from(self.ask_promises(worker, Some(id)));
         }
         if let Some(round) = self.read_index.rounds.get_mut(id) {
             round.asked = asked;
         }
         self.timers.set(self.now + self.late_after(), Timer::ReadIndex(id));
         self.judge_round(id);
+    }
+
+    /// Returns whether the worker may be asked.
+    pub(super) fn ask_promises(&mut self, worker: WorkerIx, round: Option<Id>) -> bool {
+        let (since, lease) = (self.read_index.reported(worker).upto, self.lease_request());
+        let asked_at = self.lease.as_ref().map_or(Duration::ZERO, Lease::now);
+        self.call(worker, Target::Promises { round, asked_at }, ReplicaRequest::Promises { since, lease })
     }
 
     /// A minimal set of reachable workers that gives each provable partition a quorum. The choice
@@ -195,11 +208,22 @@ impl Core {
         workers
     }
 
-    pub(super) fn read_index_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
+    pub(super) fn promises_answer(
+        &mut self,
+        round: Option<Id>,
+        asked_at: Duration,
+        worker: WorkerIx,
+        answer: Answer,
+    ) {
         let told = match answer {
-            Answer::Reply(ReplicaReply::Promises(told)) => self.read_index.reported(worker).update(told),
+            Answer::Reply(ReplicaReply::Promises(told)) => {
+                let lease_end =
+                    self.lease.as_ref().map_or(Duration::ZERO, |lease| lease.end(asked_at, told.lease));
+                self.read_index.reported(worker).update(told, lease_end)
+            }
             Answer::Reply(_) | Answer::Lost => false,
         };
+        let Some(id) = round else { return };
         if let Some(round) = self.read_index.rounds.get_mut(id) {
             round.ended += 1;
             if told {

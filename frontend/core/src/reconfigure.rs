@@ -119,6 +119,9 @@ impl Core {
     /// see the module for the rest. The partition is taken over at once if it was owned, or
     /// somebody waits for it.
     pub fn reconfigure(&mut self, id: PartitionId, group: Group) {
+        if let Some(lease) = &mut self.lease {
+            lease.reconfigure(id, &group);
+        }
         let Some(partition) = self.partition_mut(id) else { return };
         if group.epoch <= partition.group.epoch {
             return;

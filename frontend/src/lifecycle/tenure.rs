@@ -161,7 +161,7 @@ impl Task {
         let is_busy = || {
             progress.is_awaited() || cluster.load() > 0 && began.elapsed() < drain_timeout(&cluster.config)
         };
-        self.shared.linger(cluster.config.slow_timeout, is_busy).await;
+        tokio::join!(cluster.give_lease_back(), self.shared.linger(cluster.config.slow_timeout, is_busy));
         cluster.writes_answered(LAST_COPIES_TIMEOUT).await;
         stopped.cancel();
         tasks.close();
@@ -196,7 +196,7 @@ impl Task {
             tracing::warn!(%slots, "handing over although some commands have not ended");
         }
         if *endings.borrow() == Some(Ending::Close)
-            && let Err(reason) = self.close().await
+            && let ((), Err(reason)) = tokio::join!(biased; self.cluster.give_lease_back(), self.close())
         {
             tracing::warn!(%slots, reason, "the log cannot be closed");
         }

@@ -38,6 +38,7 @@ mod commit;
 mod conflict;
 mod copying;
 mod damage;
+mod lease;
 mod membership;
 mod partition;
 mod promise;
@@ -63,6 +64,7 @@ use self::change::{ChangeQueue, Changing};
 pub use self::commit::CommitId;
 use self::conflict::Conflicts;
 pub use self::damage::DamageReport;
+use self::lease::Leases;
 pub use self::membership::{Membership, Place, Role};
 use self::partition::Partition;
 pub use self::read::ReadId;
@@ -221,6 +223,8 @@ pub struct Work {
     pub commit: bool,
     pub read: bool,
     pub promises: bool,
+    pub lease_record: bool,
+    pub lease_timer: bool,
     pub scan: bool,
     pub change: bool,
     pub conflict: bool,
@@ -278,6 +282,7 @@ pub struct Replica {
     waiting_promises: usize,
     /// How many times a promise was raised.
     raised: u64,
+    leases: Leases,
     conflicts: Conflicts,
     /// How many damaged copies were found.
     damage_found: u64,
@@ -317,6 +322,7 @@ impl Replica {
             keeping: None,
             waiting_promises: 0,
             raised: 0,
+            leases: Leases::default(),
             conflicts: Conflicts::default(),
             damage_found: 0,
             cache: RowCache::new(limits.cache_bytes),
@@ -430,6 +436,8 @@ impl Replica {
             commit: open && self.writes.is_ready(),
             read: open && self.reads.len() > 0,
             promises: open && self.keeping.is_none() && !self.unkept.is_empty(),
+            lease_record: open && self.leases.is_record_due(),
+            lease_timer: self.lease_timer().is_some(),
             scan: open && self.scans.is_ready(),
             change: open && self.changes.is_ready(),
             conflict: open && self.conflicts.is_waiting(),
@@ -454,6 +462,7 @@ impl Replica {
     /// Decides a request at once or queues it. Every request gets exactly one answer.
     pub fn submit(&mut self, arrival: Arrival) {
         let ticket = arrival.ticket;
+        self.leases.at(ticket.arrived_us);
         if let Err(refusal) = self.admit(arrival) {
             self.answer(ticket, ReplicaReply::Refused(refusal));
         }
@@ -492,8 +501,8 @@ impl Replica {
             ReplicaRequest::Flush { ballot, clock, chosen, .. } => {
                 self.flush(ticket, row_id.partition, ballot, clock, chosen)
             }
-            ReplicaRequest::Promises { since } => {
-                self.tell_promises(ticket, since);
+            ReplicaRequest::Promises { since, lease } => {
+                self.tell_promises(ticket, since, lease);
                 Ok(())
             }
             // Sync requests were turned into sync jobs on arrival.

@@ -1,6 +1,6 @@
 //! Promises: prepare, get-for-write, and the fence of a new epoch.
 
-use tercet_common::message::Promises;
+use tercet_common::message::{LeaseRequest, Promises};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply};
 
@@ -105,8 +105,9 @@ impl Replica {
 
     /// Replies with the promises raised after `since`. That includes those not yet durable, because
     /// a put accepted under one may already be readable in the database.
-    pub(super) fn tell_promises(&mut self, ticket: Ticket, since: u64) {
-        let mut promises = Promises { since, upto: self.raised, raised: Vec::new() };
+    pub(super) fn tell_promises(&mut self, ticket: Ticket, since: u64, lease: Option<LeaseRequest>) {
+        let lease = lease.map(|request| self.lease(request)).unwrap_or_default();
+        let mut promises = Promises { since, upto: self.raised, raised: Vec::new(), lease };
         if since < self.raised {
             let partitions = PartitionId::all().zip(&self.partitions);
             let news = partitions.filter(|(_, partition)| partition.raised_at > since);
@@ -125,8 +126,8 @@ impl Replica {
         (need != fence(need.epoch) && need < promised).then_some(Refusal::Promise { promised })
     }
 
-    /// Answers the requests whose wait is over. Call it whenever a write ends or a promise becomes
-    /// durable.
+    /// Answers the requests whose wait is over. Call it whenever a write or a lease ends, or a promise
+    /// becomes durable.
     pub(super) fn release(&mut self, id: PartitionId) {
         // Loop, because refusing a change may release the requests behind it.
         loop {
@@ -135,7 +136,13 @@ impl Replica {
                 return;
             }
             let mut waiting = std::mem::take(&mut partition.waiting);
-            let ready: Vec<_> = waiting.extract_if(.., |waiter| partition.is_ready(waiter)).collect();
+            let is_joint = self.membership.place(id).is_some_and(|place| place.joint);
+            let mut is_leased = |waiter: &PromiseWaiter| {
+                waiter.then.waits_for_leases(is_joint)
+                    && self.leases.wait_for_others(id, partition.promise.term.incarnation)
+            };
+            let ready: Vec<_> =
+                waiting.extract_if(.., |waiter| partition.is_ready(waiter) && !is_leased(waiter)).collect();
             partition.waiting = waiting;
             if ready.is_empty() {
                 return;

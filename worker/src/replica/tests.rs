@@ -17,6 +17,7 @@ mod conflicts;
 mod copying;
 mod damage;
 mod epochs;
+mod leases;
 mod mutants;
 mod promises;
 mod random;

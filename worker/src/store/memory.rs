@@ -11,6 +11,7 @@ mod durable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -417,7 +418,12 @@ impl Store for MemoryStore {
                 journal_seq: *journal_seq,
                 register: register.clone(),
             };
-            Ok(Loaded { identity, partitions: data.durable.partition_records(data.partitions), was_rebuilt })
+            Ok(Loaded {
+                identity,
+                partitions: data.durable.partition_records(data.partitions),
+                lease: data.durable.lease,
+                was_rebuilt,
+            })
         })
     }
 
@@ -571,6 +577,17 @@ impl Store for MemoryStore {
                 data.check_space()?;
                 data.note();
                 data.durable.register = register;
+                Ok(())
+            })
+        })
+    }
+
+    fn keep_lease(&self, length: Duration) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            self.with(|data| {
+                data.check_space()?;
+                data.note();
+                data.durable.lease = length;
                 Ok(())
             })
         })

@@ -21,6 +21,7 @@ mod suite;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 #[cfg(any(test, feature = "testing"))]
@@ -80,6 +81,8 @@ pub struct Loaded {
     pub identity: Identity,
     /// One for each of the 1024 partitions, by index.
     pub partitions: Vec<PartitionRecord>,
+    /// See [`Store::keep_lease`].
+    pub lease: Duration,
     /// The database was [broken](StoreError::Broken). If it has lost promises or votes, its identity is new.
     pub was_rebuilt: bool,
 }
@@ -595,6 +598,9 @@ pub trait Store: Send + Sync + 'static {
     fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>>;
     /// Overwrites the register. After an error the new one may be durable or not.
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>>;
+    /// Overwrites the longest time that a read lease may have to run, with a journal row. After an error
+    /// the new one may be durable or not.
+    fn keep_lease(&self, length: Duration) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Stores and returns a new `worker_uuid`. If an error loses the store, the next
     /// [`Store::open`] shows whether the uuid changed. After any other error it has not.
     fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>>;

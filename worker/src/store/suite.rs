@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -71,6 +72,7 @@ macro_rules! tests {
             the_same_bytes_are_a_key_in_each_database
             numbers_beyond_63_bits_are_refused_whole
             the_register_is_kept_as_it_is_sent
+            the_length_of_leases_is_raised_and_lowered
             an_identity_is_renewed_for_good
             a_change_writes_only_over_lower_ballots
             a_change_evicts_only_exact_ballots
@@ -692,6 +694,16 @@ pub(crate) async fn the_register_is_kept_as_it_is_sent(fixture: &dyn Fixture) {
     let beyond = RingRegister { promised: term(1 << 63), ..RingRegister::default() };
     assert!(matches!(store.keep_register(beyond).await, Err(StoreError::Failed(_))));
     assert_eq!(store.open().await.unwrap().identity.register.promised, term(1), "the store is still good");
+}
+
+pub(crate) async fn the_length_of_leases_is_raised_and_lowered(fixture: &dyn Fixture) {
+    let (store, loaded) = opened(fixture).await;
+    assert_eq!(loaded.lease, Duration::ZERO);
+    for (seq, length) in [(1, Duration::from_millis(100)), (2, Duration::ZERO)] {
+        store.keep_lease(length).await.unwrap();
+        let loaded = store.open().await.unwrap();
+        assert_eq!((loaded.lease, loaded.identity.journal_seq), (length, seq));
+    }
 }
 
 pub(crate) async fn an_identity_is_renewed_for_good(fixture: &dyn Fixture) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -34,6 +35,7 @@ pub(super) struct State {
     pub(super) uuid: String,
     pub(super) journal_seq: u64,
     pub(super) generation: u64,
+    pub(super) lease: Duration,
     pub(super) register: RingRegister,
     /// The next time the register is kept, it begins as a commit does, and succeeds once told so.
     pub(super) register_hold: Option<oneshot::Receiver<()>>,
@@ -113,7 +115,8 @@ impl Store for ScriptedStore {
             journal_seq: state.journal_seq,
             register: state.register.clone(),
         };
-        let loaded = Loaded { identity, partitions: state.partitions.clone(), was_rebuilt: false };
+        let loaded =
+            Loaded { identity, partitions: state.partitions.clone(), lease: state.lease, was_rebuilt: false };
         async { Ok(loaded) }.boxed()
     }
 
@@ -192,6 +195,11 @@ impl Store for ScriptedStore {
             Ok(())
         }
         .boxed()
+    }
+
+    fn keep_lease(&self, length: Duration) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.state.lock().lease = length;
+        async { Ok(()) }.boxed()
     }
 
     fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>> {

@@ -74,6 +74,9 @@ impl World {
     pub(crate) fn draw_command(&mut self, key: usize, nth: u64) -> Command {
         let counter = self.is_counter(key);
         let random = &mut self.random;
+        if self.plan.extra_reads > 0 && random.percent(self.plan.extra_reads) {
+            return Command::Get;
+        }
         if counter {
             return if random.percent(70) { Command::Incr } else { Command::Get };
         }

@@ -123,6 +123,7 @@ impl World {
         } else {
             let (tuning, names) = (self.plan.tuning.clone(), self.names.clone());
             self.frontends[nth].form(tuning, self.pages.sent.clone(), names, groups);
+            self.draw_lease(nth);
             if self.plan.transactions {
                 self.begin_tenure(nth);
             }

@@ -64,6 +64,7 @@ impl World {
             Fault::Estrangement => self.estrange(process, until + self.plan.fault_duration / 2),
             Fault::FrontendPause => self.pause_host(process, until),
             Fault::Lag => self.lag(process, until + self.plan.fault_duration / 2),
+            Fault::LeaseReturn => self.give_lease_back(frontend),
             Fault::Exit => self.begin_exit(),
             Fault::Failover => self.fail_over(),
             Fault::InDoubtWrite => self.leave_in_doubt_write(),

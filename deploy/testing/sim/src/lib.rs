@@ -36,6 +36,7 @@ mod gateway;
 mod history;
 mod judge;
 mod keys;
+mod leases;
 mod loss;
 mod maintenance;
 mod model;

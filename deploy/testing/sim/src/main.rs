@@ -33,6 +33,9 @@ struct Arguments {
     /// Damage one copy of each key, too. This adds 5 * 10^11 to the seeds
     #[arg(long)]
     damage: bool,
+    /// Use read leases, with clocks that drift. This adds 2.5 * 10^11 to the seeds
+    #[arg(long)]
+    leases: bool,
     /// End after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
@@ -75,7 +78,8 @@ fn main() -> ExitCode {
     let campaign = Campaign {
         from: arguments.from
             + if is_relative { Kind::SHARDS_FROM } else { 0 }
-            + if arguments.damage { Kind::DAMAGE_FROM } else { 0 },
+            + if arguments.damage { Kind::DAMAGE_FROM } else { 0 }
+            + if arguments.leases { Kind::LEASES_FROM } else { 0 },
         seeds: arguments.seeds,
         kind: arguments.kind,
         time: arguments.seconds.map(Duration::from_secs),

@@ -95,7 +95,13 @@ impl World {
             if let Err(refusal) = self.find_bodies(stream.worker, &mut request) {
                 return self.reply(stream, call, ReplicaReply::Refused(refusal));
             }
-            self.workers[stream.worker].submit(Arrival::new(stream.pack(), call.raw(), self.now, request));
+            let worker = &mut self.workers[stream.worker];
+            if let ReplicaRequest::Promises { lease, .. } = &mut request
+                && !worker.knows_leases
+            {
+                *lease = None;
+            }
+            worker.submit(Arrival::new(stream.pack(), call.raw(), worker.rate.shown_at(self.now), request));
             self.pump(stream.worker);
         }
     }
@@ -148,7 +154,7 @@ impl World {
     pub(crate) fn pump(&mut self, nth: usize) {
         let pace = self.pace();
         let worker = &mut self.workers[nth];
-        let answers = worker.pump(pace, &mut self.random);
+        let answers = worker.pump(self.now, pace, &mut self.random);
         let life = worker.life;
         for (after, step) in std::mem::take(&mut worker.planned) {
             self.agenda.plan(self.now + after, Event::Worker { worker: nth, life, step });

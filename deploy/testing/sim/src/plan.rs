@@ -38,6 +38,9 @@ impl Kind {
     /// Added to a seed of any kind, it makes one whose schedule also damages copies.
     pub const DAMAGE_FROM: u64 = Self::SHARDS_FROM / 2;
 
+    /// Likewise for read leases.
+    pub const LEASES_FROM: u64 = Self::DAMAGE_FROM / 2;
+
     pub fn of(seed: u64) -> Self {
         let turns = [Self::Registers, Self::Transactions, Self::Recoveries, Self::Databases];
         if seed >= Self::SHARDS_FROM { Self::Shards } else { turns[(seed % turns.len() as u64) as usize] }
@@ -91,6 +94,8 @@ pub(crate) enum Fault {
     FrontendPause,
     /// A frontend's reports are stale for a while.
     Lag,
+    /// A frontend gives its lease back, and goes on serving.
+    LeaseReturn,
 }
 
 impl Fault {
@@ -137,6 +142,10 @@ pub(crate) struct Plan {
     pub failing_commits: u64,
     pub faults: Vec<Fault>,
     pub victims: Option<Victims>,
+    /// The longest read lease of any frontend.
+    pub lease: Option<Time>,
+    /// The percentage of commands that are turned into reads.
+    pub extra_reads: u64,
     /// Slow disks are the only trouble, so commands may fail only where transactions are in their way.
     pub is_only_slow: bool,
     /// The longest gap between two faults.
@@ -413,6 +422,8 @@ impl Plan {
             failing_commits: if random.percent(30) { random.below(60) } else { 0 },
             faults,
             victims: None,
+            lease: None,
+            extra_reads: 0,
             is_only_slow: false,
             fault_interval: random.spread(10 * MILLISECOND, 400 * MILLISECOND),
             fault_duration: random.spread(10 * MILLISECOND, 2 * SECOND),

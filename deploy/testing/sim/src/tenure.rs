@@ -102,6 +102,9 @@ impl World {
             return true;
         }
         if frontend.core.is_some() {
+            if self.now < frontend.unaware_until {
+                return false;
+            }
             self.trace.say(self.now, || format!("f{} is deposed", nth + 1));
             self.stop_frontend(nth);
             if self.calm {

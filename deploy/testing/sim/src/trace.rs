@@ -58,7 +58,10 @@ pub fn show_request(request: &ReplicaRequest) -> String {
         ReplicaRequest::Flush { partition, ballot, chosen, .. } => {
             format!("flush p{partition} {ballot}{}", if chosen.is_some() { " (chosen)" } else { "" })
         }
-        ReplicaRequest::Promises { since } => format!("promises since {since}"),
+        ReplicaRequest::Promises { since, lease: None } => format!("promises since {since}"),
+        ReplicaRequest::Promises { since, lease: Some(lease) } => {
+            format!("promises since {since}, lease of {:?}", lease.length)
+        }
         ReplicaRequest::Sync(request) => format!("{request:?}"),
     }
 }
@@ -75,7 +78,7 @@ pub fn show_reply(reply: &ReplicaReply) -> String {
             let raised = promises.raised.iter();
             let raised =
                 raised.map(|(id, promise)| format!(" p{id} {}", promise.ballot(0))).collect::<String>();
-            format!("promises up to {}:{raised}", promises.upto)
+            format!("promises up to {}:{raised}, lease of {:?}", promises.upto, promises.lease)
         }
         ReplicaReply::Synced(reply) => format!("{reply:?}"),
         ReplicaReply::Refused(refusal) => format!("refused: {refusal:?}"),

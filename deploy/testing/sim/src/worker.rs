@@ -9,6 +9,7 @@
 //!   read      begun ──── snapshot (Look) ─────── told (Looked)
 //!   scan      begun ──── snapshot (Scan) ─────── told (Scanned)
 //!   promises  begun ──── durable (Keep) ──────── told (Kept)            one at a time
+//!   lease     the same (KeepLease, LeaseKept)
 //!   register  the same, see `acceptor`
 //! ```
 
@@ -16,12 +17,13 @@ mod identity;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tercet_common::ring_proposer::Voter;
 use tercet_common::ring_register::RegisterState;
-use tercet_common::{KeyHash, PartitionId, Promise, RingConfig, Row};
+use tercet_common::{Incarnation, KeyHash, PartitionId, Promise, RingConfig, Row};
 use tercet_worker::engine::scans;
 use tercet_worker::replica::{
     Answer, Arrival, ChangeId, CommitId, Limits, Membership, ReadId, Replica, ScanId, ScanJob, ScanResult,
@@ -32,6 +34,7 @@ use tercet_worker::store::{CommitOutcome, MemoryDisk, MemoryStore, Store, StoreE
 use crate::acceptor::{Acceptor, Archive};
 use crate::agenda::{MILLISECOND, Time};
 use crate::calls::Envelope;
+use crate::leases::Rate;
 use crate::random::Random;
 
 /// Look-ups of one worker under way at once.
@@ -59,6 +62,11 @@ pub(crate) enum Step {
     Kept,
     KeepRegister,
     RegisterKept,
+    KeepLease(Duration),
+    LeaseKept {
+        has_failed: bool,
+    },
+    LeaseTimer,
     /// The worker notices a lost database connection while idle.
     NoticeLoss,
     Reopen,
@@ -68,7 +76,15 @@ pub(crate) enum Step {
 impl Step {
     /// Whether the step runs in the database, and so happens even while the worker is paused.
     pub(crate) fn is_of_database(self) -> bool {
-        matches!(self, Self::CommitEnds(_) | Self::Look(_) | Self::Scan(_) | Self::Keep | Self::KeepRegister)
+        matches!(
+            self,
+            Self::CommitEnds(_)
+                | Self::Look(_)
+                | Self::Scan(_)
+                | Self::Keep
+                | Self::KeepRegister
+                | Self::KeepLease(_)
+        )
     }
 }
 
@@ -115,6 +131,9 @@ struct Process {
     last_read: u64,
     keeping: Option<Keeping>,
     acceptor: Acceptor,
+    is_keeping_lease: bool,
+    /// The replica's lease timer, if that is on the agenda.
+    lease_timer: Option<Duration>,
     reopening: bool,
     probing: bool,
 }
@@ -137,6 +156,8 @@ pub(crate) struct Worker {
     pub is_reserved: bool,
     /// After a rollback: the disk as it was before, and the slot reserved for the new identity.
     pub set_back: Option<(MemoryDisk, usize)>,
+    pub rate: Rate,
+    pub knows_leases: bool,
     pub paused_until: Time,
     pub disk_paused_until: Time,
     /// Whether its next keepalive is on the agenda.
@@ -162,6 +183,8 @@ impl Worker {
             is_gone: false,
             is_reserved: false,
             set_back: None,
+            rate: Rate::TRUE,
+            knows_leases: true,
             paused_until: 0,
             disk_paused_until: 0,
             gives_signs: false,
@@ -191,6 +214,13 @@ impl Worker {
         self.process.as_mut().map(|process| &mut process.replica)
     }
 
+    /// Whether it would let another frontend take the partition from `holder` at once.
+    pub(crate) fn would_yield(&self, id: PartitionId, holder: Incarnation, now: Time) -> bool {
+        let yields =
+            |p: &Process| p.replica.is_open() && self.rate.time_of(p.replica.lease_end(id, holder)) <= now;
+        self.set_back.is_none() && self.process.as_ref().is_some_and(yields)
+    }
+
     /// Running, open, and with nothing under way.
     pub(crate) fn is_idle(&self) -> bool {
         if self.is_gone || self.life == 0 {
@@ -214,6 +244,8 @@ impl Worker {
             last_read: 0,
             keeping: None,
             acceptor: Acceptor::default(),
+            is_keeping_lease: false,
+            lease_timer: None,
             reopening: true,
             probing: false,
         });
@@ -324,6 +356,22 @@ impl Worker {
                     process.replica.set_membership(membership(&ring, &self.voter));
                 }
             }
+            Step::KeepLease(length) => {
+                let fails = random.permille(pace.failing);
+                // After an error it may be durable or not.
+                let is_kept = !(fails && random.percent(50))
+                    && process.store.keep_lease(length).now_or_never() == Some(Ok(()));
+                self.planned.push((
+                    random.spread(20, MILLISECOND),
+                    Step::LeaseKept { has_failed: fails || !is_kept },
+                ));
+            }
+            Step::LeaseKept { has_failed } => {
+                process.is_keeping_lease = false;
+                let timeout = Err(StoreError::Timeout("keeping the lease".to_owned()));
+                process.replica.on_lease_record(if has_failed { timeout } else { Ok(()) });
+            }
+            Step::LeaseTimer => process.replica.on_lease_timer(self.rate.shown_at(now)),
             Step::NoticeLoss => {
                 if process.store.lost().now_or_never().is_some() {
                     process.replica.lose();
@@ -344,6 +392,7 @@ impl Worker {
                     if let Some(ring) = process.acceptor.load(&self.archive, &loaded.identity.register) {
                         process.replica.set_membership(membership(&ring, &self.voter));
                     }
+                    process.replica.inherit_leases(loaded.lease, self.rate.shown_at(now));
                     process.replica.open(loaded.partitions);
                 } else {
                     self.planned.push((5 * MILLISECOND, Step::Reopen));
@@ -361,7 +410,7 @@ impl Worker {
     }
 
     /// Starts what can be started, and takes the answers out.
-    pub(crate) fn pump(&mut self, pace: Pace, random: &mut Random) -> Vec<Answer> {
+    pub(crate) fn pump(&mut self, now: Time, pace: Pace, random: &mut Random) -> Vec<Answer> {
         let Some(process) = &mut self.process else { return Vec::new() };
         let changes = |process: &Process| {
             process.commits.values().filter(|(ending, _)| matches!(ending, Ending::Change(_))).count()
@@ -413,6 +462,15 @@ impl Worker {
             process.keeping = Some(Keeping { promises, outcome: None });
             self.planned.push((random.spread(100, pace.commit_time), Step::Keep));
         }
+        if let Some(length) = process.replica.next_lease_record() {
+            process.is_keeping_lease = true;
+            self.planned.push((random.spread(100, pace.commit_time), Step::KeepLease(length)));
+        }
+        let timer = process.replica.lease_timer();
+        if std::mem::replace(&mut process.lease_timer, timer) != timer {
+            self.planned
+                .extend(timer.map(|at| (self.rate.time_of(at).saturating_sub(now), Step::LeaseTimer)));
+        }
         if !process.replica.is_open() {
             process.acceptor.refuse();
         } else if !process.acceptor.is_keeping() {
@@ -454,7 +512,7 @@ impl Process {
 
     /// Some call to the store has not ended.
     fn has_calls(&self) -> bool {
-        let kept = self.keeping.is_some() || self.acceptor.is_keeping();
+        let kept = self.keeping.is_some() || self.is_keeping_lease || self.acceptor.is_keeping();
         kept || !self.commits.is_empty() || !self.reads.is_empty() || !self.scans.is_empty()
     }
 }

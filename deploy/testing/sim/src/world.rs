@@ -24,6 +24,7 @@ use crate::frontend::Frontend;
 use crate::gateway::Runtime;
 use crate::history::Record;
 use crate::keys::{SimKey, keys};
+use crate::leases::SharedTime;
 use crate::loss::Backup;
 use crate::network::Stream;
 use crate::pages::{PageStep, Pages};
@@ -202,6 +203,7 @@ pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) random: Random,
     pub(crate) now: Time,
+    pub(crate) shared_time: SharedTime,
     pub(crate) agenda: Agenda<Event>,
     pub(crate) keys: Vec<SimKey>,
     /// Every client's key that was ever put, under its stored database.
@@ -244,7 +246,8 @@ impl World {
         let mut random = Random::new(seed);
         let plan = Plan::draw(Kind::of(seed), &mut random)
             .with_slow_disks(seed, &mut random)
-            .with_damage(seed, &mut random);
+            .with_damage(seed, &mut random)
+            .with_leases(seed, &mut random);
         let runtime = plan.gateways.then(Runtime::new);
         plan.page_sizes.use_on_this_thread();
         tercet_core::rare::take_reached();
@@ -267,6 +270,7 @@ impl World {
         let slots = if plan.has_shards() { plan.slots.clone() } else { (0..plan.partitions).collect() };
         let mut world = Self {
             now: 0,
+            shared_time: SharedTime::default(),
             agenda: Agenda::default(),
             keys: keys(plan.keys, &slots, if Kind::of(seed) == Kind::Databases { 2 } else { 1 }),
             stored_keys: BTreeSet::new(),
@@ -300,6 +304,9 @@ impl World {
     }
 
     fn begin(&mut self) {
+        if self.plan.lease.is_some() {
+            self.draw_grantors();
+        }
         for worker in 0..self.plan.workers {
             self.start_worker(worker);
         }
@@ -348,13 +355,21 @@ impl World {
             let Some((at, event)) = self.agenda.take_next() else { return false };
             if at > until {
                 self.agenda.plan(at, event);
-                self.now = self.now.max(until);
+                self.advance_to(until);
                 return false;
             }
-            self.now = self.now.max(at);
+            self.advance_to(at);
             self.events += 1;
             self.carry_out(event);
+            if self.plan.lease.is_some() {
+                self.check_leases();
+            }
         }
+    }
+
+    fn advance_to(&mut self, time: Time) {
+        self.now = self.now.max(time);
+        self.shared_time.set(self.now);
     }
 
     fn carry_out(&mut self, event: Event) {

@@ -29,6 +29,15 @@ const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::SwapUnsettled, 79),
     (Mutant::LeftoversForgotten, 43),
     (Mutant::LeftoversUncompared, 259),
+    (Mutant::ReadPastLease, Kind::LEASES_FROM),
+    (Mutant::ClaimPastLease, Kind::LEASES_FROM + 12),
+    (Mutant::LeaseFromAnswer, Kind::LEASES_FROM + 36),
+    (Mutant::LeaseWithoutMargin, Kind::LEASES_FROM + 44),
+    (Mutant::LeaseOfOne, Kind::LEASES_FROM),
+    (Mutant::LeaseUngranted, Kind::LEASES_FROM),
+    (Mutant::LeaseUnpromised, Kind::LEASES_FROM + 4),
+    (Mutant::LeaseAfterReturn, Kind::LEASES_FROM + 72),
+    (Mutant::LeaseWithoutLog, Kind::LEASES_FROM + 33),
     (Mutant::PieceUnverified, Kind::DAMAGE_FROM + 26),
     (Mutant::DamagedValueVotes, Kind::DAMAGE_FROM + 18),
     (Mutant::UncheckedFromOne, Kind::DAMAGE_FROM + 80),
@@ -118,6 +127,12 @@ const DIRECTED: &[Mutant] = &[
     Mutant::WritePastArchive,
     Mutant::ArchiveBeforeLog,
     Mutant::ArchiveGapUnmarked,
+    Mutant::CopyPastLease,
+    Mutant::LeaseWhileJoint,
+    Mutant::LeaseForgotten,
+    Mutant::LeaseUnrecorded,
+    Mutant::LeaseRecordLowered,
+    Mutant::RenewalPastClaim,
 ];
 
 #[test]

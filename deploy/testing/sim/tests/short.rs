@@ -26,6 +26,12 @@ fn damage_to_one_copy_breaks_no_promise() {
 }
 
 #[test]
+fn read_leases_break_no_promise() {
+    survive(Kind::LEASES_FROM, 60);
+    survive(Kind::SHARDS_FROM + Kind::LEASES_FROM, 10);
+}
+
+#[test]
 fn shards_break_no_promise() {
     let mut unpassed = survive(Kind::SHARDS_FROM, 100).unpassed();
     // These need a gateway, which few schedules have.

@@ -105,6 +105,7 @@ impl Store for SlowStore {
         fn remember(notes: PeerProgress) -> ();
         fn recall() -> PeerProgress;
         fn keep_register(register: RingRegister) -> ();
+        fn keep_lease(length: Duration) -> ();
         fn renew_identity() -> String;
         fn drop_leftovers(partitions: Vec<PartitionId>, limit: usize) -> u64;
         fn keep_piece(at: PieceOf, piece: Piece) -> ();

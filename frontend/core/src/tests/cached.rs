@@ -10,7 +10,7 @@ use crate::op::{Change, Found, Op, ReadLevel, ReadOp};
 const KEY: &str = "k";
 
 /// A summary of the requests in flight.
-fn asked(world: &World) -> Vec<&'static str> {
+pub(super) fn asked(world: &World) -> Vec<&'static str> {
     let name = |packet: &Packet| match packet {
         Packet::Request { request: ReplicaRequest::Promises { .. }, .. } => "promises",
         Packet::Request { request: ReplicaRequest::Get { .. }, .. } => "get",
@@ -22,7 +22,7 @@ fn asked(world: &World) -> Vec<&'static str> {
     world.wire.iter().map(name).collect()
 }
 
-fn seen(answer: &Answer<Option<Found>>) -> Option<String> {
+pub(super) fn seen(answer: &Answer<Option<Found>>) -> Option<String> {
     answer.take().expect("answered").expect("no error").map(|found| text(&found.row))
 }
 
@@ -365,7 +365,8 @@ fn a_worker_that_comes_back_is_asked_for_everything() {
     for _ in 0..3 {
         world.get(0, KEY);
         for packet in &world.wire {
-            let Packet::Request { worker, request: ReplicaRequest::Promises { since }, .. } = packet else {
+            let Packet::Request { worker, request: ReplicaRequest::Promises { since, .. }, .. } = packet
+            else {
                 panic!("{packet:?}")
             };
             asked.push((*worker, *since > 0));

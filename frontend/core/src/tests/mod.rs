@@ -8,6 +8,7 @@ mod directed;
 mod filtered;
 mod in_doubt;
 mod large;
+mod leased;
 mod linearizable;
 mod lives;
 mod mutants;

@@ -2,9 +2,12 @@
 
 use tercet_common::mutants::{Mutant, fails_without};
 
-use super::{cached, contended, damaged, directed, filtered, large, overtaken, paged, reconfigured};
+use super::{cached, contended, damaged, directed, filtered, large, leased, overtaken, paged, reconfigured};
 
 const NOTICED_BY: &[(Mutant, fn())] = &[
+    (Mutant::LeaseWithoutMargin, leased::a_lease_ends_early_and_by_its_own_clock),
+    (Mutant::LeaseWhileJoint, leased::a_ring_change_of_the_key_or_the_log_suspends_the_lease),
+    (Mutant::LeaseWithoutLog, leased::a_ring_change_of_the_key_or_the_log_suspends_the_lease),
     (Mutant::GetFromOwnerMemory, overtaken::a_read_behind_a_put_that_was_written_over_sees_what_did),
     (Mutant::ProofOfOne, cached::a_deposed_owner_does_not_answer_what_it_remembers),
     (Mutant::RememberUnpromised, cached::what_those_said_who_did_not_promise_is_not_remembered),

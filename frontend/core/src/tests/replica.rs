@@ -220,10 +220,11 @@ impl Replica {
                 follow(self.vectors.entry(partition).or_default(), ballot, &clock);
                 ReplicaReply::Stored
             }
-            ReplicaRequest::Promises { since } => {
+            ReplicaRequest::Promises { since, lease } => {
+                let lease = lease.map(|lease| lease.length).unwrap_or_default();
                 let news = self.raised_at.iter().filter(|(_, at)| **at > since);
                 let raised = news.map(|(id, _)| (*id, self.promises[id])).collect();
-                ReplicaReply::Promises(Promises { since, upto: self.raised, raised })
+                ReplicaReply::Promises(Promises { since, upto: self.raised, raised, lease })
             }
             ReplicaRequest::Sync(request) => {
                 let SyncRequest::Digest { partition, from, limit, .. } = *request else {

@@ -2,7 +2,8 @@
 //!
 //! An answer leaves once everything that its transaction wrote or saw is durable, and once it is
 //! proven that this frontend was still active. A batch that is sent afterwards proves that. So does
-//! a *probe*: a read in the log's partition, which every successor fences before it serves.
+//! a *probe*: a read in the log's partition, which every successor fences before it serves. A lease on
+//! that partition spares the probe.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -95,10 +96,14 @@ impl Transactions {
         queue.insert(queue.partition_point(|other| other.seen.batch <= waiting.seen.batch), waiting);
     }
 
-    pub(super) fn await_read(&mut self, read: Waiting) {
+    pub(super) fn await_read(&mut self, cores: &mut impl Cores, read: Waiting) {
+        let log = self.names.partition();
         let is_proven_by_batch = read.seen.batch == self.log.open_position().batch;
         if is_proven_by_batch || read.seen.partitions.is_empty() || mutants::on(Mutant::MultiReadUnproven) {
             self.await_batch(read);
+        } else if self.uses_leases && cores.with(log, |core| core.read_under_lease(log)) {
+            self.await_batch(read);
+            self.answer_durable(cores);
         } else {
             self.answers.unproven.push(read);
         }
@@ -116,12 +121,7 @@ impl Transactions {
         } else {
             self.probe_each(cores, reads);
         }
-        let durable = if mutants::on(Mutant::AnswerBeforeLog) { BatchNumber::MAX } else { self.log.durable };
-        while let Some(waiting) =
-            self.answers.awaiting_batch.pop_front_if(|waiting| waiting.seen.batch <= durable)
-        {
-            waiting.caller.answer(cores, waiting.expired, Ok(waiting.wrote.then_some(&self.log.written)));
-        }
+        self.answer_durable(cores);
         if !is_tick {
             return;
         }
@@ -139,6 +139,15 @@ impl Transactions {
             .extract_if(.., |waiting| now >= waiting.deadline + self.log_overtime)
             .for_each(|late| late.fail(cores));
         self.answers.awaiting_batch = waiting.into();
+    }
+
+    fn answer_durable(&mut self, cores: &mut impl Cores) {
+        let durable = if mutants::on(Mutant::AnswerBeforeLog) { BatchNumber::MAX } else { self.log.durable };
+        while let Some(waiting) =
+            self.answers.awaiting_batch.pop_front_if(|waiting| waiting.seen.batch <= durable)
+        {
+            waiting.caller.answer(cores, waiting.expired, Ok(waiting.wrote.then_some(&self.log.written)));
+        }
     }
 
     /// Proves reads without the log: a successor fences a partition before it uses any of its keys.

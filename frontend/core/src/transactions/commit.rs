@@ -156,7 +156,7 @@ impl Transactions {
         if keeps_order && self.log.is_up(cores) {
             seen.batch = self.append(&[], 0).batch;
         }
-        self.await_read(Waiting::read(caller, seen, self.deadline()));
+        self.await_read(cores, Waiting::read(caller, seen, self.deadline()));
         self.unlock(Unlock { id, keys, staged: Vec::new(), position: Position::default() });
     }
 

@@ -239,6 +239,8 @@ pub struct Transactions {
     next_tick: Duration,
     /// [`Core::overtime`] of the log's partition, as of the last tick.
     log_overtime: Duration,
+    /// Whether the cores do, as of the last tick. If not, reads need not lock the log's core.
+    uses_leases: bool,
     entries: WorkingSet,
     open: HashMap<TransactionId, Transaction>,
     /// Entries whose state has changed during this event.
@@ -278,6 +280,7 @@ impl Transactions {
             wall: UnixMillis(0),
             next_tick: Duration::ZERO,
             log_overtime: Duration::ZERO,
+            uses_leases: false,
             entries: WorkingSet::default(),
             open: HashMap::new(),
             due: VecDeque::new(),
@@ -302,7 +305,7 @@ impl Transactions {
     }
 
     /// Handles an event. Free locks of keys in memory are granted before it returns. A turn must
-    /// follow soon.
+    /// follow soon, unless [`Self::is_at_rest`].
     pub fn handle(&mut self, cores: &mut impl Cores, event: Event) {
         let Some(event) = self.screen(cores, event) else { return };
         match event {
@@ -325,7 +328,7 @@ impl Transactions {
             Event::Parked(keys) => self.admit_parked(cores, keys),
             Event::AwaitApplied(done) => self.await_applied(done),
             Event::Unapplied(databases, done) => self.answer_unapplied(databases, done),
-            Event::ProveActive(done) => self.prove_active(done),
+            Event::ProveActive(done) => self.prove_active(cores, done),
             Event::Peek(key, done) => done(self.peek(&key).ok_or(())),
             Event::Pause(done) => self.pause(done),
             Event::Resume => self.resume(),
@@ -340,8 +343,9 @@ impl Transactions {
         let is_tick = self.now >= self.next_tick;
         if is_tick {
             self.next_tick = self.now + TICK;
-            self.log_overtime =
-                cores.with(self.names.partition(), |core| core.overtime(self.names.partition()));
+            let log = self.names.partition();
+            (self.log_overtime, self.uses_leases) =
+                cores.with(log, |core| (core.overtime(log), core.lease.is_some()));
             self.expire_transactions(cores);
             self.due.extend(self.postponed.drain(..));
         }
@@ -360,15 +364,19 @@ impl Transactions {
         if !self.sliced.is_empty() || !self.unlocking.is_empty() || self.checkpoint_can_go_on() {
             return Some(self.now);
         }
-        let is_idle = self.is_ready()
+        let is_idle = self.is_at_rest() && self.open.is_empty();
+        (!is_idle).then(|| self.batch_due_at().map_or(self.next_tick, |at| at.min(self.next_tick)))
+    }
+
+    /// Whether a turn would find nothing to do. Reads that hold no locks may be running.
+    pub fn is_at_rest(&self) -> bool {
+        self.is_ready()
             && self.entries.is_empty()
-            && self.open.is_empty()
             && self.checkpoint.is_none()
             && self.segment.is_empty()
             && self.log.is_idle()
             && self.answers.is_idle()
-            && self.barriers.is_idle();
-        (!is_idle).then(|| self.batch_due_at().map_or(self.next_tick, |at| at.min(self.next_tick)))
+            && self.barriers.is_idle()
     }
 
     /// Roughly the number of transactions that have not been answered.

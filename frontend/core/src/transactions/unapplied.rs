@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tercet_common::{Databases, Row};
 
 use super::answers::{Seen, Waiting};
-use super::{Caller, Transactions};
+use super::{Caller, Cores, Transactions};
 use crate::FlushDone;
 use crate::op::{CommitError, OpError};
 
@@ -34,11 +34,11 @@ impl Transactions {
         self.await_batch(Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
     }
 
-    pub(super) fn prove_active(&mut self, done: FlushDone) {
+    pub(super) fn prove_active(&mut self, cores: &mut impl Cores, done: FlushDone) {
         let mut seen = Seen::default();
         seen.add(self.names.partition(), 0);
         let done = |proven: Result<(), _>| done(proven.map_err(CommitError::refusal));
-        self.await_read(Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
+        self.await_read(cores, Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
     }
 
     /// `None` if they are too many, or not all in the working set.

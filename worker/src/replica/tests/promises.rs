@@ -37,7 +37,7 @@ fn a_promise_binds_on_arrival() {
 #[test]
 fn a_promise_is_told_from_its_arrival() {
     let mut rig = Rig::new();
-    let asked = |rig: &mut Rig, since| match rig.ask(ReplicaRequest::Promises { since }) {
+    let asked = |rig: &mut Rig, since| match rig.ask(ReplicaRequest::Promises { since, lease: None }) {
         ReplicaReply::Promises(told) => (told.since, told.upto, told.raised),
         other => panic!("{other:?}"),
     };
@@ -54,7 +54,7 @@ fn a_promise_is_told_from_its_arrival() {
     assert_eq!(asked(&mut rig, 0).2, [(partition(), term(2))]);
     rig.replica.lose();
     rig.answers();
-    assert_eq!(rig.ask(ReplicaRequest::Promises { since: 0 }), refused(Refusal::Unavailable));
+    assert_eq!(rig.ask(ReplicaRequest::Promises { since: 0, lease: None }), refused(Refusal::Unavailable));
 }
 
 #[test]

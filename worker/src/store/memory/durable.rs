@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress, Position};
 use tercet_common::{Ballot, Body, BodyId, Content, KeyHash, PartitionId, Piece, Promise, Row, WorkerId};
@@ -30,6 +31,7 @@ pub(super) struct Durable {
     pub(super) worker_uuid: String,
     pub(super) boot_generation: u64,
     pub(super) register: RingRegister,
+    pub(super) lease: Duration,
     /// The seq of the newest transaction.
     pub(super) journal_seq: u64,
     pub(super) rows: BTreeMap<(PartitionId, KeyHash), Row>,
@@ -55,6 +57,7 @@ impl Durable {
             worker_uuid,
             boot_generation: 0,
             register: RingRegister::default(),
+            lease: Duration::ZERO,
             journal_seq: 0,
             rows: BTreeMap::new(),
             partitions: BTreeMap::new(),

@@ -1,5 +1,7 @@
-//! Statements on the control connection: test commits, promises, the ring register and the
+//! Statements on the control connection: test commits, promises, leases, the ring register and the
 //! identity.
+
+use std::time::Duration;
 
 use tercet_common::{PartitionId, Promise, Term};
 use tokio_postgres::types::ToSql;
@@ -66,6 +68,14 @@ pub(super) async fn keep_register(session: &Session, register: &RingRegister) ->
     let params: Vec<&(dyn ToSql + Sync)> =
         vec![&promised_n, &promised_by, &accepted_n, &accepted_by, &epoch, &ring];
     journaled(session, &session.statements.keep_register, params).await
+}
+
+/// Most clusters never run this statement, so it is not prepared ahead.
+pub(super) async fn keep_lease(session: &Session, length: Duration) -> Result<(), StoreError> {
+    const KEEP_LEASE: &str = "UPDATE tercet.identity SET lease_micros = $1::bigint";
+    let sql = with_journal_row(Part { name: "lease", sql: KEEP_LEASE.to_owned(), params: 1 });
+    let statement = on_control(session, session.control.prepare(&sql)).await?;
+    journaled(session, &statement, vec![&signed(length.as_micros() as u64)?]).await
 }
 
 /// After an error other than a clean abort, only reopening the store shows which uuid it has.

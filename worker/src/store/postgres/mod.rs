@@ -468,6 +468,10 @@ impl Store for PostgresStore {
         self.call(move |session| async move { control::keep_register(&session, &register).await })
     }
 
+    fn keep_lease(&self, length: Duration) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.call(move |session| async move { control::keep_lease(&session, length).await })
+    }
+
     fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>> {
         self.call(move |session| async move { control::renew_identity(&session).await })
     }

@@ -135,7 +135,7 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
     const IDENTITY: &str = "SELECT worker_uuid::text, boot_generation, checkpoint_seq, \
          coalesce((SELECT max(seq) FROM tercet.journal), 0), \
          (register_promised).n, (register_promised).incarnation, \
-         (register_accepted).n, (register_accepted).incarnation, ring_epoch, ring FROM tercet.identity";
+         (register_accepted).n, (register_accepted).incarnation, ring_epoch, ring, lease_micros FROM tercet.identity";
     const PARTITION_ROWS: &str = "SELECT id, vector, \
          (promised).epoch, (promised).n, (promised).incarnation, \
          (floor).epoch, (floor).n, (floor).incarnation, (floor).seq, \
@@ -186,13 +186,14 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
     let seen = |record: &PartitionRecord| Seen { vector: record.vector.clone(), highest: record.highest };
     let seen = partitions.iter().map(seen).collect();
     let ledger = Ledger::new(last_seq, unsigned(checkpoint)?, seen, replayed);
+    let lease = Duration::from_micros(unsigned(identity.get(10))?);
     let identity = Identity {
         worker_uuid: identity.get(0),
         boot_generation: unsigned(identity.get(1))?,
         journal_seq: last_seq,
         register: register(&identity)?,
     };
-    Ok((Loaded { identity, partitions, was_rebuilt: false }, ledger))
+    Ok((Loaded { identity, partitions, lease, was_rebuilt: false }, ledger))
 }
 
 /// From the columns 4 to 9 of the identity.

@@ -142,9 +142,13 @@ impl World {
             Phase::Draining(until) => self.plan_look(nth, until),
             Phase::Closing(until) => {
                 self.plan_look(nth, until);
+                self.give_lease_back(nth);
                 self.close_between_flushes(nth);
             }
-            Phase::Ended(_) => self.end_chores(nth),
+            Phase::Ended(_) => {
+                self.give_lease_back(nth);
+                self.end_chores(nth);
+            }
         }
     }
 
