@@ -64,3 +64,46 @@ async fn a_standby_serves_and_takes_over() {
     assert_eq!(client.reply().await, Reply::bulk("job"));
     assert!(run(&cluster, &["node", "move-frontend"]).await.contains("no standby is ready"));
 }
+
+#[tokio::test]
+async fn a_paused_frontend_reads_nothing_stale_under_its_lease() {
+    let _turn = turn().await;
+    // Longer than the standby takes to notice the pause, so that the workers have to hold it back.
+    let cluster =
+        Cluster::start_with_env(&["--workers=3", "--frontends=2"], &[("TERCET_READ_LEASE", "3s")]).await;
+    fail_back(&cluster).await;
+    let standby = cluster.status().await.unwrap().frontends[1].address.parse().unwrap();
+    let (mut direct, mut relayed) = (cluster.client().await, Client::connect(standby).await);
+    assert_eq!(direct.command("SET a 1").await, Reply::ok());
+    let held = async || cluster.rest().counter("tercet_lease_checks_total{result=\"held\"}").await;
+    for read in ["MGET a a b", "GET a"] {
+        eventually("reads ask no worker", async || {
+            let before = held().await;
+            for _ in 0..20 {
+                direct.command(read).await;
+            }
+            (held().await >= before + 20).then_some(())
+        })
+        .await;
+    }
+
+    let paused = Pid::from_raw(cluster.part_pid("frontend").await);
+    kill(paused, Signal::SIGSTOP).unwrap();
+    let written = relayed.command("SET a 2").await;
+    direct.send(b"GET a\r\n").await;
+    kill(paused, Signal::SIGCONT).unwrap();
+    assert_eq!((written, direct.reply().await), (Reply::ok(), Reply::bulk("2")));
+
+    let sql = cluster.sql("w1").await;
+    let is_recorded = async || {
+        sql.query_one("SELECT lease_micros > 0 FROM tercet.identity", &[]).await.unwrap().get::<_, bool>(0)
+    };
+    cluster.node("stop", "frontend").await;
+    eventually("the successor has a lease", async || {
+        relayed.command("GET a").await;
+        is_recorded().await.then_some(())
+    })
+    .await;
+    cluster.node("stop", "frontend2").await;
+    eventually("it has given the lease back", async || (!is_recorded().await).then_some(())).await;
+}

@@ -35,6 +35,8 @@ pub(crate) struct Scenario {
     heartbeat_interval: Duration,
     scrub_interval: Duration,
     has_owner_cache: bool,
+    /// By frontend.
+    read_leases: Vec<Duration>,
     pub(crate) clients: Clients,
 }
 
@@ -64,6 +66,7 @@ impl Scenario {
         faults.retain(|fault| chance(share * fault.weight()));
         let request_timeout = pick(&[500, 500, 1_000, 2_500].map(Duration::from_millis));
         let flush = chance(0.5);
+        let lease_millis: &[u64] = if chance(0.5) { &[0] } else { &[0, 100, 1_000, 3_000] };
         Self {
             frontends,
             workers,
@@ -78,6 +81,7 @@ impl Scenario {
             heartbeat_interval: pick(&[500, 2_000].map(Duration::from_millis)),
             scrub_interval: pick(&[0, 0, 100].map(Duration::from_millis)) * u32::from(PARTITIONS),
             has_owner_cache: chance(0.8),
+            read_leases: (0..frontends).map(|_| Duration::from_millis(pick(lease_millis))).collect(),
             clients: Clients {
                 of_strings: within(1..=3),
                 of_queues: pick(&[0, 2, 3]),
@@ -134,6 +138,7 @@ impl Scenario {
             heartbeat_timeout: 3 * self.heartbeat_interval,
             scrub_interval: self.scrub_interval,
             owner_cache_bytes: if self.has_owner_cache { defaults.owner_cache_bytes } else { 0 },
+            read_lease: self.read_leases[machine],
             ..defaults
         }
     }
