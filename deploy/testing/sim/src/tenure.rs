@@ -102,7 +102,7 @@ impl World {
             return true;
         }
         if frontend.core.is_some() {
-            if self.now < frontend.unaware_until {
+            if self.now < frontend.unaware_until && !self.calm {
                 return false;
             }
             self.trace.say(self.now, || format!("f{} is deposed", nth + 1));

@@ -79,9 +79,8 @@ impl World {
         self.sharding.order = None;
         for frontend in &mut self.frontends {
             self.quiet_at = self.quiet_at.max(frontend.paused_until);
-            frontend.unaware_until = 0;
             let Some(host) = &mut frontend.host else { continue };
-            (host.stops_at, host.lags_until) = (None, 0);
+            (host.stops_at, host.lags_until, frontend.unaware_until) = (None, 0, 0);
             host.contacts
                 .iter_mut()
                 .for_each(|contact| contact.hears_from = contact.hears_from.min(self.now));
