@@ -1,0 +1,317 @@
+//! A hierarchical navigable small world graph (Malkov and Yashunin, <https://arxiv.org/abs/1603.09320>).
+//!
+//! Every node is in layer 0, and about one in `m` of each layer is also in the next. A search
+//! descends from the top, following links towards its target. Beyond the paper:
+//!
+//! - Equal vectors share a node. Otherwise they would fill each other's links and form an island.
+//! - Nodes know who links to them. So a node can be removed, and each link to it replaced.
+//! - A change is planned on a shared reference, and applied later.
+
+mod draft;
+mod link;
+mod owners;
+mod unlink;
+mod walk;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use roaring::RoaringBitmap;
+use smallvec::{SmallVec, smallvec};
+
+use self::owners::Owners;
+pub(crate) use self::walk::Walk;
+use crate::table::Table;
+use crate::{Documents, Space, Vector};
+
+pub const MAX_M: usize = 512;
+pub const MAX_EF_CONSTRUCTION: usize = 4096;
+
+/// The settings of a graph. Values out of range are clamped.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Hnsw {
+    /// The most links from a node in each upper layer. Layer 0 allows twice as many.
+    pub m: usize,
+    /// The number of candidates from which a new node's links are chosen.
+    pub ef_construction: usize,
+    /// The number of candidates that a search keeps.
+    pub ef_runtime: usize,
+    /// How far a range search looks beyond its radius, as a share of it.
+    pub epsilon: f64,
+}
+
+#[derive(Clone)]
+pub(crate) struct Graph {
+    space: Space,
+    pub(crate) settings: Hnsw,
+    nodes: Table<Arc<Node>>,
+    /// The vector of each node. Kept apart, because a search needs nothing else of most nodes that it meets.
+    points: Table<Vector>,
+    /// The nodes of each layer. None is empty.
+    layers: Vec<RoaringBitmap>,
+    /// The numbers of removed nodes. Together with those of `nodes`, they count from 0 without a gap.
+    free: RoaringBitmap,
+    /// The nodes without owners. Searches pass through them until they are unlinked.
+    dead: RoaringBitmap,
+    /// By document: the node of each vector that is linked, in the order of its vectors.
+    linked: Table<SmallVec<[u32; 4]>>,
+    /// The documents with a linkable vector that is not linked yet.
+    pub(crate) pending: RoaringBitmap,
+    /// The documents with a vector that is not linkable.
+    pub(crate) unlinkable: RoaringBitmap,
+    /// Pending documents take turns from this number on, so one that keeps changing holds up no other.
+    turn: u32,
+    /// The number of steps so far. Only steps change links.
+    version: u64,
+}
+
+#[derive(Clone)]
+struct Node {
+    owners: Owners,
+    /// By layer.
+    links: SmallVec<[Links; 1]>,
+}
+
+#[derive(Clone, Default)]
+struct Links {
+    /// Distinct other nodes of the layer, at most [`Hnsw::max_links`].
+    outgoing: Targets,
+    /// Exactly the nodes that have this one in `outgoing`.
+    incoming: Vec<u32>,
+}
+
+/// Needs no allocation with the default `m`.
+type Targets = SmallVec<[u32; INLINE_LINKS]>;
+const INLINE_LINKS: usize = 32;
+
+/// A planned change to a graph.
+pub struct Step {
+    version: u64,
+    node: u32,
+    action: Action,
+    /// New outgoing links, by layer and node.
+    links: BTreeMap<(usize, u32), Targets>,
+}
+
+enum Action {
+    /// Gives the node to a document. If the node is new, it is created in so many layers.
+    Link { document: u32, vector: Vector, layers: usize },
+    /// Replaces links to a dead node, and removes it if none is left.
+    Unlink,
+}
+
+impl Default for Hnsw {
+    fn default() -> Self {
+        Self { m: 16, ef_construction: 200, ef_runtime: 10, epsilon: 0.01 }
+    }
+}
+
+impl Hnsw {
+    pub(crate) fn max_links(&self, layer: usize) -> usize {
+        if layer == 0 { 2 * self.m } else { self.m }
+    }
+}
+
+impl Graph {
+    pub(crate) fn new(space: Space, settings: Hnsw) -> Self {
+        let m = settings.m.clamp(2, MAX_M);
+        let ef_construction = settings.ef_construction.clamp(m, MAX_EF_CONSTRUCTION);
+        Self {
+            space,
+            settings: Hnsw { m, ef_construction, ..settings },
+            nodes: Table::default(),
+            points: Table::default(),
+            layers: Vec::new(),
+            free: RoaringBitmap::new(),
+            dead: RoaringBitmap::new(),
+            linked: Table::default(),
+            pending: RoaringBitmap::new(),
+            unlinkable: RoaringBitmap::new(),
+            turn: 0,
+            version: 0,
+        }
+    }
+
+    /// The number of nodes.
+    pub(crate) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub(crate) fn backlog(&self) -> usize {
+        (self.pending.len() + self.dead.len()) as usize
+    }
+
+    /// The bytes that it needs once all `stored` vectors are linked, plus those of dead nodes.
+    pub(crate) fn memory(&self, stored: usize) -> usize {
+        /// A node's entries in the tables, its reference counts, and its share of the upper layers.
+        const OVERHEAD: usize = 128;
+        let links = self.settings.max_links(0);
+        let allocated_lists = if links > INLINE_LINKS { 2 } else { 1 };
+        let node = size_of::<Node>() + OVERHEAD + allocated_lists * links * size_of::<u32>();
+        stored * node + self.dead.len() as usize * (node + self.space.vector_memory())
+    }
+
+    pub(crate) fn owners(&self, node: u32) -> &Owners {
+        &self.nodes[node].owners
+    }
+
+    /// Notes a new document.
+    pub(crate) fn enqueue(&mut self, document: u32, vectors: &[Vector]) {
+        self.linked.insert(document, SmallVec::new());
+        for vector in vectors {
+            let set = if self.space.is_linkable(vector) { &mut self.pending } else { &mut self.unlinkable };
+            set.insert(document);
+        }
+    }
+
+    pub(crate) fn forget(&mut self, document: u32) {
+        self.pending.remove(document);
+        self.unlinkable.remove(document);
+        for node in self.linked.remove(document).unwrap_or_default() {
+            let owners = &mut self.node_mut(node).owners;
+            owners.remove(document);
+            if !owners.any_among(None) {
+                self.dead.insert(node);
+            }
+        }
+    }
+
+    /// Dead nodes go first: that frees memory, and no new node spends its links on them.
+    pub(crate) fn plan(&self, documents: &Documents) -> Option<Step> {
+        if let Some(node) = self.dead.min() {
+            return Some(self.plan_unlink(node));
+        }
+        let document = self.pending.range(self.turn..).next().or_else(|| self.pending.min())?;
+        let vector = self.next_vector(document, documents).expect("a pending document has a vector to link");
+        Some(self.plan_link(document, vector))
+    }
+
+    pub(crate) fn apply(&mut self, step: Step, documents: &Documents) {
+        let Step { version, node, action, links } = step;
+        if version != self.version {
+            return;
+        }
+        self.version += 1;
+        match action {
+            Action::Link { document, vector, layers } => {
+                self.turn = document.wrapping_add(1);
+                let Some(vector) = self.next_vector(document, documents).filter(|next| **next == vector)
+                else {
+                    return;
+                };
+                if self.nodes.get(node).is_none() {
+                    self.create(node, vector.clone(), layers);
+                }
+                self.relink(links);
+                self.node_mut(node).owners.insert(document);
+                self.dead.remove(node);
+                self.linked[document].push(node);
+                if self.next_vector(document, documents).is_some() {
+                    self.turn = document;
+                } else {
+                    self.pending.remove(document);
+                }
+            }
+            Action::Unlink => {
+                self.relink(links);
+                if self.nodes[node].links.iter().all(|links| links.incoming.is_empty()) {
+                    self.remove(node);
+                }
+            }
+        }
+    }
+
+    /// The document's first vector that waits to be linked.
+    fn next_vector<'a>(&self, document: u32, documents: &'a Documents) -> Option<&'a Vector> {
+        let vector = documents.get(document)?.get(self.linked[document].len())?;
+        self.space.is_linkable(vector).then_some(vector)
+    }
+
+    /// One more than the largest number that a node has had.
+    fn number_limit(&self) -> u32 {
+        self.nodes.len() as u32 + self.free.len() as u32
+    }
+
+    fn links(&self, layer: usize, node: u32) -> &Links {
+        &self.nodes[node].links[layer]
+    }
+
+    fn node_mut(&mut self, node: u32) -> &mut Node {
+        Arc::make_mut(&mut self.nodes[node])
+    }
+
+    fn create(&mut self, node: u32, point: Vector, layers: usize) {
+        self.free.remove(node);
+        self.points.insert(node, point);
+        self.nodes.insert(
+            node,
+            Arc::new(Node { owners: Owners::None, links: smallvec![Links::default(); layers] }),
+        );
+        self.layers.resize_with(layers.max(self.layers.len()), RoaringBitmap::new);
+        for members in &mut self.layers[..layers] {
+            members.insert(node);
+        }
+    }
+
+    fn remove(&mut self, node: u32) {
+        assert!(self.dead.remove(node), "only dead nodes are removed");
+        for layer in 0..self.nodes[node].links.len() {
+            self.set_links(layer, node, Targets::new());
+            self.layers[layer].remove(node);
+        }
+        self.layers.retain(|members| !members.is_empty());
+        self.nodes.remove(node);
+        self.points.remove(node);
+        self.free.insert(node);
+    }
+
+    fn relink(&mut self, links: BTreeMap<(usize, u32), Targets>) {
+        for ((layer, node), targets) in links {
+            self.set_links(layer, node, targets);
+        }
+    }
+
+    fn set_links(&mut self, layer: usize, node: u32, new: Targets) {
+        let old =
+            std::mem::replace(&mut self.node_mut(node).links[layer].outgoing, Targets::from_slice(&new));
+        for &target in old.iter().filter(|target| !new.contains(target)) {
+            let incoming = &mut self.node_mut(target).links[layer].incoming;
+            let position = incoming.iter().rposition(|&source| source == node);
+            incoming.swap_remove(position.expect("both ends know a link"));
+        }
+        for &target in new.iter().filter(|target| !old.contains(target)) {
+            self.node_mut(target).links[layer].incoming.push(node);
+        }
+    }
+}
+
+#[cfg(test)]
+impl Graph {
+    /// Asserts what the comments on the fields promise.
+    pub(crate) fn check(&self, documents: &Documents) {
+        let numbers: RoaringBitmap = self.nodes.iter().map(|(id, _)| id).collect();
+        assert!(self.points.iter().map(|(id, _)| id).eq(&numbers));
+        assert!((&numbers | &self.free).iter().eq(0..self.number_limit()));
+        assert!(self.layers.iter().all(|members| !members.is_empty() && members.is_subset(&numbers)));
+        for (id, node) in self.nodes.iter() {
+            assert_eq!(self.dead.contains(id), node.owners.among(None).next().is_none());
+            assert!(node.owners.among(None).all(|document| self.linked[document].contains(&id)));
+            assert_eq!(self.layers.iter().filter(|members| members.contains(id)).count(), node.links.len());
+            for (layer, Links { outgoing, incoming }) in node.links.iter().enumerate() {
+                assert!(outgoing.len() <= self.settings.max_links(layer) && !outgoing.contains(&id));
+                assert_eq!(RoaringBitmap::from_iter(outgoing).len(), outgoing.len() as u64);
+                assert!(outgoing.iter().all(|&target| self.links(layer, target).incoming.contains(&id)));
+                assert!(incoming.iter().all(|&source| self.links(layer, source).outgoing.contains(&id)));
+            }
+        }
+        assert_eq!(self.linked.len(), documents.len());
+        for (document, nodes) in self.linked.iter() {
+            assert_eq!(self.pending.contains(document), self.next_vector(document, documents).is_some());
+            for (&node, vector) in nodes.iter().zip(&documents[document]) {
+                let point = &self.points[node];
+                assert!(self.space.coincide(point, vector, self.space.distance(point, vector)));
+                assert!(self.owners(node).any_among(Some(&[document].into())));
+            }
+        }
+    }
+}

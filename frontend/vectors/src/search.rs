@@ -1,0 +1,207 @@
+//! Answers a query: chooses between the graph and a scan, and ranks the documents.
+
+use roaring::RoaringBitmap;
+
+use crate::graph::{Graph, Walk};
+use crate::kernels::prefetch;
+use crate::ranking::{Candidate, Ranking};
+use crate::{Vector, Vectors};
+
+/// How many components are compared between two calls of `stop`: some tens of microseconds.
+const COMPONENTS_PER_CHECK: usize = 1 << 16;
+/// A comparison of shorter vectors takes about as long as one of this many components.
+const COMPONENTS_MIN: usize = 64;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Query<'a> {
+    pub vector: &'a Vector,
+    /// Only these documents. They need not have a vector.
+    pub filter: Option<&'a RoaringBitmap>,
+    /// Overrides [`crate::Hnsw::ef_runtime`].
+    pub ef_runtime: Option<usize>,
+    /// Overrides [`crate::Hnsw::epsilon`].
+    pub epsilon: Option<f64>,
+    /// Scan, even if there is a graph.
+    pub exact: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Neighbor {
+    pub document: u32,
+    /// Of its nearest vector.
+    pub distance: f64,
+}
+
+/// The caller's `stop` returned true.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stopped;
+
+#[derive(Clone, Copy)]
+enum Goal {
+    Nearest(usize),
+    Within(f64),
+}
+
+/// Why the graph gave no answer.
+enum Abandoned {
+    Stopped,
+    /// A scan is cheaper, or the graph leads to too few documents.
+    NeedsScan,
+}
+
+struct Search<'a> {
+    index: &'a Vectors,
+    query: &'a Query<'a>,
+    stop: &'a mut dyn FnMut() -> bool,
+    /// The components compared since the last call of `stop`.
+    unchecked: usize,
+}
+
+impl<'a> Query<'a> {
+    pub fn new(vector: &'a Vector) -> Self {
+        Self { vector, filter: None, ef_runtime: None, epsilon: None, exact: false }
+    }
+}
+
+impl Vectors {
+    /// The `k` nearest documents, ordered by distance and then by number. `stop` is asked every few
+    /// tens of microseconds whether to give up.
+    pub fn nearest(
+        &self,
+        query: &Query,
+        k: usize,
+        stop: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<Neighbor>, Stopped> {
+        Search { index: self, query, stop, unchecked: 0 }.run(Goal::Nearest(k))
+    }
+
+    /// Like [`Self::nearest`], for the documents at a distance of at most `radius`.
+    pub fn within(
+        &self,
+        query: &Query,
+        radius: f64,
+        stop: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<Neighbor>, Stopped> {
+        Search { index: self, query, stop, unchecked: 0 }.run(Goal::Within(radius))
+    }
+}
+
+impl Search<'_> {
+    fn run(mut self, goal: Goal) -> Result<Vec<Neighbor>, Stopped> {
+        let mut ranking = match goal {
+            Goal::Nearest(0) => return Ok(Vec::new()),
+            Goal::Nearest(k) => Ranking::new(k, None),
+            Goal::Within(radius) => Ranking::new(0, Some(radius)),
+        };
+        match self.shortlist(goal) {
+            Ok(documents) => self.scan(Some(&documents), &mut ranking)?,
+            Err(Abandoned::NeedsScan) => self.scan(self.query.filter, &mut ranking)?,
+            Err(Abandoned::Stopped) => return Err(Stopped),
+        }
+        let neighbor = |Candidate { id, distance }| Neighbor { document: id, distance };
+        Ok(ranking.finish().into_iter().map(neighbor).collect())
+    }
+
+    /// The documents that pass the filter, and that the graph either proposes or cannot know.
+    fn shortlist(&mut self, goal: Goal) -> Result<RoaringBitmap, Abandoned> {
+        let Self { index, query, .. } = *self;
+        let may_walk = !query.exact && index.space.is_linkable(query.vector);
+        let graph = index.graph.as_deref().filter(|_| may_walk).ok_or(Abandoned::NeedsScan)?;
+        let ef = query.ef_runtime.unwrap_or(graph.settings.ef_runtime).max(1);
+        let (mut documents, farthest) = match goal {
+            Goal::Nearest(k) => self.propose_nearest(graph, k, ef.max(k))?,
+            Goal::Within(radius) => (self.propose_within(graph, radius, ef)?, radius),
+        };
+        documents |= &graph.pending;
+        if farthest >= index.space.least_unlinkable_distance() {
+            documents |= &graph.unlinkable;
+        }
+        if let Some(filter) = query.filter {
+            documents &= filter;
+        }
+        Ok(documents)
+    }
+
+    /// At least `k` documents that pass the filter, and the distance of the farthest.
+    fn propose_nearest(
+        &mut self,
+        graph: &Graph,
+        k: usize,
+        mut ef: usize,
+    ) -> Result<(RoaringBitmap, f64), Abandoned> {
+        loop {
+            let nodes = self.walk(graph, ef, None)?;
+            let (mut documents, mut count) = (RoaringBitmap::new(), 0);
+            for node in &nodes {
+                for document in graph.owners(node.id).among(self.query.filter) {
+                    count += usize::from(documents.insert(document));
+                    if count == k {
+                        return Ok((documents, node.distance));
+                    }
+                }
+            }
+            if nodes.len() < ef {
+                return Err(Abandoned::NeedsScan);
+            }
+            // Several of the nodes belong to the same document.
+            ef *= 2;
+        }
+    }
+
+    fn propose_within(&mut self, graph: &Graph, radius: f64, ef: usize) -> Result<RoaringBitmap, Abandoned> {
+        let margin = radius.abs() * self.query.epsilon.unwrap_or(graph.settings.epsilon);
+        let nodes = self.walk(graph, ef, Some(radius + margin.max(0.0)))?;
+        // The nodes beyond the radius show that the walk has reached its edge.
+        if nodes.last().is_none_or(|farthest| farthest.distance <= radius) {
+            return Err(Abandoned::NeedsScan);
+        }
+        Ok(nodes.iter().flat_map(|node| graph.owners(node.id).among(None)).collect())
+    }
+
+    /// Searches the graph, unless that is expected to cost more than a scan, or turns out to.
+    fn walk(&mut self, graph: &Graph, ef: usize, radius: Option<f64>) -> Result<Vec<Candidate>, Abandoned> {
+        let Self { index, query, .. } = *self;
+        let share = query.filter.map_or(1.0, |filter| (filter.len() as f64 / index.len() as f64).min(1.0));
+        let mut budget = (share * graph.len() as f64) as usize;
+        if ef as f64 * graph.settings.max_links(0) as f64 / share >= budget as f64 {
+            return Err(Abandoned::NeedsScan);
+        }
+        let spend = &mut |comparisons| {
+            budget = budget.checked_sub(comparisons).ok_or(Abandoned::NeedsScan)?;
+            self.spend(comparisons).map_err(|Stopped| Abandoned::Stopped)
+        };
+        let mut walk = Walk { graph, target: query.vector, spend };
+        let entries = walk.descend(0)?;
+        let passes = |node| graph.owners(node).any_among(query.filter);
+        walk.explore(0, &entries, Ranking::new(ef, radius), &passes)
+    }
+
+    /// Ranks these documents, or all.
+    fn scan(&mut self, among: Option<&RoaringBitmap>, ranking: &mut Ranking) -> Result<(), Stopped> {
+        let Vectors { space, documents, .. } = self.index;
+        let chosen: &mut dyn Iterator<Item = _> = match among {
+            None => &mut documents.iter(),
+            Some(among) => &mut among.iter().filter_map(|id| Some((id, documents.get(id)?))),
+        };
+        let mut chosen = chosen.peekable();
+        while let Some((id, vectors)) = chosen.next() {
+            if let Some((_, next)) = chosen.peek() {
+                prefetch(&next[0].bytes);
+            }
+            self.spend(vectors.len())?;
+            ranking.offer(Candidate { id, distance: space.least_distance(self.query.vector, vectors) });
+        }
+        Ok(())
+    }
+
+    fn spend(&mut self, comparisons: usize) -> Result<(), Stopped> {
+        self.unchecked += comparisons * self.index.space.dimensions.max(COMPONENTS_MIN);
+        while self.unchecked >= COMPONENTS_PER_CHECK {
+            self.unchecked -= COMPONENTS_PER_CHECK;
+            if (self.stop)() {
+                return Err(Stopped);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+//! Vectors, and the distances between them.
+
+use bytes::Bytes;
+
+use crate::element::Element;
+use crate::kernels::{dot_product, squared_distance};
+
+pub const MAX_DIMENSIONS: usize = 32_768;
+/// The allocation in which [`Bytes`] counts its references.
+const COUNTER_BYTES: usize = 32;
+/// Below this, a cosine distance is mostly the rounding error of 32-bit sums.
+const COSINE_NOISE: f64 = 4.0 * f32::EPSILON as f64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Metric {
+    /// One minus the cosine of the angle. A zero vector is at distance 1 from all.
+    Cosine,
+    /// The square of the Euclidean distance.
+    L2,
+    /// One minus the dot product.
+    InnerProduct,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Space {
+    pub element: Element,
+    /// From 1 to [`MAX_DIMENSIONS`].
+    pub dimensions: usize,
+    pub metric: Metric,
+}
+
+/// Its components may have any value, including NaN. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Vector {
+    pub(crate) bytes: Bytes,
+    squared_norm: f64,
+}
+
+/// Counts bytes for a blob, and components for a list of numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WrongLength {
+    pub expected: usize,
+    pub actual: usize,
+}
+
+impl Space {
+    pub fn blob_len(&self) -> usize {
+        self.dimensions * self.element.size()
+    }
+
+    /// Reads little-endian components.
+    pub fn parse(&self, blob: &[u8]) -> Result<Vector, WrongLength> {
+        if blob.len() != self.blob_len() {
+            return Err(WrongLength { expected: self.blob_len(), actual: blob.len() });
+        }
+        Ok(self.vector(blob.to_vec()))
+    }
+
+    /// Rounds each number to the space's format.
+    pub fn convert(&self, numbers: &[f64]) -> Result<Vector, WrongLength> {
+        if numbers.len() != self.dimensions {
+            return Err(WrongLength { expected: self.dimensions, actual: numbers.len() });
+        }
+        let mut blob = Vec::with_capacity(self.blob_len());
+        for &number in numbers {
+            self.element.encode(number, &mut blob);
+        }
+        Ok(self.vector(blob))
+    }
+
+    fn vector(&self, blob: Vec<u8>) -> Vector {
+        Vector { squared_norm: dot_product(self.element, &blob, &blob), bytes: blob.into() }
+    }
+
+    /// Has the precision of `f32`, except for [`Element::Float64`]. A NaN is positive, so
+    /// [`f64::total_cmp`] sorts it last.
+    pub fn distance(&self, a: &Vector, b: &Vector) -> f64 {
+        let dot = || dot_product(self.element, &a.bytes, &b.bytes);
+        let distance = match self.metric {
+            Metric::L2 => squared_distance(self.element, &a.bytes, &b.bytes),
+            Metric::InnerProduct => 1.0 - dot(),
+            Metric::Cosine => match product_of_norms(a, b) {
+                0.0 => 1.0,
+                norms => (1.0 - dot() / norms).clamp(0.0, 2.0),
+            },
+        };
+        match self.element {
+            _ if distance.is_nan() => f64::NAN.abs(),
+            Element::Float64 => distance,
+            _ => f64::from(distance as f32),
+        }
+    }
+
+    pub(crate) fn least_distance(&self, from: &Vector, to: &[Vector]) -> f64 {
+        let distances = to.iter().map(|vector| self.distance(from, vector));
+        distances.min_by(f64::total_cmp).unwrap_or(f64::INFINITY)
+    }
+
+    /// Makes the distances of several vectors to one point comparable. Under the inner product, a long
+    /// vector would otherwise seem to lie on the way to every point.
+    pub(crate) fn unbiased(&self, from: &Vector, distance: f64) -> f64 {
+        match self.metric {
+            Metric::InnerProduct => (distance - 1.0) / from.squared_norm.sqrt(),
+            Metric::Cosine | Metric::L2 => distance,
+        }
+    }
+
+    /// Whether distances from this vector tell near from far, as a graph needs.
+    pub(crate) fn is_linkable(&self, vector: &Vector) -> bool {
+        vector.squared_norm.is_finite() && (self.metric != Metric::Cosine || vector.squared_norm > 0.0)
+    }
+
+    /// No vector that is not linkable is nearer than this to any other.
+    pub(crate) fn least_unlinkable_distance(&self) -> f64 {
+        if self.metric == Metric::Cosine { 1.0 } else { f64::NEG_INFINITY }
+    }
+
+    /// Whether two vectors at this distance are the same point, as far as the metric can tell.
+    pub(crate) fn coincide(&self, a: &Vector, b: &Vector, distance: f64) -> bool {
+        match (self.metric, self.element) {
+            (Metric::Cosine, Element::Float64) => distance <= 4.0 * f64::EPSILON,
+            (Metric::Cosine, _) => distance <= COSINE_NOISE,
+            (Metric::L2, _) => distance == 0.0,
+            (Metric::InnerProduct, _) => a == b,
+        }
+    }
+
+    /// What [`Vector::memory`] gives for each of its vectors.
+    pub(crate) fn vector_memory(&self) -> usize {
+        self.blob_len() + COUNTER_BYTES
+    }
+}
+
+impl Vector {
+    /// Its bytes on the heap.
+    pub fn memory(&self) -> usize {
+        self.bytes.len() + COUNTER_BYTES
+    }
+}
+
+impl PartialEq for Vector {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl std::fmt::Display for WrongLength {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the vector's length is {}, not {}", self.actual, self.expected)
+    }
+}
+
+impl std::error::Error for WrongLength {}
+
+/// Takes a single root where the range allows: that puts equal vectors at a distance of exactly 0.
+fn product_of_norms(a: &Vector, b: &Vector) -> f64 {
+    let squared = a.squared_norm * b.squared_norm;
+    if squared.is_normal() { squared.sqrt() } else { a.squared_norm.sqrt() * b.squared_norm.sqrt() }
+}

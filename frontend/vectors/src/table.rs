@@ -1,0 +1,104 @@
+//! A map from small numbers: a radix tree of three levels, whose pages are copied on write.
+
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+const FANOUT: usize = 64;
+
+/// `None` instead of a page without entries.
+type Page<T> = Option<Arc<[Option<T>; FANOUT]>>;
+
+#[derive(Clone)]
+pub(crate) struct Table<T> {
+    root: Vec<Page<Arc<[Option<T>; FANOUT]>>>,
+    len: usize,
+    leaves: usize,
+}
+
+impl<T> Default for Table<T> {
+    fn default() -> Self {
+        Self { root: Vec::new(), len: 0, leaves: 0 }
+    }
+}
+
+impl<T: Clone> Table<T> {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The bytes of the leaves, without what their entries point to.
+    pub(crate) fn memory(&self) -> usize {
+        self.leaves * size_of::<[Option<T>; FANOUT]>()
+    }
+
+    pub(crate) fn get(&self, key: u32) -> Option<&T> {
+        let [high, middle, low] = digits(key);
+        self.root.get(high)?.as_ref()?[middle].as_ref()?[low].as_ref()
+    }
+
+    pub(crate) fn insert(&mut self, key: u32, value: T) {
+        if self.slot(key).replace(value).is_none() {
+            self.len += 1;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: u32) -> Option<T> {
+        self.get(key)?;
+        let value = self.slot(key).take();
+        self.len -= 1;
+        let [high, middle, _] = digits(key);
+        if free_if_empty(&mut writable(&mut self.root[high])[middle]) {
+            self.leaves -= 1;
+            free_if_empty(&mut self.root[high]);
+        }
+        value
+    }
+
+    /// In the order of the keys.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
+        let leaves = entries(0, &self.root).flat_map(|(prefix, branch)| entries(prefix, &branch[..]));
+        leaves.flat_map(|(prefix, leaf)| entries(prefix, &leaf[..]))
+    }
+
+    fn slot(&mut self, key: u32) -> &mut Option<T> {
+        let [high, middle, low] = digits(key);
+        if self.root.len() <= high {
+            self.root.resize(high + 1, None);
+        }
+        let leaf = &mut writable(&mut self.root[high])[middle];
+        self.leaves += usize::from(leaf.is_none());
+        &mut writable(leaf)[low]
+    }
+}
+
+impl<T: Clone> Index<u32> for Table<T> {
+    type Output = T;
+
+    fn index(&self, key: u32) -> &T {
+        self.get(key).expect("the key is in the table")
+    }
+}
+
+impl<T: Clone> IndexMut<u32> for Table<T> {
+    fn index_mut(&mut self, key: u32) -> &mut T {
+        self.slot(key).as_mut().expect("the key is in the table")
+    }
+}
+
+fn digits(key: u32) -> [usize; 3] {
+    let key = key as usize;
+    [key / FANOUT / FANOUT, key / FANOUT % FANOUT, key % FANOUT]
+}
+
+fn entries<T>(prefix: u32, slots: &[Option<T>]) -> impl Iterator<Item = (u32, &T)> {
+    let first = prefix * FANOUT as u32;
+    slots.iter().enumerate().filter_map(move |(digit, slot)| Some((first + digit as u32, slot.as_ref()?)))
+}
+
+fn writable<T: Clone>(page: &mut Page<T>) -> &mut [Option<T>; FANOUT] {
+    Arc::make_mut(page.get_or_insert_with(|| Arc::new([const { None }; FANOUT])))
+}
+
+fn free_if_empty<T>(page: &mut Page<T>) -> bool {
+    page.take_if(|slots| slots.iter().all(Option::is_none)).is_some()
+}
