@@ -5,24 +5,24 @@ const RADIUS: f64 = 6_372_797.560_856;
 
 pub(super) const LONGITUDE_MAX: f64 = 180.0;
 /// Where the square map of the web ends: both poles are cut off.
-pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
+pub const LATITUDE_MAX: f64 = 85.051_128_78;
 
 /// In degrees, within the map.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Point {
+pub struct Point {
     pub longitude: f64,
     pub latitude: f64,
 }
 
 impl Point {
     /// `None` outside of the map.
-    pub(super) fn new(longitude: f64, latitude: f64) -> Option<Self> {
+    pub fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let is_inside = longitude.abs() <= LONGITUDE_MAX && latitude.abs() <= LATITUDE_MAX;
         is_inside.then_some(Self { longitude, latitude })
     }
 
     /// In meters, along the great circle (haversine formula).
-    pub(super) fn distance(self, other: Self) -> f64 {
+    pub fn distance(self, other: Self) -> f64 {
         let half_sine = |a: f64, b: f64| ((b.to_radians() - a.to_radians()) / 2.0).sin();
         let across = half_sine(self.longitude, other.longitude);
         if across == 0.0 {
@@ -40,13 +40,13 @@ impl Point {
 }
 
 /// Degrees of latitude that a distance in meters spans.
-pub(super) fn degrees_north(distance: f64) -> f64 {
+pub fn degrees_north(distance: f64) -> f64 {
     (distance / RADIUS).to_degrees()
 }
 
 /// Degrees of longitude that a distance in meters spans at most, at any latitude up to this one of
 /// the map; never more than 180.
-pub(super) fn degrees_east(distance: f64, latitude: f64) -> f64 {
+pub fn degrees_east(distance: f64, latitude: f64) -> f64 {
     let half_angle = distance / RADIUS / 2.0;
     let sine = half_angle.min(std::f64::consts::FRAC_PI_2).sin() / latitude.to_radians().cos();
     if sine >= 1.0 { 180.0 } else { 2.0 * sine.asin().to_degrees() }
@@ -54,7 +54,7 @@ pub(super) fn degrees_east(distance: f64, latitude: f64) -> f64 {
 
 /// A unit of distance.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Unit {
+pub struct Unit {
     meters: f64,
 }
 
@@ -64,7 +64,7 @@ impl Unit {
     pub(super) const FEET: Self = Self { meters: 0.304_8 };
     pub(super) const MILES: Self = Self { meters: 1_609.34 };
 
-    pub(super) fn to_meters(self, distance: f64) -> f64 {
+    pub fn to_meters(self, distance: f64) -> f64 {
         distance * self.meters
     }
 

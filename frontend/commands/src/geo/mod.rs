@@ -12,7 +12,7 @@ mod search;
 
 use tercet_common::value::Score;
 
-use self::globe::{Point, Unit};
+pub use self::globe::{LATITUDE_MAX, Point, Unit, degrees_east, degrees_north};
 use super::{Args, Command, CommandError, double};
 
 /// The rows of this group.
@@ -46,14 +46,19 @@ impl Point {
 }
 
 impl Unit {
+    /// By its abbreviation, in any case.
+    pub fn named(word: &[u8]) -> Option<Self> {
+        match &word.to_ascii_lowercase()[..] {
+            b"m" => Some(Self::METERS),
+            b"km" => Some(Self::KILOMETERS),
+            b"ft" => Some(Self::FEET),
+            b"mi" => Some(Self::MILES),
+            _ => None,
+        }
+    }
+
     fn parse(args: &mut Args) -> Result<Self, CommandError> {
-        let word = args.next_bytes()?.to_ascii_lowercase();
-        Ok(match &word[..] {
-            b"m" => Self::METERS,
-            b"km" => Self::KILOMETERS,
-            b"ft" => Self::FEET,
-            b"mi" => Self::MILES,
-            _ => return Err(CommandError::text("ERR unsupported unit provided. please use M, KM, FT, MI")),
-        })
+        Self::named(&args.next_bytes()?)
+            .ok_or(CommandError::text("ERR unsupported unit provided. please use M, KM, FT, MI"))
     }
 }

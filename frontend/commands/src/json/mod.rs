@@ -24,6 +24,7 @@ use bytes::Bytes;
 use tercet_common::value::json::Text;
 
 pub use self::equal::are_equal;
+pub use self::path::ParsedPath;
 use super::{Args, Command, CommandError, Flag, Keys, parse_i64};
 
 /// The name under which Redis lists the module that has these commands.

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use jsonpath_rust::parser::model::{Segment, Selector};
 use jsonpath_rust::parser::parse_json_path;
 use smallvec::SmallVec;
-use tercet_common::value::json::{Json, Node};
+use tercet_common::value::json::{Json, Node, Text};
 
 use self::select::Selection;
 use super::budget::Budget;
 use super::{error, utf8};
-use crate::{Args, CommandError};
+use crate::{Args, CommandError, Limits};
 
 const PATH_BYTES_MAX: usize = 64 * 1024;
 
@@ -38,6 +38,9 @@ pub(super) struct Path(Bytes);
 
 /// A parsed path.
 pub(super) struct Query(Vec<Segment>);
+
+/// A path that is parsed once and applied to many documents, each time within the default limits.
+pub struct ParsedPath(Query);
 
 /// The last step of a path that names one place.
 pub(super) enum LastStep {
@@ -116,6 +119,19 @@ impl Query {
             _ => return None,
         };
         self.0.iter().all(is_plain).then_some((self, last))
+    }
+}
+
+impl ParsedPath {
+    pub fn new(word: Bytes) -> Result<Self, CommandError> {
+        Path::new(word)?.parse(&mut Budget::new(Limits::default())).map(Self)
+    }
+
+    /// The text of each match.
+    pub fn select(&self, json: &Json) -> Result<Vec<Text>, CommandError> {
+        let mut budget = Budget::new(Limits::default());
+        budget.allow(json.text_len());
+        self.0.select(json, &mut budget)?.iter().map(|found| budget.keep(json, &found.node)).collect()
     }
 }
 
