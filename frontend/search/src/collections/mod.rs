@@ -1,0 +1,12 @@
+//! Collections whose clones share their pages. A change copies only the page that it touches, and
+//! only while a clone has it too.
+
+mod name;
+mod paged;
+mod sorted;
+mod table;
+
+pub(crate) use self::name::Name;
+pub(crate) use self::paged::Paged;
+pub(crate) use self::sorted::Sorted;
+pub(crate) use self::table::Table;

@@ -1,0 +1,131 @@
+//! A hash table that numbers its entries. It grows by one bucket at a time (linear hashing), so no
+//! insertion has to move all entries.
+
+use std::hash::BuildHasher;
+use std::ops::{Index, IndexMut};
+
+use hashbrown::DefaultHashBuilder;
+use roaring::RoaringBitmap;
+
+use super::{Name, Paged};
+
+/// Ends a chain. No entry has this number.
+const END: u32 = 0;
+
+/// A new entry gets the lowest free number. So numbers are dense, and do not depend on the hashes.
+#[derive(Clone, Default)]
+pub(crate) struct Table<V> {
+    entries: Paged<Entry<V>>,
+    /// The first entry of each bucket, from 0 to `number_max`.
+    heads: Paged<u32>,
+    number_max: u32,
+    /// The unused numbers up to `number_max`.
+    free: RoaringBitmap,
+    hasher: DefaultHashBuilder,
+    memory: usize,
+}
+
+#[derive(Clone, Default)]
+struct Entry<V> {
+    name: Name,
+    hash: u32,
+    next: u32,
+    value: V,
+}
+
+impl<V: Clone + Default> Table<V> {
+    const ENTRY_BYTES: usize = size_of::<Entry<V>>() + size_of::<u32>();
+
+    pub(crate) fn len(&self) -> usize {
+        self.number_max as usize - self.free.len() as usize
+    }
+
+    pub(crate) fn number_max(&self) -> u32 {
+        self.number_max
+    }
+
+    /// Without what the values point to.
+    pub(crate) fn memory(&self) -> usize {
+        self.memory
+    }
+
+    pub(crate) fn name(&self, number: u32) -> &Name {
+        &self.entries[number].name
+    }
+
+    pub(crate) fn find(&self, name: &[u8]) -> Option<u32> {
+        let hash = self.hasher.hash_one(name) as u32;
+        let mut number = self.heads[self.bucket(hash)];
+        while number != END {
+            let entry = &self.entries[number];
+            if entry.hash == hash && *entry.name == *name {
+                return Some(number);
+            }
+            number = entry.next;
+        }
+        None
+    }
+
+    /// Adds a name that is not in the table, with the default value.
+    pub(crate) fn add(&mut self, name: &[u8]) -> u32 {
+        let number = self.free.min().unwrap_or_else(|| self.grow());
+        self.free.remove(number);
+        let (name, hash) = (Name::new(name), self.hasher.hash_one(name) as u32);
+        self.memory += Self::ENTRY_BYTES + name.heap_bytes();
+        self.entries[number] = Entry { name, hash, ..Entry::default() };
+        self.link(number);
+        number
+    }
+
+    pub(crate) fn remove(&mut self, number: u32) -> Name {
+        let Entry { name, hash, next, .. } = std::mem::take(&mut self.entries[number]);
+        let bucket = self.bucket(hash);
+        let mut link = &mut self.heads[bucket];
+        while *link != number {
+            let before = *link;
+            assert_ne!(before, END, "an entry is in the chain of its bucket");
+            link = &mut self.entries[before].next;
+        }
+        *link = next;
+        self.free.insert(number);
+        self.memory -= Self::ENTRY_BYTES + name.heap_bytes();
+        name
+    }
+
+    fn bucket(&self, hash: u32) -> u32 {
+        let mask = (self.number_max + 1).next_power_of_two() - 1;
+        if hash & mask <= self.number_max { hash & mask } else { hash & (mask >> 1) }
+    }
+
+    /// Puts an entry at the head of its bucket, and returns its former successor.
+    fn link(&mut self, number: u32) -> u32 {
+        let bucket = self.bucket(self.entries[number].hash);
+        let head = std::mem::replace(&mut self.heads[bucket], number);
+        std::mem::replace(&mut self.entries[number].next, head)
+    }
+
+    /// Splits the next bucket, and returns a new number.
+    fn grow(&mut self) -> u32 {
+        let split = self.bucket(self.number_max + 1);
+        self.number_max += 1;
+        let mut number = std::mem::replace(&mut self.heads[split], END);
+        while number != END {
+            number = self.link(number);
+        }
+        self.number_max
+    }
+}
+
+impl<V> Index<u32> for Table<V> {
+    type Output = V;
+
+    fn index(&self, number: u32) -> &V {
+        &self.entries[number].value
+    }
+}
+
+impl<V: Clone> IndexMut<u32> for Table<V> {
+    fn index_mut(&mut self, number: u32) -> &mut V {
+        &mut self.entries[number].value
+    }
+}

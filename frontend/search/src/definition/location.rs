@@ -1,0 +1,38 @@
+//! Where a field is in a key's value.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_commands::json::ParsedPath;
+use tercet_common::DataType;
+use tercet_common::value::json::Text;
+
+use crate::Result;
+use crate::errors::about;
+
+#[derive(Clone)]
+pub(crate) enum Location {
+    HashField(Bytes),
+    JsonPath(Arc<ParsedPath>),
+}
+
+impl Location {
+    pub(crate) fn parse(identifier: &Bytes, data_type: DataType) -> Result<Self> {
+        if data_type == DataType::Hash {
+            return Ok(Self::HashField(identifier.clone()));
+        }
+        let path =
+            ParsedPath::new(identifier.clone()).map_err(|_| about("Invalid JSONPath '{}'", identifier))?;
+        Ok(Self::JsonPath(Arc::new(path)))
+    }
+}
+
+/// A JSON value as a field of a reply: a string without its quotes, a boolean as 1 or 0, and
+/// nothing for null.
+pub(crate) fn display(value: &Text) -> Option<Bytes> {
+    match (value.to_str(), value.to_bool()) {
+        (Some(string), _) => Some(string.into_owned().into()),
+        (_, Some(flag)) => Some(if flag { "1" } else { "0" }.into()),
+        _ => (*value != Text::NULL).then(|| value.clone().into_bytes()),
+    }
+}

@@ -1,0 +1,246 @@
+//! Turns a key's value into what an index keeps of it.
+
+use std::borrow::Cow;
+
+use hashbrown::HashMap;
+use smallvec::{SmallVec, smallvec};
+use tercet_commands::double;
+use tercet_commands::geo::Point;
+use tercet_common::pages::spend;
+use tercet_common::value::json::{self, Text};
+use tercet_common::{UnixMillis, Value};
+use tercet_vectors::{Space, Vector};
+
+use crate::collections::Name;
+use crate::definition::{Definition, Field, Kind, Location, Schema, display};
+use crate::text::{lowercase, tokenize};
+
+/// In a sequence of terms, it stands between two values of one field.
+pub(crate) const GAP: u32 = u32::MAX;
+/// For [`spend`]: tokenizing this many bytes takes about as long as visiting a record.
+const BYTES_PER_RECORD: usize = 4;
+
+/// A value, ready to be inserted into an index of the definition that made it.
+#[derive(Clone)]
+pub struct Document {
+    /// One for each field of the schema.
+    pub(crate) fields: Vec<FieldValue>,
+    pub(crate) expires_at: Option<UnixMillis>,
+    pub(crate) norms: Norms,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct FieldValue {
+    pub content: Content,
+    /// See [`Field::keeps_original`].
+    pub original: Option<Name>,
+    pub expires_at: Option<UnixMillis>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) enum Content {
+    #[default]
+    Missing,
+    /// It does not fit the field's type, and hides the whole document.
+    Invalid,
+    Terms(Terms),
+    Numbers(SmallVec<[f64; 1]>),
+    Points(SmallVec<[Point; 1]>),
+    Vectors(Vec<Vector>),
+}
+
+/// The words or tags of a field.
+#[derive(Clone, Default)]
+pub(crate) struct Terms {
+    /// Each with the number of its occurrences.
+    pub distinct: Vec<(Name, u32)>,
+    /// Places in `distinct`, or [`GAP`].
+    pub sequence: Vec<u32>,
+}
+
+/// What scorers divide by. Each word counts with the weight of its field.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct Norms {
+    pub length: u32,
+    /// Of the most frequent word.
+    pub frequency_max: u32,
+}
+
+impl Definition {
+    /// `None` for a value of another type. Like a command, it may be [interrupted](tercet_common::pages).
+    pub fn document(
+        &self,
+        value: &Value,
+        expires_at: Option<UnixMillis>,
+        now: UnixMillis,
+    ) -> Option<Document> {
+        let schema = &*self.0;
+        let fields = schema.fields.iter().map(|field| Extractor { schema, field }.extract(value, now));
+        let fields: Vec<_> = fields.collect::<Option<_>>()?;
+        Some(Document { norms: Norms::of(schema, &fields), fields, expires_at })
+    }
+}
+
+struct Extractor<'a> {
+    schema: &'a Schema,
+    field: &'a Field,
+}
+
+impl Extractor<'_> {
+    fn extract(&self, value: &Value, now: UnixMillis) -> Option<FieldValue> {
+        let keeps_original = self.field.keeps_original();
+        let (content, original, expires_at) = match (&self.field.location, value) {
+            (Location::HashField(name), Value::Hash(hash)) => match hash.get(name, now) {
+                Some(found) => {
+                    (self.of_bytes(&found.value), keeps_original.then_some(found.value), found.expires_at)
+                }
+                None => return Some(FieldValue::default()),
+            },
+            (Location::JsonPath(path), Value::Json(json)) => match path.select(json) {
+                Ok(found) => {
+                    (self.of_json(&found), found.first().filter(|_| keeps_original).and_then(display), None)
+                }
+                Err(_) => (None, None, None),
+            },
+            _ => return None,
+        };
+        let original = original.as_deref().map(Name::new);
+        Some(FieldValue { content: content.unwrap_or(Content::Invalid), original, expires_at })
+    }
+
+    fn of_bytes(&self, bytes: &[u8]) -> Option<Content> {
+        spend(bytes.len() / BYTES_PER_RECORD);
+        Some(match self.field.kind {
+            Kind::Text { .. } | Kind::Tag { .. } => Content::Terms(self.terms(&[bytes])),
+            Kind::Numeric => Content::Numbers(smallvec![double::parse(bytes)?]),
+            Kind::Geo => Content::Points(smallvec![parse_point(bytes)?]),
+            Kind::Vector { space, .. } => Content::Vectors(vec![space.parse(bytes).ok()?]),
+        })
+    }
+
+    fn of_json(&self, matches: &[Text]) -> Option<Content> {
+        let mut values = Vec::new();
+        for found in matches {
+            spend(found.as_bytes().len() / BYTES_PER_RECORD);
+            if found.kind() == json::Kind::Array && !matches!(self.field.kind, Kind::Vector { .. }) {
+                values.extend(found.children().map(|child| child.value));
+            } else {
+                values.push(found.clone());
+            }
+        }
+        if matches.iter().all(|found| *found == Text::NULL) {
+            return Some(Content::Missing);
+        }
+        values.retain(|value| *value != Text::NULL);
+        Some(match self.field.kind {
+            Kind::Text { .. } | Kind::Tag { .. } => {
+                let strings: Vec<_> = values.iter().map(|value| self.string(value)).collect::<Option<_>>()?;
+                Content::Terms(self.terms(&Vec::from_iter(strings.iter().map(|string| string.as_bytes()))))
+            }
+            Kind::Numeric => Content::Numbers(values.iter().map(Text::to_float).collect::<Option<_>>()?),
+            Kind::Geo => {
+                let points = values.iter().map(|value| parse_point(value.to_str()?.as_bytes()));
+                Content::Points(points.collect::<Option<_>>()?)
+            }
+            Kind::Vector { space, .. } => Content::Vectors(vectors(space, &values)?),
+        })
+    }
+
+    fn string<'t>(&self, value: &'t Text) -> Option<Cow<'t, str>> {
+        match (self.field.kind, value.to_bool()) {
+            (Kind::Tag { .. }, Some(flag)) => Some(flag.to_string().into()),
+            _ => value.to_str(),
+        }
+    }
+
+    fn terms(&self, values: &[&[u8]]) -> Terms {
+        if !self.field.is_searchable {
+            return Terms::default();
+        }
+        let mut counter = Counter::for_bytes(values.iter().map(|value| value.len()).sum());
+        for &value in values {
+            if let Kind::Tag { separator, is_case_sensitive } = self.field.kind {
+                let tags = value.split(|byte| Some(*byte) == separator).map(<[u8]>::trim_ascii);
+                for tag in tags.filter(|tag| !tag.is_empty() || self.field.indexes_empty) {
+                    counter.push(if is_case_sensitive { tag.into() } else { lowercase(tag) });
+                }
+                continue;
+            }
+            if !counter.terms.sequence.is_empty() {
+                counter.terms.sequence.push(GAP);
+            }
+            if value.is_empty() && self.field.indexes_empty {
+                counter.push(value.into());
+            }
+            for word in tokenize(value).filter(|word| !self.schema.stop_words.contains(&word[..])) {
+                counter.push(word);
+            }
+        }
+        counter.terms
+    }
+}
+
+struct Counter<'a> {
+    terms: Terms,
+    places: HashMap<Cow<'a, [u8]>, u32>,
+}
+
+impl<'a> Counter<'a> {
+    fn for_bytes(len: usize) -> Self {
+        let guess = (len / 4).min(256);
+        let terms = Terms { distinct: Vec::with_capacity(guess), sequence: Vec::with_capacity(guess) };
+        Self { terms, places: HashMap::with_capacity(guess) }
+    }
+
+    fn push(&mut self, term: Cow<'a, [u8]>) {
+        let Terms { distinct, sequence } = &mut self.terms;
+        let place = *self.places.entry(term).or_insert_with_key(|term| {
+            distinct.push((Name::new(term), 0));
+            distinct.len() as u32 - 1
+        });
+        distinct[place as usize].1 += 1;
+        sequence.push(place);
+    }
+}
+
+impl Norms {
+    fn of(schema: &Schema, values: &[FieldValue]) -> Self {
+        let texts = schema.fields.iter().zip(values).filter_map(|(field, value)| match &value.content {
+            Content::Terms(terms) => Some((field.weight()?, &terms.distinct)),
+            _ => None,
+        });
+        let has_several = texts.clone().count() > 1;
+        let (mut length, mut frequency_max, mut sums) = (0.0, 0.0, HashMap::new());
+        for (weight, distinct) in texts {
+            for (word, count) in distinct {
+                let mut frequency = weight * f64::from(*count);
+                length += frequency;
+                if has_several {
+                    frequency =
+                        *sums.entry(&word[..]).and_modify(|sum| *sum += frequency).or_insert(frequency);
+                }
+                frequency_max = frequency.max(frequency_max);
+            }
+        }
+        Self { length: length.ceil() as u32, frequency_max: frequency_max.ceil() as u32 }
+    }
+}
+
+/// Each value is an array of numbers, or they all are the numbers of one vector.
+fn vectors(space: Space, values: &[Text]) -> Option<Vec<Vector>> {
+    if let Some(numbers) = values.iter().map(Text::to_float).collect::<Option<Vec<_>>>() {
+        return Some(vec![space.convert(&numbers).ok()?]);
+    }
+    let vector = |array: &Text| {
+        let numbers = array.children().map(|item| item.value.to_float().filter(|_| item.name.is_none()));
+        space.convert(&numbers.collect::<Option<Vec<_>>>()?).ok()
+    };
+    values.iter().map(vector).collect()
+}
+
+/// `longitude,latitude`, or with a space between them.
+pub(crate) fn parse_point(text: &[u8]) -> Option<Point> {
+    let mut numbers =
+        text.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty()).map(double::parse);
+    Point::new(numbers.next()??, numbers.next()??).filter(|_| numbers.next().is_none())
+}

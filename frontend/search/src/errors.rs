@@ -1,0 +1,37 @@
+//! Errors. As in Redis they have no prefix such as `ERR`, and libraries compare some word by word.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+
+use tercet_commands::{CommandError, quoted};
+
+pub const INDEX_EXISTS: CommandError = error("Index already exists");
+pub const ALIAS_EXISTS: CommandError = error("Alias already exists");
+pub const NO_ALIAS: CommandError = error("Alias does not exist");
+pub const NO_CURSOR: CommandError = error("Cursor not found");
+pub const NOT_DATABASE_0: CommandError = error("Cannot create index on db != 0");
+pub const TIMEOUT: CommandError = error("Timeout limit was reached");
+
+pub(crate) const fn error(text: &'static str) -> CommandError {
+    CommandError::Text(Cow::Borrowed(text))
+}
+
+/// An error that quotes a client's word in the place of `{}`.
+pub(crate) fn about(template: &str, word: &[u8]) -> CommandError {
+    CommandError::text(template.replacen("{}", &quoted(word).replace(['\r', '\n'], " "), 1))
+}
+
+pub(crate) fn unsupported(word: &[u8]) -> CommandError {
+    about("{} is not supported", word)
+}
+
+pub(crate) fn bad_value(option: &str, expected: impl Display) -> CommandError {
+    CommandError::text(format!("Bad arguments for {option}: expected {expected}"))
+}
+
+pub(crate) fn check_limit(count: usize, max: usize, what: &str) -> Result<(), CommandError> {
+    if count > max {
+        return Err(CommandError::text(format!("Too many {what}: the limit is {max}")));
+    }
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! All that an index keeps about one field.
+
+use roaring::RoaringBitmap;
+use tercet_commands::geo::Point;
+use tercet_common::UnixMillis;
+use tercet_vectors::Vectors;
+
+use super::{Dictionary, Ranges, set_member};
+use crate::collections::{Name, Paged};
+use crate::definition::{Field, Kind};
+use crate::document::{Content, FieldValue, Terms};
+use crate::text::Language;
+
+/// The parts for other types than the field's stay empty, and allocate nothing.
+#[derive(Clone, Default)]
+pub(crate) struct Column {
+    pub terms: Dictionary,
+    pub numbers: Ranges<f64>,
+    pub points: Ranges<Point>,
+    pub vectors: Option<Vectors>,
+    /// The documents with a valid value.
+    pub present: RoaringBitmap,
+    pub(super) invalid: RoaringBitmap,
+    pub originals: Paged<Option<Name>>,
+    pub(super) originals_memory: usize,
+    pub(super) expiries: Ranges<UnixMillis>,
+}
+
+impl Column {
+    pub(super) fn new(field: &Field, language: Language) -> Self {
+        match field.kind {
+            Kind::Text { is_stemmed: true, .. } => {
+                Self { terms: Dictionary::stemmed(language), ..Self::default() }
+            }
+            Kind::Vector { space, hnsw } => {
+                Self { vectors: Some(Vectors::new(space, hnsw)), ..Self::default() }
+            }
+            _ => Self::default(),
+        }
+    }
+
+    pub(super) fn set(&mut self, document: u32, value: &FieldValue) {
+        match &value.content {
+            Content::Terms(terms) => self.terms.set(document, terms),
+            Content::Numbers(numbers) => self.numbers.set(document, numbers),
+            Content::Points(points) => self.points.set(document, points),
+            Content::Vectors(new) => {
+                self.vectors.as_mut().expect("it is a VECTOR field").insert(document, new)
+            }
+            Content::Missing | Content::Invalid if self.present.contains(document) => self.clear(document),
+            Content::Missing | Content::Invalid => {}
+        }
+        set_member(
+            &mut self.present,
+            document,
+            !matches!(value.content, Content::Missing | Content::Invalid),
+        );
+        set_member(&mut self.invalid, document, matches!(value.content, Content::Invalid));
+        self.expiries.set(document, value.expires_at.as_slice());
+        if self.originals[document] != value.original {
+            let old = std::mem::replace(&mut self.originals[document], value.original.clone());
+            self.originals_memory += original_memory(&value.original);
+            self.originals_memory -= original_memory(&old);
+        }
+    }
+
+    fn clear(&mut self, document: u32) {
+        self.terms.set(document, &Terms::default());
+        self.numbers.set(document, &[]);
+        self.points.set(document, &[]);
+        if let Some(vectors) = &mut self.vectors {
+            vectors.remove(document);
+        }
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.inverted_memory() + self.vectors_memory() + self.originals_memory + self.expiries.memory()
+    }
+
+    pub(super) fn inverted_memory(&self) -> usize {
+        self.terms.memory() + self.numbers.memory() + self.points.memory()
+    }
+
+    pub(super) fn vectors_memory(&self) -> usize {
+        self.vectors.as_ref().map_or(0, Vectors::memory)
+    }
+}
+
+fn original_memory(original: &Option<Name>) -> usize {
+    original.as_ref().map_or(0, |name| size_of::<Name>() + name.heap_bytes())
+}

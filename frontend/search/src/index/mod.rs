@@ -1,0 +1,219 @@
+//! An index: a number for each key, and for each field a column that leads from values to these
+//! numbers and back. The way back lets an update remove exactly what the document had.
+
+mod column;
+mod geo;
+mod info;
+mod postings;
+mod ranges;
+mod terms;
+
+use std::sync::Arc;
+
+use roaring::RoaringBitmap;
+use tercet_common::UnixMillis;
+
+use self::column::Column;
+pub(crate) use self::geo::Circle;
+pub use self::info::Status;
+pub(crate) use self::ranges::Interval;
+use self::ranges::Ranges;
+pub(crate) use self::terms::Dictionary;
+use crate::collections::{Paged, Table};
+use crate::definition::{Definition, Schema};
+use crate::document::{Document, FieldValue, Norms};
+
+/// A set of document numbers.
+pub(crate) type Set = Arc<RoaringBitmap>;
+
+/// A clone is a snapshot, and can be changed on its own. The two share what neither has changed.
+#[derive(Clone)]
+pub struct Index {
+    definition: Definition,
+    pub(crate) documents: Arc<Documents>,
+    /// One for each field of the schema.
+    pub(crate) columns: Vec<Arc<Column>>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Documents {
+    pub keys: Table<()>,
+    /// Each key is in exactly one of `visible` and `hidden`.
+    pub visible: Set,
+    /// Those with an invalid field. They are in the columns too, because that field may expire.
+    pub hidden: RoaringBitmap,
+    pub norms: Paged<Norms>,
+    /// The sum of the lengths in `norms`.
+    pub length: u64,
+    expiries: Ranges<UnixMillis>,
+}
+
+/// A piece of background work on a graph of vectors.
+pub struct Step {
+    field: usize,
+    step: tercet_vectors::Step,
+}
+
+impl Index {
+    pub fn new(definition: Definition) -> Self {
+        let schema = &definition.0;
+        let columns =
+            schema.fields.iter().map(|field| Arc::new(Column::new(field, schema.language))).collect();
+        Self { definition, documents: Arc::default(), columns }
+    }
+
+    pub fn definition(&self) -> &Definition {
+        &self.definition
+    }
+
+    pub(crate) fn schema(&self) -> &Schema {
+        &self.definition.0
+    }
+
+    /// Adds or replaces a key's document.
+    pub fn insert(&mut self, key: &[u8], document: &Document) {
+        assert_eq!(document.fields.len(), self.columns.len(), "the document is of another definition");
+        let documents = Arc::make_mut(&mut self.documents);
+        let number = documents.keys.find(key).unwrap_or_else(|| documents.keys.add(key));
+        documents.describe(number, document.norms, document.expires_at);
+        for (column, value) in self.columns.iter_mut().zip(&document.fields) {
+            Arc::make_mut(column).set(number, value);
+        }
+        self.update_visibility(number);
+    }
+
+    pub fn remove(&mut self, key: &[u8]) {
+        if let Some(number) = self.documents.keys.find(key) {
+            self.remove_number(number);
+        }
+    }
+
+    fn remove_number(&mut self, number: u32) {
+        for column in &mut self.columns {
+            Arc::make_mut(column).set(number, &FieldValue::default());
+        }
+        let documents = Arc::make_mut(&mut self.documents);
+        documents.describe(number, Norms::default(), None);
+        documents.keys.remove(number);
+        documents.hidden.remove(number);
+        Arc::make_mut(&mut documents.visible).remove(number);
+    }
+
+    fn update_visibility(&mut self, number: u32) {
+        let is_hidden = self.columns.iter().any(|column| column.invalid.contains(number));
+        let documents = Arc::make_mut(&mut self.documents);
+        set_member(&mut documents.hidden, number, is_hidden);
+        set_member(Arc::make_mut(&mut documents.visible), number, !is_hidden);
+    }
+
+    /// An estimate of the bytes in use. Room that is kept for reuse does not count.
+    pub fn memory(&self) -> usize {
+        self.documents.memory() + self.columns.iter().map(|column| column.memory()).sum::<usize>()
+    }
+
+    /// How many documents can be found.
+    pub fn len(&self) -> usize {
+        self.documents.visible.len() as usize
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.documents.visible.is_empty()
+    }
+
+    /// How many documents cannot be found, because a value does not fit its field's type.
+    pub fn failures(&self) -> usize {
+        self.documents.hidden.len() as usize
+    }
+
+    /// The keys of the documents that can be found.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.documents.visible.iter().map(|number| &self.documents.keys.name(number)[..])
+    }
+
+    pub fn has_expired(&self, now: UnixMillis) -> bool {
+        self.next_expired(now).is_some()
+    }
+
+    /// Drops up to `count_max` expired keys and hash fields, and says whether there are more.
+    /// Searches never see those, but are slower while there are any.
+    pub fn expire(&mut self, now: UnixMillis, count_max: usize) -> bool {
+        for _ in 0..count_max {
+            match self.next_expired(now) {
+                None => return false,
+                Some((number, None)) => self.remove_number(number),
+                Some((number, Some(field))) => {
+                    Arc::make_mut(&mut self.columns[field]).set(number, &FieldValue::default());
+                    self.update_visibility(number);
+                }
+            }
+        }
+        self.has_expired(now)
+    }
+
+    /// A document, and its field if only that has expired.
+    fn next_expired(&self, now: UnixMillis) -> Option<(u32, Option<usize>)> {
+        let fields = self.columns.iter().enumerate().map(|(field, column)| (&column.expiries, Some(field)));
+        std::iter::once((&self.documents.expiries, None)).chain(fields).find_map(|(expiries, field)| {
+            let (number, time) = expiries.lowest()?;
+            time.is_over(now).then_some((number, field))
+        })
+    }
+
+    /// The background work that the graphs of vectors have left. Answers are complete without it.
+    pub fn backlog(&self) -> usize {
+        self.columns
+            .iter()
+            .filter_map(|column| column.vectors.as_ref())
+            .map(|vectors| vectors.backlog())
+            .sum()
+    }
+
+    /// Prepares some of the backlog, which may take a millisecond. A snapshot can do it.
+    pub fn plan(&self) -> Option<Step> {
+        let fields = self.columns.iter().enumerate();
+        let fields = fields.filter_map(|(field, column)| Some((field, column.vectors.as_ref()?)));
+        let (field, vectors) = fields.max_by_key(|(_, vectors)| vectors.backlog())?;
+        Some(Step { field, step: vectors.plan()? })
+    }
+
+    /// Applies what this index, or a snapshot of it, has planned.
+    pub fn apply(&mut self, Step { field, step }: Step) {
+        let vectors = Arc::make_mut(&mut self.columns[field]).vectors.as_mut();
+        vectors.expect("the step is of this index").apply(step);
+    }
+}
+
+impl Documents {
+    fn describe(&mut self, number: u32, norms: Norms, expires_at: Option<UnixMillis>) {
+        let old = std::mem::replace(&mut self.norms[number], norms);
+        self.length = self.length + u64::from(norms.length) - u64::from(old.length);
+        self.expiries.set(number, expires_at.as_slice());
+    }
+
+    fn memory(&self) -> usize {
+        self.keys.memory() + self.keys.len() * size_of::<Norms>() + self.expiries.memory()
+    }
+}
+
+fn set_member(set: &mut RoaringBitmap, number: u32, is_member: bool) {
+    if is_member {
+        set.insert(number);
+    } else {
+        set.remove(number);
+    }
+}
+
+/// A set of numbers that come in any order.
+pub(crate) fn set_of(mut numbers: Vec<u32>) -> RoaringBitmap {
+    let bytes = numbers.iter().max().map_or(0, |max| *max as usize / 8 + 1);
+    if numbers.len() * 32 <= bytes {
+        numbers.sort_unstable();
+        numbers.dedup();
+        return RoaringBitmap::from_sorted_iter(numbers).expect("they are sorted");
+    }
+    let mut bits = vec![0; bytes];
+    for number in numbers {
+        bits[number as usize / 8] |= 1 << (number % 8);
+    }
+    RoaringBitmap::from_lsb0_bytes(0, &bits)
+}

@@ -1,0 +1,177 @@
+//! Values that are searched by range: numbers, points and times of expiry.
+
+use std::ops::RangeInclusive;
+
+use roaring::RoaringBitmap;
+use smallvec::SmallVec;
+use tercet_common::UnixMillis;
+
+use super::set_of;
+use crate::Result;
+use crate::budget::Budget;
+use crate::collections::{Paged, Sorted};
+
+const SIGN: u64 = 1 << 63;
+/// Reading this many entries in order takes as long as looking at the values of one document.
+const ENTRIES_PER_STEP: usize = 4;
+
+pub(crate) trait Ranked: Copy + PartialEq {
+    /// What it is sorted by.
+    fn rank(self) -> u64;
+}
+
+/// A set of values to search for.
+pub(crate) trait Region<T> {
+    /// Whether all values with the ranks of [`Self::cover`] are in the region.
+    const IS_COVER_EXACT: bool;
+
+    /// Includes the ranks of all its values.
+    fn cover(&self) -> Vec<RangeInclusive<u64>>;
+    fn contains(&self, value: T) -> bool;
+}
+
+/// Both ends are included.
+#[derive(Clone, Copy)]
+pub(crate) struct Interval {
+    pub min: f64,
+    pub max: f64,
+}
+
+#[derive(Clone)]
+pub(crate) struct Ranges<T: Copy> {
+    values: Paged<SmallVec<[T; 1]>>,
+    /// The rank and the document of each value.
+    entries: Sorted<(u64, u32)>,
+    memory: usize,
+}
+
+impl Ranked for f64 {
+    fn rank(self) -> u64 {
+        // The addition turns -0 into 0.
+        let bits = (self + 0.0).to_bits();
+        if bits & SIGN == 0 { bits | SIGN } else { !bits }
+    }
+}
+
+impl Ranked for UnixMillis {
+    fn rank(self) -> u64 {
+        self.0.cast_unsigned() ^ SIGN
+    }
+}
+
+impl Region<f64> for Interval {
+    const IS_COVER_EXACT: bool = true;
+
+    fn cover(&self) -> Vec<RangeInclusive<u64>> {
+        vec![self.min.rank()..=self.max.rank()]
+    }
+
+    fn contains(&self, value: f64) -> bool {
+        (self.min..=self.max).contains(&value)
+    }
+}
+
+impl<T: Copy> Default for Ranges<T> {
+    fn default() -> Self {
+        Self { values: Paged::default(), entries: Sorted::default(), memory: 0 }
+    }
+}
+
+impl<T: Ranked> Ranges<T> {
+    pub(super) fn set(&mut self, document: u32, values: &[T]) {
+        if *self.values[document] == *values {
+            return;
+        }
+        let old = std::mem::replace(&mut self.values[document], SmallVec::from_slice(values));
+        old.iter().for_each(|value| self.entries.remove(&(value.rank(), document)));
+        values.iter().for_each(|value| self.entries.insert((value.rank(), document)));
+        self.memory = self.memory + Self::memory_of(values) - Self::memory_of(&old);
+    }
+
+    /// The value that a document is sorted by.
+    pub(crate) fn first(&self, document: u32) -> Option<T> {
+        self.values[document].first().copied()
+    }
+
+    /// The document with the lowest value, and its first value.
+    pub(super) fn lowest(&self) -> Option<(u32, T)> {
+        let &(_, document) = self.entries.iter().next()?;
+        Some((document, self.first(document)?))
+    }
+
+    /// The `count` of these documents that sort first. `None` if fewer have a value.
+    pub(crate) fn top(
+        &self,
+        among: &RoaringBitmap,
+        count: usize,
+        is_descending: bool,
+        budget: &mut Budget,
+    ) -> Result<Option<RoaringBitmap>> {
+        let (mut entries, mut top) = (self.entries.iter(), Vec::new());
+        while top.len() < count {
+            budget.step(1)?;
+            let entry = if is_descending { entries.next_back() } else { entries.next() };
+            let Some(&(rank, document)) = entry else { return Ok(None) };
+            if among.contains(document) && self.first(document).map(T::rank) == Some(rank) {
+                top.push(document);
+            }
+        }
+        Ok(Some(set_of(top)))
+    }
+
+    /// The documents with a value in the region. Those that are not `among` may be left out.
+    pub(crate) fn search<R: Region<T>>(
+        &self,
+        region: &R,
+        among: &RoaringBitmap,
+        budget: &mut Budget,
+    ) -> Result<RoaringBitmap> {
+        let entries_max = among.len() as usize * if R::IS_COVER_EXACT { ENTRIES_PER_STEP } else { 1 };
+        let (mut slices, mut entries) = (Vec::new(), 0);
+        let cover = region.cover();
+        budget.step(8 * cover.len())?;
+        for slice in cover.into_iter().flat_map(|ranks| self.slices(ranks)) {
+            entries += slice.len();
+            if entries > entries_max {
+                return self.filter(region, among, budget);
+            }
+            slices.push(slice);
+        }
+        budget.step(entries / ENTRIES_PER_STEP)?;
+        let mut covered = Vec::with_capacity(entries);
+        slices.iter().for_each(|slice| covered.extend(slice.iter().map(|(_, document)| document)));
+        let covered = set_of(covered);
+        if R::IS_COVER_EXACT { Ok(covered) } else { self.filter(region, &covered, budget) }
+    }
+
+    fn slices(&self, ranks: RangeInclusive<u64>) -> impl Iterator<Item = &[(u64, u32)]> {
+        let (first, last) = ranks.into_inner();
+        let slices = self.entries.slices_from(&(first, 0)).take_while(move |slice| slice[0].0 <= last);
+        slices.map(move |slice| &slice[..slice.partition_point(|(rank, _)| *rank <= last)])
+    }
+
+    fn filter(
+        &self,
+        region: &impl Region<T>,
+        among: &RoaringBitmap,
+        budget: &mut Budget,
+    ) -> Result<RoaringBitmap> {
+        let mut found = Vec::new();
+        for document in among {
+            let values = &self.values[document];
+            budget.step(1 + values.len())?;
+            if values.iter().any(|value| region.contains(*value)) {
+                found.push(document);
+            }
+        }
+        Ok(set_of(found))
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.memory
+    }
+
+    fn memory_of(values: &[T]) -> usize {
+        values.len() * (size_of::<SmallVec<[T; 1]>>() + Sorted::<(u64, u32)>::ITEM_BYTES)
+    }
+}

@@ -1,0 +1,169 @@
+//! The words of a TEXT field, or the tags of a TAG field.
+//!
+//! Postings hold only document numbers. Positions, and frequencies above one, are read from each
+//! document's sequence of terms, which an update needs anyway.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::postings::Postings;
+use crate::collections::{Name, Paged, Sorted, Table};
+use crate::document::{GAP, Terms};
+use crate::text::Language;
+
+/// Between 4 bytes and spare room in a list, and 2 bytes or less in a bitmap.
+const POSTING_BYTES: usize = 4;
+const NAME_BYTES: usize = Sorted::<(Name, u32)>::ITEM_BYTES;
+
+type Numbers = SmallVec<[u32; 32]>;
+
+#[derive(Clone, Default)]
+pub(crate) struct Dictionary {
+    /// Each has at least one document.
+    terms: Table<Term>,
+    by_name: Sorted<(Name, u32)>,
+    /// The terms that differ from their stems. So a word is stemmed once, not in every document.
+    by_stem: Sorted<(Name, u32)>,
+    language: Option<Language>,
+    /// For each document: numbers of terms, or [`GAP`].
+    sequences: Paged<Option<Arc<[u32]>>>,
+    postings: usize,
+    /// Of `by_name`, `by_stem` and `sequences`.
+    memory: usize,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Term {
+    pub documents: Postings,
+    /// Those of them that have it more than once.
+    pub repeating: Postings,
+}
+
+impl Dictionary {
+    pub(super) fn stemmed(language: Language) -> Self {
+        Self { language: Some(language), ..Self::default() }
+    }
+
+    pub(crate) fn is_stemmed(&self) -> bool {
+        self.language.is_some()
+    }
+
+    pub(crate) fn find(&self, name: &[u8]) -> Option<u32> {
+        self.terms.find(name)
+    }
+
+    pub(crate) fn name(&self, number: u32) -> &[u8] {
+        self.terms.name(number)
+    }
+
+    pub(crate) fn term(&self, number: u32) -> &Term {
+        &self.terms[number]
+    }
+
+    pub(crate) fn sequence(&self, document: u32) -> &[u32] {
+        self.sequences[document].as_deref().unwrap_or_default()
+    }
+
+    /// In the order of their names.
+    pub(crate) fn with_prefix<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = &'a (Name, u32)> {
+        let terms = self.by_name.slices_from(&(Name::new(prefix), 0)).flatten();
+        terms.take_while(move |(name, _)| name.starts_with(prefix))
+    }
+
+    /// Without the term that is the stem itself.
+    pub(crate) fn with_stem(&self, stem: &[u8]) -> impl Iterator<Item = u32> {
+        let terms = self.by_stem.slices_from(&(Name::new(stem), 0)).flatten();
+        terms.map_while(move |(name, number)| (**name == *stem).then_some(*number))
+    }
+
+    /// Touches only the postings that change.
+    pub(super) fn set(&mut self, document: u32, terms: &Terms) {
+        let mut numbers: Numbers = terms
+            .distinct
+            .iter()
+            .map(|(name, _)| self.find(name).unwrap_or_else(|| self.add(name)))
+            .collect();
+        let sequence = terms.sequence.iter().map(|&at| if at == GAP { GAP } else { numbers[at as usize] });
+        if sequence.clone().eq(self.sequence(document).iter().copied()) {
+            return;
+        }
+        let mut old = Numbers::from_slice(self.sequence(document));
+        self.memory = self.memory + sequence_memory(&terms.sequence) - sequence_memory(&old);
+        self.sequences[document] = (!terms.sequence.is_empty()).then(|| sequence.collect());
+
+        old.sort_unstable();
+        for (&number, (_, count)) in numbers.iter().zip(&terms.distinct) {
+            let before = old.partition_point(|old| *old <= number) - old.partition_point(|old| *old < number);
+            self.recount(number, document, before, *count as usize);
+        }
+        if !old.is_empty() {
+            numbers.sort_unstable();
+        }
+        for run in
+            old.chunk_by(u32::eq).filter(|run| run[0] != GAP && numbers.binary_search(&run[0]).is_err())
+        {
+            self.recount(run[0], document, run.len(), 0);
+        }
+    }
+
+    /// Records a change in how often a document has a term.
+    fn recount(&mut self, number: u32, document: u32, before: usize, after: usize) {
+        match (before, after) {
+            (..=1, 2..) => self.terms[number].repeating.insert(document),
+            (2.., ..=1) => self.terms[number].repeating.remove(document),
+            _ => {}
+        }
+        if before == 0 {
+            self.postings += 1;
+            self.terms[number].documents.insert(document);
+        } else if after == 0 {
+            self.postings -= 1;
+            self.terms[number].documents.remove(document);
+            if self.terms[number].documents.is_empty() {
+                self.remove(number);
+            }
+        }
+    }
+
+    fn add(&mut self, name: &[u8]) -> u32 {
+        let number = self.terms.add(name);
+        if let Some(stem) = self.stem(name) {
+            self.memory += NAME_BYTES + stem.heap_bytes();
+            self.by_stem.insert((stem, number));
+        }
+        self.memory += NAME_BYTES;
+        self.by_name.insert((self.terms.name(number).clone(), number));
+        number
+    }
+
+    fn remove(&mut self, number: u32) {
+        let name = self.terms.remove(number);
+        if let Some(stem) = self.stem(&name) {
+            self.memory -= NAME_BYTES + stem.heap_bytes();
+            self.by_stem.remove(&(stem, number));
+        }
+        self.memory -= NAME_BYTES;
+        self.by_name.remove(&(name, number));
+    }
+
+    fn stem(&self, word: &[u8]) -> Option<Name> {
+        Some(Name::new(self.language?.stem(word)?.as_bytes()))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.terms.len()
+    }
+
+    pub(super) fn postings(&self) -> usize {
+        self.postings
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.memory + self.terms.memory() + self.postings * POSTING_BYTES
+    }
+}
+
+fn sequence_memory(sequence: &[u32]) -> usize {
+    if sequence.is_empty() { 0 } else { 2 * size_of::<Arc<[u32]>>() + size_of_val(sequence) }
+}

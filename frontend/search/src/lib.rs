@@ -1,0 +1,46 @@
+//! Search indexes over hashes and JSON documents: all of `FT.*` that needs no cluster. The language
+//! is in `docs/search-reference.md`.
+//!
+//! ```text
+//! value ─Definition::document─▶ Document ─Index::insert─▶ Index
+//!                                                           │
+//! words ─Request::parse─▶ Query ─────────Index::search──────┴─▶ Found ─supply, finish─▶ reply
+//! ```
+//!
+//! There is no lock, clock or task here. The caller can rely on this:
+//!
+//! - Making a [`Document`] needs no index. Inserting it cannot fail, and takes time in proportion to
+//!   the document.
+//! - A clone of an [`Index`] is a cheap snapshot, so a slow search need not hold a lock.
+//! - A search answers in full or fails. It asks the caller at short intervals whether to stop.
+//! - Values stay in their keys. A [`Found`] names the keys that its reply needs.
+
+mod budget;
+mod collections;
+mod definition;
+mod document;
+pub mod errors;
+mod index;
+mod pipeline;
+mod query;
+mod reply;
+mod request;
+mod scanner;
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod text;
+mod words;
+
+pub use self::definition::{Addition, Definition};
+pub use self::document::Document;
+pub use self::index::{Index, Status, Step};
+pub use self::pipeline::{Answer, Cursor, Found};
+pub use self::request::{Query, Request, UNSUPPORTED_COMMANDS};
+
+/// The name under which Redis lists the module that has these commands.
+pub const MODULE_NAME: &str = "search";
+/// The release of that module whose replies these are: 2.10.5.
+pub const MODULE_VERSION: i64 = 21_005;
+
+type Result<T, E = tercet_commands::CommandError> = std::result::Result<T, E>;

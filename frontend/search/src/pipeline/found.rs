@@ -1,0 +1,126 @@
+//! The part of a search that needs the keys' values, and no index.
+
+use bytes::Bytes;
+use tercet_common::value::json::{Child, Kind, Text};
+use tercet_common::{UnixMillis, Value};
+
+use super::output::answer;
+use super::{Answer, Cell, Plan, Rows};
+use crate::Result;
+use crate::budget::Budget;
+use crate::definition::{Location, display};
+use crate::index::Index;
+
+/// A search that waits for the values of some keys.
+pub struct Found {
+    plan: Plan,
+    rows: Rows,
+    /// One for each row, or none.
+    wanted: Vec<Bytes>,
+    now: UnixMillis,
+    /// [`Budget::bytes`]
+    bytes: usize,
+}
+
+/// What a column takes from each key.
+#[derive(Clone)]
+pub(super) enum Load {
+    Field(Location, Form),
+    /// A list of names, each followed by its value.
+    Whole(Form),
+}
+
+/// How the matches of a JSONPath become a cell.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Form {
+    /// The first, as text.
+    Text,
+    /// The first, as a number if it is one.
+    Typed,
+    /// The text of an array, as dialect 3 has it.
+    AllMatches,
+}
+
+impl Found {
+    pub(super) fn new(
+        index: &Index,
+        plan: Plan,
+        mut rows: Rows,
+        now: UnixMillis,
+        budget: &mut Budget,
+    ) -> Result<Self> {
+        for (slot, _) in &plan.loads {
+            rows.fill(*slot, budget, &mut |_, _, _| Ok(Cell::Null))?;
+        }
+        let mut wanted = Vec::new();
+        if !plan.loads.is_empty() {
+            for key in rows.documents.iter().map(|document| index.documents.keys.name(*document)) {
+                budget.allocate(size_of::<Bytes>() + key.len())?;
+                wanted.push(Bytes::copy_from_slice(key));
+            }
+        }
+        Ok(Self { plan, rows, wanted, now, bytes: budget.bytes() })
+    }
+
+    /// The keys whose values the reply needs.
+    pub fn wanted(&self) -> &[Bytes] {
+        &self.wanted
+    }
+
+    /// Takes what it needs of the value that `wanted()[at]` had at the time of the search. Like a
+    /// command, it may be [interrupted](tercet_common::pages), and can then be repeated.
+    pub fn supply(&mut self, at: usize, value: &Value) -> Result<()> {
+        let mut never = || false;
+        let mut budget = Budget::new(&mut never, self.bytes);
+        for (slot, load) in &self.plan.loads {
+            let cell = load.read(value, self.now)?;
+            budget.allocate(cell.memory())?;
+            self.rows.columns[*slot][at] = cell;
+        }
+        self.bytes = budget.bytes();
+        Ok(())
+    }
+
+    /// To be called once all values are supplied. `stop` is as for [`Index::search`].
+    pub fn finish(mut self, is_resp3: bool, stop: &mut dyn FnMut() -> bool) -> Result<Answer> {
+        let budget = &mut Budget::new(stop, self.bytes);
+        self.plan.stages.iter().try_for_each(|stage| self.rows.run(stage, budget))?;
+        answer(self.plan, &self.rows, is_resp3, budget)
+    }
+}
+
+impl Load {
+    fn read(&self, value: &Value, now: UnixMillis) -> Result<Cell> {
+        Ok(match (self, value) {
+            (Self::Field(Location::HashField(name), _), Value::Hash(hash)) => {
+                // A copy, because the field shares its memory with others.
+                hash.get(name, now).map_or(Cell::Null, |field| Cell::text(&field.value))
+            }
+            (Self::Field(Location::JsonPath(path), form), Value::Json(json)) => form.cell(path.select(json)?),
+            (Self::Whole(_), Value::Hash(hash)) => Cell::List(
+                hash.iter(now).flat_map(|(name, field)| [name, field.value]).map(Cell::Text).collect(),
+            ),
+            (Self::Whole(form), Value::Json(json)) => {
+                let text =
+                    if *form == Form::AllMatches { array(vec![json.to_text()]) } else { json.to_text() };
+                Cell::List([Cell::Text("$".into()), Cell::Text(text.into_bytes())].into())
+            }
+            _ => Cell::Null,
+        })
+    }
+}
+
+impl Form {
+    fn cell(self, matches: Vec<Text>) -> Cell {
+        match (self, matches.first()) {
+            (_, None) => Cell::Null,
+            (Self::AllMatches, _) => Cell::Text(array(matches).into_bytes()),
+            (Self::Typed, Some(first)) if first.kind().is_number() => first.to_float().into(),
+            (Self::Typed | Self::Text, Some(first)) => display(first).map_or(Cell::Null, Cell::Text),
+        }
+    }
+}
+
+fn array(items: Vec<Text>) -> Text {
+    Text::container(Kind::Array, items.into_iter().map(|value| Child { name: None, value }))
+}

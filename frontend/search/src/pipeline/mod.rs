@@ -1,0 +1,162 @@
+//! From matches to a reply. FT.SEARCH and FT.AGGREGATE both become a [`Plan`]: stages over a table
+//! that begins with a row for each match.
+//!
+//! A column is filled only when a stage or the reply needs it. The stages run against the index
+//! until one needs a value that only a key has. So keys are read just for the rows that are left by
+//! then, and the rest of the plan runs without the index.
+
+mod cell;
+mod expression;
+mod found;
+mod functions;
+mod group;
+mod output;
+mod plan;
+mod rows;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use tercet_common::UnixMillis;
+
+use self::cell::Cell;
+pub use self::found::Found;
+pub(crate) use self::group::Reducer;
+use self::output::Shape;
+pub use self::output::{Answer, Cursor};
+use self::plan::{Plan, Planner, Slot, Source, Stage};
+use self::rows::Rows;
+use crate::Result;
+use crate::budget::Budget;
+use crate::definition::Kind;
+use crate::errors::error;
+use crate::index::Index;
+use crate::query::{self, Matches, Scoring};
+use crate::request::{Query, Question, Selection};
+use crate::text::lowercase;
+
+/// Dropping an expired document takes some microseconds.
+const STEPS_PER_EXPIRY: usize = 512;
+
+impl Index {
+    /// Calls `stop` after every few tens of microseconds of work, and fails with
+    /// [`TIMEOUT`](crate::errors::TIMEOUT) if it says so.
+    pub fn search(&self, query: &Query, now: UnixMillis, stop: &mut dyn FnMut() -> bool) -> Result<Found> {
+        let budget = &mut Budget::new(stop, 0);
+        let mut index = Cow::Borrowed(self);
+        while index.has_expired(now) {
+            budget.step(STEPS_PER_EXPIRY)?;
+            index.to_mut().expire(now, 1);
+        }
+        let (plan, rows) = match &*query.0 {
+            Question::Search(selection, search) => {
+                index.select(selection, budget, &|planner, budget| planner.search(search, budget))
+            }
+            Question::Aggregate(selection, aggregate) => {
+                index.select(selection, budget, &|planner, budget| planner.aggregate(aggregate, now, budget))
+            }
+            Question::TagValues { field } => index.tag_values(field, budget),
+        }?;
+        Found::new(&index, plan, rows, now, budget)
+    }
+
+    /// Returns the rest of the plan, and the rows so far.
+    fn select(
+        &self,
+        selection: &Selection,
+        budget: &mut Budget,
+        plan: &dyn Fn(Planner, &mut Budget) -> Result<Plan>,
+    ) -> Result<(Plan, Rows)> {
+        let parsed = query::parse(self.schema(), selection, budget)?;
+        let plan = plan(Planner::new(self.schema(), selection, &parsed.probes)?, budget)?;
+        let matches = &Matches::find(self, &parsed, selection, budget)?;
+        Run { scoring: Scoring { index: self, matches, scorer: selection.scorer }, plan }.run(budget)
+    }
+
+    fn tag_values(&self, name: &[u8], budget: &mut Budget) -> Result<(Plan, Rows)> {
+        let field = self.schema().find(name).ok_or(error("No such field"))?;
+        let Kind::Tag { .. } = self.schema().fields[field].kind else { return Err(error("Not a tag field")) };
+        let (terms, hidden, mut tags) = (&self.columns[field].terms, &self.documents.hidden, Vec::new());
+        for (tag, number) in terms.with_prefix(b"") {
+            budget.allocate(size_of::<Cell>() + tag.len())?;
+            if hidden.is_empty() || !terms.term(*number).documents.to_set().is_subset(hidden) {
+                tags.push(Bytes::copy_from_slice(tag));
+            }
+        }
+        Ok((Plan::of(Shape::Tags(tags)), Rows::new(Vec::new(), 0, 0)))
+    }
+}
+
+/// The part of a plan's run that has the index.
+struct Run<'a> {
+    scoring: Scoring<'a>,
+    plan: Plan,
+}
+
+impl Run<'_> {
+    fn run(mut self, budget: &mut Budget) -> Result<(Plan, Rows)> {
+        let total = self.scoring.matches.documents.len() as usize;
+        let mut rows = Rows::new(self.first_rows(budget)?, total, self.plan.sources.len());
+        while let Some(stage) = self.plan.next_without_keys() {
+            stage.inputs().into_iter().try_for_each(|slot| self.fill(&mut rows, slot, budget))?;
+            rows.run(&stage, budget)?;
+        }
+        (0..self.plan.sources.len()).try_for_each(|slot| self.fill(&mut rows, slot, budget))?;
+        Ok((self.plan, rows))
+    }
+
+    /// The matches in their order, without those that the first stage is known to drop.
+    fn first_rows(&self, budget: &mut Budget) -> Result<Vec<u32>> {
+        let Scoring { index, matches, .. } = self.scoring;
+        let total = matches.documents.len() as usize;
+        let count = match self.plan.stages.front() {
+            Some(Stage::Limit(page)) if page.is_empty() => return Ok(Vec::new()),
+            Some(Stage::Limit(page)) => page.end.min(total),
+            _ => total,
+        };
+        if let (Shape::Documents { score, .. }, Some(Stage::Limit(_))) =
+            (&self.plan.shape, self.plan.stages.front())
+            && matches.has_words()
+            && (score.is_some() || matches.by_distance.is_none())
+        {
+            return self.scoring.best(count, budget);
+        }
+        if let Some(nearest) = &matches.by_distance {
+            return Ok(nearest.clone());
+        }
+        // If the matches are dense, a walk through the sorted numbers soon meets enough of them.
+        if let Some(Stage::Sort { keys, max }) = self.plan.stages.front()
+            && let [(slot, is_descending)] = keys[..]
+            && let Some(Source::Number(field)) = self.plan.sources[slot]
+            && max.saturating_mul(index.len()) < total * total
+            && let Some(top) =
+                index.columns[field].numbers.top(&matches.documents, *max, is_descending, budget)?
+        {
+            return Ok(top.iter().collect());
+        }
+        budget.step(count / 4)?;
+        Ok(matches.documents.iter().take(count).collect())
+    }
+
+    /// Fills a column, if its values come from the index and it is still empty.
+    fn fill(&mut self, rows: &mut Rows, slot: Slot, budget: &mut Budget) -> Result<()> {
+        let Some(source) = self.plan.sources[slot].take() else { return Ok(()) };
+        let Scoring { index, matches, .. } = self.scoring;
+        let scores =
+            if source == Source::Score { self.scoring.of(&rows.documents, budget)? } else { Vec::new() };
+        rows.fill(slot, budget, &mut |rows, row, _| {
+            let document = rows.documents[row];
+            let original = |field: usize| index.columns[field].originals[document].as_deref();
+            Ok(match source {
+                Source::Key => Cell::text(index.documents.keys.name(document)),
+                Source::Score => Cell::Number(scores[row]),
+                Source::Distance(probe) => matches.distance(probe, document).into(),
+                Source::Number(field) => index.columns[field].numbers.first(document).into(),
+                Source::Original(field) => original(field).map_or(Cell::Null, Cell::text),
+                Source::Lowercase(field) => {
+                    original(field).map_or(Cell::Null, |text| Cell::text(&lowercase(text)))
+                }
+            })
+        })
+    }
+}

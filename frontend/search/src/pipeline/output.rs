@@ -1,0 +1,156 @@
+//! Rows as replies, whose shapes differ between RESP2 and RESP3.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tercet_commands::Reply;
+
+use super::{Cell, Plan, Rows, Slot};
+use crate::Result;
+use crate::budget::Budget;
+use crate::reply::{map, status};
+use crate::request::Paging;
+
+/// The names and values of a row.
+type Fields = Vec<(Reply, Reply)>;
+
+pub(super) enum Shape {
+    /// FT.SEARCH
+    Documents { key: Slot, score: Option<Slot>, has_payloads: bool },
+    /// FT.AGGREGATE
+    Rows(Option<Paging>),
+    /// FT.TAGVALS
+    Tags(Vec<Bytes>),
+}
+
+pub(super) enum Output {
+    Property {
+        name: Bytes,
+        slot: Slot,
+        shows_null: bool,
+    },
+    /// Those fields of the document that no property hides. It comes last.
+    Whole(Slot),
+}
+
+pub enum Answer {
+    Reply(Reply),
+    /// The reply is its first [`Cursor::read`].
+    Cursor(Cursor),
+}
+
+/// The unread rows of an aggregation. They are all of the moment at which it ran.
+pub struct Cursor {
+    rows: std::vec::IntoIter<Fields>,
+    total: usize,
+    paging: Paging,
+    memory: usize,
+}
+
+impl Cursor {
+    /// The next rows with the cursor's id, or with 0 if they are the last. A `count` stays in force.
+    pub fn read(&mut self, id: u64, count: Option<usize>, is_resp3: bool) -> Reply {
+        self.paging.count = count.filter(|count| *count > 0).unwrap_or(self.paging.count);
+        let page = rows_reply(self.total, self.rows.by_ref().take(self.paging.count).collect(), is_resp3);
+        Reply::array([page, Reply::Integer(if self.is_done() { 0 } else { id.cast_signed() })])
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.rows.len() == 0
+    }
+
+    /// Its size in bytes before the first read.
+    pub fn memory(&self) -> usize {
+        self.memory
+    }
+
+    /// How long it is to be kept without a read.
+    pub fn idle_max(&self) -> Duration {
+        self.paging.idle_max
+    }
+}
+
+pub(super) fn answer(plan: Plan, rows: &Rows, is_resp3: bool, budget: &mut Budget) -> Result<Answer> {
+    let bytes_before = budget.bytes();
+    let contents =
+        (0..rows.len).map(|row| fields(&plan.outputs, rows, row, budget)).collect::<Result<Vec<_>>>()?;
+    Ok(Answer::Reply(match plan.shape {
+        Shape::Documents { key, score, has_payloads } => {
+            let results = contents.into_iter().enumerate().map(|(row, fields)| {
+                let score = score.and_then(|slot| rows.columns[slot][row].to_number());
+                let parts = [
+                    Some(("id", rows.columns[key][row].to_reply())),
+                    score.map(|score| ("score", Reply::Double(score))),
+                    has_payloads.then_some(("payload", Reply::Null)),
+                    (!plan.outputs.is_empty()).then_some(("extra_attributes", Reply::Map(fields))),
+                ];
+                parts.into_iter().flatten()
+            });
+            envelope(rows.total, results, is_resp3)
+        }
+        Shape::Rows(None) => rows_reply(rows.total, contents, is_resp3),
+        Shape::Rows(Some(paging)) => {
+            let memory = budget.bytes() - bytes_before;
+            return Ok(Answer::Cursor(Cursor {
+                rows: contents.into_iter(),
+                total: rows.total,
+                paging,
+                memory,
+            }));
+        }
+        Shape::Tags(tags) => Reply::Set(tags.into_iter().map(Reply::Bulk).collect()),
+    }))
+}
+
+fn fields(outputs: &[Output], rows: &Rows, row: usize, budget: &mut Budget) -> Result<Fields> {
+    budget.allocate(size_of::<Fields>())?;
+    let mut fields = Fields::new();
+    for output in outputs {
+        match output {
+            Output::Property { name, slot, shows_null } => {
+                let cell = &rows.columns[*slot][row];
+                budget.allocate(size_of::<Cell>() + name.len() + cell.memory())?;
+                if *shows_null || !cell.is_null() {
+                    fields.push((Reply::Bulk(name.clone()), cell.to_reply()));
+                }
+            }
+            Output::Whole(slot) => {
+                let (cell, properties) = (&rows.columns[*slot][row], fields.len());
+                budget.allocate(cell.memory())?;
+                for [name, value] in cell.items().as_chunks().0 {
+                    budget.step(properties)?;
+                    let name = name.to_reply();
+                    if fields[..properties].iter().all(|(property, _)| *property != name) {
+                        fields.push((name, value.to_reply()));
+                    }
+                }
+            }
+        }
+    }
+    Ok(fields)
+}
+
+fn rows_reply(total: usize, rows: Vec<Fields>, is_resp3: bool) -> Reply {
+    envelope(total, rows.into_iter().map(|fields| [("extra_attributes", Reply::Map(fields))]), is_resp3)
+}
+
+/// RESP3 names the parts of each result. RESP2 lists them all after the count.
+fn envelope(
+    total: usize,
+    results: impl Iterator<Item = impl IntoIterator<Item = (&'static str, Reply)>>,
+    is_resp3: bool,
+) -> Reply {
+    if !is_resp3 {
+        return Reply::array(
+            std::iter::once(Reply::length(total)).chain(results.flatten().map(|(_, part)| part)),
+        );
+    }
+    let results = results.map(|parts| map(parts.into_iter().chain([("values", Reply::array([]))])));
+    map([
+        ("attributes", Reply::array([])),
+        ("format", status("STRING")),
+        ("results", Reply::array(results)),
+        ("total_results", Reply::length(total)),
+        ("warning", Reply::array([])),
+    ])
+}

@@ -1,0 +1,374 @@
+//! Resolves the names in a request to columns, and decides where their values come from.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use tercet_common::{DataType, UnixMillis};
+
+use super::expression::Expression;
+use super::found::{Form, Load};
+use super::group::{Fold, Group};
+use super::output::{Output, Shape};
+use crate::Result;
+use crate::budget::Budget;
+use crate::definition::{Kind, Location, Schema};
+use crate::errors::{about, check_limit, error, unsupported};
+use crate::query::Probe;
+use crate::request::{Aggregate, Operation, Projection, Reduction, Search, Selection};
+
+const PROPERTIES_MAX: usize = 2048;
+/// Parsing a JSONPath is slow.
+const STEPS_PER_PATH_BYTE: usize = 32;
+
+/// The number of a column.
+pub(super) type Slot = usize;
+
+pub(super) struct Plan {
+    /// For each slot: what the index still has to fill it with.
+    pub sources: Vec<Option<Source>>,
+    /// The slots that are filled from the keys.
+    pub loads: Vec<(Slot, Load)>,
+    /// Those that have yet to run.
+    pub stages: VecDeque<Stage>,
+    pub outputs: Vec<Output>,
+    pub shape: Shape,
+}
+
+/// A value that the index has.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Source {
+    Key,
+    Score,
+    /// From this probe.
+    Distance(usize),
+    /// Of this field, as are the next two.
+    Number(usize),
+    Original(usize),
+    Lowercase(usize),
+}
+
+pub(super) enum Stage {
+    Apply(Expression, Slot),
+    Filter(Expression),
+    Group(Group),
+    /// Each key with whether its order is descending. Only the first `max` rows are kept.
+    Sort {
+        keys: Vec<(Slot, bool)>,
+        max: usize,
+    },
+    Limit(Range<usize>),
+}
+
+impl Plan {
+    pub(super) fn of(shape: Shape) -> Self {
+        Self { sources: Vec::new(), loads: Vec::new(), stages: VecDeque::new(), outputs: Vec::new(), shape }
+    }
+
+    /// Takes the next stage, unless it has to wait for the keys' values.
+    pub(super) fn next_without_keys(&mut self) -> Option<Stage> {
+        let is_loaded = |slot: &Slot| self.loads.binary_search_by_key(slot, |(slot, _)| *slot).is_ok();
+        self.stages.pop_front_if(|stage| !stage.inputs().iter().any(is_loaded))
+    }
+}
+
+impl Stage {
+    pub(super) fn inputs(&self) -> Vec<Slot> {
+        match self {
+            Self::Apply(expression, _) | Self::Filter(expression) => expression.inputs().collect(),
+            Self::Group(group) => group.inputs().collect(),
+            Self::Sort { keys, .. } => keys.iter().map(|(slot, _)| *slot).collect(),
+            Self::Limit(_) => Vec::new(),
+        }
+    }
+}
+
+/// A name that stages can use, and that the reply shows.
+struct Property {
+    name: Bytes,
+    value: Origin,
+    /// What the reply shows instead: a number exactly as it is stored.
+    shown: Option<Origin>,
+    /// A document's missing field is left out of the reply. A computed null is not.
+    is_computed: bool,
+}
+
+/// A value gets its slot when it is first used.
+#[derive(Clone)]
+enum Origin {
+    Index(Source),
+    Key(Load),
+    Slot(Slot),
+}
+
+pub(super) struct Planner<'a> {
+    schema: &'a Schema,
+    selection: &'a Selection,
+    plan: Plan,
+    properties: Vec<Property>,
+    loads_all: bool,
+    /// Rows no longer stand for documents.
+    is_grouped: bool,
+}
+
+impl Property {
+    fn new(name: &[u8], value: Origin) -> Self {
+        let is_computed = matches!(value, Origin::Slot(_));
+        Self { name: Bytes::copy_from_slice(name), value, shown: None, is_computed }
+    }
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(schema: &'a Schema, selection: &'a Selection, probes: &[Probe]) -> Result<Self> {
+        let plan = Plan::of(Shape::Rows(None));
+        let mut planner =
+            Self { schema, selection, plan, properties: Vec::new(), loads_all: false, is_grouped: false };
+        for (at, probe) in probes.iter().enumerate() {
+            let Some(alias) = &probe.alias else { continue };
+            if schema.find(alias).is_some() {
+                return Err(about("Property `{}` already exists in schema", alias));
+            }
+            planner.define_new(Property::new(alias, Origin::Index(Source::Distance(at))))?;
+        }
+        Ok(planner)
+    }
+
+    pub(super) fn search(mut self, search: &Search, budget: &mut Budget) -> Result<Plan> {
+        let distances = self.properties.len();
+        if let Some((name, is_descending)) = &search.sort_by {
+            let renamed =
+                search.returned.iter().flatten().find(|it| it.name == name && it.identifier != name);
+            let slot = self.resolve(renamed.map_or(name, |it| &it.identifier), budget)?;
+            self.plan.stages.push_back(Stage::Sort { keys: vec![(slot, *is_descending)], max: usize::MAX });
+        }
+        self.limit(search.page.clone());
+        let sorted_by = self.properties.split_off(distances);
+        if let Some(returned) = &search.returned {
+            let returned = returned.iter().map(|it| self.project(it, budget)).collect::<Result<Vec<_>>>()?;
+            self.properties.clear();
+            returned.into_iter().try_for_each(|property| self.define(property).map(drop))?;
+        } else {
+            // As in Redis, the field that is sorted by comes before the others.
+            for Property { name, .. } in sorted_by {
+                self.load(&Projection { identifier: name.clone(), name }, budget)?;
+            }
+            self.loads_all = true;
+        }
+        let key = self.slot(Origin::Index(Source::Key));
+        let score = search.with_scores.then(|| self.slot(Origin::Index(Source::Score)));
+        Ok(self.finish(Shape::Documents { key, score, has_payloads: search.with_payloads }))
+    }
+
+    pub(super) fn aggregate(
+        mut self,
+        aggregate: &Aggregate,
+        now: UnixMillis,
+        budget: &mut Budget,
+    ) -> Result<Plan> {
+        if self.shown_form() == Form::AllMatches {
+            return Err(unsupported(b"DIALECT 3 or 4 in FT.AGGREGATE on JSON"));
+        }
+        if aggregate.adds_scores {
+            self.define(Property::new(b"__score", Origin::Index(Source::Score)))?;
+        }
+        for operation in &aggregate.operations {
+            match operation {
+                Operation::LoadAll | Operation::Load(_) if self.is_grouped => {
+                    return Err(error("LOAD cannot come after GROUPBY"));
+                }
+                Operation::LoadAll => self.loads_all = true,
+                Operation::Load(projections) => {
+                    projections.iter().try_for_each(|it| self.load(it, budget))?
+                }
+                Operation::Apply { expression, name } => {
+                    let (expression, slot) = (self.expression(expression, budget)?, self.new_slot(None));
+                    self.define(Property::new(name, Origin::Slot(slot)))?;
+                    self.plan.stages.push_back(Stage::Apply(expression, slot));
+                }
+                Operation::Filter(expression) => {
+                    let expression = self.expression(expression, budget)?;
+                    self.plan.stages.push_back(Stage::Filter(expression));
+                }
+                Operation::Group { keys, reductions } => self.group(keys, reductions, now, budget)?,
+                Operation::Sort { keys, max } => {
+                    let keys = keys
+                        .iter()
+                        .map(|(name, is_descending)| Ok((self.resolve(name, budget)?, *is_descending)));
+                    let keys = keys.collect::<Result<_>>()?;
+                    self.plan.stages.push_back(Stage::Sort { keys, max: max.unwrap_or(usize::MAX) });
+                }
+                Operation::Limit(page) => self.limit(page.clone()),
+            }
+        }
+        Ok(self.finish(Shape::Rows(aggregate.paging)))
+    }
+
+    fn expression(&mut self, text: &[u8], budget: &mut Budget) -> Result<Expression> {
+        budget.step(text.len())?;
+        let expression = Expression::parse(text, self.selection, &mut |name| self.resolve(name, budget))?;
+        budget.allocate(expression.memory()).map(|()| expression)
+    }
+
+    fn limit(&mut self, page: Range<usize>) {
+        if let Some(Stage::Sort { max, .. }) = self.plan.stages.back_mut() {
+            *max = page.end.min(*max);
+        }
+        self.plan.stages.push_back(Stage::Limit(page));
+    }
+
+    fn group(
+        &mut self,
+        names: &[Bytes],
+        reductions: &[Reduction],
+        now: UnixMillis,
+        budget: &mut Budget,
+    ) -> Result<()> {
+        let (mut keys, mut folds, mut results) = (Vec::new(), Vec::new(), Vec::new());
+        for name in names {
+            let slot = self.resolve(name, budget)?;
+            keys.push(slot);
+            results.push(Property::new(name, Origin::Slot(slot)));
+        }
+        for Reduction { reducer, properties, name } in reductions {
+            let inputs = properties.iter().map(|name| self.resolve(name, budget)).collect::<Result<_>>()?;
+            let output = self.new_slot(None);
+            folds.push(Fold { reducer: *reducer, inputs, output });
+            results.push(Property::new(name, Origin::Slot(output)));
+        }
+        self.plan.stages.push_back(Stage::Group(Group { keys, folds, seed: now.0.cast_unsigned() }));
+        (self.is_grouped, self.loads_all) = (true, false);
+        self.properties.clear();
+        results.into_iter().try_for_each(|property| self.define_new(property))
+    }
+
+    fn finish(mut self, shape: Shape) -> Plan {
+        for Property { name, value, shown, is_computed } in std::mem::take(&mut self.properties) {
+            let slot = self.slot(shown.unwrap_or(value));
+            self.plan.outputs.push(Output::Property { name, slot, shows_null: is_computed });
+        }
+        if self.loads_all {
+            let slot = self.slot(Origin::Key(Load::Whole(self.shown_form())));
+            self.plan.outputs.push(Output::Whole(slot));
+        }
+        Plan { shape, ..self.plan }
+    }
+
+    /// The slot of a property. A field of the schema needs no LOAD.
+    fn resolve(&mut self, name: &[u8], budget: &mut Budget) -> Result<Slot> {
+        budget.step(self.properties.len())?;
+        let at = match (self.position(name), self.schema.find(name)) {
+            (Some(at), _) => at,
+            _ if self.is_grouped => return Err(about("Property `{}` not loaded nor in pipeline", name)),
+            (_, Some(field)) if !self.loads_all => {
+                self.define(Property::new(name, self.sort_value(field)))?
+            }
+            _ if self.loads_all || name == b"__key" => {
+                let name = Bytes::copy_from_slice(name);
+                self.define(self.project(&Projection { identifier: name.clone(), name }, budget)?)?
+            }
+            _ => return Err(about("Property `{}` not loaded nor in schema", name)),
+        };
+        let slot = self.slot(self.properties[at].value.clone());
+        self.properties[at].value = Origin::Slot(slot);
+        Ok(slot)
+    }
+
+    fn load(&mut self, projection: &Projection, budget: &mut Budget) -> Result<()> {
+        if projection.identifier != projection.name || self.position(&projection.name).is_none() {
+            self.define(self.project(projection, budget)?)?;
+        }
+        Ok(())
+    }
+
+    fn project(&self, Projection { identifier, name }: &Projection, budget: &mut Budget) -> Result<Property> {
+        budget.step(self.properties.len())?;
+        let (value, location) = if let Some(at) = self.schema.find(identifier) {
+            let field = &self.schema.fields[at];
+            let is_in_index = field.keeps_original() && self.shown_form() == Form::Text;
+            (self.value(at), (!is_in_index).then(|| field.location.clone()))
+        } else if let Some(at) = self.position(identifier) {
+            (self.properties[at].value.clone(), None)
+        } else if identifier == "__key" {
+            (Origin::Index(Source::Key), None)
+        } else {
+            let location = if self.schema.data_type == DataType::Json && identifier.starts_with(b"$") {
+                budget.step(identifier.len() * STEPS_PER_PATH_BYTE)?;
+                Location::parse(identifier, DataType::Json)?
+            } else {
+                // Which a JSON document never has.
+                Location::HashField(identifier.clone())
+            };
+            (Origin::Key(Load::Field(location.clone(), Form::Typed)), Some(location))
+        };
+        let shown = location.map(|location| Origin::Key(Load::Field(location, self.shown_form())));
+        Ok(Property { shown, ..Property::new(name, value) })
+    }
+
+    fn value(&self, at: usize) -> Origin {
+        let field = &self.schema.fields[at];
+        match field.kind {
+            Kind::Numeric => Origin::Index(Source::Number(at)),
+            _ if field.keeps_original() => Origin::Index(Source::Original(at)),
+            _ => Origin::Key(Load::Field(field.location.clone(), Form::Text)),
+        }
+    }
+
+    /// As in Redis, a SORTABLE text or tag of a hash is in lower case unless it is UNF.
+    fn sort_value(&self, at: usize) -> Origin {
+        let field = &self.schema.fields[at];
+        let is_normalized =
+            field.is_sortable && !field.is_unnormalized && self.schema.data_type == DataType::Hash;
+        if is_normalized && field.keeps_original() {
+            Origin::Index(Source::Lowercase(at))
+        } else {
+            self.value(at)
+        }
+    }
+
+    fn shown_form(&self) -> Form {
+        if self.selection.dialect > 2 && self.schema.data_type == DataType::Json {
+            Form::AllMatches
+        } else {
+            Form::Text
+        }
+    }
+
+    fn position(&self, name: &[u8]) -> Option<usize> {
+        self.properties.iter().position(|property| property.name == name)
+    }
+
+    /// Adds or replaces a property, and returns its position.
+    fn define(&mut self, property: Property) -> Result<usize> {
+        if let Some(at) = self.position(&property.name) {
+            self.properties[at] = property;
+            return Ok(at);
+        }
+        self.properties.push(property);
+        check_limit(self.properties.len(), PROPERTIES_MAX, "properties")?;
+        Ok(self.properties.len() - 1)
+    }
+
+    fn define_new(&mut self, property: Property) -> Result<()> {
+        match self.position(&property.name) {
+            Some(_) => Err(about("Property `{}` specified more than once", &property.name)),
+            None => self.define(property).map(drop),
+        }
+    }
+
+    fn slot(&mut self, origin: Origin) -> Slot {
+        match origin {
+            Origin::Slot(slot) => slot,
+            Origin::Index(source) => self.new_slot(Some(source)),
+            Origin::Key(load) => {
+                let slot = self.new_slot(None);
+                self.plan.loads.push((slot, load));
+                slot
+            }
+        }
+    }
+
+    fn new_slot(&mut self, source: Option<Source>) -> Slot {
+        self.plan.sources.push(source);
+        self.plan.sources.len() - 1
+    }
+}

@@ -1,0 +1,96 @@
+//! The table that a plan's stages work on.
+
+use std::cmp::Ordering;
+
+use super::{Cell, Slot, Stage};
+use crate::Result;
+use crate::budget::Budget;
+
+pub(super) struct Rows {
+    pub len: usize,
+    /// The count in the reply: `len`, but with the rows that the last LIMIT or MAX has dropped.
+    pub total: usize,
+    /// One for each row, or none after a grouping.
+    pub documents: Vec<u32>,
+    /// By slot. A column has a cell for each row, or none while it is not filled.
+    pub columns: Vec<Vec<Cell>>,
+}
+
+impl Rows {
+    pub(super) fn new(documents: Vec<u32>, total: usize, slots: usize) -> Self {
+        Self { len: documents.len(), total, documents, columns: vec![Vec::new(); slots] }
+    }
+
+    pub(super) fn run(&mut self, stage: &Stage, budget: &mut Budget) -> Result<()> {
+        let mut stack = Vec::new();
+        match stage {
+            Stage::Apply(expression, slot) => self.fill(*slot, budget, &mut |rows, row, budget| {
+                expression.evaluate(rows, row, &mut stack, budget)
+            }),
+            Stage::Filter(expression) => {
+                let mut kept = Vec::new();
+                for row in 0..self.len {
+                    if expression.evaluate(self, row, &mut stack, budget)?.is_true() {
+                        kept.push(row);
+                    }
+                }
+                self.total = kept.len();
+                self.keep(&kept, budget)
+            }
+            Stage::Group(group) => group.run(self, budget).map(|groups| *self = groups),
+            Stage::Sort { keys, max } => self.keep(&self.sorted(keys, *max, budget)?, budget),
+            Stage::Limit(page) => self.keep(&Vec::from_iter(page.start..page.end.min(self.len)), budget),
+        }
+    }
+
+    pub(super) fn fill(
+        &mut self,
+        slot: Slot,
+        budget: &mut Budget,
+        cell: &mut dyn FnMut(&Self, usize, &mut Budget) -> Result<Cell>,
+    ) -> Result<()> {
+        let mut column = Vec::with_capacity(self.len);
+        for row in 0..self.len {
+            let cell = cell(self, row, budget)?;
+            budget.allocate(cell.memory())?;
+            column.push(cell);
+        }
+        self.columns[slot] = column;
+        Ok(())
+    }
+
+    /// Equal rows keep their order, or reverse it if the last key is descending.
+    fn sorted(&self, keys: &[(Slot, bool)], max: usize, budget: &mut Budget) -> Result<Vec<usize>> {
+        let passes = 1 + self.len.min(max).max(1).ilog2() as usize;
+        budget.step(self.len * keys.len() * passes / 2)?;
+        let reverses_ties = keys.last().is_some_and(|(_, is_descending)| *is_descending);
+        let order = |a: &usize, b: &usize| -> Ordering {
+            let by_key = |&(slot, is_descending): &(Slot, bool)| {
+                self.columns[slot][*a].order(&self.columns[slot][*b], is_descending)
+            };
+            let tie = if reverses_ties { b.cmp(a) } else { a.cmp(b) };
+            keys.iter().map(by_key).find(|order| order.is_ne()).unwrap_or(tie)
+        };
+        let mut rows = Vec::from_iter(0..self.len);
+        if max < rows.len() {
+            rows.select_nth_unstable_by(max, order);
+            rows.truncate(max);
+        }
+        rows.sort_unstable_by(order);
+        Ok(rows)
+    }
+
+    /// Keeps these distinct rows, in this order.
+    fn keep(&mut self, rows: &[usize], budget: &mut Budget) -> Result<()> {
+        fn pick<T: Default>(items: &mut Vec<T>, rows: &[usize], budget: &mut Budget) -> Result<()> {
+            if !items.is_empty() {
+                budget.scan(size_of_val(&items[..]))?;
+                *items = rows.iter().map(|row| std::mem::take(&mut items[*row])).collect();
+            }
+            Ok(())
+        }
+        self.len = rows.len();
+        pick(&mut self.documents, rows, budget)?;
+        self.columns.iter_mut().try_for_each(|column| pick(column, rows, budget))
+    }
+}

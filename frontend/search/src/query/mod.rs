@@ -1,0 +1,88 @@
+//! The query language: text is parsed into a tree of clauses, each clause is matched to a set of
+//! documents, and the matches are scored if their order matters.
+
+mod matcher;
+mod parser;
+mod pattern;
+mod proximity;
+mod score;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tercet_vectors::Vector;
+
+pub(crate) use self::matcher::Matches;
+pub(crate) use self::parser::{parse, parse_circle, parse_interval};
+use self::pattern::Pattern;
+pub(crate) use self::proximity::Proximity;
+pub(crate) use self::score::{Scorer, Scoring};
+use crate::index::{Circle, Interval};
+
+/// A query whose fields and parameters have been looked up.
+pub(crate) struct Parsed {
+    root: Node,
+    pub probes: Vec<Probe>,
+    /// KNN: how many of the root's matches the last probe picks.
+    nearest: Option<usize>,
+}
+
+struct Node {
+    clause: Clause,
+    weight: f64,
+}
+
+/// Fields are places in the schema.
+enum Clause {
+    All,
+    Nothing,
+    /// A word, or any other with its stem.
+    Stem {
+        fields: Rc<[usize]>,
+        word: Vec<u8>,
+    },
+    Words {
+        fields: Rc<[usize]>,
+        pattern: Pattern,
+    },
+    Tags {
+        field: usize,
+        patterns: Vec<Pattern>,
+    },
+    Numbers {
+        field: usize,
+        interval: Interval,
+    },
+    Points {
+        field: usize,
+        circle: Circle,
+    },
+    Vectors {
+        probe: usize,
+        radius: f64,
+    },
+    Missing {
+        field: usize,
+    },
+    And(Vec<Node>, Proximity),
+    Or(Vec<Node>),
+    Not(Box<Node>),
+    Optional(Box<Node>),
+}
+
+/// A vector that the documents' vectors are compared with.
+pub(crate) struct Probe {
+    field: usize,
+    vector: Vector,
+    /// The name of the distance in results.
+    pub alias: Option<Bytes>,
+    ef_runtime: Option<usize>,
+    epsilon: Option<f64>,
+    is_exact: bool,
+}
+
+impl From<Clause> for Node {
+    fn from(clause: Clause) -> Self {
+        Self { clause, weight: 1.0 }
+    }
+}

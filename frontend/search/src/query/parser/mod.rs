@@ -1,0 +1,251 @@
+//! The operators of a query. Dialects 2 to 4 have one grammar:
+//!
+//! ```text
+//! query     = union [ "=>[KNN" … "]" [ attributes ] ]
+//! union     = sequence { "|" sequence }
+//! sequence  = unary { unary }
+//! unary     = ( "-" | "~" | "@" fields ":" ) unary | atom [ attributes ]
+//! atom      = "(" union ")" | "*" | word | phrase | "@" field condition | "ismissing(@" field ")"
+//! ```
+//!
+//! In dialect 1, a row of plain words is one atom, `|` binds more tightly than a sequence, and
+//! `@fields:` lasts until the next one or the closing bracket.
+//!
+//! Functions return `None` for a part that has only stop words. Such a part is left out.
+
+mod conditions;
+mod vectors;
+mod words;
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+pub(crate) use self::conditions::{parse_circle, parse_interval};
+use super::{Clause, Node, Parsed, Probe};
+use crate::Result;
+use crate::budget::Budget;
+use crate::definition::Schema;
+use crate::errors::{about, bad_value};
+use crate::request::Selection;
+use crate::scanner::Scanner;
+use crate::text::{is_in_word, unescape};
+use crate::words::{keyword, magnitude, named};
+
+/// Any other punctuation only separates words.
+const OPERATORS: &[u8] = b"()[]{}|-~@:;*%$\"";
+
+/// A name and a value.
+type Attribute<'a> = (&'a [u8], Cow<'a, [u8]>);
+
+struct Parser<'a, 'b> {
+    input: Scanner<'a>,
+    schema: &'a Schema,
+    selection: &'a Selection,
+    budget: &'a mut Budget<'b>,
+    /// The TEXT fields that the query may search.
+    text_fields: Rc<[usize]>,
+    /// Those of them in which the next word is searched.
+    scope: Rc<[usize]>,
+    probes: Vec<Probe>,
+}
+
+pub(crate) fn parse(schema: &Schema, selection: &Selection, budget: &mut Budget) -> Result<Parsed> {
+    budget.step(selection.text.len() + selection.in_fields.len())?;
+    let mut fields: Vec<_> = match &selection.in_fields[..] {
+        [] => (0..schema.fields.len()).collect(),
+        names => names.iter().filter_map(|name| schema.find(name)).collect(),
+    };
+    fields.retain(|field| schema.fields[*field].weight().is_some());
+    let text_fields = distinct(fields);
+    let (input, scope) = (Scanner::new(&selection.text), text_fields.clone());
+    Parser { input, schema, selection, budget, text_fields, scope, probes: Vec::new() }.query()
+}
+
+impl<'a> Parser<'a, '_> {
+    fn query(mut self) -> Result<Parsed> {
+        let root = if self.next_token().is_some() { self.expression()? } else { None };
+        let mut root = root.unwrap_or(Clause::Nothing.into());
+        let nearest = self.input.eat_all(&["=>", "["]).then(|| self.nearest()).transpose()?;
+        self.input.finish()?;
+        let mut filters = self.filter_options()?;
+        if !filters.is_empty() {
+            filters.push(root);
+            root = Clause::And(filters, Default::default()).into();
+        }
+        Ok(Parsed { root, probes: self.probes, nearest })
+    }
+
+    fn is_dialect_1(&self) -> bool {
+        self.selection.dialect == 1
+    }
+
+    /// Skips separators, and returns the first byte of what follows.
+    fn next_token(&mut self) -> Option<u8> {
+        loop {
+            let byte = self.input.peek()?;
+            if is_in_word(byte)
+                || OPERATORS.contains(&byte)
+                || self.input.rest.starts_with(b"=>")
+                || self.is_at_single_quotes()
+            {
+                return Some(byte);
+            }
+            self.input.take(1);
+        }
+    }
+
+    fn expression(&mut self) -> Result<Option<Node>> {
+        if self.is_dialect_1() {
+            self.sequence(|parser| parser.union(Self::unary))
+        } else {
+            self.union(|parser| parser.sequence(Self::unary))
+        }
+    }
+
+    fn union(&mut self, part: fn(&mut Self) -> Result<Option<Node>>) -> Result<Option<Node>> {
+        let mut parts = Vec::from_iter(part(self)?);
+        while self.next_token().is_some() && self.input.eat("|") {
+            parts.extend(part(self)?);
+        }
+        Ok(if parts.len() > 1 { Some(Clause::Or(parts).into()) } else { parts.pop() })
+    }
+
+    fn sequence(&mut self, part: fn(&mut Self) -> Result<Option<Node>>) -> Result<Option<Node>> {
+        let mut parts = Vec::from_iter(part(self)?);
+        while !matches!(self.next_token(), None | Some(b'|' | b')' | b'=')) {
+            parts.extend(part(self)?);
+        }
+        Ok(self.all_of(parts))
+    }
+
+    fn all_of(&self, mut parts: Vec<Node>) -> Option<Node> {
+        if parts.len() > 1 { Some(Clause::And(parts, self.selection.proximity).into()) } else { parts.pop() }
+    }
+
+    fn unary(&mut self) -> Result<Option<Node>> {
+        self.input.descend()?;
+        self.next_token();
+        let mut node = if !self.is_at_negative_number() && self.input.eat("-") {
+            self.unary()?.map(|node| Clause::Not(node.into()).into())
+        } else if self.input.eat("~") {
+            self.unary()?.map(|node| Clause::Optional(node.into()).into())
+        } else if self.input.eat("@") {
+            self.field()?
+        } else if self.input.eat("(") {
+            self.group()?
+        } else if self.input.eat_all(&["ismissing", "(", "@"]) {
+            Some(self.missing()?.into())
+        } else {
+            self.text()?
+        };
+        for (name, value) in self.attributes()? {
+            if let Some(node) = &mut node {
+                self.set_attribute(node, name, &value)?;
+            }
+        }
+        self.input.ascend();
+        Ok(node)
+    }
+
+    fn group(&mut self) -> Result<Option<Node>> {
+        let outer = self.scope.clone();
+        let node = self.expression()?;
+        self.scope = outer;
+        self.input.expect(")").map(|()| node)
+    }
+
+    /// What follows `@`.
+    fn field(&mut self) -> Result<Option<Node>> {
+        let mut name = unescape(self.input.word()?);
+        if let Some(clause) = self.condition(&name)? {
+            return Ok(Some(clause.into()));
+        }
+        let mut fields = Vec::new();
+        loop {
+            fields.extend(
+                self.find(&name, "TEXT")?.filter(|field| self.text_fields.binary_search(field).is_ok()),
+            );
+            if !self.input.eat("|") {
+                break;
+            }
+            self.input.eat("@");
+            name = unescape(self.input.word()?);
+        }
+        self.input.expect(":")?;
+        let outer = std::mem::replace(&mut self.scope, distinct(fields));
+        let node = self.unary()?;
+        if !self.is_dialect_1() {
+            self.scope = outer;
+        }
+        Ok(node)
+    }
+
+    /// A field of this type. `None` if nothing can be found in it.
+    fn find(&self, name: &[u8], kind: &str) -> Result<Option<usize>> {
+        let Some(at) = self.schema.find(name) else {
+            return if self.is_dialect_1() {
+                Ok(None)
+            } else {
+                Err(self.input.error_near("Unknown field", name))
+            };
+        };
+        let field = &self.schema.fields[at];
+        Ok((field.kind.name() == kind && field.is_searchable).then_some(at))
+    }
+
+    /// `=>{ $name: value; … }`, if that comes next.
+    fn attributes(&mut self) -> Result<Vec<Attribute<'a>>> {
+        let mut attributes = Vec::new();
+        if self.input.eat_all(&["=>", "{"]) {
+            while !self.input.eat("}") {
+                self.input.expect("$")?;
+                let name = self.input.word()?;
+                self.input.expect(":")?;
+                attributes.push((name, self.value()?));
+                self.input.eat(";");
+            }
+        }
+        Ok(attributes)
+    }
+
+    fn set_attribute(&mut self, node: &mut Node, name: &[u8], value: &[u8]) -> Result<()> {
+        let flag = || named(&[("true", true), ("1", true), ("false", false), ("0", false)], value);
+        match (&keyword(name)[..], &mut node.clause) {
+            (b"WEIGHT", _) => node.weight *= magnitude(value, "$weight")?,
+            (b"SLOP", Clause::And(_, proximity)) => proximity.set_slop(value)?,
+            (b"INORDER", Clause::And(_, proximity)) => {
+                proximity.is_in_order = flag().ok_or_else(|| bad_value("$inorder", "true or false"))?;
+            }
+            // A single word meets both.
+            (b"SLOP" | b"INORDER", _) => {}
+            (b"PHONETIC", _) if flag() == Some(false) => {}
+            (_, Clause::Vectors { probe, .. }) => self.probes[*probe].set(name, value, self.schema)?,
+            _ => return Err(about("The attribute ${} is not supported", name)),
+        }
+        Ok(())
+    }
+
+    /// A number, a name or a parameter, within square or curly brackets.
+    fn value(&mut self) -> Result<Cow<'a, [u8]>> {
+        if self.input.eat("$") {
+            return self.parameter().map(Cow::from);
+        }
+        match self.input.take_while(|byte| is_in_word(byte) || b"+-.".contains(&byte)) {
+            [] => Err(self.input.error()),
+            value => Ok(unescape(value)),
+        }
+    }
+
+    /// What follows `$`.
+    fn parameter(&mut self) -> Result<&'a [u8]> {
+        let value = self.selection.parameter(self.input.word()?)?;
+        self.budget.allocate(value.len())?;
+        Ok(value)
+    }
+}
+
+fn distinct(mut fields: Vec<usize>) -> Rc<[usize]> {
+    fields.sort_unstable();
+    fields.dedup();
+    fields.into()
+}

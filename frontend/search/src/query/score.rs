@@ -1,0 +1,212 @@
+//! Scores, one term at a time. The formulas are in `docs/search-reference.md#scores`.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use roaring::RoaringBitmap;
+
+use super::matcher::{Matched, Matches, Occurrence, Reason};
+use super::proximity::penalty;
+use crate::Result;
+use crate::budget::Budget;
+use crate::errors::about;
+use crate::index::{Index, set_of};
+use crate::words::named;
+
+/// BM25's saturation of frequencies. Single precision gives the digits that Redis answers.
+const K1: f64 = 1.2_f32 as f64;
+/// How much BM25 corrects for a document's length.
+const B: f64 = 0.75;
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) enum Scorer {
+    #[default]
+    TfIdf,
+    TfIdfByLength,
+    Bm25,
+    LegacyBm25,
+    DisMax,
+    DocumentScore,
+    /// It compares payloads. No document has one, so all score 0.
+    Hamming,
+}
+
+impl Scorer {
+    pub(crate) fn parse(word: &[u8]) -> Result<Self> {
+        let names = [
+            ("TFIDF", Self::TfIdf),
+            ("TFIDF.DOCNORM", Self::TfIdfByLength),
+            ("BM25STD", Self::Bm25),
+            ("BM25", Self::LegacyBm25),
+            ("DISMAX", Self::DisMax),
+            ("DOCSCORE", Self::DocumentScore),
+            ("HAMMING", Self::Hamming),
+        ];
+        named(&names, word).ok_or_else(|| about("SCORER {} is not supported", word))
+    }
+}
+
+pub(crate) struct Scoring<'a> {
+    pub index: &'a Index,
+    pub matches: &'a Matches,
+    pub scorer: Scorer,
+}
+
+/// Documents in ascending order, each with a number.
+type Scores = Vec<(u32, f64)>;
+
+impl Scoring<'_> {
+    /// The `count` matches with the highest scores, in order.
+    pub(crate) fn best(&self, count: usize, budget: &mut Budget) -> Result<Vec<u32>> {
+        // The worst is on top. Scores are not negative, so their bits sort as they do.
+        let mut best = BinaryHeap::new();
+        for (document, sum) in self.sums(&self.matches.root, &self.matches.documents, budget)? {
+            let rank = |score: f64| (Reverse(score.to_bits()), document);
+            // The penalty costs most, and can only lower a score.
+            let bound = self.normalize(document, sum);
+            if best.len() < count || best.peek().is_some_and(|worst| rank(bound) < *worst) {
+                best.push(rank(bound / self.penalty(document, budget)?));
+                if best.len() > count {
+                    best.pop();
+                }
+            }
+        }
+        Ok(best.into_sorted_vec().into_iter().map(|(_, document)| document).collect())
+    }
+
+    /// The scores of some matches.
+    pub(crate) fn of(&self, documents: &[u32], budget: &mut Budget) -> Result<Vec<f64>> {
+        let sums = self.sums(&self.matches.root, &set_of(documents.to_vec()), budget)?;
+        let score = |&document: &u32| {
+            let (_, sum) = sums[sums.partition_point(|(other, _)| *other < document)];
+            Ok(self.normalize(document, sum) / self.penalty(document, budget)?)
+        };
+        documents.iter().map(score).collect()
+    }
+
+    /// What a clause adds to the scores of `documents`, which all match it.
+    fn sums(&self, clause: &Matched, documents: &RoaringBitmap, budget: &mut Budget) -> Result<Scores> {
+        budget.step(documents.len() as usize)?;
+        let mut sums = Vec::with_capacity(documents.len() as usize);
+        documents.iter().for_each(|document| sums.push((document, 0.0)));
+        match &clause.reason {
+            Reason::Filter => {}
+            Reason::All => {
+                sums.iter_mut().for_each(|(_, frequency)| *frequency = 1.0);
+                self.weigh(&mut sums, 1.0);
+            }
+            Reason::Term(occurrences) => {
+                for occurrence in occurrences {
+                    self.count(&mut sums, occurrence, documents, occurrences.len() == 1, budget)?;
+                }
+                self.weigh(&mut sums, self.idf(clause.documents.len() as f64));
+            }
+            Reason::And(parts) => {
+                for part in parts.iter().filter(|part| !matches!(part.reason, Reason::Filter)) {
+                    merge(&mut sums, self.sums(part, documents, budget)?, |a, b| a + b);
+                }
+            }
+            Reason::Or(parts) => {
+                let combine = |a: f64, b| if self.scorer == Scorer::DisMax { a.max(b) } else { a + b };
+                for part in parts.iter().filter(|part| !matches!(part.reason, Reason::Filter)) {
+                    budget.scan(part.documents.serialized_size())?;
+                    merge(&mut sums, self.sums(part, &(documents & &*part.documents), budget)?, combine);
+                }
+            }
+        }
+        sums.iter_mut().for_each(|(_, sum)| *sum *= clause.weight);
+        Ok(sums)
+    }
+
+    /// Adds how often each document has a term in one field, times the field's weight.
+    fn count(
+        &self,
+        frequencies: &mut Scores,
+        occurrence: &Occurrence,
+        documents: &RoaringBitmap,
+        is_in_all: bool,
+        budget: &mut Budget,
+    ) -> Result<()> {
+        let weight = self.index.schema().fields[occurrence.field].weight().expect("words are in TEXT fields");
+        if is_in_all {
+            frequencies.iter_mut().for_each(|(_, frequency)| *frequency += weight);
+        } else {
+            let found = documents & &*occurrence.documents;
+            budget.step(found.len() as usize)?;
+            merge(frequencies, found.iter().map(|document| (document, weight)), |a, b| a + b);
+        }
+        let (terms, mut repeats) = (&self.index.columns[occurrence.field].terms, Scores::new());
+        for document in documents & &*terms.term(occurrence.term).repeating.to_set() {
+            let sequence = terms.sequence(document);
+            budget.scan(size_of_val(sequence))?;
+            let count = sequence.iter().filter(|term| **term == occurrence.term).count();
+            repeats.push((document, weight * (count - 1) as f64));
+        }
+        merge(frequencies, repeats, |a, b| a + b);
+        Ok(())
+    }
+
+    /// The inverse document frequency of a term that this many documents have.
+    fn idf(&self, having: f64) -> f64 {
+        let all = self.index.documents.keys.len() as f64;
+        match self.scorer {
+            Scorer::Bm25 => ((all - having + 0.5) / (having + 0.5)).ln_1p(),
+            Scorer::DisMax => 1.0,
+            _ => (1.0 + (all + 1.0) / having).log2().floor(),
+        }
+    }
+
+    /// Turns a term's frequencies into its share of the scores.
+    fn weigh(&self, frequencies: &mut Scores, idf: f64) {
+        let documents = &*self.index.documents;
+        let average = documents.length.max(1) as f64 / documents.keys.len() as f64;
+        for (document, value) in frequencies {
+            let frequency = *value;
+            let saturated = match self.scorer {
+                Scorer::Bm25 => {
+                    let length = f64::from(documents.norms[*document].length);
+                    frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length / average))
+                }
+                Scorer::LegacyBm25 => frequency / (frequency + K1 * (0.5 + 0.5 * average)),
+                _ => frequency,
+            };
+            *value = idf * saturated;
+        }
+    }
+
+    fn normalize(&self, document: u32, sum: f64) -> f64 {
+        let (score, norms) = (self.index.schema().score, self.index.documents.norms[document]);
+        match self.scorer {
+            Scorer::TfIdf => score * sum / f64::from(norms.frequency_max.max(1)),
+            Scorer::TfIdfByLength => score * sum / f64::from(norms.length.max(1)),
+            Scorer::Bm25 | Scorer::LegacyBm25 => score * sum,
+            Scorer::DisMax => sum,
+            Scorer::DocumentScore => score,
+            Scorer::Hamming => 0.0,
+        }
+    }
+
+    fn penalty(&self, document: u32, budget: &mut Budget) -> Result<f64> {
+        budget.step(4)?;
+        match (&self.matches.root.reason, self.scorer) {
+            (Reason::And(parts), Scorer::TfIdf | Scorer::TfIdfByLength | Scorer::LegacyBm25) => {
+                penalty(self.index, parts, document, budget)
+            }
+            _ => Ok(1.0),
+        }
+    }
+}
+
+/// Combines the scores of some documents with those of `all`.
+fn merge(all: &mut Scores, some: impl IntoIterator<Item = (u32, f64)>, combine: impl Fn(f64, f64) -> f64) {
+    let mut at = 0;
+    for (document, score) in some {
+        if all[at].0 != document {
+            // Numbers rise by at least one from each place to the next.
+            let end = all.len().min(at + (document - all[at].0) as usize);
+            at += all[at..end].partition_point(|(other, _)| *other < document);
+        }
+        all[at].1 = combine(all[at].1, score);
+        at += 1;
+    }
+}

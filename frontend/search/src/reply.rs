@@ -1,0 +1,20 @@
+//! Parts of replies.
+
+use bytes::Bytes;
+use tercet_commands::Reply;
+
+pub(crate) fn status(text: &'static str) -> Reply {
+    Reply::Simple(text.into())
+}
+
+/// A name that a client chose: a simple string as in Redis, if that can hold it.
+pub(crate) fn label(name: &Bytes) -> Reply {
+    match std::str::from_utf8(name) {
+        Ok(text) if !text.contains(char::is_control) => Reply::Simple(text.to_owned().into()),
+        _ => Reply::Bulk(name.clone()),
+    }
+}
+
+pub(crate) fn map(entries: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
+    Reply::Map(entries.into_iter().map(|(name, value)| (status(name), value)).collect())
+}

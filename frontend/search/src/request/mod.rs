@@ -1,0 +1,143 @@
+//! The commands, as far as they can be parsed without their index.
+
+mod aggregate;
+mod search;
+mod selection;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tercet_commands::{CommandError, wrong_arity};
+
+pub(crate) use self::aggregate::{Aggregate, Operation, Paging, Reduction};
+pub(crate) use self::search::{Projection, Search};
+pub(crate) use self::selection::Selection;
+use crate::Result;
+use crate::definition::{Addition, Definition};
+use crate::errors::{about, bad_value, check_limit, error, unsupported};
+use crate::words::Words;
+
+const ARGUMENTS_MAX: usize = 1 << 18;
+
+/// Commands of Redis that [`Request::parse`] refuses by name. FT.HYBRID is not among them, because
+/// libraries expect this version to call it unknown.
+pub const UNSUPPORTED_COMMANDS: &[&str] = &[
+    "ft.config",
+    "ft.dictadd",
+    "ft.dictdel",
+    "ft.dictdump",
+    "ft.explain",
+    "ft.explaincli",
+    "ft.profile",
+    "ft.spellcheck",
+    "ft.sugadd",
+    "ft.sugdel",
+    "ft.sugget",
+    "ft.suglen",
+    "ft.syndump",
+    "ft.synupdate",
+];
+
+#[derive(Clone)]
+pub enum Request {
+    Create(Definition),
+    Alter { index: Bytes, addition: Addition },
+    Drop { index: Bytes, deletes_documents: bool },
+    AliasAdd { alias: Bytes, index: Bytes },
+    AliasUpdate { alias: Bytes, index: Bytes },
+    AliasDelete { alias: Bytes },
+    List,
+    Info { index: Bytes },
+    Query { index: Bytes, query: Query },
+    CursorRead { index: Bytes, cursor: u64, count: Option<usize> },
+    CursorDelete { index: Bytes, cursor: u64 },
+}
+
+/// FT.SEARCH, FT.AGGREGATE or FT.TAGVALS. Cheap to clone.
+#[derive(Clone)]
+pub struct Query(pub(crate) Arc<Question>);
+
+pub(crate) enum Question {
+    Search(Selection, Search),
+    Aggregate(Selection, Aggregate),
+    TagValues { field: Bytes },
+}
+
+impl Request {
+    /// `name` is in lower case, such as `ft.search`.
+    pub fn parse(name: &str, args: &[Bytes]) -> Result<Self> {
+        check_limit(args.len(), ARGUMENTS_MAX, "arguments")?;
+        let mut words = Words(args);
+        let mut next = || words.next().cloned().ok_or_else(|| wrong_arity(name));
+        let query = |index, question| Self::Query { index, query: Query(Arc::new(question)) };
+        let request = match name {
+            "ft.create" => return Definition::parse(args).map(Self::Create),
+            "ft.alter" => Self::Alter { index: next()?, addition: parse_addition(&mut words)? },
+            "ft.dropindex" => {
+                let index = next()?;
+                // Some clients send an empty word in the place of DD.
+                Self::Drop { index, deletes_documents: !words.eat("") && words.eat("DD") }
+            }
+            "ft.aliasadd" => Self::AliasAdd { alias: next()?, index: next()? },
+            "ft.aliasupdate" => Self::AliasUpdate { alias: next()?, index: next()? },
+            "ft.aliasdel" => Self::AliasDelete { alias: next()? },
+            "ft._list" => Self::List,
+            "ft.info" => Self::Info { index: next()? },
+            "ft.search" => query(next()?, search::parse(Selection::new(next()?)?, &mut words)?),
+            "ft.aggregate" => query(next()?, aggregate::parse(Selection::new(next()?)?, &mut words)?),
+            "ft.tagvals" => query(next()?, Question::TagValues { field: next()? }),
+            "ft.cursor" => parse_cursor(&mut words)?,
+            _ => return Err(unsupported(name.to_ascii_uppercase().as_bytes())),
+        };
+        words.finish().map(|()| request)
+    }
+
+    /// The error for a missing index. Libraries expect other words from each command.
+    pub fn unknown_index(&self) -> CommandError {
+        match self {
+            Self::Query { index, .. } => about("{}: no such index", index),
+            Self::Drop { .. } => error("Unknown Index name"),
+            _ => error("Unknown index name"),
+        }
+    }
+}
+
+impl Query {
+    /// The option TIMEOUT, unless it is 0.
+    pub fn timeout(&self) -> Option<Duration> {
+        match &*self.0 {
+            Question::Search(selection, _) | Question::Aggregate(selection, _) => selection.timeout,
+            Question::TagValues { .. } => None,
+        }
+    }
+
+    pub fn has_cursor(&self) -> bool {
+        matches!(&*self.0, Question::Aggregate(_, aggregate) if aggregate.paging.is_some())
+    }
+}
+
+/// `SCHEMA ADD field …`
+fn parse_addition(words: &mut Words) -> Result<Addition> {
+    if words.eat("SKIPINITIALSCAN") {
+        return Err(unsupported(b"SKIPINITIALSCAN in FT.ALTER"));
+    }
+    if !(words.eat("SCHEMA") && words.eat("ADD")) {
+        return Err(bad_value("FT.ALTER", "SCHEMA ADD"));
+    }
+    Ok(Addition(words.cloned().collect()))
+}
+
+/// `READ index cursor [COUNT n]` or `DEL index cursor`
+fn parse_cursor(words: &mut Words) -> Result<Request> {
+    let reads = words.eat("READ");
+    if !reads && !words.eat("DEL") {
+        return Err(bad_value("FT.CURSOR", "READ or DEL"));
+    }
+    let (index, cursor) = (words.value("FT.CURSOR")?.clone(), words.integer("FT.CURSOR")? as u64);
+    if !reads {
+        return Ok(Request::CursorDelete { index, cursor });
+    }
+    let count = words.eat("COUNT").then(|| words.integer("COUNT")).transpose()?;
+    Ok(Request::CursorRead { index, cursor, count })
+}

@@ -1,0 +1,89 @@
+//! The options of FT.SEARCH.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::{Question, Selection};
+use crate::Result;
+use crate::query::{parse_circle, parse_interval};
+use crate::words::{Words, keyword};
+
+/// The length of a page without LIMIT.
+pub(super) const COUNT_DEFAULT: usize = 10;
+
+pub(crate) struct Search {
+    /// `None` for the whole document, and empty for only its key.
+    pub returned: Option<Vec<Projection>>,
+    /// A property, and whether the order is descending.
+    pub sort_by: Option<(Bytes, bool)>,
+    pub page: Range<usize>,
+    pub with_scores: bool,
+    pub with_payloads: bool,
+}
+
+/// `identifier [AS name]`, in RETURN or LOAD.
+pub(crate) struct Projection {
+    pub identifier: Bytes,
+    pub name: Bytes,
+}
+
+pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Question> {
+    let mut search = Search {
+        returned: None,
+        sort_by: None,
+        page: 0..COUNT_DEFAULT,
+        with_scores: false,
+        with_payloads: false,
+    };
+    let mut has_content = true;
+    while let Some(word) = words.next() {
+        match &keyword(word)[..] {
+            b"NOCONTENT" => has_content = false,
+            b"RETURN" => {
+                search
+                    .returned
+                    .get_or_insert_default()
+                    .extend(projections(words.list("RETURN")?, Bytes::clone)?);
+            }
+            b"SORTBY" => search.sort_by = Some((property(words.value("SORTBY")?), words.descending())),
+            b"LIMIT" => search.page = parse_limit(words)?,
+            b"WITHSCORES" => search.with_scores = true,
+            b"WITHPAYLOADS" => search.with_payloads = true,
+            b"FILTER" => {
+                let mut next = || words.value("FILTER");
+                selection.numeric_filters.push((next()?.clone(), parse_interval(next()?, next()?)?));
+            }
+            b"GEOFILTER" => {
+                let mut next = || words.value("GEOFILTER");
+                selection
+                    .geo_filters
+                    .push((next()?.clone(), parse_circle(next()?, next()?, next()?, next()?)?));
+            }
+            _ => selection.parse_option(word, words)?,
+        }
+    }
+    if !has_content {
+        search.returned = Some(Vec::new());
+    }
+    Ok(Question::Search(selection, search))
+}
+
+/// `offset count`
+pub(super) fn parse_limit(words: &mut Words) -> Result<Range<usize>> {
+    let offset = words.integer("LIMIT")?;
+    Ok(offset..offset.saturating_add(words.integer("LIMIT")?))
+}
+
+pub(super) fn projections(list: &[Bytes], identifier: fn(&Bytes) -> Bytes) -> Result<Vec<Projection>> {
+    let (mut words, mut projections) = (Words(list), Vec::new());
+    while let Some(identifier) = words.next().map(identifier) {
+        projections.push(Projection { name: words.alias()?.unwrap_or(&identifier).clone(), identifier });
+    }
+    Ok(projections)
+}
+
+/// The name of a property, which may be written with `@` or without.
+pub(super) fn property(word: &Bytes) -> Bytes {
+    word.slice(usize::from(word.starts_with(b"@"))..)
+}

@@ -1,0 +1,103 @@
+//! One index over keys in memory, for tests and fuzzing.
+
+use bytes::Bytes;
+use tercet_commands::Reply;
+use tercet_commands::testing::{Store, show, words};
+use tercet_common::Key;
+
+use crate::errors::{NO_CURSOR, unsupported};
+use crate::{Answer, Cursor, Definition, Index, Query, Request, Result, Status};
+
+/// The id of the one cursor.
+const CURSOR: u64 = 7;
+
+/// Runs data commands, and search commands on the index that was created last.
+#[derive(Default)]
+pub struct Server {
+    pub store: Store,
+    pub index: Option<Index>,
+    /// A search times out once it has asked this often whether to stop.
+    pub checks_max: Option<usize>,
+    /// How many keys the last search read.
+    pub keys_read: usize,
+    cursor: Option<Cursor>,
+}
+
+impl Server {
+    /// Runs a script as [`Store::script`] does, but with ` -> ` before each reply. A line without a
+    /// reply must only not fail.
+    #[track_caller]
+    pub fn script(&mut self, script: &str) {
+        for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            if line.starts_with('@') {
+                self.store.script(line);
+            } else if let Some((command, expected)) = line.split_once(" -> ") {
+                assert_eq!(show(&self.run(&words(command))), expected.trim(), "{command}");
+            } else if let Reply::Error(error) = self.run(&words(line)) {
+                panic!("{line}: {error}");
+            }
+        }
+    }
+
+    /// A data command may change only its first key.
+    pub fn run(&mut self, command: &[Bytes]) -> Reply {
+        let name = String::from_utf8_lossy(&command[0]).to_ascii_lowercase();
+        if name.starts_with("ft.") {
+            let reply = Request::parse(&name, &command[1..]).and_then(|request| self.serve(&request));
+            return reply.unwrap_or_else(|error| Reply::Error(error.line()));
+        }
+        let reply = self.store.run(command);
+        self.update(&command[1]);
+        reply
+    }
+
+    fn serve(&mut self, request: &Request) -> Result<Reply> {
+        let (index, is_resp3) = (self.index.clone().ok_or(request.unknown_index()), self.store.is_resp3);
+        match request {
+            Request::Create(definition) => Ok(self.build(definition.clone())),
+            Request::Alter { addition, .. } => Ok(self.build(index?.definition().altered(addition)?)),
+            Request::Info { .. } => Ok(index?.info(&Status::default(), is_resp3)),
+            Request::Query { query, .. } => self.search(&index?, query),
+            Request::CursorRead { count, .. } => {
+                Ok(self.cursor.as_mut().ok_or(NO_CURSOR)?.read(CURSOR, *count, is_resp3))
+            }
+            _ => Err(unsupported(b"A command that needs a catalog")),
+        }
+    }
+
+    fn build(&mut self, definition: Definition) -> Reply {
+        self.index = Some(Index::new(definition));
+        let names = Vec::from_iter(self.store.entries.keys().map(Key::bytes));
+        names.iter().for_each(|name| self.update(name));
+        Reply::OK
+    }
+
+    fn update(&mut self, name: &Bytes) {
+        let Some(index) = self.index.as_mut().filter(|index| index.definition().covers(name)) else { return };
+        let entry = self.store.entries.get(&key(name));
+        match entry
+            .and_then(|entry| index.definition().document(&entry.value, entry.expires_at, self.store.now))
+        {
+            Some(document) => index.insert(name, &document),
+            None => index.remove(name),
+        }
+    }
+
+    fn search(&mut self, index: &Index, query: &Query) -> Result<Reply> {
+        let mut checks = 0..self.checks_max.unwrap_or(usize::MAX);
+        let mut stop = || checks.next().is_none();
+        let mut found = index.search(query, self.store.now, &mut stop)?;
+        self.keys_read = found.wanted().len();
+        for at in 0..self.keys_read {
+            found.supply(at, &self.store.entries[&key(&found.wanted()[at])].value)?;
+        }
+        Ok(match found.finish(self.store.is_resp3, &mut stop)? {
+            Answer::Reply(reply) => reply,
+            Answer::Cursor(cursor) => self.cursor.insert(cursor).read(CURSOR, None, self.store.is_resp3),
+        })
+    }
+}
+
+fn key(name: &Bytes) -> Key {
+    Key::new(Store::DATABASE, name.clone()).expect("the name is short enough")
+}

@@ -1,0 +1,89 @@
+//! Words in text: the same rules for documents and for queries.
+
+use std::borrow::Cow;
+
+use frostem::{Algorithm, Stemmer};
+
+use crate::Result;
+use crate::errors::about;
+
+/// Words of other lengths are their own stems.
+const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=128;
+
+pub(crate) const STOP_WORDS: [&str; 33] = [
+    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no",
+    "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to",
+    "was", "will", "with",
+];
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) struct Language(Algorithm);
+
+impl Language {
+    pub(crate) const ENGLISH: Self = Self(Algorithm::English);
+
+    pub(crate) fn parse(name: &[u8]) -> Result<Self> {
+        let algorithm = Algorithm::from_name(&String::from_utf8_lossy(name).to_ascii_lowercase());
+        algorithm.map(Self).map_err(|_| about("LANGUAGE {} is not supported", name))
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        self.0.name()
+    }
+
+    /// The stem of a word in lower case, if it differs from the word.
+    pub(crate) fn stem(self, word: &[u8]) -> Option<Cow<'_, str>> {
+        let word = std::str::from_utf8(word).ok().filter(|word| STEMMED_BYTES.contains(&word.len()))?;
+        Some(Stemmer::new(self.0).stem(word)).filter(|stem| stem != word && !stem.is_empty())
+    }
+}
+
+/// Whether a byte begins or continues a word.
+pub(crate) fn is_in_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'\\' | 0x80..)
+}
+
+/// The length of the start of `text` whose bytes are wanted or escaped by a backslash.
+pub(crate) fn span(text: &[u8], is_wanted: impl Fn(u8) -> bool) -> usize {
+    let mut len = 0;
+    while let Some(&byte) = text.get(len) {
+        match byte {
+            b'\\' => len += 2,
+            _ if is_wanted(byte) => len += 1,
+            _ => break,
+        }
+    }
+    len.min(text.len())
+}
+
+pub(crate) fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.contains(&b'\\') {
+        return text.into();
+    }
+    let mut bytes = text.iter().copied();
+    std::iter::from_fn(|| bytes.next().and_then(|byte| if byte == b'\\' { bytes.next() } else { Some(byte) }))
+        .collect()
+}
+
+/// Letter by letter, so that a prefix stays a prefix. Of text that is not UTF-8, only ASCII changes.
+pub(crate) fn lowercase<'a>(text: impl Into<Cow<'a, [u8]>>) -> Cow<'a, [u8]> {
+    let mut text = text.into();
+    if !text.is_ascii()
+        && let Ok(text) = std::str::from_utf8(&text)
+    {
+        return String::from_iter(text.chars().flat_map(char::to_lowercase)).into_bytes().into();
+    }
+    if text.iter().any(u8::is_ascii_uppercase) {
+        text.to_mut().make_ascii_lowercase();
+    }
+    text
+}
+
+/// The words of a text, in lower case and without escapes.
+pub(crate) fn tokenize(mut text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    let words = std::iter::from_fn(move || {
+        text = &text[text.iter().position(|byte| is_in_word(*byte))?..];
+        text.split_off(..span(text, is_in_word))
+    });
+    words.map(|word| lowercase(unescape(word))).filter(|word| !word.is_empty())
+}
