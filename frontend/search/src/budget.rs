@@ -8,7 +8,7 @@ const STEPS_PER_CHECK: usize = 2048;
 /// Scanning or copying this many bytes counts as a step.
 const BYTES_PER_STEP: usize = 64;
 /// All that a query allocates for sets of documents, rows and its reply.
-const BYTES_MAX: usize = 1 << 30;
+const BYTES_MAX: usize = if cfg!(test) { 1 << 24 } else { 1 << 30 };
 
 pub(crate) struct Budget<'a> {
     stop: &'a mut dyn FnMut() -> bool,

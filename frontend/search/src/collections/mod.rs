@@ -7,6 +7,6 @@ mod sorted;
 mod table;
 
 pub(crate) use self::name::Name;
-pub(crate) use self::paged::Paged;
+pub(crate) use self::paged::{Paged, Sparse};
 pub(crate) use self::sorted::Sorted;
 pub(crate) use self::table::Table;

@@ -6,7 +6,7 @@ use tercet_common::UnixMillis;
 use tercet_vectors::Vectors;
 
 use super::{Dictionary, Ranges, set_member};
-use crate::collections::{Name, Paged};
+use crate::collections::{Name, Sparse};
 use crate::definition::{Field, Kind};
 use crate::document::{Content, FieldValue, Terms};
 use crate::text::Language;
@@ -21,8 +21,8 @@ pub(crate) struct Column {
     /// The documents with a valid value.
     pub present: RoaringBitmap,
     pub(super) invalid: RoaringBitmap,
-    pub originals: Paged<Option<Name>>,
-    pub(super) originals_memory: usize,
+    pub originals: Sparse<Option<Name>>,
+    originals_heap_bytes: usize,
     pub(super) expiries: Ranges<UnixMillis>,
 }
 
@@ -58,9 +58,9 @@ impl Column {
         set_member(&mut self.invalid, document, matches!(value.content, Content::Invalid));
         self.expiries.set(document, value.expires_at.as_slice());
         if self.originals[document] != value.original {
-            let old = std::mem::replace(&mut self.originals[document], value.original.clone());
-            self.originals_memory += original_memory(&value.original);
-            self.originals_memory -= original_memory(&old);
+            let old = self.originals.replace(document, value.original.clone());
+            self.originals_heap_bytes += value.original.as_ref().map_or(0, Name::heap_bytes);
+            self.originals_heap_bytes -= old.as_ref().map_or(0, Name::heap_bytes);
         }
     }
 
@@ -74,18 +74,18 @@ impl Column {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.inverted_memory() + self.vectors_memory() + self.originals_memory + self.expiries.memory()
+        self.inverted_memory() + self.vectors_memory() + self.originals_memory() + self.expiries.memory()
     }
 
     pub(super) fn inverted_memory(&self) -> usize {
         self.terms.memory() + self.numbers.memory() + self.points.memory()
     }
 
+    pub(super) fn originals_memory(&self) -> usize {
+        self.originals.memory() + self.originals_heap_bytes
+    }
+
     pub(super) fn vectors_memory(&self) -> usize {
         self.vectors.as_ref().map_or(0, Vectors::memory)
     }
-}
-
-fn original_memory(original: &Option<Name>) -> usize {
-    original.as_ref().map_or(0, |name| size_of::<Name>() + name.heap_bytes())
 }

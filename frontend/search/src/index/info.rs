@@ -69,7 +69,7 @@ impl Index {
             ("inverted_sz_mb", megabytes(inverted)),
             ("vector_index_sz_mb", megabytes(sum(Column::vectors_memory))),
             ("doc_table_size_mb", megabytes(self.documents.memory() - keys.memory())),
-            ("sortable_values_size_mb", megabytes(sum(|column| column.originals_memory))),
+            ("sortable_values_size_mb", megabytes(sum(Column::originals_memory))),
             ("key_table_size_mb", megabytes(keys.memory())),
             ("total_index_memory_sz_mb", megabytes(self.memory())),
             ("records_per_doc_avg", ratio(records, keys.len())),

@@ -9,7 +9,7 @@ use tercet_common::UnixMillis;
 use super::set_of;
 use crate::Result;
 use crate::budget::Budget;
-use crate::collections::{Paged, Sorted};
+use crate::collections::{Sorted, Sparse};
 
 const SIGN: u64 = 1 << 63;
 /// Reading this many entries in order takes as long as looking at the values of one document.
@@ -39,7 +39,7 @@ pub(crate) struct Interval {
 
 #[derive(Clone)]
 pub(crate) struct Ranges<T: Copy> {
-    values: Paged<SmallVec<[T; 1]>>,
+    values: Sparse<SmallVec<[T; 1]>>,
     /// The rank and the document of each value.
     entries: Sorted<(u64, u32)>,
     memory: usize,
@@ -73,7 +73,7 @@ impl Region<f64> for Interval {
 
 impl<T: Copy> Default for Ranges<T> {
     fn default() -> Self {
-        Self { values: Paged::default(), entries: Sorted::default(), memory: 0 }
+        Self { values: Sparse::default(), entries: Sorted::default(), memory: 0 }
     }
 }
 
@@ -82,7 +82,7 @@ impl<T: Ranked> Ranges<T> {
         if *self.values[document] == *values {
             return;
         }
-        let old = std::mem::replace(&mut self.values[document], SmallVec::from_slice(values));
+        let old = self.values.replace(document, SmallVec::from_slice(values));
         old.iter().for_each(|value| self.entries.remove(&(value.rank(), document)));
         values.iter().for_each(|value| self.entries.insert((value.rank(), document)));
         self.memory = self.memory + Self::memory_of(values) - Self::memory_of(&old);
@@ -168,10 +168,10 @@ impl<T: Ranked> Ranges<T> {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.memory
+        self.memory + self.values.memory()
     }
 
     fn memory_of(values: &[T]) -> usize {
-        values.len() * (size_of::<SmallVec<[T; 1]>>() + Sorted::<(u64, u32)>::ITEM_BYTES)
+        values.len() * (size_of::<T>() + Sorted::<(u64, u32)>::ITEM_BYTES)
     }
 }

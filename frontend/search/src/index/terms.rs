@@ -8,7 +8,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::postings::Postings;
-use crate::collections::{Name, Paged, Sorted, Table};
+use crate::collections::{Name, Sorted, Sparse, Table};
 use crate::document::{GAP, Terms};
 use crate::text::Language;
 
@@ -27,9 +27,9 @@ pub(crate) struct Dictionary {
     by_stem: Sorted<(Name, u32)>,
     language: Option<Language>,
     /// For each document: numbers of terms, or [`GAP`].
-    sequences: Paged<Option<Arc<[u32]>>>,
+    sequences: Sparse<Option<Arc<[u32]>>>,
     postings: usize,
-    /// Of `by_name`, `by_stem` and `sequences`.
+    /// Of `by_name`, `by_stem` and what `sequences` point to.
     memory: usize,
 }
 
@@ -90,7 +90,7 @@ impl Dictionary {
         }
         let mut old = Numbers::from_slice(self.sequence(document));
         self.memory = self.memory + sequence_memory(&terms.sequence) - sequence_memory(&old);
-        self.sequences[document] = (!terms.sequence.is_empty()).then(|| sequence.collect());
+        self.sequences.replace(document, (!terms.sequence.is_empty()).then(|| sequence.collect()));
 
         old.sort_unstable();
         for (&number, (_, count)) in numbers.iter().zip(&terms.distinct) {
@@ -160,10 +160,10 @@ impl Dictionary {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.memory + self.terms.memory() + self.postings * POSTING_BYTES
+        self.memory + self.sequences.memory() + self.terms.memory() + self.postings * POSTING_BYTES
     }
 }
 
 fn sequence_memory(sequence: &[u32]) -> usize {
-    if sequence.is_empty() { 0 } else { 2 * size_of::<Arc<[u32]>>() + size_of_val(sequence) }
+    if sequence.is_empty() { 0 } else { 2 * size_of::<usize>() + size_of_val(sequence) }
 }

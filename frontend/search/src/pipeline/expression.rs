@@ -33,7 +33,7 @@ const OPERATORS: [(&str, u8, Binary); 14] = [
     ("+", 4, |a, b| compute(a, b, |a, b| a + b)),
     ("-", 4, |a, b| compute(a, b, |a, b| a - b)),
     ("*", 5, |a, b| compute(a, b, |a, b| a * b)),
-    ("/", 5, |a, b| compute(a, b, |a, b| a / b)),
+    ("/", 5, |a, b| compute(a, b, |a, b| if b == 0.0 { f64::NAN } else { a / b })),
     ("%", 5, |a, b| compute(a, b, |a, b| a % b)),
     ("^", POWER, |a, b| compute(a, b, f64::powf)),
 ];

@@ -114,11 +114,7 @@ impl Run<'_> {
             Some(Stage::Limit(page)) => page.end.min(total),
             _ => total,
         };
-        if let (Shape::Documents { score, .. }, Some(Stage::Limit(_))) =
-            (&self.plan.shape, self.plan.stages.front())
-            && matches.has_words()
-            && (score.is_some() || matches.by_distance.is_none())
-        {
+        if self.is_by_score() {
             return self.scoring.best(count, budget);
         }
         if let Some(nearest) = &matches.by_distance {
@@ -136,6 +132,17 @@ impl Run<'_> {
         }
         budget.step(count / 4)?;
         Ok(matches.documents.iter().take(count).collect())
+    }
+
+    /// FT.SEARCH without SORTBY ranks by words. KNN does so only if the scores are asked for.
+    fn is_by_score(&self) -> bool {
+        let Shape::Documents { score, .. } = self.plan.shape else { return false };
+        let matches = self.scoring.matches;
+        match (self.plan.stages.front(), &matches.by_distance) {
+            (Some(Stage::Sort { .. }), _) => false,
+            (_, None) => matches.has_words() || score.is_some(),
+            (_, Some(_)) => matches.has_words() && score.is_some(),
+        }
     }
 
     /// Fills a column, if its values come from the index and it is still empty.

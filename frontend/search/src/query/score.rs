@@ -87,6 +87,7 @@ impl Scoring<'_> {
     /// What a clause adds to the scores of `documents`, which all match it.
     fn sums(&self, clause: &Matched, documents: &RoaringBitmap, budget: &mut Budget) -> Result<Scores> {
         budget.step(documents.len() as usize)?;
+        budget.allocate(documents.len() as usize * size_of::<(u32, f64)>())?;
         let mut sums = Vec::with_capacity(documents.len() as usize);
         documents.iter().for_each(|document| sums.push((document, 0.0)));
         match &clause.reason {
@@ -115,6 +116,8 @@ impl Scoring<'_> {
             }
         }
         sums.iter_mut().for_each(|(_, sum)| *sum *= clause.weight);
+        // The caller merges them and drops them.
+        budget.free(size_of_val(&sums[..]));
         Ok(sums)
     }
 

@@ -13,6 +13,7 @@ use crate::pipeline::Reducer;
 use crate::words::{Words, keyword};
 
 const OPERATIONS_MAX: usize = 1024;
+const SORT_KEYS_MAX: usize = 32;
 const CURSOR_COUNT_DEFAULT: usize = 1000;
 const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);
 
@@ -113,6 +114,7 @@ fn parse_sort(words: &mut Words) -> Result<Operation> {
     while let Some(word) = list.next() {
         keys.push((property(word), list.descending()));
     }
+    check_limit(keys.len(), SORT_KEYS_MAX, "properties in SORTBY")?;
     let max = words.eat("MAX").then(|| words.integer("MAX")).transpose()?;
     Ok(Operation::Sort { keys, max: max.filter(|max| *max > 0) })
 }

@@ -1,5 +1,51 @@
+mod aggregation;
+mod definitions;
+mod language;
+mod limits;
+mod replies;
+mod scan;
+
+use bytes::Bytes;
 use proptest::test_runner::{Config, RngSeed};
+use tercet_commands::Reply;
+use tercet_commands::testing::{show, words};
+
+use crate::testing::Server;
 
 pub(crate) fn cases(count: u32) -> Config {
     Config { rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..Config::with_cases(count) }
+}
+
+#[track_caller]
+fn script(script: &str) -> Server {
+    let mut server = Server::default();
+    server.script(script);
+    server
+}
+
+impl Server {
+    /// Runs a command with `text` in the place of the word `?`.
+    fn ask(&mut self, command: &str, text: &str) -> Reply {
+        let fill = |word| if word == "?" { Bytes::from(text.to_owned()) } else { word };
+        self.run(&Vec::from_iter(words(command).into_iter().map(fill)))
+    }
+
+    /// The count and the keys that a search answers.
+    #[track_caller]
+    fn find(&mut self, query: &str, options: &str) -> (usize, Vec<String>) {
+        let reply = self.ask(&format!("ft.search i ? nocontent limit 0 1000 {options}"), query);
+        let Reply::Array(items) = &reply else { panic!("{query}: {}", show(&reply)) };
+        let Reply::Integer(total) = items[0] else { panic!("no count") };
+        (total as usize, items[1..].iter().map(|key| show(key).replace('"', "")).collect())
+    }
+
+    /// Each query must find these keys, whose names have one character.
+    #[track_caller]
+    fn check(&mut self, options: &str, cases: &[(&str, &str)]) {
+        for (query, expected) in cases {
+            let (_, mut keys) = self.find(query, options);
+            keys.sort();
+            assert_eq!(keys.concat(), *expected, "{query}");
+        }
+    }
 }

@@ -1,0 +1,63 @@
+//! FT.CREATE, FT.ALTER and FT.INFO.
+
+use tercet_commands::testing::{show, words};
+
+use super::script;
+use crate::Definition;
+
+#[test]
+fn refusals_name_their_cause() {
+    script(
+        "
+        ft.create i on hash                          -> -No schema found
+        ft.create i schema                           -> -Fields arguments are missing
+        ft.create i prefix 9 a schema t text         -> -Bad arguments for PREFIX: expected 9 arguments
+        ft.create i temporary 5 schema t text        -> -TEMPORARY is not supported
+        ft.create i language chinese schema t text   -> -LANGUAGE chinese is not supported
+        ft.create i schema t text phonetic dm:en     -> -PHONETIC is not supported
+        ft.create i schema t text u as t tag         -> -Duplicate field in schema - t
+        ft.create i schema t blob                    -> -Invalid field type for field `t`
+        ft.create i on json schema $[ text           -> -Invalid JSONPath '$['
+        ft.create i schema v vector flat 2 type INT8 -> -TYPE INT8 is not supported
+        ft.create i schema v vector flat 2 m 4       -> -Unknown argument `m`
+        ft.create i schema v vector hnsw 2 dim 0     -> -Bad arguments for DIM: expected 1 to 32768
+        ft.explain i *                               -> -FT.EXPLAIN is not supported
+        ft.search i *                                -> -i: no such index
+        ft.info i                                    -> -Unknown index name
+        ",
+    );
+}
+
+#[test]
+fn the_stored_arguments_include_added_fields() {
+    let server = script(
+        r#"
+        ft.create i prefix 2 k skipinitialscan skipinitialscan schema t text
+        hset k weight 5
+        ft.alter i schema add sortable n numeric    -> -`sortable` is an option, and cannot name a field
+        ft.alter i schema add weight numeric
+        ft.search i @weight:[5] nocontent           -> [:1, "k"]
+        "#,
+    );
+    let definition = server.index.unwrap().definition().clone();
+    assert_eq!(definition.arguments(), words("i prefix 2 k skipinitialscan schema t text weight numeric"));
+    assert_eq!(Definition::parse(&definition.arguments()), Ok(definition));
+}
+
+#[test]
+fn info_describes_the_schema_and_the_failures() {
+    let mut server =
+        script("ft.create i prefix 1 k schema a as t text nostem sortable n numeric \n hset k n x");
+    let info = show(&server.run(&words("ft.info i")));
+    for part in [
+        "+index_definition: {+key_type: +HASH, +prefixes: [+k], +default_score: ,1}",
+        "[+identifier, +a, +attribute, +t, +type, +TEXT, +WEIGHT, ,1, +SORTABLE, +NOSTEM]",
+        "+num_docs: :0",
+        "+hash_indexing_failures: :1",
+        r#""Invalid NUMERIC value in field `n`", +last indexing error key: "k""#,
+    ] {
+        assert!(info.contains(part), "{part} is not in {info}");
+    }
+    server.store.is_resp3 = true;
+    assert!(show(&server.run(&words("ft.info i"))).contains("+WEIGHT: ,1, +flags: [+SORTABLE, +NOSTEM]}"));
+}

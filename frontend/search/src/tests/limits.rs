@@ -1,0 +1,59 @@
+//! A query beyond a limit fails, and one that needs few documents does little work.
+
+use tercet_commands::testing::show;
+
+use super::{Server, script};
+
+fn many() -> Server {
+    let mut server = script("ft.create i schema t text g tag n numeric");
+    (0..2500).for_each(|n| server.script(&format!("hset {n} t all,w{n} g {} n {n}", n % 2)));
+    server
+}
+
+#[test]
+fn only_wide_queries_run_out_of_time_or_terms() {
+    let mut server = many();
+    server.script("ft.search i w* -> -Too many words and tags that a query expands to: the limit is 1000");
+    server.checks_max = Some(0);
+    server.script(
+        r#"
+        ft.search i * nocontent limit 0 1                        -> [:2500, "0"]
+        ft.search i @g:{0} nocontent sortby n desc limit 0 1     -> [:1250, "2498"]
+        ft.search i "@n:[0 inf] all w7 -@g:{0}" nocontent        -> [:1, "7"]
+        ft.search i "@n:[7 8]" nocontent                         -> [:2, "7", "8"]
+        ft.search i all                                          -> -Timeout limit was reached
+        ft.search i *x                                           -> -Timeout limit was reached
+        ft.aggregate i * groupby 1 @g                            -> -Timeout limit was reached
+        "#,
+    );
+}
+
+#[test]
+fn nesting_is_limited_before_the_stack_ends() {
+    let mut server = script("ft.create i schema t text \n hset k t x");
+    for (command, opening, core, reply) in [
+        ("ft.search i ? nocontent slop 0", "(x | x ", "x", r#"[:1, "k"]"#),
+        ("ft.search i ? nocontent slop 0 dialect 2", "(x | x ", "x", r#"[:1, "k"]"#),
+        ("ft.aggregate i * filter ?", "abs(", "1", "[:1, {}]"),
+    ] {
+        let mut nest =
+            |depth| show(&server.ask(command, &(opening.repeat(depth) + core + &")".repeat(depth))));
+        assert_eq!(nest(127), reply);
+        assert_eq!(nest(128), "-Too many levels of nesting: the limit is 128");
+    }
+    assert_eq!(show(&server.ask("ft.aggregate i * filter ?", &["1"; 10_000].join("+"))), "[:1, {}]");
+}
+
+#[test]
+fn memory_is_limited() {
+    let mut server = script("ft.create i schema t text \n hset k t a,b,c,d,e,f,g,h,i,j");
+    let doubling = "apply format('%s%s',@t,@t) as t ".repeat(40);
+    let lists = String::from_iter((0..9).map(|name| format!("apply split(@t) as {name} ")));
+    for steps in [doubling, lists + "groupby 9 0 1 2 3 4 5 6 7 8"] {
+        server.script(&format!(
+            "ft.aggregate i * {steps} -> -Too many bytes of memory for one query: the limit is 16777216"
+        ));
+    }
+    let reply = server.ask("ft.search i ?", &" ".repeat(1 << 21));
+    assert_eq!(show(&reply), "-Too many bytes in a query: the limit is 1048576");
+}

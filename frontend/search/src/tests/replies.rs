@@ -1,0 +1,109 @@
+//! What FT.SEARCH and FT.TAGVALS answer.
+
+use super::script;
+
+#[test]
+fn hashes_in_both_protocols() {
+    let mut server = script(
+        r#"
+        ft.create i prefix 1 k schema t text sortable u text price as n numeric g tag
+        hset k1 t apple u apple price 10.50 g "X, y"
+        hset k2 t Banana u Banana price 9 other 1
+        hset k3 price invalid g hidden
+        hset outside t apple
+        ft.search i apple                                 -> [:1, "k1", {"t": "apple", "u": "apple", "price": "10.50", "g": "X, y"}]
+        ft.search i * sortby n return 4 n other as o      -> [:2, "k2", {"n": "9", "o": "1"}, "k1", {"n": "10.50"}]
+        ft.search i * sortby t return 1 t limit 1 5       -> [:2, "k2", {"t": "Banana"}]
+        ft.search i * sortby u return 0                   -> [:2, "k2", "k1"]
+        ft.search i * sortby g desc nocontent             -> [:2, "k1", "k2"]
+        ft.search i * limit 0 0                           -> [:2]
+        ft.search i * sortby other                        -> -Property `other` not loaded nor in schema
+        ft.search i * highlight                           -> -HIGHLIGHT is not supported
+        ft.tagvals i g                                    -> ["x", "y"]
+        ft.tagvals i t                                    -> -Not a tag field
+        "#,
+    );
+    server.store.is_resp3 = true;
+    server.script(concat!(
+        "ft.search i banana withscores return 1 n -> {+attributes: [], +format: +STRING, +results: ",
+        r#"[{+id: "k2", +score: ,2, +extra_attributes: {"n": "9"}, +values: []}], +total_results: :1, +warning: []}"#,
+    ));
+}
+
+#[test]
+fn json_values() {
+    script(
+        r#"
+        ft.create i on json schema $.a[*] as a tag
+        json.set k $ {"a":["x","y"],"b":true,"c":null}
+        ft.search i *                                 -> [:1, "k", {"$": "{\"a\":[\"x\",\"y\"],\"b\":true,\"c\":null}"}]
+        ft.search i * return 5 a $.a $.b $.c b        -> [:1, "k", {"a": "x", "$.a": "[\"x\",\"y\"]", "$.b": "1"}]
+        ft.search i * return 1 a dialect 3            -> [:1, "k", {"a": "[\"x\",\"y\"]"}]
+        set k text
+        ft.search i *                                 -> [:0]
+        "#,
+    );
+}
+
+#[test]
+fn scores() {
+    script(
+        r#"
+        ft.create i schema t text
+        hset 1 t "quick b c d e f g"
+        hset 2 t "quick h i j k l m n o p q r s quick"
+        ft.search i quick nocontent withscores                          -> [:2, "1", ,1, "2", ,1]
+        ft.search i "quick ~h" nocontent withscores                     -> [:2, "2", ,2, "1", ,1]
+        ft.search i "b f" nocontent withscores                          -> [:1, "1", ,1]
+        ft.search i "b | h=>{$weight:3}" nocontent withscores           -> [:2, "2", ,3, "1", ,2]
+        ft.search i quick nocontent withscores scorer bm25 limit 0 1    -> [:2, "2", ,0.22471909420069797]
+        ft.search i quick|h nocontent withscores scorer dismax          -> [:2, "2", ,2, "1", ,1]
+        ft.search i h nocontent withscores scorer tfidf.docnorm         -> [:1, "2", ,0.14285714285714285]
+        ft.aggregate i b scorer bm25std addscores apply floor(@__score*1000) as __score -> [:1, {"__score": "802"}]
+        "#,
+    );
+}
+
+#[test]
+fn distances_before_and_after_the_graph_is_built() {
+    let mut server = script(
+        r#"
+        ft.create i on json schema $.v as v vector hnsw 6 type float16 dim 1 distance_metric l2
+        json.set far $ {"v":[3]}
+        json.set near $ {"v":[0.5]}
+        json.set wrong $ {"v":[0,0]}
+        "#,
+    );
+    let searches = r#"
+        ft.search i "*=>[KNN 1 @v $q]" params 2 q "\x00\x00" -> [:1, "near", {"__v_score": "0.25", "$": "{\"v\":[0.5]}"}]
+        ft.search i "*=>[KNN 5 @v $q EF_RUNTIME 9 AS d]" params 2 q "\x00\x00" sortby d desc nocontent -> [:2, "far", "near"]
+        ft.search i "@v:[VECTOR_RANGE 1 $q]=>{$YIELD_DISTANCE_AS: d}" params 2 q "\x00\x00" return 1 d -> [:1, "near", {"d": "0.25"}]
+    "#;
+    server.script(searches);
+    let index = server.index.as_mut().unwrap();
+    assert_eq!((index.backlog(), index.failures()), (2, 1));
+    while let Some(step) = index.plan() {
+        index.apply(step);
+    }
+    assert_eq!(index.backlog(), 0);
+    server.script(searches);
+}
+
+#[test]
+fn keys_and_fields_live_through_their_last_millisecond() {
+    script(
+        r#"
+        ft.create i schema g tag
+        hset k g a other 1
+        hpexpire k 10 fields 1 g
+        pexpire k 20
+        @advance 10
+        ft.search i @g:{a} nocontent    -> [:1, "k"]
+        @advance 1
+        ft.search i -@g:{a}             -> [:1, "k", {"other": "1"}]
+        ft.tagvals i g                  -> []
+        @advance 10
+        ft.search i *                   -> [:0]
+        "#,
+    );
+}
