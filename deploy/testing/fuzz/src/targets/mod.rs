@@ -11,6 +11,7 @@ mod pages;
 mod payload;
 mod rest;
 mod scanner;
+mod search;
 mod wire;
 
 use crate::{Corpus, Target};
@@ -19,6 +20,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("codec", |input| keep(codec::fuzz, input)),
     ("commands", commands::fuzz),
     ("connection", connection::fuzz),
+    ("expression", search::expression),
     ("file", |input| keep(import::file, input)),
     ("glob", |input| keep(glob::fuzz, input)),
     ("json", json::fuzz),
@@ -26,9 +28,11 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("manifest", |input| keep(import::manifest, input)),
     ("pages", |input| keep(pages::fuzz, input)),
     ("payload", |input| keep(payload::fuzz, input)),
+    ("query", search::query),
     ("replication", |input| keep(import::replication, input)),
     ("rest", rest::fuzz),
     ("scanner", |input| keep(scanner::fuzz, input)),
+    ("search", search::commands),
     ("wire", |input| keep(wire::fuzz, input)),
 ];
 
