@@ -1,79 +1,103 @@
-//! The inner loops, compiled for several instruction sets, of which one is chosen at run time.
+//! The inner loops. On x86-64 they use AVX2 if the processor has it; SSE2 and ARM's NEON need no check.
 //!
 //! The order of the additions is fixed and none is fused, so all versions give the same bits.
 
-use std::ops::Add;
+use std::array;
+use std::ops::{Add, Mul, Sub};
 
 use multiversion::multiversion;
-use multiversion::target::match_target;
 
 use crate::element::{Element, decode_bfloat16, decode_float16};
 
-/// Independent sums: enough for several vector registers, so that no addition waits for the previous one.
-const LANES: usize = 32;
+/// Independent sums for each row, which the compiler keeps in vector registers.
+const LANES: usize = 16;
 
+/// What is summed over the pairs of components.
+#[derive(Clone, Copy)]
+pub(crate) enum Term {
+    Product,
+    SquaredDifference,
+}
+
+trait Float: Copy + Default + Into<f64> + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> {}
+
+impl Float for f32 {}
+impl Float for f64 {}
+
+/// Compares a vector with each of the rows, which have its length.
 #[multiversion(targets("x86_64+avx2"))]
-pub(crate) fn dot_product(element: Element, a: &[u8], b: &[u8]) -> f64 {
+pub(crate) fn compare<const ROWS: usize>(
+    term: Term,
+    element: Element,
+    vector: &[u8],
+    rows: [&[u8]; ROWS],
+) -> [f64; ROWS] {
     match element {
-        Element::Float32 => sum(a, b, f32::from_le_bytes, |x, y| x * y).into(),
-        Element::Float64 => sum(a, b, f64::from_le_bytes, |x, y| x * y),
-        Element::Float16 => sum(a, b, decode_float16, |x, y| x * y).into(),
-        Element::BFloat16 => sum(a, b, decode_bfloat16, |x, y| x * y).into(),
+        Element::Float32 => compare_as(f32::from_le_bytes, term, vector, rows),
+        Element::Float64 => compare_as(f64::from_le_bytes, term, vector, rows),
+        Element::Float16 => compare_as(decode_float16, term, vector, rows),
+        Element::BFloat16 => compare_as(decode_bfloat16, term, vector, rows),
     }
 }
 
-#[multiversion(targets("x86_64+avx2"))]
-pub(crate) fn squared_distance(element: Element, a: &[u8], b: &[u8]) -> f64 {
-    match element {
-        Element::Float32 => sum(a, b, f32::from_le_bytes, |x, y| (x - y) * (x - y)).into(),
-        Element::Float64 => sum(a, b, f64::from_le_bytes, |x, y| (x - y) * (x - y)),
-        Element::Float16 => sum(a, b, decode_float16, |x, y| (x - y) * (x - y)).into(),
-        Element::BFloat16 => sum(a, b, decode_bfloat16, |x, y| (x - y) * (x - y)).into(),
-    }
-}
-
-/// Asks the processor to load the bytes into its cache, without waiting for them.
-#[multiversion(targets("x86_64+avx2"))]
-pub(crate) fn prefetch(bytes: &[u8]) {
-    match_target! {
-        "x86_64+avx2" => {
-            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            for line in bytes.chunks(64) {
-                _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast());
-            }
-        },
-        _ => { _ = bytes },
-    }
-}
-
-/// The sum of `term` over the pairs of components.
 #[inline(always)]
-fn sum<const SIZE: usize, T: Copy + Default + Add<Output = T>>(
-    a: &[u8],
-    b: &[u8],
+fn compare_as<const ROWS: usize, const SIZE: usize, T: Float>(
+    decode: impl Fn([u8; SIZE]) -> T,
+    term: Term,
+    vector: &[u8],
+    rows: [&[u8]; ROWS],
+) -> [f64; ROWS] {
+    match term {
+        Term::Product => sums(decode, |x, y| x * y, vector, rows),
+        Term::SquaredDifference => sums(decode, |x, y| (x - y) * (x - y), vector, rows),
+    }
+}
+
+#[inline(always)]
+fn sums<const ROWS: usize, const SIZE: usize, T: Float>(
     decode: impl Fn([u8; SIZE]) -> T,
     term: impl Fn(T, T) -> T,
-) -> T {
-    assert_eq!(a.len(), b.len(), "the vectors are of one space");
-    let (a_blocks, a_rest) = a.as_chunks::<SIZE>().0.as_chunks::<LANES>();
-    let (b_blocks, b_rest) = b.as_chunks::<SIZE>().0.as_chunks::<LANES>();
-    let mut sums = [T::default(); LANES];
-    for (a, b) in a_blocks.iter().zip(b_blocks) {
-        for lane in 0..LANES {
-            sums[lane] = sums[lane] + term(decode(a[lane]), decode(b[lane]));
+    vector: &[u8],
+    rows: [&[u8]; ROWS],
+) -> [f64; ROWS] {
+    let (blocks, rest) = split::<SIZE>(vector);
+    let rows: [_; ROWS] = array::from_fn(|row| split::<SIZE>(&rows[row][..vector.len()]));
+    let mut lanes = [[T::default(); LANES]; ROWS];
+    for (position, block) in blocks.iter().enumerate() {
+        for (lanes, (row, _)) in lanes.iter_mut().zip(&rows) {
+            // Copies cannot overlap, which the compiler must know to vectorize.
+            let (row, mut next) = (row[position], *lanes);
+            for lane in 0..LANES {
+                next[lane] = next[lane] + term(decode(block[lane]), decode(row[lane]));
+            }
+            *lanes = next;
         }
     }
-    a_rest.iter().zip(b_rest).fold(total(&sums), |sum, (a, b)| sum + term(decode(*a), decode(*b)))
+    let mut sums = totals(&lanes);
+    for (position, component) in rest.iter().enumerate() {
+        for (sum, (_, row)) in sums.iter_mut().zip(&rows) {
+            *sum = *sum + term(decode(*component), decode(row[position]));
+        }
+    }
+    sums.map(T::into)
 }
 
-/// Not inlined, because the compiler would then narrow the loop above to suit these additions.
+/// Whole blocks of components, and the remaining components.
+#[inline(always)]
+fn split<const SIZE: usize>(bytes: &[u8]) -> (&[[[u8; SIZE]; LANES]], &[[u8; SIZE]]) {
+    bytes.as_chunks().0.as_chunks()
+}
+
+/// Not inlined, so that the compiler vectorizes the main loop without regard to these additions.
 #[inline(never)]
-fn total<T: Copy + Add<Output = T>>(sums: &[T; LANES]) -> T {
-    let mut sums = *sums;
-    for width in [16, 8, 4, 2, 1] {
-        for lane in 0..width {
-            sums[lane] = sums[lane] + sums[lane + width];
+fn totals<const ROWS: usize, T: Float>(lanes: &[[T; LANES]; ROWS]) -> [T; ROWS] {
+    array::from_fn(|row| {
+        let mut sums = [T::default(); 4];
+        for quad in lanes[row].as_chunks::<4>().0 {
+            for lane in 0..4 {
+                sums[lane] = sums[lane] + quad[lane];
+            }
         }
-    }
-    sums[0]
+        (sums[0] + sums[2]) + (sums[1] + sums[3])
+    })
 }

@@ -3,14 +3,16 @@
 use roaring::RoaringBitmap;
 
 use crate::graph::{Graph, Walk};
-use crate::kernels::prefetch;
 use crate::ranking::{Candidate, Ranking};
+use crate::space::least;
 use crate::{Vector, Vectors};
 
 /// How many components are compared between two calls of `stop`: some tens of microseconds.
 const COMPONENTS_PER_CHECK: usize = 1 << 16;
 /// A comparison of shorter vectors takes about as long as one of this many components.
 const COMPONENTS_MIN: usize = 64;
+/// A scan compares about so many vectors at once.
+const BATCH: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Query<'a> {
@@ -172,7 +174,7 @@ impl Search<'_> {
         };
         let mut walk = Walk { graph, target: query.vector, spend };
         let entries = walk.descend(0)?;
-        let passes = |node| graph.owners(node).any_among(query.filter);
+        let passes = |node| graph.passes(node, query.filter);
         walk.explore(0, &entries, Ranking::new(ef, radius), &passes)
     }
 
@@ -183,15 +185,26 @@ impl Search<'_> {
             None => &mut documents.iter(),
             Some(among) => &mut among.iter().filter_map(|id| Some((id, documents.get(id)?))),
         };
-        let mut chosen = chosen.peekable();
-        while let Some((id, vectors)) = chosen.next() {
-            if let Some((_, next)) = chosen.peek() {
-                prefetch(&next[0].bytes);
+        let mut sizes = Vec::with_capacity(BATCH);
+        let (mut batch, mut distances) = (Vec::with_capacity(BATCH), Vec::with_capacity(BATCH));
+        loop {
+            batch.clear();
+            while batch.len() < BATCH
+                && let Some((id, vectors)) = chosen.next()
+            {
+                sizes.push((id, vectors.len()));
+                batch.extend(vectors);
             }
-            self.spend(vectors.len())?;
-            ranking.offer(Candidate { id, distance: space.least_distance(self.query.vector, vectors) });
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.spend(batch.len())?;
+            space.distances(self.query.vector, &batch, &mut distances);
+            let mut distances = distances.iter().copied();
+            for (id, size) in sizes.drain(..) {
+                ranking.offer(Candidate { id, distance: least(distances.by_ref().take(size)) });
+            }
         }
-        Ok(())
     }
 
     fn spend(&mut self, comparisons: usize) -> Result<(), Stopped> {

@@ -1,13 +1,17 @@
 //! Vectors, and the distances between them.
 
+use std::array;
+
 use bytes::Bytes;
 
 use crate::element::Element;
-use crate::kernels::{dot_product, squared_distance};
+use crate::kernels::{Term, compare};
 
 pub const MAX_DIMENSIONS: usize = 32_768;
 /// The allocation in which [`Bytes`] counts its references.
 const COUNTER_BYTES: usize = 32;
+/// The vectors that are compared in one pass.
+const ROWS: usize = 4;
 /// Below this, a cosine distance is mostly the rounding error of 32-bit sums.
 const COSINE_NOISE: f64 = 4.0 * f32::EPSILON as f64;
 
@@ -32,7 +36,7 @@ pub struct Space {
 /// Its components may have any value, including NaN. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Vector {
-    pub(crate) bytes: Bytes,
+    bytes: Bytes,
     squared_norm: f64,
 }
 
@@ -69,19 +73,48 @@ impl Space {
     }
 
     fn vector(&self, blob: Vec<u8>) -> Vector {
-        Vector { squared_norm: dot_product(self.element, &blob, &blob), bytes: blob.into() }
+        Vector { squared_norm: compare(Term::Product, self.element, &blob, [&blob])[0], bytes: blob.into() }
     }
 
     /// Has the precision of `f32`, except for [`Element::Float64`]. A NaN is positive, so
     /// [`f64::total_cmp`] sorts it last.
     pub fn distance(&self, a: &Vector, b: &Vector) -> f64 {
-        let dot = || dot_product(self.element, &a.bytes, &b.bytes);
+        let [sum] = compare(self.term(), self.element, &a.bytes, [&b.bytes]);
+        self.distance_from_sum(a, b, sum)
+    }
+
+    /// Replaces `out` by the distance to each vector.
+    ///
+    /// Memory is the limit, and it delivers several distant streams faster than one. So each pass
+    /// reads one vector from each of [`ROWS`] parts of the list.
+    pub(crate) fn distances(&self, from: &Vector, to: &[&Vector], out: &mut Vec<f64>) {
+        out.resize(to.len(), 0.0);
+        let passes = to.len().div_ceil(ROWS);
+        for pass in 0..passes {
+            let positions: [_; ROWS] = array::from_fn(|row| (row * passes + pass).min(to.len() - 1));
+            let rows: [_; ROWS] = array::from_fn(|row| &*to[positions[row]].bytes);
+            let sums = compare(self.term(), self.element, &from.bytes, rows);
+            for row in 0..ROWS {
+                out[positions[row]] = sums[row];
+            }
+        }
+        for (sum, vector) in out.iter_mut().zip(to) {
+            *sum = self.distance_from_sum(from, vector, *sum);
+        }
+    }
+
+    fn term(&self) -> Term {
+        if self.metric == Metric::L2 { Term::SquaredDifference } else { Term::Product }
+    }
+
+    #[inline]
+    fn distance_from_sum(&self, a: &Vector, b: &Vector, sum: f64) -> f64 {
         let distance = match self.metric {
-            Metric::L2 => squared_distance(self.element, &a.bytes, &b.bytes),
-            Metric::InnerProduct => 1.0 - dot(),
+            Metric::L2 => sum,
+            Metric::InnerProduct => 1.0 - sum,
             Metric::Cosine => match product_of_norms(a, b) {
                 0.0 => 1.0,
-                norms => (1.0 - dot() / norms).clamp(0.0, 2.0),
+                norms => (1.0 - sum / norms).clamp(0.0, 2.0),
             },
         };
         match self.element {
@@ -92,8 +125,7 @@ impl Space {
     }
 
     pub(crate) fn least_distance(&self, from: &Vector, to: &[Vector]) -> f64 {
-        let distances = to.iter().map(|vector| self.distance(from, vector));
-        distances.min_by(f64::total_cmp).unwrap_or(f64::INFINITY)
+        least(to.iter().map(|vector| self.distance(from, vector)))
     }
 
     /// Makes the distances of several vectors to one point comparable. Under the inner product, a long
@@ -132,6 +164,11 @@ impl Space {
 }
 
 impl Vector {
+    /// Reads its first byte. Doing so for many vectors in a row lets their cache misses overlap.
+    pub(crate) fn touch(&self) {
+        std::hint::black_box(self.bytes[0]);
+    }
+
     /// Its bytes on the heap.
     pub fn memory(&self) -> usize {
         self.bytes.len() + COUNTER_BYTES
@@ -151,6 +188,11 @@ impl std::fmt::Display for WrongLength {
 }
 
 impl std::error::Error for WrongLength {}
+
+/// A document's distance, given those of its vectors.
+pub(crate) fn least(distances: impl Iterator<Item = f64>) -> f64 {
+    distances.min_by(f64::total_cmp).expect("a document has a vector")
+}
 
 /// Takes a single root where the range allows: that puts equal vectors at a distance of exactly 0.
 fn product_of_norms(a: &Vector, b: &Vector) -> f64 {

@@ -155,6 +155,15 @@ impl Graph {
         &self.nodes[node].owners
     }
 
+    /// Whether one of the node's owners passes the filter.
+    pub(crate) fn passes(&self, node: u32, filter: Option<&RoaringBitmap>) -> bool {
+        match filter {
+            // Saves loading the node.
+            None => !self.dead.contains(node),
+            Some(_) => self.owners(node).any_among(filter),
+        }
+    }
+
     /// Notes a new document.
     pub(crate) fn enqueue(&mut self, document: u32, vectors: &[Vector]) {
         self.linked.insert(document, SmallVec::new());

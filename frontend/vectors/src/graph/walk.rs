@@ -5,7 +5,6 @@ use std::collections::BinaryHeap;
 
 use super::Graph;
 use crate::Vector;
-use crate::kernels::prefetch;
 use crate::ranking::{Candidate, Ranking};
 
 pub(crate) struct Walk<'a, E> {
@@ -41,12 +40,17 @@ impl<E> Walk<'_, E> {
     ) -> Result<Vec<Candidate>, E> {
         let graph = self.graph;
         let mut visited = Visited::new(graph.number_limit());
-        let mut frontier = BinaryHeap::new();
-        let mut unseen = Vec::with_capacity(graph.settings.max_links(layer));
-        let mut met = entries.to_vec();
-        met.retain(|entry| visited.insert(entry.id));
+        let capacity = graph.settings.max_links(layer);
+        let (mut frontier, mut points) = (BinaryHeap::with_capacity(capacity), Vec::with_capacity(capacity));
+        let (mut met, mut distances) = (Vec::with_capacity(capacity), Vec::with_capacity(capacity));
+        for entry in entries {
+            visited.insert(entry.id);
+            met.push(entry.id);
+            distances.push(entry.distance);
+        }
         loop {
-            for candidate in met.drain(..) {
+            for (&id, &distance) in met.iter().zip(&distances) {
+                let candidate = Candidate { id, distance };
                 if ranking.admits(candidate) {
                     frontier.push(Reverse(candidate));
                     if passes(candidate.id) {
@@ -57,19 +61,12 @@ impl<E> Walk<'_, E> {
             let Some(Reverse(nearest)) = frontier.pop().filter(|nearest| ranking.admits(nearest.0)) else {
                 return Ok(ranking.finish());
             };
-            let targets = graph.links(layer, nearest.id).outgoing.iter();
-            unseen.clear();
-            unseen.extend(targets.filter(|&&id| visited.insert(id)).map(|&id| (id, &graph.points[id])));
-            (self.spend)(unseen.len())?;
-            for (_, point) in &unseen {
-                prefetch(&point.bytes[..1]);
-            }
-            for (position, &(id, point)) in unseen.iter().enumerate() {
-                if let Some((_, next)) = unseen.get(position + 1) {
-                    prefetch(&next.bytes);
-                }
-                met.push(Candidate { id, distance: graph.space.distance(self.target, point) });
-            }
+            visited.insert_all(&graph.links(layer, nearest.id).outgoing, &mut met);
+            (self.spend)(met.len())?;
+            points.clear();
+            points.extend(met.iter().map(|&id| &graph.points[id]));
+            points.iter().for_each(|point| point.touch());
+            graph.space.distances(self.target, &points, &mut distances);
         }
     }
 }
@@ -77,6 +74,17 @@ impl<E> Walk<'_, E> {
 impl Visited {
     fn new(limit: u32) -> Self {
         Self(vec![0; limit.div_ceil(64) as usize])
+    }
+
+    /// Replaces `new` by those of the nodes that are new. A branch on that would often be mispredicted.
+    fn insert_all(&mut self, nodes: &[u32], new: &mut Vec<u32>) {
+        new.resize(nodes.len(), 0);
+        let mut count = 0;
+        for &node in nodes {
+            new[count] = node;
+            count += usize::from(self.insert(node));
+        }
+        new.truncate(count);
     }
 
     /// Returns whether the node is new.
