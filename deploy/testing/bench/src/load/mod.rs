@@ -5,6 +5,7 @@
 //! slow server gets less load. Only the open loop shows how it copes with clients that do not wait.
 
 mod client;
+pub(crate) mod documents;
 pub(crate) mod http;
 pub(crate) mod open;
 pub(crate) mod template;

@@ -8,6 +8,7 @@ use rand::{Rng, RngExt};
 use serde::Serialize;
 use tercet_harness::resp::{append, decimal};
 
+use super::documents::Operation;
 use super::http::Request;
 use super::wire::{Malformed, Scan, scan};
 
@@ -34,6 +35,7 @@ pub(crate) enum Command {
     /// See [`super::template`].
     Template(&'static str),
     Rest(Request),
+    Documents(Operation),
 }
 
 impl Command {
@@ -42,6 +44,7 @@ impl Command {
             Self::Set => "SET",
             Self::Get => "GET",
             Self::Rest(request) => request.name(),
+            Self::Documents(operation) => operation.name(),
             Self::Incr => "INCR",
             Self::Mixed => "SET and GET",
             Self::Template(text) => text,
@@ -155,7 +158,8 @@ impl Source {
     /// Appends a command; `false`: there are no more. `key` is a buffer to work in.
     pub(crate) fn next(&self, out: &mut Vec<u8>, key: &mut Vec<u8>, rng: &mut SmallRng) -> bool {
         let Some(number) = self.number(rng) else { return false };
-        let mut command = if self.fill.is_some() { Command::Set } else { self.work.command };
+        let fills_strings = self.fill.is_some() && !matches!(self.work.command, Command::Documents(_));
+        let mut command = if fills_strings { Command::Set } else { self.work.command };
         if command == Command::Mixed {
             command = if rng.next_u32() & 1 == 0 { Command::Set } else { Command::Get };
         }
@@ -165,6 +169,7 @@ impl Source {
         match command {
             Command::Template(_) => unreachable!("templates have their own client"),
             Command::Rest(request) => request.encode(out, key, self.value(rng)),
+            Command::Documents(operation) => operation.encode(out, number, self.work.keys, rng),
             Command::Get => append::<&[u8]>(out, &[b"GET", key]),
             Command::Incr => append::<&[u8]>(out, &[b"INCR", HOT_KEY.as_bytes()]),
             Command::Set | Command::Mixed => append::<&[u8]>(out, &[b"SET", key, self.value(rng)]),

@@ -16,6 +16,7 @@ mod moving;
 mod overload;
 mod rest;
 mod scaling;
+mod search;
 mod standby;
 mod transfer;
 mod upkeep;
@@ -36,6 +37,7 @@ use self::growth::Axis;
 use self::listing::Listing;
 use self::moving::Change;
 use self::scaling::Limited;
+use self::search::Search;
 use self::standby::{Failover, Standby};
 pub(crate) use self::upkeep::Size;
 use self::volume::Volume;
@@ -81,6 +83,8 @@ pub(crate) enum Does {
     Transfer(Target),
     /// Keys a second of a restore from an archive, to those of an import.
     Restore(Target),
+    /// Indexes and their queries.
+    Search(Search),
     /// Two frontends.
     Standby(Standby),
     /// GET and PUT over REST, to GET and SET.
@@ -175,6 +179,13 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "keys", says: "keys of KEYS and of SCAN COUNT 1000, 1 client, to 100,000 a second", does: Does::Listing(Listing::Whole, AtLeast(1.0)) },
     Row { name: "keys-deleted", says: "the same with ten deleted keys for each live one", does: Does::Listing(Listing::Deleted, AtLeast(1.0)) },
     Row { name: "flush", says: "time of FLUSHALL and FLUSHDB with few keys, 1 client, to SET", does: Does::Listing(Listing::Flush, AtMost(20.0)) },
+    search("search-exact", "exact KNN on embeddings, to faiss", Search::Exact(AtLeast(1.0))),
+    search("search-hnsw", "HNSW on embeddings, to hnswlib; recall with filters and after changes", Search::Hnsw(AtLeast(0.8))),
+    search("search-queries", "10 documents by tag, range or words, 50 clients", Search::Queries { to_mget: AtLeast(0.5), to_postgres: AtLeast(1.0) }),
+    search("search-writes", "HSET with an index, 50 clients, to without", Search::Writes(AtLeast(0.6))),
+    search("search-failover", "the pause of searches when the active frontend is killed", Search::Failover(3_000.0)),
+    search("growth-documents", "queries, HSET and a failover, with more and more documents", Search::MoreDocuments),
+    search("growth-vectors", "exact KNN and HNSW, with more and more generated vectors", Search::MoreVectors),
     growth("growth-workers", "SET and GET, 50 clients, pipeline 16, with more and more workers", Axis::Workers),
     growth("growth-keys", "SET and GET, 50 clients, pipeline 16, with more and more keys", Axis::Keys),
     growth("growth-values", "SET and GET, 50 clients, with larger and larger values", Axis::Values),
@@ -208,6 +219,10 @@ const fn compare(
 
 const fn moving(name: &'static str, says: &'static str, change: Change) -> Row {
     Row { name, says, does: Does::Moving(change, AtLeast(0.7)) }
+}
+
+const fn search(name: &'static str, says: &'static str, row: Search) -> Row {
+    Row { name, says, does: Does::Search(row) }
 }
 
 const fn growth(name: &'static str, says: &'static str, axis: Axis) -> Row {
@@ -272,6 +287,7 @@ impl Row {
             Does::Applications(systems, _) => (6, 10 * systems.len() * settings.rounds),
             Does::Cases(cases) => (cases.len(), 2 * cases.len() * settings.rounds),
             Does::Volume(_) => (settings.scaled(75) as usize, 4),
+            Does::Search(row) => (1, row.measurements() * settings.rounds),
             Does::Rest(_) => (1, 6 * settings.rounds),
             Does::Moving(..) => (2 * settings.rounds, 2 * settings.rounds),
             Does::HalfPeak(_) => (1, 2 * settings.rounds + curve::LOADS.len()),
@@ -425,6 +441,7 @@ impl Bench<'_> {
             Does::Restore(target) => self.restore(*target, &mut report).await,
             Does::Transfer(target) => self.transfer(*target, &mut report).await,
             Does::Standby(row) => self.standby(*row, &mut report).await,
+            Does::Search(row) => Box::pin(self.search(*row, &mut report)).await,
             Does::OneDead(target) => self.one_dead(*target, &mut report).await,
             Does::BesideLarge(target) => self.beside_large(*target, &mut report).await,
             Does::Moving(change, target) => self.moving(*change, *target, &mut report).await,

@@ -12,7 +12,7 @@ mod durable;
 mod etcd;
 pub(crate) mod metrics;
 mod pgbench;
-mod postgres;
+pub(crate) mod postgres;
 pub(crate) mod redis;
 pub(crate) mod tercet;
 pub(crate) mod traffic;

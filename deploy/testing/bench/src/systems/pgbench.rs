@@ -40,6 +40,7 @@ pub(super) fn script(work: &Work) -> anyhow::Result<String> {
             )
         }
         Command::Incr => "UPDATE counters SET n = n + 1 WHERE k = 'hot' RETURNING n;\n".to_owned(),
+        Command::Documents(operation) => operation.script().context("only queries have a script")?,
         Command::Mixed | Command::Template(_) | Command::Rest(_) => {
             anyhow::bail!("no script for {}", work.command.name())
         }

@@ -74,7 +74,7 @@ struct Server {
 }
 
 impl Postgres {
-    pub(super) async fn start(place: &Place, standbys: usize) -> anyhow::Result<Self> {
+    pub(crate) async fn start(place: &Place, standbys: usize) -> anyhow::Result<Self> {
         let dir = directory(&place.dir)?;
         let password = String::from_utf8(work::random_text(&mut rand::rng(), 24))?;
         let mut postgres = Self {
@@ -197,7 +197,7 @@ impl Postgres {
     }
 
     /// To the primary.
-    pub(super) async fn connect(&self) -> anyhow::Result<Client> {
+    pub(crate) async fn connect(&self) -> anyhow::Result<Client> {
         connect(&self.config(self.primary()?.at)).await
     }
 
@@ -250,7 +250,7 @@ impl Postgres {
         Ok(())
     }
 
-    pub(super) async fn measure(&self, work: Work, span: Span) -> anyhow::Result<Sample> {
+    pub(crate) async fn measure(&self, work: Work, span: Span) -> anyhow::Result<Sample> {
         let dir = tempfile::tempdir()?;
         let script = dir.path().join("script.sql");
         std::fs::write(&script, pgbench::script(&work)?)?;

@@ -1,0 +1,66 @@
+//! Search. Vector indexes are measured in this process, like the libraries that they are compared
+//! with. Everything else goes through a cluster.
+
+mod documents;
+mod index;
+mod vectors;
+
+use super::{Bench, Report};
+use crate::figure::{Figure, Target};
+use crate::load::documents::GROUP;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Search {
+    Exact(Target),
+    Hnsw(Target),
+    Queries {
+        to_mget: Target,
+        to_postgres: Target,
+    },
+    Writes(Target),
+    /// With the longest pause that is wanted, in milliseconds.
+    Failover(f64),
+    MoreDocuments,
+    MoreVectors,
+}
+
+impl Search {
+    /// A round takes about as long as so many measurements.
+    pub(super) fn measurements(self) -> usize {
+        match self {
+            Self::Exact(_) | Self::Failover(_) => 1,
+            Self::Writes(_) => 3,
+            Self::Queries { .. } => 9,
+            Self::Hnsw(_) | Self::MoreDocuments => 20,
+            Self::MoreVectors => 80,
+        }
+    }
+}
+
+impl Bench<'_> {
+    pub(super) async fn search(&self, row: Search, report: &mut Report) -> anyhow::Result<()> {
+        // Even the smallest size has whole groups.
+        let count = self.settings.keys.next_multiple_of(10 * GROUP);
+        let sizes = [count / 10, count, count * 10];
+        report.wide = true;
+        match row {
+            Search::Exact(target) => self.exact_knn(count, target, report).await,
+            Search::Hnsw(target) => self.hnsw(count, target, report).await,
+            Search::Queries { to_mget, to_postgres } => {
+                self.queries(count, to_mget, to_postgres, report).await
+            }
+            Search::Writes(target) => self.indexed_writes(count, target, report).await,
+            Search::Failover(goal) => self.search_failover(count, goal, report).await,
+            Search::MoreDocuments => self.more_documents(sizes, report).await,
+            Search::MoreVectors => self.more_vectors(sizes, report).await,
+        }
+    }
+}
+
+/// Adds the ratio of each figure in this unit to a fixed goal.
+fn compare_with_goal(report: &mut Report, unit: &'static str, goal: f64, target: Target) {
+    for figure in report.figures.clone().iter().filter(|figure| figure.unit == unit) {
+        let goal = Figure::new(format!("{goal} {unit}"), unit, vec![goal; figure.values.len()]);
+        report.ratio(figure, &goal, Some(target));
+    }
+}
