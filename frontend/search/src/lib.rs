@@ -36,7 +36,7 @@ pub use self::definition::{Addition, Definition};
 pub use self::document::Document;
 pub use self::index::{Index, Status, Step};
 pub use self::pipeline::{Answer, Cursor, Found};
-pub use self::request::{Query, Request, UNSUPPORTED_COMMANDS};
+pub use self::request::{Query, Request};
 
 /// The name under which Redis lists the module that has these commands.
 pub const MODULE_NAME: &str = "search";

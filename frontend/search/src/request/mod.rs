@@ -20,25 +20,6 @@ use crate::words::Words;
 
 const ARGUMENTS_MAX: usize = 1 << 18;
 
-/// Commands of Redis that [`Request::parse`] refuses by name. FT.HYBRID is not among them, because
-/// libraries expect this version to call it unknown.
-pub const UNSUPPORTED_COMMANDS: &[&str] = &[
-    "ft.config",
-    "ft.dictadd",
-    "ft.dictdel",
-    "ft.dictdump",
-    "ft.explain",
-    "ft.explaincli",
-    "ft.profile",
-    "ft.spellcheck",
-    "ft.sugadd",
-    "ft.sugdel",
-    "ft.sugget",
-    "ft.suglen",
-    "ft.syndump",
-    "ft.synupdate",
-];
-
 #[derive(Clone)]
 pub enum Request {
     Create(Definition),
