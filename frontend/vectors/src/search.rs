@@ -66,8 +66,8 @@ impl<'a> Query<'a> {
 }
 
 impl Vectors {
-    /// The `k` nearest documents, ordered by distance and then by number. `stop` is asked every few
-    /// tens of microseconds whether to give up.
+    /// The `k` nearest documents, ordered by distance and then by number. `stop` is asked whether to
+    /// give up, once for every 65,536 components that are compared.
     pub fn nearest(
         &self,
         query: &Query,
