@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
-use tercet_common::{PartitionId, UnixMillis};
+use tercet_common::{Key, PartitionId, UnixMillis};
 use tercet_core::{CallId, Completion, Core, Counts, Ended, Outgoing, SideEffects, WorkerIx};
 
 use super::fail_stop::or_abort;
@@ -78,6 +78,7 @@ impl Cluster {
                 self.in_flight
                     .fetch_add(std::mem::take(&mut core.out.internal_operations), Ordering::Relaxed);
             }
+            core.out.in_doubt_bases.drain(..).for_each(|key| self.doubt(key));
             or_abort(|| send_all(&mut core, formed, cell));
             let next = core.next_timer().map_or(u64::MAX, |at| at.as_micros() as u64);
             let before = formed.cells[cell].next_timer.swap(next, Ordering::Relaxed);
@@ -123,6 +124,11 @@ impl Cluster {
             self.bodies.deliver(completion);
         }
         Some(result)
+    }
+
+    /// Tells the search indexes that an in-doubt write of this stored key may take effect.
+    pub(crate) fn doubt(&self, key: Key) {
+        self.hub.captures().doubt(&self.numbering.get().shown_key(key));
     }
 
     fn announce(&self, SideEffects { expired, doubtful, had_rival }: SideEffects) {

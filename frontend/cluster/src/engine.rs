@@ -109,6 +109,11 @@ impl Listings for ClusterEngine {
         })
     }
 
+    fn fence(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { scan::fence::fence(&cluster).await })
+    }
+
     fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.count(accuracy).await })

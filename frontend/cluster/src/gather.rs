@@ -75,6 +75,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         loads: vec![cluster.shard_load()],
         pressure: Vec::new(),
         damaged: cluster.damaged_keys(),
+        indexes: cluster.hub.captures().statuses(cluster.partitions),
         archive: cluster.archive.as_ref().map(|shipper| shipper.status()),
         start_obstacles: formed
             .zip(ring)

@@ -7,6 +7,7 @@ use super::databases::locks::Shares;
 use super::memory_budget::Reservation;
 use super::responder::{Answer, Responder};
 use crate::hub::Announcement;
+use crate::hub::captures::Recorded;
 use crate::snapshot::Ticket;
 
 /// How much a write needs to see of the version that it replaces.
@@ -47,13 +48,15 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
     {
-        let value_detail = if value_detail == ValueDetail::Blind && self.hub().needs_old_version() {
+        let ticket = self.snapshots().ticket();
+        let needs_old_version =
+            || self.hub().needs_old_version() || self.hub().captures().cover(std::slice::from_ref(&key));
+        let value_detail = if value_detail == ValueDetail::Blind && needs_old_version() {
             ValueDetail::Outline
         } else {
             value_detail
         };
         let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
-        let ticket = self.snapshots().ticket();
         let saving = ticket.needs(&key).then(|| ticket.clone());
         let mut update = Box::new(Announced {
             decide,
@@ -62,6 +65,7 @@ impl Coordinator {
             unchanged: Some(key.clone()),
             announcement: Announcement::new(self.hub().clone()),
             out: None,
+            recorded: Recorded::default(),
             responder,
             _held: (self.reservation(), ticket),
             shares: Shares::new(),
@@ -90,6 +94,8 @@ struct Announced<F, T> {
     unchanged: Option<Key>,
     announcement: Announcement,
     out: Option<T>,
+    /// Of the last run.
+    recorded: Recorded,
     responder: Responder<(Written, T)>,
     _held: (Option<Reservation>, Ticket),
     shares: Shares,
@@ -102,12 +108,15 @@ where
 {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
         self.announcement.begin_run();
+        self.recorded = Recorded::default();
         let (change, out) = (self.decide)(current, now, &mut self.announcement);
         if let Change::Write(content) = &change {
             self.responder.may_take_effect();
             self.announcement.changed.extend(self.unchanged.take());
             self.announcement.resizes_last(current, content);
             self.announcement.tell_watchers();
+            let changes = self.announcement.changed.iter().map(|key| (key, current, content));
+            self.recorded = self.announcement.hub().captures().record(changes);
         }
         self.out = Some(out);
         change
@@ -122,7 +131,8 @@ where
     }
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
-        let Self { announcement, out, responder, .. } = *self;
+        let Self { announcement, out, responder, recorded, .. } = *self;
+        recorded.end(&outcome);
         let answer = outcome.and_then(|written| Ok((written, out.ok_or(OpError::Uncertain)?)));
         announcement.end(answer.is_ok());
         responder.respond(answer);

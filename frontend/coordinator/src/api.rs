@@ -160,6 +160,12 @@ impl Coordinator {
         Self { engine: Arc::new(engine), ..self.clone() }
     }
 
+    /// A handle that reaches single keys in any shard, even if this one is that of a shard.
+    pub fn for_frontend(&self) -> Self {
+        let Some(shards) = self.shards().cloned() else { return self.clone() };
+        self.for_shard(Arc::new(Router { shards, hub: self.hub.clone(), idle: self.engine.stored.clone() }))
+    }
+
     /// `None` unless the cluster has several shards.
     pub fn shards(&self) -> Option<&Arc<Shards>> {
         self.shared.shards.as_ref()
@@ -381,6 +387,18 @@ impl Coordinator {
             return Ok(KeyPage::default());
         }
         self.engine.keys(from, limit, filter).await
+    }
+
+    /// Afterwards each change of a key is shown by listings and reads, or else recorded by the captures that
+    /// existed at the call.
+    pub async fn fence(&self) -> Result<(), OpError> {
+        self.snapshots().drain().await;
+        self.engine.stored.listings.fence().await
+    }
+
+    /// Whether both handles lead to the same tenure of the same shard.
+    pub fn is_same_tenure(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.engine.stored.operations, &other.engine.stored.operations)
     }
 
     pub async fn count(&self, accuracy: Accuracy) -> Result<KeyCounts, OpError> {

@@ -97,6 +97,8 @@ pub trait Listings: Send + Sync {
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
+    /// Makes sure that no put which has ended, of any frontend, can still land on a replica that is in reach.
+    fn fence(&self) -> BoxFuture<'static, Result<(), OpError>>;
     fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
 }
 

@@ -118,8 +118,7 @@ impl MemoryEngine {
         self.state.lock().loses_answer = true;
     }
 
-    #[cfg(test)]
-    pub(crate) fn limit_writes(&self, count: Option<usize>) {
+    pub fn limit_writes(&self, count: Option<usize>) {
         self.state.lock().writes_left = count;
     }
 
@@ -284,6 +283,10 @@ impl Listings for MemoryEngine {
         Box::pin(async move { Ok(page) })
     }
 
+    fn fence(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn count(&self, _: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let now = self.now();
         let state = self.state.lock();
@@ -385,6 +388,7 @@ impl Admin for MemoryEngine {
             frontends: Vec::new(),
             pressure: Vec::new(),
             damaged: DamagedKeys::default(),
+            indexes: Vec::new(),
             archive: None,
             start_obstacles: Vec::new(),
             stalls: Vec::new(),

@@ -7,6 +7,8 @@ use tercet_common::WorkerId;
 use tercet_common::key::SLOTS;
 pub use tercet_membership::Health;
 
+use crate::hub::captures::IndexStatus;
+
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: String,
@@ -37,6 +39,8 @@ pub struct ClusterStatus {
     pub loads: Vec<ShardLoad>,
     #[serde(default)]
     pub damaged: DamagedKeys,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<IndexStatus>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<tercet_archive::shipper::Status>,
     /// Why a frontend that starts or takes over answers LOADING, one sentence each.

@@ -248,6 +248,11 @@ impl Transaction {
         let inclusion = self
             .ticket
             .save(written.iter().map(|change| (&change.key, self.get(&change.key).map(Arc::as_ref))));
+        let recorded = self.hub().captures().record(
+            written
+                .iter()
+                .map(|KeyChange { key, content, .. }| (key, self.get(key).map(Arc::as_ref), content)),
+        );
         let Self { locks, announcement, reservation, ticket, shares, renaming, waiting, .. } = self;
         if let Some(renaming) = &renaming {
             written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
@@ -266,6 +271,7 @@ impl Transaction {
             if let Some(renaming) = renaming {
                 renaming.end(&outcome);
             }
+            recorded.end(&outcome);
             announcement.end(outcome.is_ok());
             drop((reservation, ticket, shares));
             then(&outcome);
@@ -328,6 +334,8 @@ impl Future for Commit {
 pub enum Intent {
     /// It neither changes them nor asks for more. They may not be locked at all.
     Read,
+    /// As `Read`, for a caller that corrects what it reads by an [undo log](crate::hub::captures::UndoLog).
+    Peek,
     Write,
     /// For the commands of a pipeline. The keys after the first `required` are
     /// [optional](tercet_core::transactions::Lock::optional).
@@ -339,7 +347,7 @@ pub enum Intent {
 
 impl Intent {
     pub(crate) fn only_reads(self) -> bool {
-        matches!(self, Self::Read | Self::Squash { only_reads: true, .. })
+        matches!(self, Self::Read | Self::Peek | Self::Squash { only_reads: true, .. })
     }
 
     pub(crate) fn split_optional(self, keys: &mut Vec<Key>) -> Option<Vec<Key>> {
@@ -372,6 +380,15 @@ impl Coordinator {
             Need::Whole
         } else {
             need
+        };
+        // A capture needs what a write replaces. Its order is serial only if readers take locks, too.
+        let (need, intent) = match intent {
+            Intent::Peek => (need, Intent::Read),
+            _ if !self.hub().captures().cover(&names) => (need, intent),
+            Intent::Read | Intent::Write => (need.max(Need::Outline), Intent::Write),
+            Intent::Squash { required, .. } => {
+                (need.max(Need::Outline), Intent::Squash { required, only_reads: false })
+            }
         };
         let (engine, databases) = (self.engine.clone(), databases_of(&names));
         let waiting = engine.progress.begin(&databases);

@@ -237,6 +237,10 @@ impl Core {
             let rows = base.answers.iter().filter_map(|(_, held)| held.row.as_ref());
             rows.for_each(|row| p.context.join(&row.clock));
         }
+        // An owner takes a new term after an uncertain put, so in this term a replica is merely behind.
+        if !chosen && highest.ballot.promise() != base.promise {
+            self.out.in_doubt_bases.extend(self.queues.get(id).map(|queue| queue.key.clone()));
+        }
         self.check_clocks(base.promise.epoch, &base.answers);
         // The next transaction need not read it again. Get-for-write has made the holders promise.
         if let Some(queue) = self.queues.get(id).filter(|queue| chosen && self.pins.contains_key(&queue.key))

@@ -227,6 +227,8 @@ pub struct Outbox {
     pub packings: Vec<Packing>,
     pub lacking: Vec<Lacking>,
     pub side_effects: SideEffects,
+    /// Keys whose base may be an in-doubt write. The shell must note them before it sends anything.
+    pub in_doubt_bases: Vec<Key>,
     /// Operations that transactions have started. Each ends in a completion.
     pub internal_operations: usize,
     /// Pinned keys at which operations have been parked, for [`transactions::Event::Parked`].

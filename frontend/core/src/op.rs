@@ -68,6 +68,8 @@ pub enum Busy {
     Checkpoint,
     #[error("eviction has not freed enough memory in time")]
     Eviction,
+    #[error("a search index has not caught up with the writes in time")]
+    Indexing,
     #[error("the workers have too much to do")]
     Workers,
 }
@@ -87,6 +89,8 @@ pub enum Loading {
     Users,
     #[error("the functions cannot be read from the workers yet")]
     Functions,
+    #[error("the search index is being built; FT.INFO shows the progress")]
+    Index,
 }
 
 impl OpError {

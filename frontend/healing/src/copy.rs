@@ -25,6 +25,8 @@
 //! one that began last continues. Once either has finished, the joining replica tells any new copy that
 //! nothing is left to do.
 
+use std::collections::BTreeSet;
+
 use tercet_common::damage::Tally;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
@@ -135,6 +137,8 @@ struct Plan {
     evict: Vec<(KeyHash, Ballot)>,
     /// Rows to fetch, each with the index of its source.
     wanted: Vec<(usize, KeyHash, Ballot)>,
+    /// Those of them from before the joint epoch that not every source has.
+    in_doubt: BTreeSet<KeyHash>,
     kept: u64,
 }
 
@@ -282,7 +286,7 @@ impl<P: Peers> Run<'_, P> {
             self.install(Vec::new(), evict.to_vec(), None).await?;
             self.done.evicted += evict.len() as u64;
         }
-        let Some(rest) = self.send(plan.wanted).await? else { return Ok(Step::Flushed) };
+        let Some(rest) = self.send(&plan).await? else { return Ok(Step::Flushed) };
         if !rest.is_empty() || stretch.next.is_some() {
             self.install(rest, Vec::new(), stretch.next).await?;
         }
@@ -330,6 +334,11 @@ impl<P: Peers> Run<'_, P> {
                 plan.kept += 1;
                 continue;
             }
+            if merged.epoch < self.scope.epoch
+                && across.iter().any(|entry| entry.as_ref().is_none_or(|entry| entry.ballot != merged))
+            {
+                plan.in_doubt.insert(hash);
+            }
             plan.wanted.extend(highest.map(|(source, ballot)| (source, hash, ballot)));
         }
         Ok(plan)
@@ -337,10 +346,10 @@ impl<P: Peers> Run<'_, P> {
 
     /// Sends the rows, except those of the last message, which it returns. Returns `None` if a
     /// flush has removed a row.
-    async fn send(&mut self, wanted: Vec<(usize, KeyHash, Ballot)>) -> Result<Option<Vec<Row>>, HealError> {
+    async fn send(&mut self, plan: &Plan) -> Result<Option<Vec<Row>>, HealError> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for source in 0..self.sources.len() {
-            let of_it = wanted.iter().filter(|(of, ..)| *of == source);
+            let of_it = plan.wanted.iter().filter(|(of, ..)| *of == source);
             let (hashes, ballots): (Vec<_>, Vec<_>) = of_it.map(|(_, hash, ballot)| (*hash, *ballot)).unzip();
             let mut at = 0;
             while at < hashes.len() {
@@ -352,6 +361,9 @@ impl<P: Peers> Run<'_, P> {
                     // than its digest.
                     if row.ballot < ballots[at] {
                         return Err(HealError::Malformed { worker });
+                    }
+                    if plan.in_doubt.contains(&hashes[at]) {
+                        self.peers.copies_in_doubt(&row.key);
                     }
                     at += 1;
                     // Bodies count too. They are sent first, and not kept for long without their rows.

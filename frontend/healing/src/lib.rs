@@ -71,6 +71,8 @@ pub trait Peers: Sync {
     ) -> impl Future<Output = Result<(), Unanswered>> + Send;
     /// Has the owner put the key's highest version again under a fresh ballot, tombstones too.
     fn rewrite(&self, key: Key) -> impl Future<Output = Result<(), OpError>> + Send;
+    /// Reports that a copy may be about to give an in-doubt write of this key its quorum.
+    fn copies_in_doubt(&self, key: &Key);
     /// The owner's writes in flight; `None` if this frontend does not own the partition.
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView>;
     /// Reports that the replicas were found equal while this frontend owned the partition under

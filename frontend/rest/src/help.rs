@@ -208,10 +208,11 @@ pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
     Ok(Json(shown_to(&caller, ClusterStatus { frontends, pressure, ..status })).into_response())
 }
 
-/// Leaves out the names of keys, unless the caller may list them.
+/// Leaves out the names of keys and indexes, unless the caller may list keys.
 pub(super) fn shown_to(caller: &Caller, mut status: ClusterStatus) -> ClusterStatus {
     if caller.identity.is_provisional || !caller.may("scan", None) {
         status.damaged.names.clear();
+        status.indexes.clear();
     }
     status
 }
@@ -250,6 +251,7 @@ mod tests {
             pressure: Vec::new(),
             frontends: Vec::new(),
             damaged: DamagedKeys::default(),
+            indexes: Vec::new(),
             archive: None,
             start_obstacles: Vec::new(),
             stalls: Vec::new(),

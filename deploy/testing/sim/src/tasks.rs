@@ -134,6 +134,8 @@ impl Peers for SharedTaskState {
         done.await.unwrap_or(Err(OpError::Uncertain))
     }
 
+    fn copies_in_doubt(&self, _: &Key) {}
+
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView> {
         self.task_state().views.get(partition.index()).cloned().flatten()
     }

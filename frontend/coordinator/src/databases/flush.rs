@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 use tercet_common::{Database, Databases, Key, PartitionId};
 use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
+use tercet_core::transactions::names;
 
 use super::copies::with_values;
 use super::renaming::Renaming;
@@ -38,6 +39,13 @@ impl Renaming {
         self.layout.numbering.shown(stored).get() >= self.coordinator.databases()
             && !self.layout.retired.contains(&stored)
             && self.coordinator.engine.numbering.resharding().is_none()
+    }
+
+    /// The key with the definitions of the search indexes, if it may exist and goes with these stored databases.
+    fn indexes_of(&self, range: Databases) -> Option<Key> {
+        let is_flushed =
+            range.has(self.layout.numbering.stored(Database::ZERO)) && self.coordinator.shards().is_none();
+        is_flushed.then(names::indexes).filter(|key| !self.coordinator.engine.remembers_absence(key))
     }
 
     /// The keys of stored databases that are not retired. `None` if a limit is exceeded.
@@ -134,7 +142,7 @@ impl Transaction {
         self.lock_layout().await?;
         let renaming = self.renaming()?;
         renaming.has_flushed = true;
-        let mut keys = Vec::new();
+        let mut keys = Vec::from_iter(renaming.indexes_of(renaming.layout.numbering.stored_range(databases)));
         for range in listed_apart(renaming.layout.numbering.stored_range(databases)) {
             let renaming = self.renaming()?;
             match renaming.plan(range).await? {
@@ -185,6 +193,7 @@ impl Coordinator {
         let this = self.excluding(vec![databases]).await?;
         let ticket = self.snapshots().ticket();
         ticket.abort("a database was flushed");
+        this.close_captures();
         let stored = this.numbering().stored_range(databases);
         let outcome = Box::pin(this.flush_stored(stored)).await;
         if matches!(outcome, Ok(()) | Err(OpError::Uncertain)) {
@@ -195,6 +204,11 @@ impl Coordinator {
 
     async fn flush_stored(&self, stored: Databases) -> Result<(), OpError> {
         let (mut renaming, mut keys, mut spare_for_zero) = (Renaming::new(self.clone()), Vec::new(), None);
+        if let Some(indexes) = renaming.indexes_of(stored)
+            && self.outline(indexes.clone()).await != Ok(None)
+        {
+            keys.push(indexes);
+        }
         for range in listed_apart(stored) {
             let pairs = match renaming.plan(range).await? {
                 Plan::Delete(listed) => {

@@ -49,6 +49,9 @@ impl Renaming {
             .retain(|(key, _)| !self.layout.retired.contains(&self.layout.numbering.stored(key.database())));
         let layout = self.layout.changes_from(&self.coordinator.engine.numbering);
         changes.extend(layout.into_iter().map(|(key, content)| (key, Change::Write(content))));
+        if self.has_flushed || !self.names.is_identity() {
+            self.coordinator.close_captures();
+        }
         if self.has_flushed {
             self.coordinator.snapshots().ticket().abort("a database was flushed");
         } else if !self.names.is_identity() {
@@ -188,8 +191,16 @@ impl Coordinator {
         transaction.commit(Vec::new()).await.map(|()| layout).map_err(CommitError::refusal)
     }
 
-    /// Tells scans, client-side caches, blocked clients and eviction that any key may have changed.
+    /// For the handle of a flush or a swap. Only database 0 has captures.
+    pub(super) fn close_captures(&self) {
+        if self.exclusive().is_none_or(|exclusive| exclusive.covers(Database::ZERO.into())) {
+            self.hub().captures().close(self.partitions());
+        }
+    }
+
+    /// Tells scans, indexes, client-side caches, blocked clients and eviction that any key may have changed.
     pub(super) fn databases_changed(&self) {
+        self.close_captures();
         self.ahead().forget(Instant::now());
         self.hub().tracking().invalidate_all();
         self.waiters().recheck_all();

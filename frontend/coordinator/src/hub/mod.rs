@@ -11,6 +11,7 @@
 //! to the receiver's bounded [`Inbox`]. See `docs/messaging.md` for the guarantees.
 
 mod announcement;
+pub mod captures;
 pub mod channels;
 pub mod ending;
 pub mod inbox;
@@ -32,6 +33,7 @@ use tercet_common::{Key, UnixMillis};
 use tercet_config::EvictionOrder;
 
 pub use self::announcement::{Announcement, Unblocked};
+use self::captures::Captures;
 use self::channels::Channels;
 use self::ending::EndingHashes;
 use self::inbox::{Inbox, InboxLimits};
@@ -52,6 +54,7 @@ pub struct Hub {
 
 #[derive(Default)]
 struct Shared {
+    captures: Captures,
     channels: Channels,
     outboxes: Outboxes,
     tracking: Tracking,
@@ -80,6 +83,10 @@ pub struct Caller {
 impl Hub {
     pub fn for_caller(self, caller: Caller) -> Self {
         Self { caller, ..self }
+    }
+
+    pub fn captures(&self) -> &Captures {
+        &self.shared.captures
     }
 
     pub fn channels(&self) -> &Channels {

@@ -96,6 +96,7 @@ fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.damaged.count += more.damaged.count;
     all.damaged.names.extend(more.damaged.names);
     all.archive = all.archive.into_iter().chain(more.archive).reduce(tercet_archive::shipper::Status::worst);
+    all.indexes.extend(more.indexes);
     all.stalls.extend(more.stalls);
     all.start_obstacles.extend(more.start_obstacles);
     all.start_obstacles.sort();

@@ -146,6 +146,10 @@ impl Listings for Router {
         self.page(from, move |engine| engine.keys(from, limit, filter), |page| &mut page.next)
     }
 
+    fn fence(&self) -> Answer<()> {
+        refused()
+    }
+
     fn count(&self, accuracy: Accuracy) -> Answer<KeyCounts> {
         if accuracy == Accuracy::Recent {
             // It must not wait for a shard that is on its way.

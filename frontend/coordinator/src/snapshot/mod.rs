@@ -95,6 +95,12 @@ impl Snapshots {
         self.0.read().clone()
     }
 
+    /// Waits for the writes and transactions that are under way.
+    pub(crate) async fn drain(&self) {
+        let older_writes = self.0.write().renew(|_| {});
+        older_writes.ended().await;
+    }
+
     async fn begin(
         &self,
         scope: Scope,
@@ -119,8 +125,7 @@ impl Snapshots {
             older_writes.ended().await;
             snapshot.ledger.lock().cut(numbering());
             let moment = UnixMillis::now();
-            let older_writes = self.0.write().renew(|_| {});
-            older_writes.ended().await;
+            self.drain().await;
             moment
         };
         match timeout(BEGIN_TIMEOUT, cut).await {

@@ -239,4 +239,5 @@ fn an_uncertain_write_is_reported_when_it_surfaces() {
     world.pass(Duration::from_secs(1), |_| false);
     assert!(get.take().unwrap().unwrap().is_some());
     assert_eq!(world.cores[0].out.side_effects.doubtful, [key("k")]);
+    assert!(world.cores[0].out.in_doubt_bases.contains(&key("k")));
 }

@@ -118,6 +118,13 @@ pub fn functions() -> Key {
     key(Database::SCRIPTS, FUNCTIONS.to_owned())
 }
 
+/// The definitions of all search indexes. They lie beside the only shard's log, so that reading them proves
+/// that its frontend is active. Earlier releases ignore them in this database, also in an archive.
+pub fn indexes() -> Key {
+    static INDEXES: LazyLock<Key> = LazyLock::new(|| key(Database::TRANSACTIONS, format!("{TAG}indexes")));
+    INDEXES.clone()
+}
+
 /// The receipts of a relayed connection or of an HTTP request. They lie beside the log, which their
 /// transactions need anyway.
 pub fn receipts(id: u128) -> Key {

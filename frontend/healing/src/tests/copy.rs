@@ -70,6 +70,14 @@ fn an_empty_joining_replica_gets_all_and_shows_it_at_the_end() {
 }
 
 #[test]
+fn an_old_version_that_one_source_lacks_is_reported_as_in_doubt() {
+    let rows = [(0, 1, old(1)), (1, 1, old(1)), (0, 2, old(2)), (1, 2, old(3)), (0, 3, joint(1))];
+    let world = world(&rows.map(|(worker, n, ballot)| (worker, row(n, ballot, value("v")))));
+    copied(&world).unwrap();
+    assert_eq!(world.0.lock().in_doubt, [key(2)]);
+}
+
+#[test]
 pub(super) fn absence_at_one_source_hides_nothing_of_the_other() {
     let world = world(&[
         (0, row(1, old(1), value("a"))),

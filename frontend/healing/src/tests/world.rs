@@ -30,6 +30,7 @@ pub(super) struct State {
     pub(super) in_flight: Option<Ballot>,
     /// The partitions found equal, and under which promise.
     pub(super) passed: Vec<(PartitionId, Promise)>,
+    pub(super) in_doubt: Vec<Key>,
     pub(super) reading: Vec<KeyHash>,
     pub(super) owned: bool,
     /// Entries of a digest, and a quarter of the rows of a summary; rows of an answer.
@@ -321,6 +322,7 @@ impl World {
             seq: 0,
             in_flight: None,
             passed: Vec::new(),
+            in_doubt: Vec::new(),
             reading: Vec::new(),
             owned: true,
             page: 3,
@@ -478,6 +480,10 @@ impl Peers for World {
 
     async fn rewrite(&self, key: Key) -> Result<(), OpError> {
         self.0.lock().rewrite(key)
+    }
+
+    fn copies_in_doubt(&self, key: &Key) {
+        self.0.lock().in_doubt.push(key.clone());
     }
 
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView> {

@@ -68,8 +68,9 @@ impl Values for SimEngine {
         Box::pin(async move { Ok(Some(bytes)) })
     }
 
-    fn remembers_absence(&self, _: &Key) -> bool {
-        false
+    /// Simulated clients create no search index.
+    fn remembers_absence(&self, key: &Key) -> bool {
+        *key == tercet_core::transactions::names::indexes()
     }
 
     fn reclaim_pages(&self, _: Key) {}
@@ -83,6 +84,10 @@ impl Listings for SimEngine {
     }
 
     fn keys(&self, _: RowId, _: usize, _: KeyFilter) -> Asked<KeyPage> {
+        unreachable!("simulated clients do not list keys")
+    }
+
+    fn fence(&self) -> Asked<()> {
         unreachable!("simulated clients do not list keys")
     }
 

@@ -72,6 +72,10 @@ impl Peers for Paced {
         self.run(self.cluster.rewrite(key)).await
     }
 
+    fn copies_in_doubt(&self, key: &Key) {
+        self.cluster.copies_in_doubt(key);
+    }
+
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView> {
         self.cluster.owner_view(partition)
     }

@@ -97,6 +97,10 @@ impl Peers for Cluster {
         Cluster::rewrite(self, key).await
     }
 
+    fn copies_in_doubt(&self, key: &Key) {
+        self.doubt(key.clone());
+    }
+
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView> {
         self.with_partition(partition, |core| {
             Some(OwnerView {
