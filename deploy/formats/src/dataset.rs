@@ -27,12 +27,14 @@ pub struct Dataset {
     /// The keys that commands name, in any database. `None` if a command may need any key.
     replayed: Option<HashSet<Bytes>>,
     unfinished: Option<String>,
+    has_indexes: bool,
 }
 
 enum Item<'a> {
     Entry(Entry),
     /// With its position.
     Command(u64, &'a [Bytes]),
+    SearchIndexes,
 }
 
 impl Dataset {
@@ -44,6 +46,7 @@ impl Dataset {
         progress: &dyn Fn(u64),
     ) -> anyhow::Result<Self> {
         let (mut replayed, mut unfinished, count) = (Some(HashSet::new()), None, parts.len());
+        let mut has_indexes = false;
         for (nth, part) in parts.iter_mut().enumerate() {
             let label = part.label();
             let mut check = || {
@@ -53,6 +56,10 @@ impl Dataset {
                 let cut = read_part(&mut input, value_bytes_max, |item| match item {
                     Item::Entry(_) if nth > 0 => bail!("at byte 0: only the base file may hold a snapshot"),
                     Item::Entry(_) => Ok(()),
+                    Item::SearchIndexes => {
+                        has_indexes = true;
+                        Ok(())
+                    }
                     Item::Command(position, words) => survey(&mut replayed, words, value_bytes_max)
                         .with_context(|| format!("the command at byte {position}")),
                 })?;
@@ -66,12 +73,17 @@ impl Dataset {
             };
             unfinished = check().with_context(|| format!("reading {label}"))?;
         }
-        Ok(Self { parts, value_bytes_max, replayed, unfinished })
+        Ok(Self { parts, value_bytes_max, replayed, unfinished, has_indexes })
     }
 
     /// Where the last file is cut off, if it is an AOF that a crash has left so. All before is read.
     pub fn unfinished(&self) -> Option<&str> {
         self.unfinished.as_deref()
+    }
+
+    /// Whether it defines search indexes, which are not among its entries.
+    pub fn has_indexes(&self) -> bool {
+        self.has_indexes
     }
 
     pub fn stored_len(parts: &[Part]) -> u64 {
@@ -91,6 +103,7 @@ impl Dataset {
             replay.begin_file();
             read_part(&mut part.input(progress)?, self.value_bytes_max, |item| match item {
                 Item::Command(_, words) => replay.run(words),
+                Item::SearchIndexes => Ok(()),
                 Item::Entry(entry) => {
                     let is_held = match &entry {
                         Entry::Record(record) => is_replayed(&record.key),
@@ -151,6 +164,9 @@ fn read_part(
             while let Some(entry) = reader.entry()? {
                 take(Item::Entry(entry))?;
             }
+            if reader.has_indexes {
+                take(Item::SearchIndexes)?;
+            }
             // `redis-cli --rdb -` passes on the mark with which the server ends the transfer.
             let rest = input.peek(MARK_BYTES + 1)?;
             if rest.len() == MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit) {
@@ -160,5 +176,8 @@ fn read_part(
         [] | [b'*', ..] | [b'#', b'T', b'S', ..] => {}
         _ => bail!("at byte 0: {} is not the start of an RDB file, an AOF or JSON lines", shown(start)),
     }
-    aof::read(input, |position, words| take(Item::Command(position, words)))
+    aof::read(input, |position, words| match &words[0].to_ascii_lowercase()[..] {
+        b"ft.create" | b"ft._createifnx" | b"_ft.create" | b"_ft._createifnx" => take(Item::SearchIndexes),
+        _ => take(Item::Command(position, words)),
+    })
 }

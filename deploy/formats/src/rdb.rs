@@ -18,6 +18,8 @@ pub struct Reader<'a, R> {
     checksum: Digest<'static, u64, Table<16>>,
     database: u64,
     value_bytes_max: usize,
+    /// Whether definitions of search indexes were skipped.
+    pub(crate) has_indexes: bool,
 }
 
 impl<'a, R: Read> Reader<'a, R> {
@@ -29,7 +31,14 @@ impl<'a, R: Read> Reader<'a, R> {
             header.with_context(|| format!("it is cut off at byte {}, in its header", start.len()))?;
         let version = file::version(header);
         let version = version.with_context(|| format!("at byte 0: {} is no RDB header", shown(header)))?;
-        let mut reader = Self { input, version, checksum: CHECKSUM.digest(), database: 0, value_bytes_max };
+        let mut reader = Self {
+            input,
+            version,
+            checksum: CHECKSUM.digest(),
+            database: 0,
+            value_bytes_max,
+            has_indexes: false,
+        };
         reader.consume(HEADER_BYTES);
         Ok(reader)
     }
@@ -46,6 +55,7 @@ impl<'a, R: Read> Reader<'a, R> {
             let database = self.database;
             match self.item()? {
                 Item::Hint | Item::StreamDatabase(_) => {}
+                Item::SearchIndexes => self.has_indexes = true,
                 Item::Select(database) => self.database = database,
                 Item::Expiry(at) => expires_at = Some(at),
                 Item::Key(key, value) => {

@@ -146,7 +146,7 @@ fn selected_database(head: &[u8]) -> Option<u64> {
     loop {
         match file::read_item(rest, version, HEAD_BYTES).ok()? {
             (Item::StreamDatabase(database), _) => return Some(database),
-            (Item::Hint, len) => rest = &rest[len..],
+            (Item::Hint | Item::SearchIndexes, len) => rest = &rest[len..],
             _ => return None,
         }
     }

@@ -307,3 +307,20 @@ fn a_stream_whose_state_contradicts_itself_is_refused() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn search_indexes_are_noticed() {
+    // Auxiliary data of the module type `ft_index0`, with these fields.
+    let with_aux = |fields: &[u8]| {
+        [file::header(3).as_bytes(), b"\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x18", fields, &[0, file::END]]
+            .concat()
+    };
+    for (file, has_indexes) in [
+        (with_aux(b"\x02\x01\x02\x01\x05\x01i"), true),
+        (with_aux(b"\x02\x01\x02\x00"), false),
+        (aof("FT.CREATE i SCHEMA t TAG;SET k v"), true),
+        (aof("SET k v"), false),
+    ] {
+        assert_eq!(check(&[&file]).unwrap().has_indexes(), has_indexes, "{}", file.escape_ascii());
+    }
+}

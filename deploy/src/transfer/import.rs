@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::ensure;
+use redis::cmd;
 use tercet_common::UnixMillis;
 use tercet_formats::{Dataset, Entry, Part};
 use tercet_tls::{Files, Identity, Tls};
@@ -16,6 +17,8 @@ use super::loader::{Loaded, Loader};
 use super::verify::{Compared, verify};
 use super::{VALUE_BYTES_MAX, bytes_bar};
 use crate::client::{Client, ClusterAt, Server};
+
+const NO_INDEXES: &str = "the source has search indexes, which are not copied; create them with FT.CREATE";
 
 /// Copy keys and functions from a running Redis or Valkey, or from its files
 ///
@@ -96,6 +99,12 @@ impl ImportArgs {
             is_apart && client.info("server")?.get("run_id") != cluster.info("server")?.get("run_id"),
             "the source is also the target: name the cluster with --resp"
         );
+        // A source without search, or a user who may not ask, is no reason to fail.
+        let indexes =
+            client.attempt(|source| source.call::<Vec<String>>(&cmd("FT._LIST"))).unwrap_or_default();
+        if !indexes.is_empty() {
+            eprintln!("{NO_INDEXES}: {}", indexes.join(", ").escape_debug());
+        }
         let source =
             if self.one_node { Source::node(client, database) } else { Source::whole(client, database)? };
         Ok(Origin::Live(Box::new(source)))
@@ -126,6 +135,9 @@ impl Origin {
         let bar = bytes_bar(len);
         let dataset = Dataset::check(parts, VALUE_BYTES_MAX, &|bytes| bar.inc(bytes))?;
         let unfinished = dataset.unfinished().map(str::to_owned);
+        if dataset.has_indexes() {
+            bar.suspend(|| eprintln!("{NO_INDEXES}"));
+        }
         bar.reset();
         dataset.read(UnixMillis::now(), &|bytes| bar.inc(bytes), take)?;
         Ok(unfinished)

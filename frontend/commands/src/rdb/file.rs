@@ -52,6 +52,8 @@ pub enum Item {
     MediaType(Bytes),
     /// The database that is selected where replication goes on after this file.
     StreamDatabase(u64),
+    /// Definitions of search indexes, in the format of a module.
+    SearchIndexes,
     /// Statistics and the like, which say nothing about the data.
     Hint,
     End,
@@ -68,6 +70,9 @@ pub enum FileError {
     #[error(transparent)]
     Value(#[from] RestoreError),
 }
+
+/// The types under which the search modules of Redis and Valkey save their indexes.
+const SEARCH_TYPES: [&str; 2] = ["ft_index0", "Vk-Search"];
 
 pub fn header(version: u16) -> String {
     format!("REDIS{version:04}")
@@ -108,8 +113,10 @@ fn item(input: &mut Reader<'_>, version: u16) -> Result<Item, FileError> {
         FREQUENCY => input.bytes.byte().map(|_| Item::Hint)?,
         AUX => auxiliary(&input.blob()?, input.string()?),
         MODULE_AUX => {
-            let _module = input.number()?;
-            foreign::skip_module_fields(input).map(|()| Item::Hint)?
+            let is_search = SEARCH_TYPES.contains(&&*foreign::module_type_name(input.number()?));
+            // Without an index there is at most a count.
+            let has_names = foreign::skip_module_fields(input)?;
+            if is_search && has_names { Item::SearchIndexes } else { Item::Hint }
         }
         VALKEY_SLOT_IMPORT if version >= VERSION_VALKEY => {
             let (_job, ranges) = (input.blob()?, input.number()?);

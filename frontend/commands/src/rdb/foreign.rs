@@ -22,15 +22,16 @@ pub(super) fn module_type_name(id: u64) -> String {
     (0..NAME_CHARACTERS).rev().map(character).map(char::from).collect()
 }
 
-/// Tagged fields: integers (1, 2), floats (3, 4), strings (5), the end (0).
-pub(super) fn skip_module_fields(input: &mut Reader<'_>) -> Result<(), RestoreError> {
+/// Tagged fields: integers (1, 2), floats (3, 4), strings (5), the end (0). Returns whether there was a string.
+pub(super) fn skip_module_fields(input: &mut Reader<'_>) -> Result<bool, RestoreError> {
+    let mut has_string = false;
     loop {
         match input.number()? {
-            0 => return Ok(()),
+            0 => return Ok(has_string),
             1 | 2 => _ = input.number()?,
             3 => _ = input.bytes.take(size_of::<f32>())?,
             4 => _ = input.bytes.take(size_of::<f64>())?,
-            5 => _ = input.blob()?,
+            5 => has_string = input.blob().map(|_| true)?,
             _ => return Err(RestoreError::Format),
         }
     }
