@@ -155,6 +155,11 @@ pub fn hash_slot(name: &[u8]) -> u16 {
     CRC16.checksum(hash_tag(name)) % SLOTS
 }
 
+/// The slot of all keys with this prefix, if it has a whole hash tag.
+pub fn slot_of_prefix(prefix: &[u8]) -> Option<u16> {
+    (hash_tag(prefix).len() < prefix.len()).then(|| hash_slot(prefix))
+}
+
 impl Key {
     pub fn new(database: Database, bytes: impl Into<Bytes>) -> Result<Self, KeyTooLong> {
         let bytes = bytes.into();

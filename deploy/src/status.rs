@@ -99,6 +99,7 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("standbys", standbys(status)),
     ];
     let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
+    let indexes = status.indexes.iter().map(|index| ("search", index.to_string()));
     let damage = (status.damaged.count > 0)
         .then(|| status.damaged.to_string())
         .into_iter()
@@ -107,7 +108,8 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         .map(|text| ("damage", text));
     let obstacles = status.start_obstacles.iter().map(|obstacle| ("start", obstacle.clone()));
     let obstacles = obstacles.chain(status.stalls.iter().map(|stall| ("stalled", stall.clone())));
-    for (name, value) in head.into_iter().chain(shards(status)).chain(archive).chain(damage).chain(obstacles)
+    for (name, value) in
+        head.into_iter().chain(shards(status)).chain(archive).chain(indexes).chain(damage).chain(obstacles)
     {
         let _ = writeln!(out, "{name:<9} {value}");
     }

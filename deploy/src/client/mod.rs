@@ -162,6 +162,11 @@ impl Client {
         self.list(cmd("ACL").arg("LIST"))
     }
 
+    /// The definitions of Tercet's search indexes. Empty if there are none.
+    pub(crate) fn indexes(&mut self) -> anyhow::Result<Vec<u8>> {
+        self.list(cmd("SNAPSHOT").arg("INDEXES"))
+    }
+
     /// Empty if the server is too old to know the command.
     fn list<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<Vec<T>> {
         self.call(command).or_else(|error| match error.downcast_ref::<Refusal>() {

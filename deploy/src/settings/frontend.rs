@@ -120,6 +120,7 @@ impl Role for FrontendRole {
             "0",
             "Answer cached reads without asking a worker, under a lease this long, such as 100ms; relies on clocks. 0: never",
         ),
+        Setting::new("search-memory-bytes", "SIZE", "1GiB", "Memory for search indexes"),
         Setting::new("hedge-after", "DURATION", "50ms", "Delay before a read also asks the third replica"),
         Setting::new(
             "replica-timeout",
@@ -227,6 +228,7 @@ pub(crate) fn read(
     r.apply("collection-bytes-max", &mut c.collection_bytes_max, crate::units::bytes);
     r.apply("collection-memory-bytes", &mut c.collection_memory_bytes, crate::units::bytes);
     r.apply("read-lease", &mut c.read_lease, crate::units::duration);
+    r.apply("search-memory-bytes", &mut c.search_memory_bytes, crate::units::bytes);
     r.apply("hedge-after", &mut c.hedge_after, timeout);
     r.apply("replica-timeout", &mut c.replica_timeout, timeout);
     if let Some(deadline) = r.get("request-timeout", timeout) {
@@ -443,6 +445,7 @@ mod tests {
             ("collection-bytes-max", "7kB"),
             ("collection-memory-bytes", "7kB"),
             ("read-lease", "100ms"),
+            ("search-memory-bytes", "7kB"),
             ("hedge-after", "7ms"),
             ("replica-timeout", "8ms"),
             ("request-timeout", "9ms"),

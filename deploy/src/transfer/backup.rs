@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::manifest::{DATA, MANIFEST, Manifest, PROGRESS, USERS, read_json, write_json};
+use super::manifest::{DATA, INDEXES, MANIFEST, Manifest, PROGRESS, USERS, read_json, write_json};
 use super::rdb_writer::{ResumePoint, Writer};
 use super::snapshot::{Snapshot, is_gone};
 use super::{keys_bar, write_whole};
@@ -100,6 +100,11 @@ impl<'a> Backup<'a> {
         let mut users = client.users()?.join(&b'\n');
         users.push(b'\n');
         write_whole(&dir.join(USERS), |mut file| Ok(file.write_all(&users)?))?;
+        let indexes = client.indexes()?;
+        // An earlier attempt may have found some.
+        if !indexes.is_empty() || dir.join(INDEXES).exists() {
+            write_whole(&dir.join(INDEXES), |mut file| Ok(file.write_all(&indexes)?))?;
+        }
         Ok(Self { dir, snapshot: Snapshot::begin(client)?, writer })
     }
 

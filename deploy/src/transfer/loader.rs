@@ -33,6 +33,7 @@ pub(super) struct Loaded {
     pub(super) expired: u64,
     pub(super) libraries: u64,
     pub(super) users: u64,
+    pub(super) indexes: u64,
     pub(super) refused: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) moment: Option<String>,
@@ -57,6 +58,7 @@ impl fmt::Display for Loaded {
         let others = [
             ("function libraries", self.libraries),
             ("users", self.users),
+            ("search indexes", self.indexes),
             ("already expired", self.expired),
             ("NOT LOADED", self.refused),
         ];
@@ -240,6 +242,16 @@ impl Loader {
                 Ok(()) => self.loaded.users += 1,
                 Err(error) => self.refuse(&label("user", name), error.downcast::<Refusal>()?),
             }
+        }
+        Ok(())
+    }
+
+    /// Takes the definitions of search indexes, as SNAPSHOT INDEXES returns them.
+    pub(super) fn indexes(&mut self, dump: &[u8]) -> anyhow::Result<()> {
+        self.flush()?;
+        match self.clients[0].call::<u64>(cmd("SNAPSHOT").arg("SETINDEXES").arg(dump)) {
+            Ok(count) => self.loaded.indexes += count,
+            Err(error) => self.refuse("the list of search indexes", error.downcast::<Refusal>()?),
         }
         Ok(())
     }

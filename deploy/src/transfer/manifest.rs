@@ -3,6 +3,7 @@
 //! ```text
 //! data.rdb        keys and function libraries; Redis can load it, too
 //! users.acl       the users, as ACL LIST shows them, with hashed passwords
+//! indexes.bin     the definitions of the search indexes, if there are any
 //! manifest.json   format, moment and checksums; written last, so it marks a complete backup
 //! progress.json   only while the backup is unfinished
 //! ```
@@ -23,6 +24,7 @@ use crate::text_file::read_text;
 
 pub(super) const DATA: &str = "data.rdb";
 pub(super) const USERS: &str = "users.acl";
+pub(super) const INDEXES: &str = "indexes.bin";
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const PROGRESS: &str = "progress.json";
 
@@ -47,9 +49,20 @@ impl Manifest {
     /// Marks the files in `dir` as a complete backup.
     pub(super) fn seal(dir: &Path, snapshot: Snapshot) -> anyhow::Result<Self> {
         let Snapshot { moment, last_moment, keys_read: keys, damaged, .. } = snapshot;
-        let manifest = Self { format: FORMAT, moment, last_moment, keys, damaged, sha256: checksums(dir)? };
+        let manifest = Self {
+            format: FORMAT,
+            moment,
+            last_moment,
+            keys,
+            damaged,
+            sha256: checksums(dir, dir.join(INDEXES).exists())?,
+        };
         write_json(&dir.join(MANIFEST), &manifest)?;
         Ok(manifest)
+    }
+
+    pub(super) fn has_indexes(&self) -> bool {
+        self.sha256.contains_key(INDEXES)
     }
 
     /// Reads the manifest and checks every file against it.
@@ -60,7 +73,7 @@ impl Manifest {
             &read_json::<BTreeMap<String, serde_json::Value>>(&path)?.remove("format").unwrap_or_default();
         ensure!(*format == FORMAT, "the backup has format {format}: use the version of tercet that wrote it");
         let manifest: Self = read_json(&path)?;
-        for (name, actual) in checksums(dir)? {
+        for (name, actual) in checksums(dir, manifest.has_indexes())? {
             ensure!(manifest.sha256.get(&name) == Some(&actual), "{name} is damaged: its checksum is wrong");
         }
         Ok(manifest)
@@ -79,7 +92,7 @@ impl std::fmt::Display for Manifest {
     }
 }
 
-fn checksums(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+fn checksums(dir: &Path, has_indexes: bool) -> anyhow::Result<BTreeMap<String, String>> {
     let checksum = |name: &str| {
         let (path, mut hash) = (dir.join(name), Sha256::new());
         File::open(&path)
@@ -87,7 +100,7 @@ fn checksums(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
             .with_context(|| format!("reading {}", path.display()))?;
         Ok((name.to_owned(), hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()))
     };
-    [DATA, USERS].into_iter().map(checksum).collect()
+    [DATA, USERS].into_iter().chain(has_indexes.then_some(INDEXES)).map(checksum).collect()
 }
 
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {

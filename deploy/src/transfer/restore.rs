@@ -10,7 +10,7 @@ use tercet_formats::Input;
 use tercet_formats::rdb::Reader;
 
 use super::loader::{Loaded, Loader};
-use super::manifest::{DATA, Manifest, USERS};
+use super::manifest::{DATA, INDEXES, Manifest, USERS};
 use super::{VALUE_BYTES_MAX, archive, bytes_bar};
 use crate::client::{Client, ClusterAt};
 use crate::output;
@@ -80,6 +80,9 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
         }
     }
     loader.users(std::fs::read(dir.join(USERS))?.split(|byte| *byte == b'\n'))?;
+    if manifest.has_indexes() {
+        loader.indexes(&std::fs::read(dir.join(INDEXES))?)?;
+    }
     let loaded = Loaded { moment: Some(manifest.moment), ..loader.finish()? };
     // After a refusal the key stays, so that the restore can be resumed once the cause is fixed.
     if loaded.refused == 0 {

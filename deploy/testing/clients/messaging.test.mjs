@@ -66,7 +66,7 @@ for (const protocol of [2, 3]) {
       assert.equal((await redis.call("SENTINEL", "masters")).length, 2); // tercet and mymaster
       assert.match(JSON.stringify(await redis.module("LIST")), /"ReJSON"/);
       const rows = await redis.command("INFO", "json.get", "ft.info");
-      assert.deepEqual([rows[0][0], rows[1]], ["json.get", null]);
+      assert.deepEqual([rows[0][0], rows[1][0]], ["json.get", "ft.info"]);
       assert.deepEqual(await redis.config("GET", "databases"), ["databases", "16"]);
       assert.match(await redis.client("LIST"), new RegExp(`name=gui .* resp=${protocol}`));
       const info = await redis.info();

@@ -39,6 +39,7 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     for command in [
         &["FUNCTION", "LOAD", library][..],
         &["ACL", "SETUSER", "ann", "on"],
+        &["FT.CREATE", "index", "SCHEMA", "b", "TAG"],
         &["EVAL", "for n = 1, 1100 do redis.call('SET', '{k}' .. n, n) end", "0"],
         &["XGROUP", "CREATE", "stream", "group", "0", "MKSTREAM"],
         &["SET", "plain", "v", "EX", "1000"],
@@ -93,6 +94,7 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     ] {
         assert_eq!(client.command(line).await, Reply::Integer(expected), "{line}");
     }
+    assert_eq!(client.command("FT.SEARCH index @b:{v} LIMIT 0 0").await.to_string(), "[1]");
     let expiries = client.command("HEXPIRETIME hash FIELDS 3 a b c").await;
     assert_eq!(expiries.to_string(), "[4000000000, -1, 4000000001]");
     let document: Value =

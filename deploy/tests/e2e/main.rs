@@ -32,6 +32,7 @@ mod pages;
 mod rest;
 mod scripts;
 mod scrub;
+mod search;
 mod shards;
 mod shards_archive;
 mod shards_resp;

@@ -51,8 +51,13 @@ impl Args {
     }
 
     /// Only for commands whose replies differ by more than [`crate::Reply`] narrows them.
-    pub(crate) fn is_resp3(&self) -> bool {
+    pub fn is_resp3(&self) -> bool {
         self.is_resp3
+    }
+
+    /// Of the command.
+    pub fn name(&self) -> &'static str {
+        self.name
     }
 
     /// Where the keys are.

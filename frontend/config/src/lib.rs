@@ -64,6 +64,8 @@ pub struct Config {
     pub collection_memory_bytes: usize,
     /// The length of read leases. Zero: none are used.
     pub read_lease: Duration,
+    /// Memory for search indexes.
+    pub search_memory_bytes: usize,
     /// A read asks the third replica after this long without two answers.
     pub hedge_after: Duration,
     /// A call to a replica ends after this long, plus a second per 16 MiB of it.
@@ -172,6 +174,7 @@ impl Config {
             collection_bytes_max: 64 * 1024 * 1024 * 1024,
             collection_memory_bytes: 512 * 1024 * 1024,
             read_lease: Duration::ZERO,
+            search_memory_bytes: 1024 * 1024 * 1024,
             hedge_after: Duration::from_millis(50),
             replica_timeout: Duration::from_millis(500),
             request_timeout: Duration::from_millis(2_500),

@@ -388,7 +388,11 @@ impl Problem {
             ("LOADING", _) => Kind::Loading,
             ("BUSY", _) => Kind::Busy,
             ("UNCERTAIN", _) => Kind::Uncertain,
-            ("OOM" | "EXECABORT", reason) if reason.contains("'maxmemory'") => Kind::Full,
+            ("OOM" | "EXECABORT", reason)
+                if reason.contains("'maxmemory'") || reason.contains("'search-memory-bytes'") =>
+            {
+                Kind::Full
+            }
             (
                 "ERR",
                 "no such key"

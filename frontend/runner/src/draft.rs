@@ -254,7 +254,7 @@ impl Draft {
 
     /// Runs work that looks into values. It must not lock keys, because an interruption would unwind
     /// through the engine.
-    pub(super) fn with_pages<T>(
+    pub fn with_pages<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {

@@ -210,7 +210,7 @@ pub(super) fn disconnect_revoked(gateway: &Gateway) {
     }
 }
 
-fn client_info(gateway: &Gateway, client: &Client) -> String {
+pub(super) fn client_info(gateway: &Gateway, client: &Client) -> String {
     let mut line = String::new();
     describe_client(client, gateway, &mut line);
     line.trim_end().to_owned()

@@ -12,6 +12,7 @@ use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::hub::Hub;
 use tercet_coordinator::status::ClusterStatus;
+use tercet_indexes::Indexes;
 
 use super::admission::Admission;
 use super::budget::Budget;
@@ -60,6 +61,7 @@ pub struct Gateway {
     pub reshardings: Orders,
     pub senders: Senders,
     pub scripting: Scripting,
+    pub indexes: Arc<Indexes>,
     pub(super) saving: Saving,
     pub admission: Admission,
     /// `operation-bytes-max`.
@@ -105,6 +107,7 @@ impl Gateway {
             scripting: Scripting::new(&coordinator),
             saving: Saving::new(config.snapshot_dir.as_deref().filter(|_| coordinator.shards().is_none())),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),
+            indexes: Indexes::new(config.clone(), coordinator.clone()),
             admission: Admission::new(),
             memory: Budget::new(config.operation_bytes_max),
             operations: Budget::new(config.operations_max),

@@ -1,13 +1,16 @@
-//! Which commands `maxmemory` refuses or holds up.
+//! Which commands `maxmemory` and the search indexes refuse or hold up.
 
 use bytes::Bytes;
 use tercet_commands::{CommandError, Flag};
+use tercet_common::{Database, Key};
 use tercet_coordinator::hub::size_limit::Verdict;
 use tercet_scripts::Flags;
 
 use super::Session;
+use super::command::server::commands::keys_of;
 use super::command::table::Entry;
 use super::gateway::Gateway;
+use super::routing::commands_of;
 
 pub(super) const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -17,7 +20,44 @@ pub(super) fn refuses_code(flags: Flags) -> bool {
     !flags.allow_oom && !flags.no_writes
 }
 
+/// Whether a command of database 0 may write a key that an index covers.
+fn writes_indexed(gateway: &Gateway, entry: &Entry, words: &[Bytes]) -> bool {
+    let keys = keys_of(entry, words)
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, _)| Key::new(Database::ZERO, name).ok());
+    entry.may_write()
+        && (entry.has(Flag::NoMandatoryKeys) || gateway.hub().captures().cover(&Vec::from_iter(keys)))
+}
+
+/// Refuses a command of database 0 that may add to full indexes.
+pub(super) fn check_indexes(gateway: &Gateway, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
+    let is_refused = gateway.indexes.are_full()
+        && entry.has(Flag::DenyOom)
+        && matches!(entry.spec.group, "hash" | "json" | "generic")
+        && writes_indexed(gateway, entry, words);
+    if is_refused { Err(CommandError::text(tercet_indexes::FULL)) } else { Ok(()) }
+}
+
 impl Session {
+    /// Whether a command has to wait for the indexes to catch up. Fails if they have no room for it.
+    pub(super) fn waits_for_indexes(
+        &mut self,
+        gateway: &Gateway,
+        entry: &Entry,
+        words: &[Bytes],
+    ) -> Result<bool, CommandError> {
+        if self.database() != Database::ZERO {
+            return Ok(false);
+        }
+        let checked = commands_of(self, entry, words)
+            .try_for_each(|(entry, words)| check_indexes(gateway, entry, words));
+        checked.map_err(|error| self.refuse(&words[0], error))?;
+        Ok(gateway.hub().captures().are_behind()
+            && !self.queues(entry)
+            && commands_of(self, entry, words).any(|(entry, words)| writes_indexed(gateway, entry, words)))
+    }
+
     /// Whether a command has to wait for eviction. Fails if there is no room for it.
     pub(super) fn waits_for_eviction(
         &mut self,

@@ -79,11 +79,13 @@ async fn check_archive(coordinator: &Coordinator) -> Result<(), String> {
     Ok(())
 }
 
-/// Refuses to divide a shard whose databases would be out of reach afterwards.
+/// Refuses to divide a shard whose databases or search indexes would be out of reach afterwards.
 pub async fn check_databases(coordinator: &Coordinator) -> Result<(), String> {
     if !coordinator.engine().numbering.layout().retired.is_empty() {
         return Err("a flushed database is still being emptied; try again".to_owned());
     }
+    let indexes = tercet_indexes::catalog::check_resharding(coordinator).await;
+    indexes.map_err(|failure| failure.to_string().trim_start_matches("ERR ").to_owned())?;
     let counts = coordinator.count(Accuracy::ExactKeys).await.map_err(|error| error.to_string())?;
     match counts.into_keys().find(|database| *database != Database::ZERO) {
         Some(other) => Err(format!(

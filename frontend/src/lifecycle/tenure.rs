@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use tercet_cluster::{Cluster, background};
 use tercet_common::shards::Shard;
 use tercet_common::shards::plan::Stage;
@@ -145,10 +146,11 @@ impl Task {
         }
         let archive = tasks.spawn(cluster.clone().run_archive(&ring));
         tokio::select! {
-            () = background::run(cluster, coordinator, &self.membership, ring, &tasks, &stopped) => {}
-            () = self.serve(endings) => self.enter(Stage::Released),
-            () = self.states.closed() => {}
-        }
+                    () = background::run(cluster, coordinator, &self.membership, ring, &tasks, &stopped) => {}
+                    () = self.serve(endings) => self.enter(Stage::Released),
+        () = cluster.recovered().then(|()| self.gateways.resp.indexes.serve(coordinator)) => {}
+                    () = self.states.closed() => {}
+                }
         archive.abort();
         self.states.borrow().own.iter().for_each(|own| drop(own.leave()));
         cluster.stop_serving();

@@ -15,6 +15,7 @@ use tercet_commands::rdb::restore_functions;
 use tercet_common::value::Damaged;
 use tercet_common::{Database, UnixMillis};
 use tercet_coordinator::snapshot::media_types::{self, described_key};
+use tercet_core::transactions::names;
 use tercet_formats::{Entry, Record};
 use tercet_session::acl::stored_lines;
 
@@ -199,6 +200,7 @@ fn load(
             Ok(libraries) => libraries.iter().try_for_each(|text| loader.library(text))?,
             Err(error) => loader.refuse("the list of functions", error),
         },
+        Database::TRANSACTIONS if key == names::indexes() => loader.indexes(&bytes)?,
         Database::SHARED => match stored_lines(&bytes) {
             Some(lines) => loader.users(lines.iter().map(Vec::as_slice))?,
             None => loader.refuse("the list of users", Damaged),

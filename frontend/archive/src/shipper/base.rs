@@ -98,7 +98,8 @@ impl Shipper {
                 let _ = store.delete(abandoned.cloned().collect()).await;
                 self.source.checkpoint().await?;
                 // Several shards keep the numbering that the only one had.
-                let mut hidden = vec![Names::UNSHARDED.numbering(), names::users(), names::functions()];
+                let mut hidden =
+                    vec![Names::UNSHARDED.numbering(), names::users(), names::functions(), names::indexes()];
                 hidden.retain(|key| self.names.partitions.has(key.partition()));
                 self.copy(&mut writer, hidden, level).await?;
                 RowId::start_of(self.names.partition())

@@ -14,6 +14,7 @@ mod receipts;
 mod replay;
 mod saving;
 mod scripts;
+mod search;
 mod server;
 mod sessions;
 mod shards;

@@ -115,6 +115,9 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
     for pressure in pressure.iter().filter(|pressure| pressure.limited_by.is_some()) {
         html!(out, "<p>Clients queue for {}.</p>", pressure);
     }
+    for index in &status.indexes {
+        html!(out, "<p>The search {}.</p>", index);
+    }
     if let Some(archive) = &status.archive {
         html!(out, "<p>Archive: {}.</p>", archive);
     }

@@ -8,9 +8,11 @@ use futures_util::future::join_all;
 use prost::Message;
 use tercet_commands::{Flag, Reply};
 use tercet_common::PartitionId;
+use tercet_coordinator::OpError;
 use tercet_coordinator::receipts::decode_reply;
 use tercet_session::budget::Reserved;
 use tercet_session::command::generic::scan;
+use tercet_session::command::search;
 use tercet_session::command::table::Entry;
 use tercet_session::routing::{slot_of, slot_of_all};
 
@@ -24,6 +26,7 @@ use crate::{App, json};
 
 /// The commands of one subrequest. A move waits for them.
 const COMMANDS_MAX: usize = 1_000;
+const REDIRECTS_MAX: usize = 3;
 
 /// Where a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,6 +36,8 @@ enum Reach {
     Keys(PartitionId),
     /// As `Keys`, and it may block.
     Waits(PartitionId),
+    /// Only running it tells which shard has its search index.
+    Index,
     Scan,
     AllShards,
 }
@@ -45,6 +50,7 @@ fn reach(app: &App, command: &Words) -> Result<Reach, Problem> {
     check(app, command)?;
     let entry = app.gateway.table.resolve(command)?;
     match (entry.name, partition_of(entry, command)?) {
+        _ if entry.spec.group == search::GROUP => Ok(Reach::Index),
         ("scan", _) => Ok(Reach::Scan),
         ("dbsize" | "keys" | "randomkey" | "flushall" | "flushdb", _) => Ok(Reach::AllShards),
         ("select", _) if command[1] != "0" => {
@@ -105,7 +111,7 @@ fn partition_of_transaction(app: &App, commands: Vec<Words>) -> Result<Option<Pa
     let (mut all, mut any) = (Vec::new(), None);
     for command in &commands {
         match reach(app, command)? {
-            Reach::Frontend => {}
+            Reach::Frontend | Reach::Index => {}
             Reach::Keys(id) | Reach::Waits(id) => any = Some(id),
             Reach::Scan | Reach::AllShards => {
                 return Err(Problem::bad_request(
@@ -241,9 +247,22 @@ impl<'a> Run<'a> {
         match reach {
             Reach::Frontend => Ok(self.at(None, words).await?.0),
             Reach::Keys(id) | Reach::Waits(id) => Ok(self.at(Some(id), words).await?.0),
+            Reach::Index => self.at_index(words).await,
             Reach::Scan => self.scan(words).await,
             Reach::AllShards => self.everywhere(words).await,
         }
+    }
+
+    async fn at_index(&mut self, words: Words) -> Result<Reply, Problem> {
+        let mut partition = None;
+        for _ in 0..=REDIRECTS_MAX {
+            let (reply, _) = self.at(partition, words.clone()).await?;
+            partition = moved_to(&reply);
+            if partition.is_none() {
+                return Ok(reply);
+            }
+        }
+        Err(OpError::MOVING.into())
     }
 
     /// A cursor names its partition. After a shard's last page, it leads to the next shard.
@@ -290,6 +309,11 @@ fn join(replies: Vec<Reply>) -> Reply {
         (_, reply) if rand::random_ratio(1, nth) => reply,
         (joined, _) => joined,
     })
+}
+
+fn moved_to(reply: &Reply) -> Option<PartitionId> {
+    let Reply::Error(line) = reply else { return None };
+    line.strip_prefix("MOVED ")?.split(' ').next()?.parse().ok().map(PartitionId::of_slot)
 }
 
 /// The first partition of the next shard.

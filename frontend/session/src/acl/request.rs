@@ -30,6 +30,8 @@ pub struct Request<'a> {
     pub(crate) keys: Vec<(Bytes, Rights)>,
     /// Set if it reads keys that cannot be named in advance: the denial for who may not read all.
     pub(crate) any_key: Option<Denial>,
+    /// It uses all keys that begin with one of these.
+    pub(super) prefixes: (&'a [Bytes], Rights),
 }
 
 impl<'a> Request<'a> {
@@ -48,7 +50,23 @@ impl<'a> Request<'a> {
             "snapshot|begin" | "snapshot|read" | "sync" => Some(Denial::ALL_KEYS),
             _ => None,
         };
-        Self { entry, args, keys: keys.map(|(key, flags)| (key, rights(flags))).collect(), any_key }
+        Self {
+            entry,
+            args,
+            keys: keys.map(|(key, flags)| (key, rights(flags))).collect(),
+            any_key,
+            prefixes: (&[], Rights::READ),
+        }
+    }
+
+    /// For a command on a search index.
+    pub(crate) fn of_prefixes(
+        entry: &'a Entry,
+        args: &'a [Bytes],
+        prefixes: &'a [Bytes],
+        rights: Rights,
+    ) -> Self {
+        Self { entry, args, keys: Vec::new(), any_key: None, prefixes: (prefixes, rights) }
     }
 
     /// The channels, and whether they are patterns.

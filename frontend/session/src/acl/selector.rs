@@ -87,12 +87,15 @@ impl Selector {
     }
 
     pub(super) fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
-        let Request { entry, args, keys, any_key } = request;
+        let Request { entry, args, keys, any_key, prefixes: (prefixes, rights) } = request;
         if !entry.has(Flag::NoAuth) && !self.commands.allows(entry, args.first().map(|arg| &arg[..])) {
             return Err(Denial::Command(entry.name));
         }
         if let Some(at) = keys.iter().position(|(key, needed)| !self.allows_key(key, *needed)) {
             return Err(Denial::Key(at, keys[at].0.clone()));
+        }
+        if let Some(at) = prefixes.iter().position(|prefix| !self.allows_prefix(prefix, *rights)) {
+            return Err(Denial::Key(at, [&prefixes[at], ALL].concat().into()));
         }
         let (channels, are_patterns) = request.channels();
         if let Some(at) = channels.iter().position(|channel| !self.allows_channel(channel, are_patterns)) {
@@ -104,6 +107,17 @@ impl Selector {
     fn allows_key(&self, key: &[u8], needed: Rights) -> bool {
         self.keys.iter().any(|(pattern, rights)| {
             rights.cover(needed) && (pattern == ALL || glob_match(pattern, key, false))
+        })
+    }
+
+    /// A pattern that matches the prefix and ends in a wildcard matches all that may follow. One whose last `*`
+    /// may be escaped, or in brackets, is refused.
+    fn allows_prefix(&self, prefix: &[u8], needed: Rights) -> bool {
+        self.keys.iter().any(|(pattern, rights)| {
+            let is_open = pattern
+                .strip_suffix(ALL)
+                .is_some_and(|start| !start.ends_with(b"\\") && !start.contains(&b'['));
+            rights.cover(needed) && is_open && (pattern == ALL || glob_match(pattern, prefix, false))
         })
     }
 

@@ -14,6 +14,7 @@ pub mod generic;
 mod help;
 pub mod pubsub;
 pub mod scripting;
+pub mod search;
 pub mod server;
 pub mod table;
 #[cfg(test)]

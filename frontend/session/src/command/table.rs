@@ -10,14 +10,15 @@ use tercet_commands::{
 };
 use tercet_common::Database;
 
-use super::{Handler, Spec, connection, generic, pubsub, scripting, server, transaction};
+use super::{Handler, Spec, connection, generic, pubsub, scripting, search, server, transaction};
 
 /// The rows of commands that are no functions. To add a family, add its slice.
-static ROWS: [&[Spec]; 6] = [
+static ROWS: [&[Spec]; 7] = [
     generic::COMMANDS,
     connection::COMMANDS,
     pubsub::COMMANDS,
     scripting::COMMANDS,
+    search::COMMANDS,
     server::COMMANDS,
     transaction::COMMANDS,
 ];

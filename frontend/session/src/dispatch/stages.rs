@@ -79,6 +79,7 @@ impl Dispatcher {
         self.session.check_subscribed_mode(attempt.entry)?;
         self.await_unpause(attempt)?;
         self.await_eviction(attempt)?;
+        self.await_indexes(attempt)?;
         self.queue_in_multi(attempt)?;
         self.fetch_code(attempt, cx)?;
         let weight = self.weigh(attempt);
@@ -202,6 +203,16 @@ impl Dispatcher {
             return Ok(());
         }
         Err(self.wait(attempt, Busy::Eviction, self.gateway.config.slow_timeout, Some(BUDGET_RETRY)))
+    }
+
+    #[inline]
+    fn await_indexes(&mut self, attempt: &mut Attempt<'_>) -> Result<(), Stop> {
+        if !self.gateway.hub().captures().is_active()
+            || !self.session.waits_for_indexes(&self.gateway, attempt.entry, &attempt.command.words)?
+        {
+            return Ok(());
+        }
+        Err(self.wait(attempt, Busy::Indexing, self.gateway.config.slow_timeout, Some(BUDGET_RETRY)))
     }
 
     #[inline]

@@ -244,7 +244,10 @@ fn check_database(session: &Session, entry: &Entry) -> Result<(), CommandError> 
     )))
 }
 
-fn redirect(slot: u16, Neighbour { resp_address, shares_address, .. }: &Neighbour) -> CommandError {
+pub(super) fn redirect(
+    slot: u16,
+    Neighbour { resp_address, shares_address, .. }: &Neighbour,
+) -> CommandError {
     match shares_address {
         true => CommandError::text(format!(
             "{UNSERVED}: two frontends announce {resp_address}; give each its own `resp-advertise`"

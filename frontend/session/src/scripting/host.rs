@@ -14,9 +14,9 @@ use super::running::Registration;
 use crate::Session;
 use crate::acl::log;
 use crate::command::table::Entry;
-use crate::command::{Handler, SessionContext};
+use crate::command::{Handler, SessionContext, search};
 use crate::gateway::Gateway;
-use crate::growth::OOM;
+use crate::growth::{OOM, check_indexes};
 use crate::keyspace::Keyspace;
 
 /// Limits the arguments of all writes and messages of one run, which are in memory until it ends.
@@ -114,6 +114,10 @@ impl ScriptHost {
         if self.refuses_growth && entry.has(Flag::DenyOom) {
             return Err(CommandError::text(OOM));
         }
+        // As with `maxmemory`, a script that has begun to write may finish.
+        if self.written_bytes == 0 && self.database == Database::ZERO {
+            check_indexes(&self.gateway, entry, words)?;
+        }
         if let Some(confinement) = &mut self.confinement {
             confinement.check(entry, words)?;
         }
@@ -167,6 +171,10 @@ impl ScriptHost {
                 Ok(Reply::Error("ERR a script cannot list, count or flush the keys of several shards".into()))
             }
             (name, _) if Keyspace::serves(name) => keyspace.call(name, args.rest()),
+            _ if search::is_query(entry) => {
+                search::parse(gateway, &self.session, entry, args, log::Context::Lua)
+                    .map_or_else(refused, |command| command.run_in(scope))
+            }
             (_, Some(Handler::Data(run))) if entry.has(Flag::PubSub) => {
                 scope.wait(tercet_runner::batch::finish(run(coordinator, args)))
             }

@@ -1,11 +1,24 @@
-//! MODULE LIST. Tercet loads no modules. It names Redis's module for JSON, because clients look for it there.
+//! MODULE LIST. Tercet loads no modules. It names those of Redis whose commands it has, because clients look
+//! for them there.
 
 use tercet_commands::{Args, CommandError, Flag, Reply, json};
 use tercet_runner::Pending;
 
 use super::{HELP, ROW};
 use crate::command::help::help;
-use crate::command::{Handler, SessionContext, Spec};
+use crate::command::{Handler, SessionContext, Spec, search};
+
+pub(super) struct Module {
+    pub(super) name: &'static str,
+    pub(super) version: i64,
+    /// Of its commands.
+    pub(super) group: &'static str,
+}
+
+pub(super) const MODULES: [Module; 2] = [
+    Module { name: json::MODULE_NAME, version: json::MODULE_VERSION, group: "json" },
+    Module { name: tercet_search::MODULE_NAME, version: tercet_search::MODULE_VERSION, group: search::GROUP },
+];
 
 pub(super) const MODULE: Spec = Spec {
     name: "module",
@@ -34,13 +47,13 @@ fn module_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, Com
 }
 
 fn module_list(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let fields = [
-        ("name", Reply::bulk(json::MODULE_NAME)),
-        ("ver", Reply::Integer(json::MODULE_VERSION)),
-        ("path", Reply::bulk("")),
-        ("args", Reply::array([])),
-    ];
-    Ok(Pending::Ready(Reply::array([Reply::Map(
-        fields.map(|(name, value)| (Reply::bulk(name), value)).into(),
-    )])))
+    Ok(Pending::Ready(Reply::array(MODULES.map(|module| {
+        let fields = [
+            ("name", Reply::bulk(module.name)),
+            ("ver", Reply::Integer(module.version)),
+            ("path", Reply::bulk("")),
+            ("args", Reply::array([])),
+        ];
+        Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
+    }))))
 }

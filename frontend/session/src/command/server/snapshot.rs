@@ -1,6 +1,6 @@
 //! `SNAPSHOT BEGIN [SLOTS]`, `SNAPSHOT READ id page [PARTS]`, `SNAPSHOT PART id page index cursor`,
-//! `SNAPSHOT END id`, `SNAPSHOT SETTYPES record…`: what `tercet backup` and `tercet export` are
-//! built on.
+//! `SNAPSHOT END id`, `SNAPSHOT SETTYPES record…`, `SNAPSHOT INDEXES`, `SNAPSHOT SETINDEXES dump`: what
+//! `tercet backup` and `tercet export` are built on.
 //!
 //! With `SLOTS`, the reply also lists the ranges of slots that the snapshot covers. A cluster of several shards
 //! requires it, so that no client takes one frontend's keys for all.
@@ -14,7 +14,7 @@ use futures_util::future::try_join_all;
 use tercet_commands::{Args, CommandError, Flag, Reply, rdb};
 use tercet_coordinator::snapshot::{PART_BYTES, Page, SnapshotError, media_types};
 use tercet_coordinator::{Coordinator, OpError, with_pages};
-use tercet_runner::{Failure, Pending, check_key_count, rows};
+use tercet_runner::{Failure, Pending, atomic, check_key_count, rows};
 
 use super::{HELP, ROW};
 use crate::command::help::help;
@@ -46,6 +46,13 @@ pub(super) const SNAPSHOT: Spec = Spec {
         },
         Spec { run: Some(Handler::Session(|context, _| help(context, "snapshot"))), ..HELP },
         Spec {
+            name: "indexes",
+            arity: 2,
+            summary: "Returns the definitions of the search indexes.",
+            run: Some(Handler::Session(indexes)),
+            ..OWN
+        },
+        Spec {
             name: "part",
             arity: 6,
             summary: "Returns the type of a page's value, a part of it, and the next cursor.",
@@ -59,6 +66,14 @@ pub(super) const SNAPSHOT: Spec = Spec {
             summary: "Returns whether a page is the last, its keys with their DUMPs, and its content types.",
             complexity: "O(N) where N is the size of the page.",
             run: Some(Handler::Session(read)),
+            ..OWN
+        },
+        Spec {
+            name: "setindexes",
+            arity: 3,
+            flags: &[Flag::Write, Flag::Admin, Flag::NoScript],
+            summary: "Restores the definitions that SNAPSHOT INDEXES returned.",
+            run: Some(Handler::Session(set_indexes)),
             ..OWN
         },
         Spec {
@@ -96,6 +111,16 @@ fn begin(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
 fn end(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     context.coordinator.snapshots().end(&String::from_utf8_lossy(&args.next_bytes()?));
     Ok(Pending::Ready(Reply::OK))
+}
+
+fn indexes(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    let coordinator = context.gateway.coordinator.clone();
+    Ok(Pending::later(async move { Ok(Reply::Bulk(tercet_indexes::catalog::dump(&coordinator).await?)) }))
+}
+
+fn set_indexes(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let (indexes, dump) = (context.gateway.indexes.clone(), args.next_bytes()?);
+    Ok(atomic::start(async move { indexes.restore(&dump).await.map(Reply::length) }))
 }
 
 fn next_number<T: TryFrom<i64>>(args: &mut Args) -> Result<T, CommandError> {

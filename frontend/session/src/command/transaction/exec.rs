@@ -14,7 +14,7 @@ use tercet_runner::watch::Watched;
 use super::MULTI;
 use crate::acl::log;
 use crate::command::table::Entry;
-use crate::command::{Handler, SessionContext, Spec};
+use crate::command::{Handler, SessionContext, Spec, search};
 use crate::gateway::Gateway;
 use crate::keyspace::Keyspace;
 use crate::multi::{Queue, Queued};
@@ -105,6 +105,7 @@ fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, p
             let when = if entry.has(Flag::Write) { When::Between } else { When::After };
             Step::Outside(when, Box::new(move |coordinator| run(coordinator, args)))
         }
+        Some(Handler::Session(_)) if search::is_query(entry) => search::step(context, entry, args),
         Some(Handler::Session(run)) => {
             let Some(when) = when(entry, place) else { return Step::Started(run(context, args)) };
             let (gateway, mut session) = (context.gateway.clone(), context.session.fork());
@@ -122,6 +123,8 @@ fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, p
 fn when(entry: &Entry, place: Place) -> Option<When> {
     match (entry.spec.group, entry.name) {
         ("connection" | "transactions" | "pubsub", _) | (_, "monitor") => None,
+        // Queries have to see which indexes exist at their places.
+        (search::GROUP, _) if entry.has(Flag::Write) => Some(When::Between),
         _ if place.is_unconditional => Some(When::Before),
         (_, "script|load") if place.precedes_script => Some(When::Before),
         // The script has to see which code is stored by then.

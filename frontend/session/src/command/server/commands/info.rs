@@ -105,6 +105,7 @@ pub(crate) const CATEGORIES: &[&str] = &[
     "transaction",
     "scripting",
     "json",
+    "search",
 ];
 
 /// ACL categories, without their `@`, in the order in which Redis names them.
@@ -148,6 +149,7 @@ pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
         ("transaction", spec.group == "transactions"),
         ("scripting", spec.group == "scripting" && !is_container),
         ("json", spec.group == "json" && !is_container),
+        ("search", spec.group == "search"),
     ]
     .into_iter()
     .filter_map(|(category, is_one)| is_one.then_some(category))

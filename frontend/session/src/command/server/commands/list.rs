@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Reply, json};
+use tercet_commands::{Args, CommandError, Reply};
 use tercet_runner::Pending;
 
 use super::info::categories;
 use super::{FLAGS, ROW};
+use crate::command::server::module::MODULES;
 use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, Spec};
 
@@ -52,7 +53,9 @@ fn parse(args: &mut Args) -> Result<Filter, CommandError> {
 impl Filter {
     fn fits(&self, entry: &Entry) -> bool {
         match self {
-            Self::Module(name) => name == json::MODULE_NAME && entry.spec.group == "json",
+            Self::Module(name) => {
+                MODULES.iter().any(|module| name == module.name && entry.spec.group == module.group)
+            }
             Self::Category(name) => {
                 categories(entry).iter().any(|category| name.eq_ignore_ascii_case(category.as_bytes()))
             }

@@ -12,6 +12,7 @@ use tercet_coordinator::status::ClusterStatus;
 
 use super::super::config;
 use super::process;
+use crate::command::server::module::{MODULES, Module};
 use crate::gateway::Gateway;
 
 /// The inputs of the sections.
@@ -56,12 +57,13 @@ pub(super) const SECTIONS: &[Section] = &[
 ];
 
 fn modules(_: &Facts<'_>, out: &mut String) {
-    use tercet_commands::json::{MODULE_NAME, MODULE_VERSION};
-    field(
-        out,
-        "module",
-        format!("name={MODULE_NAME},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]"),
-    );
+    for Module { name, version, .. } in MODULES {
+        field(
+            out,
+            "module",
+            format!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"),
+        );
+    }
 }
 
 fn field(out: &mut String, name: &str, value: impl Display) {

@@ -1,0 +1,175 @@
+//! The definitions and aliases of all indexes. They are stored in one key, so every change is atomic.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+use tercet_commands::{CommandError, quoted};
+use tercet_common::key::slot_of_prefix;
+use tercet_common::{Content, PartitionId, Partitions};
+use tercet_coordinator::api::data_of;
+use tercet_coordinator::{Change, Coordinator, OpError};
+use tercet_core::transactions::names;
+use tercet_runner::Failure;
+use tercet_search::{Definition, Request, errors};
+
+/// Each write compares its keys with the prefixes of all indexes.
+const INDEXES_MAX: usize = 1_000;
+const BYTES_MAX: usize = 1024 * 1024;
+
+#[derive(Clone, Default)]
+pub(crate) struct Catalog {
+    pub(crate) definitions: BTreeMap<Bytes, Definition>,
+    /// Each leads to one of `definitions`.
+    aliases: BTreeMap<Bytes, Bytes>,
+}
+
+#[derive(Message)]
+struct Stored {
+    #[prost(message, repeated, tag = "1")]
+    indexes: Vec<StoredIndex>,
+}
+
+#[derive(Message)]
+struct StoredIndex {
+    /// Of FT.CREATE.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    arguments: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    aliases: Vec<Bytes>,
+}
+
+impl Catalog {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
+        let damaged = || CommandError::text("ERR the definitions of the search indexes are damaged");
+        let stored = (bytes.len() <= BYTES_MAX).then(|| Stored::decode(bytes).ok()).flatten();
+        let mut catalog = Self::default();
+        for StoredIndex { arguments, aliases } in stored.ok_or_else(damaged)?.indexes {
+            let Ok(Request::Create(definition)) = Request::parse("ft.create", &arguments) else {
+                return Err(damaged());
+            };
+            catalog.aliases.extend(aliases.into_iter().map(|alias| (alias, definition.name().clone())));
+            catalog.define(definition);
+        }
+        Ok(catalog)
+    }
+
+    fn encode(&self) -> Result<Content, CommandError> {
+        let mut aliases = BTreeMap::<_, Vec<_>>::new();
+        self.aliases.iter().for_each(|(alias, name)| aliases.entry(name).or_default().push(alias.clone()));
+        let indexes = self.definitions.iter().map(|(name, definition)| StoredIndex {
+            arguments: definition.arguments(),
+            aliases: aliases.remove(name).unwrap_or_default(),
+        });
+        let bytes = Stored { indexes: indexes.collect() }.encode_to_vec();
+        if self.definitions.len() > INDEXES_MAX || bytes.len() > BYTES_MAX {
+            return Err(CommandError::text(format!(
+                "ERR a cluster has at most {INDEXES_MAX} indexes, with {BYTES_MAX} bytes of definitions and aliases"
+            )));
+        }
+        Ok(if bytes.is_empty() { Content::Tombstone } else { Content::string(bytes, None) })
+    }
+
+    /// By its name or an alias.
+    pub(crate) fn find(&self, name: &[u8]) -> Option<&Definition> {
+        self.definitions.get(name).or_else(|| self.definitions.get(self.aliases.get(name)?))
+    }
+
+    pub(crate) fn define(&mut self, definition: Definition) {
+        self.definitions.insert(definition.name().clone(), definition);
+    }
+
+    /// Drops indexes, and their aliases with them.
+    pub(crate) fn drop_if(&mut self, is_dropped: impl Fn(&Definition) -> bool) {
+        self.definitions.retain(|_, definition| !is_dropped(definition));
+        self.aliases.retain(|_, name| self.definitions.contains_key(name));
+    }
+
+    pub(crate) fn add_alias(&mut self, alias: &Bytes, definition: &Definition) -> Result<(), CommandError> {
+        if self.find(alias).is_some() {
+            return Err(errors::ALIAS_EXISTS);
+        }
+        self.aliases.insert(alias.clone(), definition.name().clone());
+        Ok(())
+    }
+
+    /// Returns the index that it has led to.
+    pub(crate) fn remove_alias(&mut self, alias: &[u8]) -> Option<&Definition> {
+        self.definitions.get(&self.aliases.remove(alias)?)
+    }
+
+    /// `other` wins where both have a name.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.definitions.extend(other.definitions);
+        self.aliases.extend(other.aliases);
+    }
+
+    pub(crate) fn check_slots(&self) -> Result<(), CommandError> {
+        self.definitions.values().try_for_each(|definition| slot_of(definition).map(drop))
+    }
+}
+
+/// The hash slot of all keys of an index. With several shards it needs one.
+pub(crate) fn slot_of(definition: &Definition) -> Result<u16, CommandError> {
+    let slots = definition.prefixes().iter().map(|prefix| slot_of_prefix(prefix));
+    slots.reduce(|all, slot| all.filter(|_| all == slot)).flatten().ok_or_else(|| {
+        CommandError::text(format!(
+            "ERR with several shards, the prefixes of the index '{}' need one hash tag, as in PREFIX 1 {{docs}}:",
+            quoted(definition.name())
+        ))
+    })
+}
+
+/// Whether a shard has all keys of an index.
+pub(crate) fn is_within(definition: &Definition, shard: Partitions) -> bool {
+    shard == Partitions::ALL || slot_of(definition).is_ok_and(|slot| shard.has(PartitionId::of_slot(slot)))
+}
+
+/// The stored catalog, as backups have it. It is empty if there is no index.
+pub async fn dump(coordinator: &Coordinator) -> Result<Bytes, OpError> {
+    Ok(coordinator.get(names::indexes()).await?.as_deref().map(data_of).unwrap_or_default())
+}
+
+/// Applies `edit` to the stored catalog, again if somebody else changes that meanwhile.
+pub(crate) async fn change(
+    coordinator: &Coordinator,
+    edit: impl Fn(&mut Catalog) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    loop {
+        let stored = dump(coordinator).await?;
+        let mut catalog = Catalog::decode(&stored)?;
+        edit(&mut catalog)?;
+        let content = catalog.encode()?;
+        if content.inline_data() == stored {
+            return Ok(());
+        }
+        let replaced = coordinator.write(names::indexes(), false, move |row, _| {
+            let is_same = row.map(data_of).unwrap_or_default() == stored;
+            (if is_same { Change::Write(content.clone()) } else { Change::Keep }, is_same)
+        });
+        if replaced.await?.1 {
+            return Ok(());
+        }
+    }
+}
+
+/// Refuses to divide the only shard while an index would span several.
+pub async fn check_resharding(coordinator: &Coordinator) -> Result<(), Failure> {
+    Ok(Catalog::decode(&dump(coordinator).await?)?.check_slots()?)
+}
+
+/// Drops the indexes of the shards that this handle has flushed. The only shard does that in the flush's own
+/// transaction.
+pub async fn drop_flushed(coordinator: &Coordinator) -> Result<(), Failure> {
+    let Some(shards) = coordinator.shards() else { return Ok(()) };
+    let mut flushed = Vec::from_iter(shards.map().own().map(|(shard, _)| shard));
+    flushed.retain(|shard| coordinator.partitions().has(shard.first));
+    let edit = |catalog: &mut Catalog| {
+        catalog.drop_if(|definition| flushed.iter().any(|shard| is_within(definition, *shard)));
+        Ok(())
+    };
+    change(&coordinator.for_frontend(), edit).await.map_err(|_| OpError::Uncertain)?;
+    // Their tenures then read the catalog again.
+    coordinator.hub().captures().close(coordinator.partitions());
+    Ok(())
+}

@@ -1,0 +1,291 @@
+//! Runs one `FT.*` command.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tercet_commands::{Call, CommandError, Event, KeyUse, Reply};
+use tercet_common::{Key, PartitionId, UnixMillis};
+use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard};
+use tercet_coordinator::{Coordinator, OpError};
+use tercet_runner::Failure;
+use tercet_search::{Answer, Definition, Query, Request, Status, errors};
+use tokio::time::{Instant, sleep};
+
+use crate::Indexes;
+use crate::catalog::{Catalog, slot_of};
+use crate::live::{LiveIndex, OUTDATED, Origin};
+use crate::search::{KEYS_AT_ONCE, Limit, key, search};
+use crate::work::{self, SEARCHES};
+
+/// FT.CREATE waits this long for the build, so that a small index is complete when it answers.
+const BUILD_WAIT: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_millis(1);
+
+/// The session that has sent a command.
+pub trait Client: Send + Sync {
+    fn is_resp3(&self) -> bool;
+    /// Checks that its user may run the command on all keys with these prefixes.
+    fn permit(&self, prefixes: &[Bytes]) -> Result<(), CommandError>;
+    /// The error that sends it to another frontend.
+    fn redirect(&self, slot: u16, to: &Neighbour) -> CommandError;
+}
+
+pub struct Command {
+    pub indexes: Arc<Indexes>,
+    pub client: Box<dyn Client>,
+    pub request: Request,
+}
+
+/// The shard that has an index's keys.
+pub(crate) struct Shard<'a> {
+    frontend: &'a Coordinator,
+    /// Present if there are several.
+    guard: Option<ShardGuard>,
+}
+
+impl Shard<'_> {
+    fn coordinator(&self) -> &Coordinator {
+        self.guard.as_ref().map_or(self.frontend, ShardGuard::coordinator)
+    }
+
+    /// With one shard, confirming the catalog is proof enough.
+    async fn prove_active(&self) -> Result<(), Failure> {
+        if let Some(shard) = self.guard.as_ref().map(ShardGuard::coordinator) {
+            shard.outline(shard.engine().numbering.names().numbering()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Command {
+    /// The future of a command that writes must be polled to its end.
+    pub fn run(self) -> BoxFuture<'static, Result<Reply, Failure>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + self.indexes.config.slow_timeout;
+            loop {
+                let outcome = match &self.request {
+                    Request::Query { index, query } => self.query(index, query, deadline).await,
+                    _ => Box::pin(self.manage(deadline)).await,
+                };
+                if outcome != Err(OUTDATED) || Instant::now() >= deadline {
+                    return outcome;
+                }
+                // This fails if the tenure has ended.
+                self.indexes.confirm().await?;
+                sleep(RETRY_AFTER).await;
+            }
+        })
+    }
+
+    /// An index that the client may use.
+    fn find(&self, catalog: &Catalog, name: &[u8]) -> Result<Definition, CommandError> {
+        let definition = catalog.find(name).ok_or_else(|| self.request.unknown_index())?;
+        self.client.permit(definition.prefixes()).map(|()| definition.clone())
+    }
+
+    /// Enters the index's shard, or redirects the client.
+    async fn enter(&self, definition: &Definition) -> Result<Shard<'_>, Failure> {
+        let frontend = &self.indexes.coordinator;
+        let Some(shards) = frontend.shards() else { return Ok(Shard { frontend, guard: None }) };
+        let slot = slot_of(definition)?;
+        match shards.find(PartitionId::of_slot(slot)).await? {
+            Destination::Here(guard) => Ok(Shard { frontend, guard: Some(guard) }),
+            Destination::There(other) => Err(self.client.redirect(slot, &other).into()),
+        }
+    }
+
+    pub(crate) async fn open(
+        &self,
+        catalog: &Catalog,
+        name: &[u8],
+    ) -> Result<(Arc<LiveIndex>, Shard<'_>), Failure> {
+        let definition = self.find(catalog, name)?;
+        let shard = self.enter(&definition).await?;
+        Ok((self.indexes.live(&definition, shard.coordinator()).await?, shard))
+    }
+
+    /// Lets `read` use an index that the cached catalog names. Its outcome counts only if the stored catalog
+    /// agrees afterwards, and this frontend is still active.
+    async fn read<T, F>(&self, name: &[u8], read: impl FnOnce(Arc<LiveIndex>) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let cached = self.indexes.cached();
+        let (outcome, stored) = match self.open(&cached, name).await {
+            Ok((live, shard)) => match read(live).await {
+                Err(failure @ Failure::Op(_)) => return Err(failure),
+                outcome => (outcome, tokio::try_join!(self.indexes.confirm(), shard.prove_active())?.0),
+            },
+            Err(failure) => (Err(failure), self.indexes.confirm().await?),
+        };
+        if Arc::ptr_eq(&cached, &stored) || cached.find(name) == stored.find(name) {
+            outcome
+        } else {
+            Err(OUTDATED)
+        }
+    }
+
+    async fn query(&self, name: &[u8], query: &Query, deadline: Instant) -> Result<Reply, Failure> {
+        let searched = self.read(name, |live| async move {
+            let snapshot = live.snapshot(deadline).await?;
+            let limit = Limit::new(query, self.indexes.config.slow_timeout);
+            Ok((search(&live, snapshot, query, limit, self.client.is_resp3()).await?, live))
+        });
+        let (answer, live) = searched.await?;
+        Ok(self.reply(&live, answer)?)
+    }
+
+    pub(crate) fn reply(&self, live: &LiveIndex, answer: Answer) -> Result<Reply, CommandError> {
+        live.uses.fetch_add(1, Relaxed);
+        match answer {
+            Answer::Reply(reply) => Ok(reply),
+            Answer::Cursor(cursor) => {
+                self.indexes.cursors.open(&live.definition, cursor, self.client.is_resp3())
+            }
+        }
+    }
+
+    async fn manage(&self, deadline: Instant) -> Result<Reply, Failure> {
+        let (indexes, cursors) = (&self.indexes, &self.indexes.cursors);
+        let definition_of = |name| self.read(name, |live| async move { Ok(live.definition.clone()) });
+        match &self.request {
+            Request::Query { index, query } => return self.query(index, query, deadline).await,
+            Request::Info { index } => return self.read(index, |live| self.info(live, deadline)).await,
+            Request::List => {
+                let catalog = indexes.confirm().await?;
+                return Ok(Reply::Set(catalog.definitions.keys().cloned().map(Reply::Bulk).collect()));
+            }
+            Request::CursorRead { index, cursor: id, count } => {
+                let definition = definition_of(index).await?;
+                let cursor = cursors.take(&definition, *id)?;
+                return Ok(cursors.read(&definition, (*id, cursor), *count, self.client.is_resp3()));
+            }
+            Request::CursorDelete { index, cursor } => {
+                drop(cursors.take(&definition_of(index).await?, *cursor)?)
+            }
+            Request::Create(definition) => {
+                self.client.permit(definition.prefixes())?;
+                self.define(None, definition, definition.skips_initial_scan()).await?;
+            }
+            Request::Alter { index, addition } => {
+                let old = self.find(&*indexes.confirm().await?, index)?;
+                self.define(Some(&old), &old.altered(addition)?, false).await?;
+            }
+            Request::Drop { index, deletes_documents } => {
+                self.drop_index(index, *deletes_documents, deadline).await?
+            }
+            Request::AliasAdd { alias, index } => self.change_alias(None, Some((alias, index))).await?,
+            Request::AliasUpdate { alias, index } => {
+                self.change_alias(Some(alias), Some((alias, index))).await?
+            }
+            Request::AliasDelete { alias } => self.change_alias(Some(alias), None).await?,
+        }
+        Ok(Reply::OK)
+    }
+
+    /// It does not wait for a build.
+    async fn info(&self, live: Arc<LiveIndex>, deadline: Instant) -> Result<Reply, Failure> {
+        let (mut index, now, progress) = match live.unfinished().await {
+            Some((index, progress)) => (index, UnixMillis::now(), Some(progress)),
+            None => live.snapshot(deadline).await.map(|snapshot| (snapshot.index, snapshot.now, None))?,
+        };
+        let cursors = self.indexes.cursors.count(live.definition.name());
+        let (status, is_resp3) =
+            (Status { progress, uses: live.uses.load(Relaxed), cursors }, self.client.is_resp3());
+        let info = work::run_once(&SEARCHES, index.has_expired(now), move || {
+            index.expire(now, usize::MAX);
+            index.info(&status, is_resp3)
+        });
+        Ok(info.await?)
+    }
+
+    /// Stores a definition in the place of `old`, and builds its index.
+    async fn define(
+        &self,
+        old: Option<&Definition>,
+        new: &Definition,
+        skips_scan: bool,
+    ) -> Result<(), Failure> {
+        let shard = self.enter(new).await?;
+        let edit = |catalog: &mut Catalog| {
+            if catalog.find(new.name()) != old {
+                return Err(old.map_or(errors::INDEX_EXISTS.into(), |_| OUTDATED));
+            }
+            catalog.define(new.clone());
+            Ok(())
+        };
+        self.indexes.change(Some((new, shard.coordinator(), Origin::Command { skips_scan })), edit).await?;
+        // The index exists, however its build ends.
+        if let Ok(live) = self.indexes.live(new, shard.coordinator()).await {
+            let _ = live.snapshot(Instant::now() + BUILD_WAIT).await;
+        }
+        Ok(())
+    }
+
+    async fn change_alias(
+        &self,
+        removed: Option<&Bytes>,
+        added: Option<(&Bytes, &Bytes)>,
+    ) -> Result<(), Failure> {
+        let edit = |catalog: &mut Catalog| {
+            match removed.and_then(|alias| catalog.remove_alias(alias)) {
+                Some(old) => self.client.permit(old.prefixes())?,
+                None if added.is_none() => return Err(errors::NO_ALIAS.into()),
+                None => {}
+            }
+            if let Some((alias, index)) = added {
+                catalog.add_alias(alias, &self.find(catalog, index)?)?;
+            }
+            Ok(())
+        };
+        self.indexes.change(None, edit).await
+    }
+
+    /// The documents go first, so that the command can be repeated after a failure.
+    async fn drop_index(
+        &self,
+        name: &[u8],
+        deletes_documents: bool,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        let catalog = self.indexes.confirm().await?;
+        let definition = self.find(&catalog, name)?;
+        // Its frontend has to free it. One without a slot has none, if an earlier release has divided the cluster.
+        let _shard = if slot_of(&definition).is_ok() { Some(self.enter(&definition).await?) } else { None };
+        let drop_definition = self.indexes.change(None, |catalog| {
+            let is_current = catalog.find(name) == Some(&definition);
+            is_current.then(|| catalog.drop_if(|other| *other == definition)).ok_or(OUTDATED)
+        });
+        if !deletes_documents {
+            return drop_definition.await;
+        }
+        let (live, _shard) = self.open(&catalog, name).await?;
+        let index = live.snapshot(deadline).await?.index;
+        let keys = work::on_thread(&SEARCHES, move || {
+            Vec::from_iter(index.keys().map(Bytes::copy_from_slice).map(key))
+        })
+        .await?;
+        let all = async {
+            for keys in keys.chunks(KEYS_AT_ONCE) {
+                tercet_runner::start(&live.coordinator, delete(keys))?.await?;
+            }
+            drop_definition.await
+        };
+        all.await.map_err(|failure| if failure == OUTDATED { failure } else { OpError::Uncertain.into() })
+    }
+}
+
+fn delete(keys: &[Key]) -> Call {
+    Call::new(keys.iter().cloned().map(KeyUse::update), |view| {
+        for at in view.places() {
+            if view.exists(at) {
+                view.delete(at);
+                view.notify_only(at, Event::DEL);
+            }
+        }
+        Ok(Reply::OK)
+    })
+}

@@ -1,0 +1,77 @@
+//! The open cursors of FT.AGGREGATE. Each holds the remaining rows of its moment, in this frontend's memory.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use tercet_commands::{CommandError, Reply};
+use tercet_search::{Cursor, Definition, errors};
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+const CURSORS_MAX: usize = 1_024;
+/// No further cursor opens while all together have this size.
+const BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Ids are random, so that one of another frontend finds nothing. They fit a number of Lua or JavaScript.
+const ID_MAX: u64 = 99_999_999_999_999;
+
+#[derive(Default)]
+pub(crate) struct Cursors(Mutex<HashMap<u64, Open>>);
+
+struct Open {
+    cursor: Cursor,
+    /// Its rows are shown only to those who may search this.
+    definition: Definition,
+    bytes: usize,
+    _expiry: AbortOnDropHandle<()>,
+}
+
+impl Cursors {
+    /// Returns the first rows.
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        definition: &Definition,
+        cursor: Cursor,
+        is_resp3: bool,
+    ) -> Result<Reply, CommandError> {
+        let open = self.0.lock();
+        if open.len() >= CURSORS_MAX || open.values().map(|open| open.bytes).sum::<usize>() >= BYTES_MAX {
+            return Err(CommandError::text(
+                "BUSY too many cursors are open; read them to the end, or use FT.CURSOR DEL",
+            ));
+        }
+        drop(open);
+        Ok(self.read(definition, (rand::random_range(1..=ID_MAX), cursor), None, is_resp3))
+    }
+
+    /// Returns the next rows, and keeps the cursor if it has more.
+    pub(crate) fn read(
+        self: &Arc<Self>,
+        definition: &Definition,
+        (id, mut cursor): (u64, Cursor),
+        count: Option<usize>,
+        is_resp3: bool,
+    ) -> Reply {
+        let reply = cursor.read(id, count, is_resp3);
+        if !cursor.is_done() {
+            let (this, idle, mut open) = (Arc::downgrade(self), sleep(cursor.idle_max()), self.0.lock());
+            let _expiry = AbortOnDropHandle::new(tokio::spawn(async move {
+                idle.await;
+                drop(Weak::upgrade(&this).and_then(|this| this.0.lock().remove(&id)));
+            }));
+            open.insert(id, Open { bytes: cursor.memory(), cursor, definition: definition.clone(), _expiry });
+        }
+        reply
+    }
+
+    pub(crate) fn take(&self, definition: &Definition, id: u64) -> Result<Cursor, CommandError> {
+        let mut open = self.0.lock();
+        let is_own = open.get(&id).is_some_and(|open| open.definition == *definition);
+        Ok(is_own.then(|| open.remove(&id)).flatten().ok_or(errors::NO_CURSOR)?.cursor)
+    }
+
+    pub(crate) fn count(&self, index: &Bytes) -> usize {
+        self.0.lock().values().filter(|open| open.definition.name() == index).count()
+    }
+}

@@ -1,0 +1,34 @@
+//! One index's part of the metrics.
+
+use tercet_common::metrics::{SEARCH_BYTES, SEARCH_DOCUMENTS, SEARCH_INDEXES, Share};
+use tercet_coordinator::hub::captures::IndexStatus;
+
+pub(crate) struct Gauges {
+    ready: Share,
+    building: Share,
+    failed: Share,
+    documents: Share,
+    bytes: Share,
+}
+
+impl Gauges {
+    pub(crate) fn new() -> Self {
+        let [ready, building, failed] =
+            ["ready", "building", "failed"].map(|state| SEARCH_INDEXES.share(&[state]));
+        Self {
+            ready,
+            building,
+            failed,
+            documents: SEARCH_DOCUMENTS.share(&[]),
+            bytes: SEARCH_BYTES.share(&[]),
+        }
+    }
+
+    pub(crate) fn set(&self, IndexStatus { documents, bytes, progress, failure, .. }: &IndexStatus) {
+        self.ready.set(u64::from(failure.is_none() && progress.is_none()));
+        self.building.set(u64::from(failure.is_none() && progress.is_some()));
+        self.failed.set(u64::from(failure.is_some()));
+        self.documents.set(*documents as u64);
+        self.bytes.set(*bytes as u64);
+    }
+}

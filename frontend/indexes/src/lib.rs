@@ -1,0 +1,28 @@
+//! Keeps search indexes in step with the keys, and runs `FT.*` on them. The rules and their reasons:
+//! `docs/protocol.md#search`.
+//!
+//! ```text
+//! catalog       the stored definitions and aliases
+//! registry      one live index for each definition in this frontend's shards
+//! live          an index, and the task that builds it and applies the captured writes
+//! search        snapshot ─▶ query ─▶ documents as of the snapshot ─▶ reply
+//! command       finds a command's index, runs it, and confirms the catalog
+//! transaction   a search inside MULTI or a script
+//! ```
+//!
+//! A live index is only a cache. Whenever it may have missed a change, it is thrown away and built again.
+
+pub mod catalog;
+mod command;
+mod cursors;
+mod gauges;
+mod live;
+mod memory;
+mod registry;
+mod search;
+mod transaction;
+mod work;
+
+pub use self::command::{Client, Command};
+pub use self::memory::FULL;
+pub use self::registry::Indexes;

@@ -1,0 +1,198 @@
+//! One index in the memory of its shard's active frontend.
+//!
+//! ```text
+//! scan of the keys ──build───┐
+//! captured writes ───follow──┼─▶ State ─▶ Snapshot
+//! expiry, vector graph ──────┘     └─ keys in doubt ─settle─▶ written again, and so captured
+//! ```
+
+mod build;
+mod state;
+mod upkeep;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use tercet_commands::{CommandError, quoted};
+use tercet_common::UnixMillis;
+use tercet_coordinator::hub::captures::{Capture, UndoLog};
+use tercet_coordinator::{Busy, Coordinator, Loading, OpError};
+use tercet_runner::Failure;
+use tercet_search::{Definition, Index};
+use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::time::{Instant, timeout_at};
+
+use self::state::{Stage, State};
+use crate::memory::Memory;
+use crate::work::{self, UPKEEP};
+
+/// How long an index that did not fit into memory is not built again.
+const GIVEN_UP_FOR: Duration = Duration::from_secs(30);
+/// Expired documents that are dropped in one go.
+const EXPIRED_AT_ONCE: usize = 64;
+
+/// The snapshot or its index no longer counts. The search may begin again.
+pub(crate) const OUTDATED: Failure = Failure::Op(OpError::Busy(Busy::Indexing));
+
+/// Why an index is built.
+#[derive(Clone, Copy)]
+pub(crate) enum Origin {
+    /// It has been in use before, as after a failover.
+    Catalog,
+    /// It is not known to fit into memory.
+    Command { skips_scan: bool },
+}
+
+pub(crate) struct LiveIndex {
+    pub(crate) definition: Definition,
+    /// Of the tenure whose writes it follows.
+    pub(crate) coordinator: Coordinator,
+    pub(crate) capture: Arc<Capture>,
+    /// It is not held while anything waits for the cluster, or while a search runs.
+    state: Arc<Mutex<State>>,
+    changed: Notify,
+    pub(crate) uses: AtomicU64,
+}
+
+/// An index, and the way to its documents, as of one moment.
+pub(crate) struct Snapshot {
+    pub(crate) index: Index,
+    pub(crate) undo_log: UndoLog,
+    pub(crate) now: UnixMillis,
+}
+
+impl LiveIndex {
+    /// Its task runs until the capture is closed, and then notifies `ended`.
+    pub(crate) fn start(
+        definition: Definition,
+        coordinator: Coordinator,
+        origin: Origin,
+        memory: Arc<Memory>,
+        ended: Arc<Notify>,
+    ) -> Arc<Self> {
+        let capture =
+            Capture::new(coordinator.partitions(), definition.prefixes().to_vec(), definition.data_type());
+        let state = State::new(definition.clone(), origin, memory);
+        capture.status.lock().name = quoted(definition.name()).to_string();
+        state.show(&mut capture.status.lock());
+        coordinator.hub().captures().add(capture.clone());
+        let (state, changed, uses) = (Arc::new(Mutex::new(state)), Notify::new(), AtomicU64::new(0));
+        let live = Arc::new(Self { definition, coordinator, capture, state, changed, uses });
+        tokio::spawn(live.clone().run(origin, ended));
+        live
+    }
+
+    async fn run(self: Arc<Self>, origin: Origin, ended: Arc<Notify>) {
+        // Even after a panic, no writer may wait for this task.
+        let closing = self.capture.closed.clone().drop_guard();
+        let work = async {
+            tokio::try_join!(
+                self.build(origin),
+                self.follow(),
+                self.settle(),
+                self.expire(),
+                self.link_vectors()
+            )
+        };
+        if let Some(Err(error)) = self.capture.closed.run_until_cancelled(Box::pin(work)).await {
+            tracing::warn!(index = %quoted(self.definition.name()), %error, "a search index is discarded");
+        }
+        drop(closing);
+        let mut state = self.state.lock().await;
+        let contents = state.take_contents();
+        state.show(&mut self.capture.status.lock());
+        drop(state);
+        ended.notify_waiters();
+        let _ = work::on_thread(&UPKEEP, || drop(contents)).await;
+    }
+
+    /// Changes the state in one step, on a thread if that `is_long`.
+    async fn change(
+        &self,
+        is_long: bool,
+        change: impl FnOnce(&mut State) + Send + 'static,
+    ) -> Result<(), OpError> {
+        let (mut state, capture) = (self.state.clone().lock_owned().await, self.capture.clone());
+        let work = move || {
+            if capture.closed.is_cancelled() {
+                return;
+            }
+            // A change that panics must not leave half of itself to searches.
+            let closing = capture.closed.drop_guard_ref();
+            change(&mut state);
+            match state.check_memory() {
+                true => _ = closing.disarm(),
+                false => tracing::error!(
+                    index = capture.status.lock().name,
+                    "a search index does not fit into search-memory-bytes"
+                ),
+            }
+            state.show(&mut capture.status.lock());
+        };
+        work::run_once(&UPKEEP, is_long, work).await?;
+        self.changed.notify_waiters();
+        Ok(())
+    }
+
+    async fn wait_for(&self, is_ready: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+        loop {
+            let changed = self.changed.notified();
+            let state = self.state.lock().await;
+            if is_ready(&state) {
+                return state;
+            }
+            drop(state);
+            changed.await;
+        }
+    }
+
+    /// How to build its successor, if it needs one by now.
+    pub(crate) async fn successor(&self) -> Option<Origin> {
+        if !self.capture.closed.is_cancelled() {
+            return None;
+        }
+        match self.state.lock().await.stage {
+            Stage::GivenUp(at) => {
+                (at.elapsed() >= GIVEN_UP_FOR).then_some(Origin::Command { skips_scan: false })
+            }
+            _ => Some(Origin::Catalog),
+        }
+    }
+
+    /// The index as far as it has come and its progress, while it is being built.
+    pub(crate) async fn unfinished(&self) -> Option<(Index, f64)> {
+        let state = self.state.lock().await;
+        state
+            .progress()
+            .filter(|_| !self.capture.closed.is_cancelled())
+            .map(|progress| (state.index.clone(), progress))
+    }
+
+    /// Waits until the index has every write that anybody has seen so far. It has only durable ones.
+    pub(crate) async fn snapshot(&self, deadline: Instant) -> Result<Snapshot, Failure> {
+        let caught_up = async {
+            drop(self.wait_for(|state| state.progress().is_none()).await);
+            // The time comes first, so that every write which has postponed an expiry by then is included.
+            let (now, end) = (UnixMillis::now(), self.capture.end());
+            let has_failed = |state: &State| state.position >= end && state.failure().is_some();
+            let mut state = self.wait_for(|state| state.has_reached(end) || has_failed(state)).await;
+            (state.has_reached(end) && !self.capture.closed.is_cancelled()).then(|| {
+                state.index.expire(now, EXPIRED_AT_ONCE);
+                Snapshot { index: state.index.clone(), undo_log: self.capture.undo_log(), now }
+            })
+        };
+        if let Ok(Some(Some(snapshot))) =
+            timeout_at(deadline, self.capture.closed.run_until_cancelled(caught_up)).await
+        {
+            return Ok(snapshot);
+        }
+        let state = self.state.lock().await;
+        Err(match state.failure() {
+            Some(failure) => CommandError::text(failure).into(),
+            None if self.capture.closed.is_cancelled() => OUTDATED,
+            None if state.progress().is_some() => OpError::Loading(Loading::Index).into(),
+            None => OpError::ReadUnavailable.into(),
+        })
+    }
+}

@@ -1,0 +1,132 @@
+//! The contents of a live index, and how far they can be trusted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hashbrown::HashSet;
+use tercet_commands::quoted;
+use tercet_common::Key;
+use tercet_coordinator::hub::captures::{IndexStatus, Position};
+use tercet_search::{Definition, Document, Index};
+use tokio::time::Instant;
+
+use super::Origin;
+use crate::gauges::Gauges;
+use crate::memory::{Charge, Memory};
+
+/// What a key holds, as far as an index is concerned.
+pub(super) enum Entry {
+    Document(Document),
+    Absent,
+    Unknown(Unknown),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unknown {
+    /// Until the key has been written again.
+    InDoubt,
+    Damaged,
+}
+
+pub(super) enum Stage {
+    /// The scan skips the `written` keys, because it may have read an older version.
+    Building { written: HashSet<Key>, progress: f64, origin: Origin },
+    /// The scan may have shown writes up to this position.
+    Built(Position),
+    /// It did not fit into memory at this time. Its capture is closed.
+    GivenUp(Instant),
+}
+
+pub(super) struct State {
+    /// Once `position` has reached that of [`Stage::Built`], it shows exactly the durable writes before
+    /// `position`, but for the `unknown` keys.
+    pub(super) index: Index,
+    /// How far the capture is consumed.
+    pub(super) position: Position,
+    pub(super) unknown: BTreeMap<Key, Unknown>,
+    pub(super) stage: Stage,
+    charge: Charge,
+    gauges: Gauges,
+}
+
+impl State {
+    pub(super) fn new(definition: Definition, origin: Origin, memory: Arc<Memory>) -> Self {
+        Self {
+            index: Index::new(definition),
+            position: 0,
+            unknown: BTreeMap::new(),
+            stage: Stage::Building { written: HashSet::new(), progress: 0.0, origin },
+            charge: Charge::new(memory),
+            gauges: Gauges::new(),
+        }
+    }
+
+    pub(super) fn apply_written(&mut self, key: Key, entry: Entry) {
+        if let Stage::Building { written, .. } = &mut self.stage {
+            written.insert(key.detached());
+        }
+        self.set(key, entry);
+    }
+
+    pub(super) fn apply_scanned(&mut self, key: Key, entry: Entry) {
+        if matches!(&self.stage, Stage::Building { written, .. } if !written.contains(&key)) {
+            self.set(key, entry);
+        }
+    }
+
+    fn set(&mut self, key: Key, entry: Entry) {
+        self.unknown.remove(&key);
+        match entry {
+            Entry::Document(document) => self.index.insert(key.as_bytes(), &document),
+            Entry::Absent => self.index.remove(key.as_bytes()),
+            Entry::Unknown(why) => _ = self.unknown.insert(key.detached(), why),
+        }
+    }
+
+    /// Whether the index is exact, as of this position or a later one.
+    pub(super) fn has_reached(&self, position: Position) -> bool {
+        matches!(self.stage, Stage::Built(from) if self.position >= from.max(position))
+            && self.unknown.is_empty()
+    }
+
+    pub(super) fn progress(&self) -> Option<f64> {
+        if let Stage::Building { progress, .. } = self.stage { Some(progress) } else { None }
+    }
+
+    /// The error of searches, if waiting does not help.
+    pub(super) fn failure(&self) -> Option<String> {
+        if let Stage::GivenUp(_) = self.stage {
+            return Some("OOM the index does not fit into 'search-memory-bytes'".to_owned());
+        }
+        let (key, _) = self.unknown.first_key_value().filter(|(_, why)| **why == Unknown::Damaged)?;
+        Some(format!("ERR the key '{}' is damaged; delete or replace it", quoted(key.as_bytes())))
+    }
+
+    /// Counts the memory after a change. Returns whether the index fits, and gives it up otherwise.
+    pub(super) fn check_memory(&mut self) -> bool {
+        let has_grown = self.charge.set(self.index.memory());
+        let is_over = match self.stage {
+            Stage::Building { origin: Origin::Command { .. }, .. } => self.charge.memory.is_full(),
+            _ => self.charge.memory.is_exhausted(),
+        };
+        let is_given_up = has_grown && is_over;
+        if is_given_up {
+            self.stage = Stage::GivenUp(Instant::now());
+            self.charge.set(0);
+        }
+        !is_given_up
+    }
+
+    pub(super) fn take_contents(&mut self) -> Index {
+        self.charge.set(0);
+        let empty = Index::new(self.index.definition().clone());
+        std::mem::replace(&mut self.index, empty)
+    }
+
+    /// Brings the status and the metrics up to date.
+    pub(super) fn show(&self, status: &mut IndexStatus) {
+        (status.documents, status.bytes) = (self.index.len(), self.index.memory());
+        (status.progress, status.failure) = (self.progress(), self.failure());
+        self.gauges.set(status);
+    }
+}

@@ -1,0 +1,143 @@
+//! The work that keeps an index current. Each loop runs until its future is dropped.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tercet_common::pages::catch_damage;
+use tercet_common::{Content, Key, UnixMillis};
+use tercet_coordinator::hub::captures::Image;
+use tercet_coordinator::transaction::Intent;
+use tercet_coordinator::{Change, CommitError, Need, OpError};
+use tercet_search::Definition;
+use tokio::sync::Semaphore;
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use super::state::{Entry, Unknown};
+use super::{EXPIRED_AT_ONCE, LiveIndex};
+use crate::work::{self, UPKEEP};
+
+const SETTLED_AT_ONCE: usize = 128;
+const SETTLE_PAUSE: Duration = Duration::from_millis(200);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Threads for vector graphs. No answer waits for them.
+static GRAPHS: Semaphore = Semaphore::const_new(2);
+
+impl LiveIndex {
+    /// Applies the captured writes in their order, each transaction as a whole.
+    pub(super) async fn follow(&self) -> Result<(), OpError> {
+        loop {
+            let (writes, capture) = (self.capture.ended().await, self.capture.clone());
+            let (entries, is_long) = self.entries(writes.after_images()).await;
+            self.change(is_long, move |state| {
+                entries.into_iter().for_each(|(key, entry)| state.apply_written(key, entry));
+                state.position = writes.end;
+                capture.consume(&writes);
+            })
+            .await?;
+            yield_now().await;
+        }
+    }
+
+    /// Tokenizes. Also returns whether inserting the entries takes long.
+    pub(super) async fn entries(&self, images: Vec<(Key, Image)>) -> (Vec<(Key, Entry)>, bool) {
+        let (keys, images): (Vec<Key>, Vec<Image>) = images.into_iter().unzip();
+        let is_long = work::is_long(images.iter().map(|image| image.as_ref().map_or(0, Content::data_len)));
+        let (definition, now) = (self.definition.clone(), UnixMillis::now());
+        let made = work::run(&UPKEEP, Vec::with_capacity(images.len()), move |entries| {
+            for image in &images[entries.len()..] {
+                entries.push(entry(&definition, image, now));
+            }
+        });
+        // Without their pages, the keys have to be read again.
+        let entries = made.await.map(|(entries, ())| entries).unwrap_or_default();
+        let in_doubt = std::iter::repeat_with(|| Entry::Unknown(Unknown::InDoubt));
+        (keys.into_iter().zip(entries.into_iter().chain(in_doubt)).collect(), is_long)
+    }
+
+    /// Decides what the unknown keys hold. Damaged ones are tried again too, since repair may have helped.
+    pub(super) async fn settle(&self) -> Result<(), OpError> {
+        loop {
+            let end = self.capture.end();
+            let keys: Vec<Key> = {
+                let state = self.wait_for(|state| state.position >= end && !state.unknown.is_empty()).await;
+                state.unknown.keys().take(SETTLED_AT_ONCE).cloned().collect()
+            };
+            let outcomes = join_all(keys.iter().map(|key| self.write_again(key))).await;
+            if outcomes.iter().all(Result::is_ok) {
+                continue;
+            }
+            self.change(false, move |state| {
+                for (key, _) in
+                    keys.into_iter().zip(outcomes).filter(|(_, outcome)| *outcome == Err(OpError::Damaged))
+                {
+                    state.unknown.entry(key).and_modify(|why| *why = Unknown::Damaged);
+                }
+            })
+            .await?;
+            sleep(SETTLE_PAUSE).await;
+        }
+    }
+
+    /// Commits a key's present content. That outranks every in-doubt write, and is captured like any other.
+    async fn write_again(&self, key: &Key) -> Result<(), OpError> {
+        let mut need = Need::Outline;
+        loop {
+            let mut transaction = self.coordinator.lock(vec![key.clone()], need, Intent::Write).await?;
+            let content = transaction.get(key).map_or(Content::Tombstone, |row| row.content.clone());
+            match self.entries(vec![(key.clone(), self.capture.image(&content))]).await.0[0].1 {
+                Entry::Unknown(Unknown::InDoubt) if need == Need::Outline => need = Need::Whole,
+                Entry::Unknown(Unknown::InDoubt) => return Err(OpError::ReadUnavailable),
+                Entry::Unknown(Unknown::Damaged) => return Err(OpError::Damaged),
+                Entry::Document(_) | Entry::Absent => {
+                    transaction.hide_from_watchers(0);
+                    let commit = transaction.commit(vec![(key.clone(), Change::Write(content))]);
+                    return commit.await.map_err(CommitError::refusal);
+                }
+            }
+        }
+    }
+
+    /// Frees the memory of expired documents. Searches leave them out in any case.
+    pub(super) async fn expire(&self) -> Result<(), OpError> {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            let (now, end) = (UnixMillis::now(), self.capture.end());
+            loop {
+                // This also counts what searches have dropped.
+                let is_due = self.wait_for(|state| state.position >= end).await.index.has_expired(now);
+                self.change(false, move |state| _ = state.index.expire(now, EXPIRED_AT_ONCE)).await?;
+                if !is_due {
+                    break;
+                }
+                yield_now().await;
+            }
+        }
+    }
+
+    /// Links new vectors into their graphs. It leaves the processor to the build, for which searches wait.
+    pub(super) async fn link_vectors(&self) -> Result<(), OpError> {
+        loop {
+            let index = self
+                .wait_for(|state| state.progress().is_none() && state.index.backlog() > 0)
+                .await
+                .index
+                .clone();
+            if let Some(step) = work::on_thread(&GRAPHS, move || index.plan()).await? {
+                self.change(false, move |state| state.index.apply(step)).await?;
+            }
+        }
+    }
+}
+
+fn entry(definition: &Definition, image: &Image, now: UnixMillis) -> Entry {
+    let Some(content) = image else { return Entry::Unknown(Unknown::InDoubt) };
+    let document = || {
+        Ok(work::value_of(content)?.and_then(|value| definition.document(&value, content.expires_at(), now)))
+    };
+    match catch_damage(document).flatten() {
+        Ok(document) => document.map_or(Entry::Absent, Entry::Document),
+        Err(_) => Entry::Unknown(Unknown::Damaged),
+    }
+}

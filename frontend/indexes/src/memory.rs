@@ -1,0 +1,61 @@
+//! The memory of all indexes of a frontend, against `search-memory-bytes`.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use tercet_common::metrics::SEARCH_LIMIT_BYTES;
+
+/// The refusal of a write that would make an index grow.
+pub const FULL: &str = "OOM command not allowed when search indexes use more than 'search-memory-bytes'";
+
+/// More than the writes can add that were accepted before the limit was reached.
+const MARGIN_MIN: usize = 256 * 1024 * 1024;
+
+pub(crate) struct Memory {
+    used: AtomicUsize,
+    /// Above it, writes are refused and no new index is built.
+    limit: usize,
+}
+
+impl Memory {
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
+        SEARCH_LIMIT_BYTES.gauge(&[]).set(limit as f64);
+        Arc::new(Self { used: AtomicUsize::new(0), limit })
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.used.load(Relaxed) > self.limit
+    }
+
+    /// Whether an index that grows has to be given up. The margin lets full indexes be built again after a
+    /// failover.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.used.load(Relaxed) > self.limit.saturating_add(MARGIN_MIN.max(self.limit / 4))
+    }
+}
+
+/// One index's part. Dropping it frees that.
+pub(crate) struct Charge {
+    pub(crate) memory: Arc<Memory>,
+    bytes: usize,
+}
+
+impl Charge {
+    pub(crate) fn new(memory: Arc<Memory>) -> Self {
+        Self { memory, bytes: 0 }
+    }
+
+    /// Returns whether it has grown.
+    pub(crate) fn set(&mut self, bytes: usize) -> bool {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        self.memory.used.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        bytes > before
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}

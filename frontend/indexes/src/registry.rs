@@ -1,0 +1,218 @@
+//! The live indexes of a frontend, which follow the stored catalog and the frontend's tenures.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tercet_common::Ballot;
+use tercet_config::Config;
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::api::data_of;
+use tercet_core::transactions::names;
+use tercet_runner::Failure;
+use tercet_search::Definition;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use crate::catalog::{self, Catalog, is_within};
+use crate::cursors::Cursors;
+use crate::gauges::Gauges;
+use crate::live::{LiveIndex, OUTDATED, Origin};
+use crate::memory::Memory;
+
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+pub struct Indexes {
+    pub(crate) config: Arc<Config>,
+    /// Of the whole frontend. It reaches the catalog in any shard.
+    pub(crate) coordinator: Coordinator,
+    memory: Arc<Memory>,
+    pub(crate) cursors: Arc<Cursors>,
+    known: Mutex<Known>,
+    /// Makes catalogs reach `known` in the order in which they were stored.
+    refreshing: tokio::sync::Mutex<()>,
+    /// Tells the tenures that they may lack an index.
+    changed: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// It may be outdated, so every answer is confirmed.
+    catalog: Arc<Catalog>,
+    /// The ballot of the catalog's key. It changes whenever the catalog does, and at times without.
+    version: Option<Ballot>,
+    /// Each has its definition in `catalog`.
+    live: BTreeMap<Bytes, Running>,
+}
+
+/// Dropping it ends the index.
+struct Running(Arc<LiveIndex>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.coordinator.hub().captures().remove(&self.0.capture);
+    }
+}
+
+/// Dropping it ends the indexes of a tenure.
+struct Tenure<'a>(&'a Indexes, &'a Coordinator);
+
+impl Drop for Tenure<'_> {
+    fn drop(&mut self) {
+        self.0.known.lock().live.retain(|_, Running(live)| !live.coordinator.is_same_tenure(self.1));
+    }
+}
+
+impl Indexes {
+    pub fn new(config: Arc<Config>, coordinator: Coordinator) -> Arc<Self> {
+        let (cursors, known, refreshing, changed) = Default::default();
+        // The metrics exist without an index, too.
+        drop(Gauges::new());
+        let memory = Memory::new(config.search_memory_bytes);
+        Arc::new(Self { config, coordinator, memory, cursors, known, refreshing, changed })
+    }
+
+    /// Whether writes that add to an index are refused.
+    pub fn are_full(&self) -> bool {
+        self.memory.is_full()
+    }
+
+    /// Builds a shard's indexes before any search asks for them, and ends them when the future is dropped.
+    pub fn serve<'a>(&'a self, shard: &'a Coordinator) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let _tenure = Tenure(self, shard);
+            loop {
+                let changed = self.changed.notified();
+                if self.start_all(shard).await.is_ok() {
+                    changed.await;
+                }
+                sleep(RETRY_AFTER).await;
+            }
+        })
+    }
+
+    async fn start_all(&self, shard: &Coordinator) -> Result<(), Failure> {
+        for definition in self.confirm().await?.definitions.values() {
+            if is_within(definition, shard.partitions()) {
+                self.live(definition, shard).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The catalog as it was last read.
+    pub(crate) fn cached(&self) -> Arc<Catalog> {
+        self.known.lock().catalog.clone()
+    }
+
+    /// The stored catalog, by a linearizable read. With one shard, it proves that this frontend is active.
+    pub(crate) async fn confirm(&self) -> Result<Arc<Catalog>, Failure> {
+        let version = self.coordinator.outline(names::indexes()).await?.map(|found| found.row.ballot);
+        let current = || {
+            Some(self.known.lock())
+                .filter(|known| known.version == version)
+                .map(|known| known.catalog.clone())
+        };
+        if let Some(catalog) = current() {
+            return Ok(catalog);
+        }
+        let _alone = self.refreshing.lock().await;
+        match current() {
+            Some(catalog) => Ok(catalog),
+            None => self.refresh(|_| ()).await,
+        }
+    }
+
+    /// Reads the catalog, and lets `then` act before anybody else sees it. The caller holds `refreshing`.
+    async fn refresh(&self, then: impl FnOnce(&mut Known)) -> Result<Arc<Catalog>, Failure> {
+        let row = self.coordinator.get(names::indexes()).await?;
+        let catalog = Arc::new(Catalog::decode(&row.as_deref().map(data_of).unwrap_or_default())?);
+        let mut known = self.known.lock();
+        (known.catalog, known.version) = (catalog.clone(), row.map(|row| row.ballot));
+        known.live.retain(|name, Running(live)| catalog.definitions.get(name) == Some(&live.definition));
+        then(&mut known);
+        self.changed.notify_waiters();
+        Ok(catalog)
+    }
+
+    /// Changes the stored catalog. `created` is the index that this defines, with its shard.
+    pub(crate) async fn change(
+        &self,
+        created: Option<(&Definition, &Coordinator, Origin)>,
+        edit: impl Fn(&mut Catalog) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        // In an outage, clients fail here together, and not one by one behind the lock.
+        self.confirm().await?;
+        let _alone = self.refreshing.lock().await;
+        catalog::change(&self.coordinator, edit).await?;
+        let start = |known: &mut Known| {
+            if let Some((definition, shard, origin)) = created {
+                self.start(known, definition, shard, origin);
+            }
+        };
+        // The change is stored, whether or not it can be read back.
+        if self.refresh(start).await.is_err() {
+            self.changed.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// `None` if the definition is outdated.
+    fn start(
+        &self,
+        known: &mut Known,
+        definition: &Definition,
+        shard: &Coordinator,
+        origin: Origin,
+    ) -> Option<Arc<LiveIndex>> {
+        let definition = known.catalog.definitions.get(definition.name()).filter(|it| *it == definition)?;
+        let live = LiveIndex::start(
+            definition.clone(),
+            shard.clone(),
+            origin,
+            self.memory.clone(),
+            self.changed.clone(),
+        );
+        known.live.insert(definition.name().clone(), Running(live.clone()));
+        Some(live)
+    }
+
+    /// The index with this definition in this tenure. It is started if there is none that works.
+    pub(crate) async fn live(
+        &self,
+        definition: &Definition,
+        shard: &Coordinator,
+    ) -> Result<Arc<LiveIndex>, Failure> {
+        let find = |known: &Known| {
+            let Running(live) = known.live.get(definition.name())?;
+            (live.definition == *definition && live.coordinator.is_same_tenure(shard)).then(|| live.clone())
+        };
+        let found = find(&self.known.lock());
+        let origin = match &found {
+            Some(live) => match live.successor().await {
+                Some(origin) => origin,
+                None => return Ok(live.clone()),
+            },
+            None => Origin::Catalog,
+        };
+        let mut known = self.known.lock();
+        let newer = find(&known).filter(|live| found.as_ref().is_none_or(|found| !Arc::ptr_eq(live, found)));
+        newer.or_else(|| self.start(&mut known, definition, shard, origin)).ok_or(OUTDATED)
+    }
+
+    /// Adds the indexes of a [`catalog::dump`], in the place of those with the same names. Returns their number.
+    pub async fn restore(&self, dump: &[u8]) -> Result<usize, Failure> {
+        let restored = Catalog::decode(dump)?;
+        if self.coordinator.shards().is_some() {
+            restored.check_slots()?;
+        }
+        let merge = |catalog: &mut Catalog| {
+            catalog.merge(restored.clone());
+            Ok(())
+        };
+        self.change(None, merge).await.map(|()| restored.definitions.len())
+    }
+}

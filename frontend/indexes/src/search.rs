@@ -1,0 +1,172 @@
+//! Runs a query on a snapshot, and reads its documents as they were then. No writer waits for it, and no
+//! write makes it begin again.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use tercet_common::{Content, Database, Key, UnixMillis, pages};
+use tercet_coordinator::hub::captures::UndoLog;
+use tercet_coordinator::transaction::Intent;
+use tercet_coordinator::{Need, OpError};
+use tercet_runner::Failure;
+use tercet_search::{Answer, Found, Query, errors};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::live::{LiveIndex, OUTDATED, Snapshot};
+use crate::work::{self, SEARCHES};
+
+/// Keys that are read together. So many need no locks if they are in memory.
+pub(crate) const KEYS_AT_ONCE: usize = 256;
+/// The work between two calls of [`Limit::is_reached`], in the unit of [`pages::spend`].
+const STEP_WORK: usize = 2_000;
+/// The limit on [`Documents::expiring`].
+const EXPIRING_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Says when a query has to stop.
+#[derive(Clone)]
+pub(crate) struct Limit {
+    deadline: Instant,
+    /// Nobody waits for the answer any more.
+    abandoned: CancellationToken,
+}
+
+impl Limit {
+    pub(crate) fn new(query: &Query, time_max: Duration) -> Self {
+        let deadline = Instant::now() + query.timeout().map_or(time_max, |timeout| timeout.min(time_max));
+        Self { deadline, abandoned: CancellationToken::new() }
+    }
+
+    /// It interrupts an inline run that takes long.
+    pub(crate) fn is_reached(&self) -> bool {
+        pages::spend(STEP_WORK);
+        Instant::now() >= self.deadline || self.abandoned.is_cancelled()
+    }
+}
+
+pub(crate) fn key(name: Bytes) -> Key {
+    Key::new(Database::ZERO, name).expect("an index holds only the names of keys")
+}
+
+pub(crate) async fn search(
+    live: &LiveIndex,
+    Snapshot { mut index, undo_log, now }: Snapshot,
+    query: &Query,
+    limit: Limit,
+    is_resp3: bool,
+) -> Result<Answer, Failure> {
+    let _abandon = limit.abandoned.clone().drop_guard();
+    let mut documents = Documents::new(live, undo_log, &limit);
+    let mut expired = Vec::<Key>::new();
+    let mut is_long = false;
+    loop {
+        // A document that has expired since the snapshot can no longer be read. So it counts as expired then.
+        expired.drain(..).for_each(|key| index.remove(key.as_bytes()));
+        let (snapshot, query, stop) = (index.clone(), query.clone(), limit.clone());
+        let searched = work::run(&SEARCHES, 0, move |runs| {
+            *runs += 1;
+            snapshot.search(&query, now, &mut || stop.is_reached())
+        });
+        let (runs, found) = searched.await?;
+        let found = documents.supply(found?, &mut expired).await?;
+        if !expired.is_empty() {
+            continue;
+        }
+        let limit = limit.clone();
+        let finish = move || found.finish(is_resp3, &mut || limit.is_reached());
+        if is_long || runs > 1 || documents.are_many() {
+            drop((index, documents));
+            return Ok(work::on_thread(&SEARCHES, finish).await??);
+        }
+        match pages::inline(finish) {
+            Ok(answer) => return Ok(answer?),
+            // The rows are lost, but they were quick to find.
+            Err(_) => is_long = true,
+        }
+    }
+}
+
+/// Reads keys as of a snapshot.
+struct Documents<'a> {
+    live: &'a LiveIndex,
+    undo_log: UndoLog,
+    limit: &'a Limit,
+    /// Those that may expire during the search. They are kept, so that each further round misses fewer.
+    expiring: HashMap<Key, Content>,
+    expiring_bytes: usize,
+    /// Of those that were supplied last.
+    sizes: Vec<usize>,
+}
+
+impl<'a> Documents<'a> {
+    fn new(live: &'a LiveIndex, undo_log: UndoLog, limit: &'a Limit) -> Self {
+        Self { live, undo_log, limit, expiring: HashMap::new(), expiring_bytes: 0, sizes: Vec::new() }
+    }
+
+    fn are_many(&self) -> bool {
+        work::is_long(self.sizes.iter().copied())
+    }
+
+    /// Gives `found` the documents that it wants, except for the `expired` ones.
+    async fn supply(&mut self, mut found: Found, expired: &mut Vec<Key>) -> Result<Found, Failure> {
+        self.sizes.clear();
+        for first in (0..found.wanted().len()).step_by(KEYS_AT_ONCE) {
+            if first > 0 {
+                tokio::task::yield_now().await;
+            }
+            let keys = Vec::from_iter(found.wanted()[first..].iter().take(KEYS_AT_ONCE).cloned().map(key));
+            let contents = self.read(&keys).await?;
+            if self.limit.is_reached() {
+                return Err(errors::TIMEOUT.into());
+            }
+            for (key, content) in keys.into_iter().zip(&contents) {
+                self.sizes.push(content.data_len());
+                match content {
+                    Content::Tombstone => expired.push(key),
+                    content => self.keep_if_expiring(key, content),
+                }
+            }
+            let supplied;
+            (found, supplied) =
+                work::run(&SEARCHES, found, move |found| supply(found, first, &contents)).await?;
+            supplied?;
+        }
+        Ok(found)
+    }
+
+    async fn read(&mut self, keys: &[Key]) -> Result<Vec<Content>, Failure> {
+        // It needs no commit: whatever is not durable was written after the snapshot, and is undone here.
+        let present = self.live.coordinator.lock(keys.to_vec(), Need::Whole, Intent::Peek).await;
+        let present = present.map_err(|error| match error {
+            OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Uncertain => OpError::ReadUnavailable,
+            error => error,
+        })?;
+        let replaced = self.undo_log.images().ok_or(OUTDATED)?;
+        let content = |key| match (self.expiring.get(key), replaced.get(key)) {
+            (Some(kept), _) => Ok(kept.clone()),
+            (None, Some(image)) => image.clone().ok_or(OUTDATED),
+            (None, None) => Ok(present.get(key).map_or(Content::Tombstone, |row| row.content.clone())),
+        };
+        keys.iter().map(content).collect()
+    }
+
+    fn keep_if_expiring(&mut self, key: Key, content: &Content) {
+        let time_left = || self.limit.deadline.saturating_duration_since(Instant::now()).as_millis() as i64;
+        if content.expires_at().is_some_and(|at| at.0 <= UnixMillis::now().0 + time_left())
+            && self.expiring_bytes < EXPIRING_BYTES_MAX
+            && self.expiring.insert(key, content.clone()).is_none()
+        {
+            self.expiring_bytes += content.data_len();
+        }
+    }
+}
+
+fn supply(found: &mut Found, first: usize, contents: &[Content]) -> Result<(), Failure> {
+    for (at, content) in (first..).zip(contents) {
+        if let Some(value) = work::value_of(content).map_err(OpError::from)? {
+            found.supply(at, &value)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! A search inside MULTI or a script. The transaction holds database 0 exclusively from then on, since any
+//! other write before its commit could change what the search should have found.
+
+use std::sync::Arc;
+
+use tercet_commands::{Call, CommandError, KeyUse, Reply};
+use tercet_common::{Database, Key};
+use tercet_coordinator::{Loading, OpError};
+use tercet_core::transactions::names;
+use tercet_runner::Failure;
+use tercet_runner::program::{Halt, Scope};
+use tercet_search::{Query, Request};
+use tokio::time::Instant;
+
+use crate::Command;
+use crate::catalog::Catalog;
+use crate::live::OUTDATED;
+use crate::search::{Limit, key};
+
+impl Command {
+    /// Waits for the index to be built, which cannot go on during the transaction. That reports any failure.
+    pub async fn await_index(&self) {
+        if let Request::Query { index, .. } = &self.request
+            && let Ok(catalog) = self.indexes.confirm().await
+            && let Ok((live, _)) = self.open(&catalog, index).await
+        {
+            let _ = live.snapshot(Instant::now() + self.indexes.config.slow_timeout).await;
+        }
+    }
+
+    /// The search sees the transaction's own writes. An error of the command itself is its reply.
+    pub fn run_in(&self, scope: &Scope) -> Result<Reply, Halt> {
+        let outcome = match &self.request {
+            _ if self.indexes.coordinator.shards().is_some() => Err(refusal("with several shards")),
+            Request::Query { index, query } => self.query_in(scope, index, query),
+            _ => Err(refusal("that is no query")),
+        };
+        match outcome {
+            Err(Halt::Failed(Failure::Command(error))) => Ok(Reply::Error(error.line())),
+            outcome => outcome,
+        }
+    }
+
+    /// A flush in the transaction locks the catalog, and a plain read would wait for that lock.
+    fn catalog_in(&self, scope: &Scope) -> Result<Arc<Catalog>, Halt> {
+        if !scope.draft().keys().contains(&names::indexes()) {
+            return Ok(scope.wait(self.indexes.confirm())??);
+        }
+        let stored = scope.draft().look_at(&names::indexes())?.and_then(|entry| entry.value.string());
+        Ok(Arc::new(Catalog::decode(&stored.unwrap_or_default())?))
+    }
+
+    fn query_in(&self, scope: &Scope, name: &[u8], query: &Query) -> Result<Reply, Halt> {
+        scope.draft().change_databases(&[Database::ZERO.into()], async |_| ()).ok_or(Halt::NeedsThread)?;
+        let catalog = self.catalog_in(scope)?;
+        let (live, mut index) = scope.wait(async {
+            let (live, _) = self.open(&catalog, name).await?;
+            if live.unfinished().await.is_some() {
+                return Err(Failure::from(OpError::Loading(Loading::Index)));
+            }
+            let snapshot = live.snapshot(Instant::now() + self.indexes.config.request_timeout).await?;
+            Ok((live, snapshot.index))
+        })??;
+        let (mut draft, limit) = (scope.draft(), Limit::new(query, self.indexes.config.slow_timeout));
+        if draft.outside_number(Database::ZERO) != Database::ZERO {
+            return Err(refusal("after SWAPDB"));
+        }
+        let now = draft.now();
+        let written = draft.changed().map(|(key, _)| key).filter(|key| live.capture.covers(key));
+        let written: Vec<Key> = written.cloned().collect();
+        let mut found = draft.with_pages(|draft| {
+            for key in &written {
+                match draft
+                    .look_at(key)?
+                    .and_then(|entry| live.definition.document(&entry.value, entry.expires_at, now))
+                {
+                    Some(document) => index.insert(key.as_bytes(), &document),
+                    None => index.remove(key.as_bytes()),
+                }
+            }
+            index.search(query, now, &mut || limit.is_reached())
+        })?;
+        drop(draft);
+        let wanted = Vec::from_iter(found.wanted().iter().cloned().map(key));
+        let mut lock = Call::new(wanted.iter().cloned().map(KeyUse::read), |_| Ok(Reply::OK));
+        if let refused @ Reply::Error(_) = scope.call(&mut lock)? {
+            return Ok(refused);
+        }
+        for (at, key) in wanted.iter().enumerate() {
+            let entry = scope.draft().look_at(key)?.ok_or(OUTDATED)?;
+            scope.draft().with_pages(|_| found.supply(at, &entry.value))?;
+        }
+        Ok(self.reply(&live, found.finish(self.client.is_resp3(), &mut || limit.is_reached())?)?)
+    }
+}
+
+fn refusal(case: &str) -> Halt {
+    CommandError::text(format!("ERR a transaction or script cannot run a search command {case}")).into()
+}

@@ -1,0 +1,272 @@
+//! Search indexes with what surrounds them: writes of all kinds, transactions, users, limits, restarts.
+
+use std::time::Duration;
+
+use tercet_common::{Content, DataType, Database, Key, Partitions, UnixMillis};
+use tercet_coordinator::OpError;
+use tercet_coordinator::hub::captures::Capture;
+
+use super::support::TestServer;
+use crate::testing::TestClient;
+
+const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC";
+const ALL: &str = "FT.SEARCH i * SORTBY n";
+const BOTH: &str = "[2 d:a [n 1] d:b [n 2]]";
+
+/// One document is older than the index, and one newer.
+async fn indexed(server: &TestServer) -> TestClient {
+    let mut client = server.connect();
+    client.play(&format!("HSET d:a n 1 => 1\n{CREATE} => OK\nHSET d:b n 2 => 1\n{ALL} => {BOTH}")).await;
+    client
+}
+
+fn key(name: &'static str) -> Key {
+    Key::new(Database::ZERO, name).unwrap()
+}
+
+/// Sends a command, and holds its first operation back until the result is called.
+async fn hold(server: &TestServer, client: &mut TestClient, line: &str) -> impl FnOnce() + use<> {
+    let submitted = server.engine.submitted();
+    server.engine.hold();
+    client.send(format!("{line}\r\n")).await;
+    server.engine.until_submitted(submitted + 1).await;
+    server.engine.set_aside()
+}
+
+#[tokio::test]
+async fn an_index_follows_whatever_changes_a_key() {
+    let without_a = "[1 d:b [n 2]]";
+    for (commands, expected) in [
+        ("SET d:a text", without_a),
+        ("MSET d:a text other text", without_a),
+        ("JSON.SET j $ 1;RENAME j d:a", without_a),
+        ("RENAME d:a other", without_a),
+        ("MOVE d:a 1", without_a),
+        ("PEXPIREAT d:a 1", without_a),
+        ("HDEL d:a n", without_a),
+        ("EVAL \"redis.call('hincrby', 'd:a', 'n', 2)\" 0", "[2 d:b [n 2] d:a [n 3]]"),
+        ("SELECT 1;HSET d:a n 7;COPY d:a d:b DB 0 REPLACE", "[2 d:a [n 1] d:b [n 7]]"),
+        ("SELECT 1;HSET d:c n 7;SWAPDB 0 1", "[1 d:c [n 7]]"),
+        ("SWAPDB 0 1;HSET d:c n 7", "[1 d:c [n 7]]"),
+        ("SELECT 1;HSET d:c n 7;FLUSHDB", BOTH),
+        ("FLUSHDB", "-i: no such index"),
+        ("MULTI;FLUSHALL;EXEC", "-i: no such index"),
+        ("FT.DROPINDEX i DD;FT.CREATE i SCHEMA n NUMERIC", "[0]"),
+        ("FT.DROPINDEX i;FT.CREATE i SKIPINITIALSCAN SCHEMA n NUMERIC;HSET d:c n 7", "[1 d:c [n 7]]"),
+    ] {
+        let server = TestServer::new();
+        let mut client = indexed(&server).await;
+        for command in commands.split(';') {
+            assert!(!client.answer(command).await.starts_with('-'), "{command}");
+        }
+        assert_eq!(server.connect().answer(ALL).await, expected, "{commands}");
+    }
+}
+
+#[tokio::test]
+async fn a_search_returns_the_documents_of_its_moment_and_holds_up_no_writer() {
+    let server = TestServer::new();
+    let mut searcher = indexed(&server).await;
+    let go_on = hold(&server, &mut searcher, ALL).await;
+    server
+        .connect()
+        .play(&format!("HSET d:a n 5 => 0\nHSET d:a n 6 => 0\nSET d:b text => OK\n{ALL} => [1 d:a [n 6]]"))
+        .await;
+    go_on();
+    assert_eq!(searcher.next_answer().await, BOTH);
+}
+
+#[tokio::test]
+async fn a_document_that_expires_during_a_search_leaves_no_gap_in_its_page() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    client.play("EXPIRE d:a 1000 => 1").await;
+    let go_on = hold(&server, &mut client, &format!("{ALL} LIMIT 0 1")).await;
+    server.engine.inner.set_now(UnixMillis(UnixMillis::now().0 + 2_000_000));
+    go_on();
+    assert_eq!(client.next_answer().await, "[1 d:b [n 2]]");
+}
+
+#[tokio::test]
+async fn a_search_needs_proof_that_its_frontend_is_active_and_its_catalog_current() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    server.engine.inner.fail_with(Some(OpError::ReadUnavailable));
+    client.play("FT.SEARCH i * NOCONTENT => -CLUSTERDOWN…\nFT.SEARCH other * => -CLUSTERDOWN…").await;
+    server.engine.inner.fail_with(None);
+    server.restarted().connect().ok("FT.DROPINDEX i").await;
+    client.play("FT.SEARCH i * => -i: no such index").await;
+}
+
+#[tokio::test]
+async fn a_refused_write_is_not_found_and_an_uncertain_one_is_settled() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    server.engine.inner.limit_writes(Some(0));
+    client
+        .play(&format!("HSET d:a n 5 => -NOREPLICAS…\nSET d:b text => -NOREPLICAS…\n{ALL} => {BOTH}"))
+        .await;
+    server.engine.inner.limit_writes(None);
+    server.engine.inner.lose_next_commit_answer();
+    client.play(&format!("HSET d:a n 5 => -UNCERTAIN…\n{ALL} => [2 d:b [n 2] d:a [n 5]]")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_build_waits_for_writes_in_flight_and_searches_wait_for_the_build() {
+    let server = TestServer::with(|config| config.slow_timeout = Duration::from_secs(2));
+    let (mut writer, mut client) = (server.connect(), server.connect());
+    let go_on = hold(&server, &mut writer, "HSET d:a n 1").await;
+    client
+        .play(&format!(
+            "{CREATE} => OK\nHSET d:b n 2 => 1\n{ALL} => -LOADING the search index is being built…"
+        ))
+        .await;
+    assert!(client.answer("FT.INFO i").await.contains(" indexing 1 "));
+    go_on();
+    assert_eq!(client.answer(ALL).await, BOTH);
+}
+
+#[tokio::test]
+async fn definitions_and_aliases_outlast_the_frontend() {
+    let server = TestServer::new();
+    let dialogue = format!(
+        "{CREATE} => -Index already exists
+        HSET d:a t red => 1
+        FT.ALTER i SCHEMA ADD t TAG => OK
+        FT.CREATE other PREFIX 1 o: SCHEMA t TAG => OK
+        FT.ALIASADD now other => OK
+        FT.ALIASADD now i => -Alias already exists
+        FT.ALIASUPDATE now i => OK"
+    );
+    indexed(&server).await.play(&dialogue).await;
+    let dialogue = "FT._LIST => [i other]
+        FT.TAGVALS now t => [red]
+        FT.DROPINDEX i => OK
+        FT.ALIASDEL now => -Alias does not exist
+        FT.INFO i => -Unknown index name
+        EXISTS d:a d:b => 2";
+    server.restarted().connect().play(dialogue).await;
+}
+
+#[tokio::test]
+async fn transactions_and_scripts_see_their_own_writes() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    for (commands, expected) in [
+        (format!("{ALL};DEL d:a;HSET d:c n 3;{ALL}"), format!("[{BOTH} 1 1 [2 d:b [n 2] d:c [n 3]]]")),
+        (
+            "EVAL \"redis.call('del', 'd:b') return redis.call('ft.search', 'i', '*')\" 0".to_owned(),
+            "[[1 d:c [n 3]]]".to_owned(),
+        ),
+        (
+            format!("FLUSHDB;{ALL};HSET d:a n 1;{CREATE};{ALL}"),
+            "[OK -i: no such index 1 OK [1 d:a [n 1]]]".to_owned(),
+        ),
+    ] {
+        client.ok("MULTI").await;
+        for command in commands.split(';') {
+            assert_eq!(client.answer(command).await, "QUEUED");
+        }
+        assert_eq!(client.answer("EXEC").await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_user_needs_all_keys_under_the_prefixes() {
+    let server = TestServer::new();
+    let mut administrator = indexed(&server).await;
+    for (rules, may_search, may_change) in [
+        ("~d:* +@search", true, true),
+        ("%R~?* +@search", true, false),
+        ("~* +@read", true, false),
+        ("~d:a* ~d:? ~d: +@all", false, false),
+        ("~o:* +@search (~d:* +get)", false, false),
+    ] {
+        administrator.ok(&format!("ACL SETUSER app reset on nopass {rules}")).await;
+        let mut client = server.connect();
+        client.ok("AUTH app x").await;
+        for (command, is_allowed) in [
+            (ALL, may_search),
+            ("FT.INFO i", may_search),
+            (CREATE, may_change),
+            ("FT.ALIASUPDATE a i", may_change),
+        ] {
+            assert_eq!(
+                !client.answer(command).await.starts_with("-NOPERM"),
+                is_allowed,
+                "{rules}: {command}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn full_indexes_refuse_growth_and_lose_nothing() {
+    let server = TestServer::with(|config| config.search_memory_bytes = 100_000);
+    let words: String = (0..10_000).map(|nth| format!("{nth},")).collect();
+    let dialogue = format!(
+        "FT.CREATE i PREFIX 1 d: SCHEMA t TAG => OK
+        HSET d:a t {words} => 1
+        FT.SEARCH i @t:{{9999}} NOCONTENT => [1 d:a]
+        HSET d:b t x => -OOM…
+        EVAL \"return redis.call('hset', 'd:b', 't', 'x')\" 0 => -OOM…
+        HSET other t x => 1
+        FT.CREATE second SCHEMA t TAG => OK
+        FT.SEARCH second * => -OOM the index does not fit…
+        FT.DROPINDEX second => OK"
+    );
+    server.connect().play(&dialogue).await;
+    let dialogue =
+        "FT.SEARCH i * NOCONTENT => [1 d:a]\nDEL d:a => 1\nFT.SEARCH i * => [0]\nHSET d:b t x => 1";
+    server.restarted().connect().play(dialogue).await;
+}
+
+#[tokio::test]
+async fn a_damaged_document_fails_searches_until_it_is_deleted() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    let damaged = Content::quarantined(DataType::Hash, b"?", b"?");
+    server.gateway.coordinator.set(key("d:c"), damaged).await.unwrap();
+    client.play(&format!("{ALL} => -ERR the key 'd:c' is damaged…\nDEL d:c => 1\n{ALL} => {BOTH}")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_that_outlasts_its_timeout_fails() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    let go_on = hold(&server, &mut client, &format!("{ALL} TIMEOUT 5")).await;
+    tokio::time::advance(Duration::from_millis(6)).await;
+    go_on();
+    assert!(client.next_answer().await.contains("Timeout"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cursor_keeps_the_rows_of_its_moment_until_it_is_idle_for_too_long() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    let mut reads = Vec::new();
+    for _ in 0..2 {
+        let reply =
+            client.answer("FT.AGGREGATE i * LOAD 1 n SORTBY 1 @n WITHCURSOR COUNT 1 MAXIDLE 100").await;
+        reads.push(format!("FT.CURSOR READ i {}", reply.rsplit(' ').next().unwrap().trim_end_matches(']')));
+    }
+    client.play("DEL d:b => 1").await;
+    assert!(client.answer(&reads[0]).await.contains("[n 2]"));
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert!(client.answer(&reads[1]).await.starts_with("-Cursor not found"));
+}
+
+#[tokio::test]
+async fn only_the_writers_of_an_index_wait_while_it_is_behind() {
+    let server = TestServer::with(|config| config.slow_timeout = Duration::ZERO);
+    let (mut client, capture) =
+        (server.connect(), Capture::new(Partitions::ALL, vec!["d:".into()], DataType::Hash));
+    let captures = server.gateway.hub().captures();
+    captures.add(capture.clone());
+    while !captures.are_behind() {
+        captures.doubt(&key("d:a"));
+    }
+    client.play("HSET d:a n 1 => -BUSY a search index…\nHGET d:a n => nil\nHSET other n 1 => 1").await;
+    capture.consume(&capture.ended().await);
+    client.play("HSET d:a n 1 => 1").await;
+}

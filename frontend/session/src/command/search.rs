@@ -1,0 +1,162 @@
+//! `FT.*`: the rows of the search commands, which [`tercet_indexes`] runs.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_commands::{Args, CommandError, Flag, Keys};
+use tercet_common::Database;
+use tercet_coordinator::shards::Neighbour;
+use tercet_indexes::{Client, Command};
+use tercet_runner::batch::Step;
+use tercet_runner::program::Program;
+use tercet_runner::{Pending, atomic};
+use tercet_search::{Request, errors};
+
+use super::table::Entry;
+use super::{Handler, SessionContext, Spec};
+use crate::access::client_info;
+use crate::acl::{self, Rights, log};
+use crate::gateway::Gateway;
+use crate::{Session, routing};
+
+pub const GROUP: &str = "search";
+
+const QUERY: Spec = Spec {
+    name: "ft.search",
+    arity: -3,
+    flags: &[Flag::ReadOnly],
+    keys: Keys::NONE,
+    group: GROUP,
+    summary: "Returns the documents that match a query.",
+    since: "1.0.0",
+    complexity: "O(N) where N is the number of matches.",
+    notes: "",
+    subcommands: &[],
+    run: Some(Handler::Session(run)),
+};
+const READ: Spec = Spec { flags: &[Flag::ReadOnly, Flag::NoScript], complexity: "O(1)", ..QUERY };
+const WRITE: Spec = Spec { flags: &[Flag::Write, Flag::NoScript], ..READ };
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Spec {
+        notes: "Answers in full or fails, and so waits while its index is built: see [search](search.md).",
+        ..QUERY
+    },
+    Spec {
+        name: "ft.aggregate",
+        summary: "Groups and transforms the documents that match a query.",
+        ..QUERY
+    },
+    Spec { name: "ft.tagvals", arity: 3, summary: "Returns the distinct values of a tag field.", ..QUERY },
+    Spec { name: "ft.cursor", arity: -4, summary: "Reads or deletes a cursor of FT.AGGREGATE.", ..READ },
+    Spec { name: "ft.info", arity: 2, summary: "Returns the definition and the state of an index.", ..READ },
+    Spec { name: "ft._list", arity: 1, summary: "Returns the names of all indexes.", ..READ },
+    Spec {
+        name: "ft.create",
+        arity: -2,
+        summary: "Creates an index over hashes or JSON documents.",
+        ..WRITE
+    },
+    Spec {
+        name: "ft.alter",
+        arity: -2,
+        summary: "Adds fields to an index.",
+        notes: "Builds the whole index again.",
+        ..WRITE
+    },
+    Spec {
+        name: "ft.dropindex",
+        arity: -2,
+        summary: "Drops an index, and with DD its documents.",
+        notes: "With DD it is not atomic.",
+        ..WRITE
+    },
+    Spec { name: "ft.aliasadd", arity: 3, summary: "Gives an index a further name.", ..WRITE },
+    Spec {
+        name: "ft.aliasupdate",
+        arity: 3,
+        summary: "Adds an alias, or moves it to another index.",
+        ..WRITE
+    },
+    Spec { name: "ft.aliasdel", arity: 2, summary: "Deletes an alias.", ..WRITE },
+];
+
+/// Whether it can be part of a transaction.
+pub(crate) fn is_query(entry: &Entry) -> bool {
+    entry.spec.group == GROUP && !entry.has(Flag::NoScript)
+}
+
+fn run(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, CommandError> {
+    let entry = context.gateway.table.find(args.name().as_bytes()).expect("it was found by this name");
+    let reply = parse(context.gateway, context.session, entry, args, log::Context::TopLevel)?.run();
+    Ok(if entry.has(Flag::Write) { atomic::start(reply) } else { Pending::Later(reply) })
+}
+
+/// A query between MULTI and EXEC.
+pub(crate) fn step(context: &SessionContext<'_>, entry: &'static Entry, args: Args) -> Step {
+    let command = parse(context.gateway, context.session, entry, args, log::Context::Multi);
+    Step::Program(Box::pin(async move {
+        let command = command?;
+        command.await_index().await;
+        Ok(Program { keys: atomic::Keys::default(), run: Box::new(move |scope| command.run_in(scope)) })
+    }))
+}
+
+pub(crate) fn parse(
+    gateway: &Arc<Gateway>,
+    session: &Session,
+    entry: &'static Entry,
+    mut args: Args,
+    context: log::Context,
+) -> Result<Command, CommandError> {
+    let words = args.rest();
+    let request = Request::parse(entry.name, &words)?;
+    let rights = match request {
+        Request::Create(_) if args.database() != Database::ZERO => return Err(errors::NOT_DATABASE_0),
+        _ if entry.has(Flag::Write) => Rights::BOTH,
+        _ => Rights::READ,
+    };
+    let caller = Caller {
+        gateway: gateway.clone(),
+        account: session.account.clone(),
+        client: session.client.clone(),
+        is_resp3: args.is_resp3(),
+        entry,
+        words,
+        rights,
+        context,
+    };
+    Ok(Command { indexes: gateway.indexes.clone(), client: Box::new(caller), request })
+}
+
+struct Caller {
+    gateway: Arc<Gateway>,
+    account: Arc<acl::Account>,
+    client: Arc<crate::clients::Client>,
+    is_resp3: bool,
+    entry: &'static Entry,
+    /// After the command's name.
+    words: Vec<Bytes>,
+    rights: Rights,
+    context: log::Context,
+}
+
+impl Client for Caller {
+    fn is_resp3(&self) -> bool {
+        self.is_resp3
+    }
+
+    fn permit(&self, prefixes: &[Bytes]) -> Result<(), CommandError> {
+        let Self { gateway, account, client, .. } = self;
+        let request = acl::Request::of_prefixes(self.entry, &self.words, prefixes, self.rights);
+        let checked = account.user().check(&request);
+        checked.map_err(|denial| {
+            gateway.users.log.denied(&denial, self.context, &account.name, client_info(gateway, client));
+            denial.error(&account.name)
+        })
+    }
+
+    fn redirect(&self, slot: u16, to: &Neighbour) -> CommandError {
+        routing::redirect(slot, to)
+    }
+}
