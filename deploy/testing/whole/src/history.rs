@@ -1,6 +1,7 @@
 //! What clients have asked of each group of keys, and whether the replies can be explained.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -12,9 +13,11 @@ use crate::run::Violation;
 use crate::trace::note;
 
 /// The hash tag of each group. There are strings and lists in every quarter of the slots.
-pub(crate) const TAGS: [&str; 8] = ["b", "c", "d", "a", "f", "g", "h", "e"];
-/// The groups before this one hold strings, and the others lists.
+pub(crate) const TAGS: [&str; 10] = ["b", "c", "d", "a", "f", "g", "h", "e", "j", "i"];
+/// The groups before this one hold strings, and the next ones lists.
 pub(crate) const FIRST_QUEUE: usize = 4;
+/// These hold hashes, whose one number is used like a string, and have a search index.
+pub(crate) const DOCUMENTS: Range<usize> = 8..TAGS.len();
 
 /// After a long fault, dozens of commands end at once.
 const BUDGET: usize = 5_000_000;
@@ -95,6 +98,7 @@ impl Histories {
                     let violation = match check(&Group { excuses_flushes: true }, history, BUDGET) {
                         Verdict::Linearizable { .. } => Violation::Flush,
                         _ if group < FIRST_QUEUE => Violation::Strings,
+                        _ if DOCUMENTS.contains(&group) => Violation::Searches,
                         _ => Violation::Jobs,
                     };
                     let next: Vec<_> = next.iter().map(|&index| describe(&history[index])).collect();

@@ -23,11 +23,13 @@ pub(crate) enum Step {
     Pop(usize),
     /// From the head of this list to the tail of the other one.
     Move(usize),
+    /// Of both keys: how many exist, and their numbers in rising order.
+    Search,
 }
 
 impl Step {
     pub(crate) fn only_reads(&self) -> bool {
-        matches!(self, Self::Get(_) | Self::Range(_))
+        matches!(self, Self::Get(_) | Self::Range(_) | Self::Search)
     }
 
     fn apply(self, keys: &mut [Numbers; 2]) -> Numbers {
@@ -46,6 +48,12 @@ impl Step {
             Self::Push(key, job) => {
                 keys[key].push(job);
                 vec![keys[key].len() as i64]
+            }
+            Self::Search => {
+                let mut found = keys.concat();
+                found.sort_unstable();
+                found.insert(0, found.len() as i64);
+                found
             }
             Self::Pop(key) => pop(&mut keys[key]),
             Self::Move(key) => {

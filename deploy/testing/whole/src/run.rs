@@ -32,6 +32,8 @@ pub(crate) enum Violation {
     Strings,
     /// Likewise for lists: a job was lost, or came twice.
     Jobs,
+    /// Likewise for documents and the searches for them.
+    Searches,
     /// The replies can be explained only if a flush that answered OK has left keys.
     Flush,
     /// The search for an order ran out of budget.

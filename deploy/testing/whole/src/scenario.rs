@@ -45,6 +45,8 @@ pub(crate) struct Clients {
     /// How many use strings, and how many use lists as queues of jobs.
     pub(crate) of_strings: usize,
     pub(crate) of_queues: usize,
+    /// How many write and search documents.
+    pub(crate) of_documents: usize,
     /// A further queue has one producer and one consumer.
     pub(crate) hand_jobs_over: bool,
     pub(crate) flush: bool,
@@ -92,6 +94,7 @@ impl Scenario {
                 change_users: chance(0.35),
                 change_functions: chance(0.25),
                 publish: chance(0.25),
+                of_documents: pick(&[0, 0, 2, 3]),
             },
             faults,
         }

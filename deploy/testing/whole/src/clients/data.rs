@@ -1,4 +1,4 @@
-//! Clients that read and write strings and lists: alone, in pipelines, in transactions and in scripts.
+//! Clients that read and write strings, lists and documents: alone, in pipelines, in transactions and in scripts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::connection::{Connection, Reply, with_patience};
-use crate::history::{Entry, FIRST_QUEUE, TAGS};
+use super::indexes;
+use crate::history::{DOCUMENTS, Entry, FIRST_QUEUE, TAGS};
 use crate::model::{Command, Step, VALUE_SPACING};
 use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
@@ -48,9 +49,10 @@ pub(super) enum Role {
 
 impl Request {
     fn draw(run: &Run, group: usize, role: Role) -> Self {
+        let has_documents = DOCUMENTS.contains(&group);
         let step = || {
             let (key, value) = (within(0..2), run.unique() as i64 * VALUE_SPACING);
-            match (group < FIRST_QUEUE, within(0..10)) {
+            match (group < FIRST_QUEUE || has_documents, within(0..10)) {
                 (true, 0..3) => Step::Get(key),
                 (true, 3..6) => Step::Set(key, value),
                 (true, 6..9) => Step::Incr(key),
@@ -61,12 +63,13 @@ impl Request {
                 (false, _) => Step::Range(key),
             }
         };
+        let or_search = |step| if has_documents && chance(0.4) { Step::Search } else { step };
         let (form, steps) = match within(0..20) {
             _ if role == Role::Consumer => (Form::Blocking, vec![Step::Pop(0)]),
             _ if role == Role::Producer => (Form::Multi, vec![Step::Push(0, 1), Step::Push(1, 1)]),
-            0..3 => (Form::Multi, (0..within(1..=3)).map(|_| step()).collect()),
+            0..3 => (Form::Multi, (0..within(1..=3)).map(|_| or_search(step())).collect()),
             3 => (Form::Script, (0..within(1..=3)).map(|_| step()).collect()),
-            _ => match step() {
+            _ => match or_search(step()) {
                 step @ (Step::Pop(_) | Step::Move(_)) if chance(0.7) => (Form::Blocking, vec![step]),
                 step => (Form::Plain, vec![step]),
             },
@@ -95,7 +98,16 @@ impl Request {
     }
 
     fn command(&self, step: &Step) -> String {
+        let is_document = DOCUMENTS.contains(&self.group);
         match *step {
+            Step::Search => {
+                // The first reads the documents, and the second only the index.
+                let fields = pick(&["LIMIT 0 2", "RETURN 1 n"]);
+                format!("FT.SEARCH {} * SORTBY n {fields}", TAGS[self.group])
+            }
+            Step::Get(key) if is_document => format!("HGET {} n", self.key(key)),
+            Step::Set(key, value) if is_document => format!("HMSET {} n {value}", self.key(key)),
+            Step::Incr(key) if is_document => format!("HINCRBY {} n 1", self.key(key)),
             Step::Get(key) => format!("GET {}", self.key(key)),
             Step::Set(key, value) => format!("SET {} {value}", self.key(key)),
             Step::Incr(key) => format!("INCR {}", self.key(key)),
@@ -191,6 +203,10 @@ impl Session {
             (_, Reply::Uncertain) => return,
             // A wait can time out before its key has been read.
             (_, Reply::Refused(_)) | (Form::Blocking, Reply::Nil) => return run.histories.refuse(entry),
+            (Form::Plain, reply) if indexes::is_missing(reply) => return run.histories.refuse(entry),
+            (Form::Multi, Reply::Array(replies)) if replies.iter().any(indexes::is_missing) => {
+                Some(Vec::new())
+            }
             (Form::Plain | Form::Blocking, reply) => reply.numbers().map(|numbers| vec![numbers]),
             (Form::Multi | Form::Script, Reply::Array(replies)) if !replies.is_empty() => {
                 replies.iter().map(Reply::numbers).collect()
@@ -219,8 +235,9 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
         }
         run.calm.run_until_cancelled(sleep(overtime / 4)).await;
         let group = within(groups.clone());
+        // Only database 0 is indexed.
         let place @ (frontend, database) =
-            (routes[group], usize::from(run.scenario.clients.swap && chance(0.4)));
+            (routes[group], usize::from(run.scenario.clients.swap && groups != DOCUMENTS && chance(0.4)));
         let requests =
             Request::draw_pipeline(&run, || if chance(0.8) { group } else { within(groups.clone()) }, role);
         let patience = if requests.iter().any(|request| request.form == Form::Blocking) {

@@ -5,6 +5,7 @@ mod data;
 mod databases;
 mod functions;
 pub(crate) mod http;
+mod indexes;
 mod messages;
 pub(crate) mod recovery;
 mod users;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 use self::data::Role;
 use self::messages::Subscribers;
-use crate::history::{FIRST_QUEUE, TAGS};
+use crate::history::{DOCUMENTS, FIRST_QUEUE};
 use crate::run::Run;
 
 /// Starts those that the scenario has. They begin nothing new once the faults have ended.
@@ -23,7 +24,13 @@ pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
         tokio::spawn(data::work(run.clone(), 0..FIRST_QUEUE, Role::Anything));
     }
     for _ in 0..clients.of_queues {
-        tokio::spawn(data::work(run.clone(), FIRST_QUEUE + 1..TAGS.len(), Role::Anything));
+        tokio::spawn(data::work(run.clone(), FIRST_QUEUE + 1..DOCUMENTS.start, Role::Anything));
+    }
+    for _ in 0..clients.of_documents {
+        tokio::spawn(data::work(run.clone(), DOCUMENTS, Role::Anything));
+    }
+    if clients.of_documents > 0 {
+        tokio::spawn(indexes::administer(run.clone()));
     }
     if clients.hand_jobs_over {
         for role in [Role::Consumer, Role::Producer] {

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::{Connection, Reply, call_once};
 use super::data::{Form, Request, Session};
 use super::messages::Subscribers;
-use super::{databases, http};
+use super::{databases, http, indexes};
 use crate::damage;
-use crate::history::{FIRST_QUEUE, TAGS};
+use crate::history::{DOCUMENTS, FIRST_QUEUE, TAGS};
 use crate::model::Step;
 use crate::os::random::within;
 use crate::run::{Run, Violation};
@@ -64,10 +64,19 @@ async fn try_everything(run: &Arc<Run>, subscribers: &Subscribers, deadline: Ins
     let frontends = 0..run.scenario.frontends;
     for database in 0..=usize::from(run.scenario.clients.swap) {
         for group in 0..TAGS.len() {
-            let read = if group < FIRST_QUEUE { Step::Get } else { Step::Range };
+            let read =
+                if group < FIRST_QUEUE || DOCUMENTS.contains(&group) { Step::Get } else { Step::Range };
             let request = Request { group, form: Form::Multi, steps: vec![read(0), read(1)] };
             retry(deadline, || send(run, within(frontends.clone()), database, &request)).await?;
         }
+    }
+    for group in DOCUMENTS.filter(|_| run.scenario.clients.of_documents > 0) {
+        let request = Request { group, form: Form::Plain, steps: vec![Step::Search] };
+        retry(deadline, || async {
+            indexes::create(run.clone(), group).await?;
+            send(run, within(frontends.clone()), 0, &request).await
+        })
+        .await?;
     }
     for frontend in frontends {
         for group in 0..FIRST_QUEUE {

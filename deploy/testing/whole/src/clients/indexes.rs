@@ -1,0 +1,48 @@
+//! An administrator who gives each group of documents a search index, and now and then drops one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::connection::{Reply, call_once, with_patience};
+use crate::history::{DOCUMENTS, TAGS};
+use crate::os::random::{chance, millis, within};
+use crate::run::Run;
+
+pub(super) async fn administer(run: Arc<Run>) {
+    while !run.calm.is_cancelled() {
+        for group in DOCUMENTS {
+            if chance(0.1) {
+                with_patience(
+                    millis(100.0, 1_000.0),
+                    call(run.clone(), format!("FT.DROPINDEX {}", TAGS[group])),
+                )
+                .await;
+            }
+            with_patience(millis(100.0, 1_000.0), create(run.clone(), group)).await;
+        }
+        run.dawdle(Duration::from_secs(1)).await;
+    }
+}
+
+/// Succeeds if the index exists afterwards. It has the name of the group's tag.
+pub(super) async fn create(run: Arc<Run>, group: usize) -> Result<(), String> {
+    let tag = TAGS[group];
+    match call(run, format!("FT.CREATE {tag} PREFIX 1 {{{tag}}} SCHEMA n NUMERIC SORTABLE")).await {
+        reply if reply.is("OK") || reply.is_error("Index already exists") => Ok(()),
+        reply => Err(format!("FT.CREATE gave {reply:?}")),
+    }
+}
+
+/// Follows one MOVED.
+async fn call(run: Arc<Run>, command: String) -> Reply {
+    let reply = call_once(run.clone(), within(0..run.scenario.frontends), command.clone()).await;
+    match reply.moved_to() {
+        Some(frontend) => call_once(run, frontend, command).await,
+        None => reply,
+    }
+}
+
+/// Whether a search has found no index to use.
+pub(super) fn is_missing(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.ends_with("no such index") || text.ends_with("with several shards"))
+}
