@@ -98,7 +98,7 @@ pub(crate) struct Args {
     /// Another build, which the rows cost and loops measure too
     #[arg(long, value_name = "FILE")]
     pub(crate) baseline: Option<PathBuf>,
-    /// The rows cost and loops also measure the program with this setting, such as 100ms
+    /// The rows applications, cost and loops also measure the program with this setting, such as 100ms
     #[arg(long, value_name = "DURATION")]
     pub(crate) read_lease: Option<String>,
     /// Directory with PostgreSQL's programs [default: the newest of /usr/lib/postgresql, else the

@@ -124,6 +124,11 @@ impl Load {
         Self::spawn(at, work.clients, work.pipeline, Source::among(work, numbers))
     }
 
+    /// The same, on one key after another.
+    pub(crate) fn start_in_order(at: SocketAddr, work: Work) -> anyhow::Result<Self> {
+        Self::spawn(at, work.clients, work.pipeline, Source::filling(work))
+    }
+
     fn spawn(at: SocketAddr, clients: usize, pipeline: usize, source: Source) -> anyhow::Result<Self> {
         let (section, done) = (AtomicUsize::new(WARM_UP), AtomicU64::new(0));
         let shared = Arc::new(Shared { at, pipeline, source, section, done });

@@ -39,7 +39,8 @@ pub(super) fn label(workload: &str, kind: Kind) -> String {
 }
 
 impl Bench<'_> {
-    /// Compares the first system with the others. `targets` apply to the second: see [`add_ratios`].
+    /// Compares the first system, and the one with leases, with the others.
+    /// `targets` apply to the second: see [`add_ratios`].
     pub(super) async fn applications(
         &mut self,
         systems: &[Kind],
@@ -49,7 +50,12 @@ impl Bench<'_> {
         report.wide = true;
         let mut kinds = Vec::new();
         for &kind in systems {
-            if !(kind == Kind::RedisTrio && self.args.no_redis_trio) && self.have(kind, report).await? {
+            let is_wanted = match kind {
+                Kind::RedisTrio => !self.args.no_redis_trio,
+                Kind::Leasing => self.place.read_lease.is_some(),
+                _ => true,
+            };
+            if is_wanted && self.have(kind, report).await? {
                 template::once(
                     self.running[&kind].resp()?,
                     Work::template(SETUP, KEYS.min(self.settings.keys)),
@@ -82,9 +88,12 @@ impl Bench<'_> {
             }
             names.extend(PHASES.map(|phase| (format!("{library} {phase}"), in_mean)));
         }
-        for peer in &kinds[1..] {
-            let targets = (*peer == systems[1]).then_some(targets);
-            add_ratios(&names, [kinds[0], *peer], targets, report);
+        let (ours, peers): (Vec<Kind>, _) =
+            kinds.iter().partition(|kind| [systems[0], Kind::Leasing].contains(kind));
+        for kind in ours {
+            for &peer in &peers {
+                add_ratios(&names, [kind, peer], (peer == systems[1]).then_some(targets), report);
+            }
         }
         // Later rows must not find this data.
         self.end_all_but(&[]).await

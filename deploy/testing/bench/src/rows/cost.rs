@@ -5,13 +5,14 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use futures_util::future::try_join_all;
 
 use super::applications::{add_ratios, label};
 use super::{Bench, CLIENTS, Report, WORKERS};
 use crate::figure::{Figure, Target};
-use crate::load;
 use crate::load::work::Command::{self, Get, Set};
 use crate::load::work::Work;
+use crate::load::{self, Load};
 use crate::sample::{Sample, Span};
 use crate::systems::tercet::Tercet;
 use crate::systems::usage::{Cpu, Pids};
@@ -20,7 +21,6 @@ use crate::systems::{Kind, System};
 const BYTES: usize = 100;
 /// Commands in each pipeline of a bulk load.
 const PIPELINE: u64 = 200;
-const BULK_COMMANDS: u64 = 300_000;
 /// A cluster is idle once it has been quiet for this many seconds, a worker's maintenance interval.
 const QUIET_SECONDS: usize = 5;
 /// Cores that a quiet system may use beyond its use before any load.
@@ -31,7 +31,8 @@ const TRAIL_MAX: Duration = Duration::from_secs(120);
 pub(crate) enum Workload {
     /// Runs for the time of a measurement.
     Timed(Work),
-    /// A template of one pipeline. All systems get the same number, so they end with equal data.
+    /// A template of one pipeline. The first system loads for the time of a measurement. The others get as
+    /// many pipelines as it has taken, so all end with equal data.
     Bulk(&'static str),
 }
 
@@ -43,11 +44,12 @@ pub(super) const COMMANDS: &[(&str, Workload)] = &[
     ("set-1", Timed(Work::new(Set, 1, 1, BYTES))),
     ("get-1", Timed(Work::new(Get, 1, 1, BYTES))),
     ("set-50", Timed(Work::new(Set, CLIENTS, 1, BYTES))),
+    ("get-50", Timed(Work::new(Get, CLIENTS, 1, BYTES))),
     ("get-16", Timed(Work::new(Get, CLIENTS, 16, BYTES))),
     ("limiter-script", Timed(Work { clients: CLIENTS, ..Work::template(LIMITER, 1_000) })),
     ("load-strings", Bulk("*200 SET string:{i} {v}")),
     ("load-hashes", Bulk("*200 HSET hash:{i} field {v}")),
-    ("load-zset", Bulk("*200 ZADD zset {r}.{r} member:{i}")),
+    ("load-zset", Bulk("*200 ZADD zset {r1000}.{r1000} member:{i}")),
     ("load-list", Bulk("*200 RPUSH list {v}")),
     ("load-counters", Bulk("*200 INCR counter:{r1000}")),
 ];
@@ -77,18 +79,20 @@ impl Bench<'_> {
         let baseline = self.place.baseline.as_ref().map(|_| Kind::Baseline);
         // Each round starts its own systems, so that loaded keys are new.
         for _ in 0..if wanted.is_empty() { 0 } else { self.settings.rounds } {
+            let kinds = Vec::from_iter(ours.clone().chain(baseline).chain([Kind::Redis]));
+            let started = try_join_all(kinds.iter().map(|kind| System::start(*kind, self.place))).await?;
             let mut systems = Vec::new();
-            for kind in ours.clone().chain(baseline).chain([Kind::Redis]) {
-                let system = System::start(kind, self.place).await?.context("Redis is not installed")?;
-                systems.push((kind, Metered::new(system).await?));
+            for (kind, system) in kinds.into_iter().zip(started) {
+                systems.push((kind, Metered::new(system.context("Redis is not installed")?).await?));
             }
             for (name, workload) in &wanted {
+                let mut pipelines = None;
                 for (kind, metered) in &mut systems {
                     if let Timed(work @ Work { command: Set | Get, .. }) = workload {
                         metered.fill(work.among(self.settings.keys)).await?;
                     }
                     let (name, before) = (label(name, *kind), metered.pids.cpu()?);
-                    let sample = self.apply(*workload, metered.system.resp()?).await?;
+                    let sample = self.apply(*workload, metered.system.resp()?, &mut pipelines).await?;
                     let (after, trail) = metered.settle().await?;
                     self.progress.say(&format!("{name}: {:.0}/s", sample.per_second));
                     report.costs(&name, sample, after.since(before).since(metered.idle.times(trail)));
@@ -110,7 +114,13 @@ impl Bench<'_> {
         Ok(())
     }
 
-    async fn apply(&self, workload: Workload, at: SocketAddr) -> anyhow::Result<Sample> {
+    /// `pipelines` is the size of a bulk load, once the first system has set it.
+    async fn apply(
+        &self,
+        workload: Workload,
+        at: SocketAddr,
+        pipelines: &mut Option<u64>,
+    ) -> anyhow::Result<Sample> {
         match workload {
             Timed(work) => {
                 let is_template = matches!(work.command, Command::Template(_));
@@ -119,9 +129,18 @@ impl Bench<'_> {
                 load::measure(at, work, Span { warm_up: Duration::ZERO, ..self.settings.span }).await
             }
             Bulk(text) => {
-                let (pipelines, begun) = (self.settings.scaled(BULK_COMMANDS / PIPELINE), Instant::now());
-                load::fill(at, Work { clients: 4, ..Work::template(text, pipelines) }).await?;
-                Ok(Sample::of(pipelines * PIPELINE, begun.elapsed()))
+                let work = Work { clients: 4, ..Work::template(text, pipelines.unwrap_or(u64::MAX)) };
+                if pipelines.is_some() {
+                    let begun = Instant::now();
+                    load::fill(at, work).await?;
+                    return Ok(Sample::of(work.keys * PIPELINE, begun.elapsed()));
+                }
+                let mut load = Load::start_in_order(at, work)?;
+                load.section();
+                tokio::time::sleep(self.settings.span.lasting).await;
+                let sample = load.finish().await?.pop().context("one section was begun")?;
+                *pipelines = Some((sample.per_second * sample.seconds).ceil() as u64);
+                Ok(Sample { per_second: sample.per_second * PIPELINE as f64, latency: None, ..sample })
             }
         }
     }

@@ -102,7 +102,7 @@ impl Tercet {
         // A new frontend does not know what the workers have missed, so it checks all their data.
         // It would check concurrent writes too, and that cost would be charged to the clients.
         let rests = |metrics: &Metrics| metrics.delta_syncs() >= 1.0 && metrics.is_at_rest();
-        tercet.wait_for_metrics(WHOLE_DEADLINE, "it has looked at all replicas", rests).await?;
+        tercet.wait_for_metrics(tercet.rest_deadline, "it has looked at all replicas", rests).await?;
         Ok(tercet)
     }
 
