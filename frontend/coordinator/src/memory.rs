@@ -31,6 +31,7 @@ use super::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, 
 use super::inspect::Inspect;
 use super::status::{ClusterStatus, DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 use super::transaction::{Intent, Locked, Need};
+use crate::CommitError;
 use crate::hub::Hub;
 use crate::scrub::{Findings, ScrubState};
 
@@ -53,6 +54,7 @@ struct State {
     flushes: u64,
     /// The next commit takes effect, but is reported as uncertain.
     loses_answer: bool,
+    refusal: Option<CommitError>,
     /// How many more writes, commits and flushes succeed. `None`: all.
     writes_left: Option<usize>,
     /// Uncertain writes, which take effect when they are settled, each with the time that this takes.
@@ -116,6 +118,10 @@ impl MemoryEngine {
 
     pub fn lose_next_commit_answer(&self) {
         self.state.lock().loses_answer = true;
+    }
+
+    pub fn refuse_next_commit(&self, error: CommitError) {
+        self.state.lock().refusal = Some(error);
     }
 
     pub fn limit_writes(&self, count: Option<usize>) {

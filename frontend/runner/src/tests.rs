@@ -3,6 +3,7 @@ use futures_util::FutureExt;
 use tercet_commands::{Access, Entry};
 use tercet_common::value::Score;
 use tercet_common::{Ballot, Body, BodyId, Content, DataType, Database, Incarnation, Key, VectorClock};
+use tercet_coordinator::OpError;
 use tercet_coordinator::gated::engine;
 use tercet_coordinator::memory::MemoryEngine;
 use tercet_coordinator::transaction::{Intent, Need};
@@ -362,5 +363,22 @@ async fn a_squashed_call_that_stops_halfway_leaves_no_trace() {
     for (reply, len) in replies.into_iter().zip([Some(1), Some(2), None, Some(3), Some(4), Some(5), Some(6)])
     {
         assert_eq!(reply.await.ok(), len.map(Reply::Integer));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn squashed_reads_whose_check_fails_show_no_later_version() {
+    let (engine, coordinator) = engine();
+    for name in ["kept", "changed"] {
+        run(&coordinator, set(name, "1")).unwrap();
+    }
+    engine.inner.refuse_next_commit(OpError::ReadUnavailable.into());
+    let reads = ["kept", "absent", "changed", "created"].map(|name| get(&[name]));
+    let replies = squash(&mut Sequence::default(), &coordinator, reads);
+    for name in ["changed", "created"] {
+        run(&coordinator, set(name, "2")).unwrap();
+    }
+    for (reply, value) in replies.into_iter().zip([Some(Reply::bulk("1")), Some(Reply::Null), None, None]) {
+        assert_eq!(reply.await.ok(), value.map(|value| Reply::array([value])));
     }
 }

@@ -144,6 +144,9 @@ impl MemoryEngine {
         let changes: Vec<_> = changes.into_iter().map(|(key, content)| (key, content.packed())).collect();
         changes.iter().try_for_each(|(_, content)| self.check(content))?;
         let state: &mut State = &mut self.state.lock();
+        if let Some(refusal) = state.refusal.take() {
+            return Err(refusal);
+        }
         if state.flushes != flushes {
             return Err(CommitError::Again);
         }

@@ -1,12 +1,13 @@
-//! Direct reads that share one look into memory, and one proof that the frontend is active.
+//! Direct reads that share one look into memory, and one read-index check.
 
 use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use tercet_commands::{Call, Part};
+use tercet_common::Row;
 use tercet_coordinator::transaction::Intent;
-use tercet_coordinator::{Coordinator, Need, Transaction};
+use tercet_coordinator::{Coordinator, Need, OpError, Transaction};
 
 use super::Group;
 use crate::{Pending, look};
@@ -26,20 +27,22 @@ pub(crate) fn start(Group { coordinator, mut calls, replies, .. }: Group, lone_r
         rows.extend(places.map(|at| found.rows()[at].clone()));
         tracing::trace!(commands = rows.len(), "commands share a read");
         let rest = calls.split_off(rows.len());
-        let mut together = std::mem::replace(&mut calls, rest).into_iter().map(|(call, _)| call);
-        let (coordinator, lone_reads) = (coordinator.clone(), Arc::downgrade(lone_reads));
-        replies.send(found.commit(Vec::new()).map(move |proof| {
-            // The proof may have failed for the sake of a single key.
-            let again = match proof {
+        let mut together = std::mem::replace(&mut calls, rest).into_iter().map(|(call, _)| call).zip(rows);
+        let coordinator = coordinator.clone();
+        replies.send(found.commit(Vec::new()).map(move |check| {
+            // The check may have failed for the sake of a single key.
+            let one_by_one = match check {
                 Ok(()) => Vec::new(),
-                Err(_) => each_alone(&coordinator, &mut together, &lone_reads.upgrade().unwrap_or_default()),
+                Err(_) => together.by_ref().map(|(call, row)| confirm(&coordinator, call, row)).collect(),
             };
-            let proven = together.zip(rows).map(move |(call, row)| look::proceed(&coordinator, call, row));
-            again.into_iter().chain(proven)
+            one_by_one
+                .into_iter()
+                .chain(together.map(move |(call, row)| look::proceed(&coordinator, call, row)))
         }));
     }
     if !calls.is_empty() {
-        replies.send(ready(each_alone(&coordinator, calls.into_iter().map(|(call, _)| call), lone_reads)));
+        let alone = calls.into_iter().map(|(call, _)| crate::read(&coordinator, call, lone_reads));
+        replies.send(ready(Vec::from_iter(alone)));
     }
 }
 
@@ -56,10 +59,14 @@ fn look_up<'a>(
     found.now_or_never()?.ok().filter(|found| !found.keys().is_empty())
 }
 
-fn each_alone(
-    coordinator: &Coordinator,
-    calls: impl Iterator<Item = Call>,
-    lone_reads: &Arc<()>,
-) -> Vec<Pending> {
-    calls.map(|call| crate::read(coordinator, call, lone_reads)).collect()
+/// Answers from `row` if a read of its own finds the same version. A newer one will not do, since the
+/// client's later reads may have their rows already.
+fn confirm(coordinator: &Coordinator, call: Call, row: Option<Arc<Row>>) -> Pending {
+    let (found, coordinator) = (coordinator.outline(call.keys[0].key.clone()), coordinator.clone());
+    Pending::later(async move {
+        if found.await?.map(|found| found.row.ballot) != row.as_ref().map(|row| row.ballot) {
+            return Err(OpError::ReadUnavailable.into());
+        }
+        look::proceed(&coordinator, call, row).await
+    })
 }
