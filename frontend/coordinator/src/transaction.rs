@@ -253,7 +253,7 @@ impl Transaction {
                 .iter()
                 .map(|KeyChange { key, content, .. }| (key, self.get(key).map(Arc::as_ref), content)),
         );
-        let Self { locks, announcement, reservation, ticket, shares, renaming, waiting, .. } = self;
+        let Self { locks, mut announcement, reservation, ticket, shares, renaming, waiting, .. } = self;
         if let Some(renaming) = &renaming {
             written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
         }
@@ -264,9 +264,11 @@ impl Transaction {
             || announcement.notices.iter().any(|notice| matches!(notice, Notice::Message(_)));
         let (tell, told) = oneshot::channel();
         let done = move |outcome: Result<(), CommitError>| {
-            // Nobody has seen the changes of a transaction that has to begin again.
-            if matches!(outcome, Err(CommitError::Failed(_))) {
-                inclusion.write_failed();
+            match outcome {
+                Ok(()) => {}
+                // Nobody has seen its changes.
+                Err(CommitError::Again) => announcement.changed.clear(),
+                Err(CommitError::Failed(_)) => inclusion.write_failed(),
             }
             if let Some(renaming) = renaming {
                 renaming.end(&outcome);

@@ -146,3 +146,13 @@ async fn noloop_does_not_hide_the_writes_of_a_client_that_was_woken() {
     until_blocked(&server, 1).await;
     reader.ask("EXISTS to\r\nRPUSH from x", &format!(":0\r\n:1\r\n{}", invalidation("to"))).await;
 }
+
+#[tokio::test]
+async fn a_commit_that_begins_again_invalidates_nothing() {
+    let (server, mut reader, mut writer) = tracking("NOLOOP").await;
+    reader.ask("GET k", "_\r\n").await;
+    server.engine.inner.refuse_next_commit(tercet_coordinator::CommitError::Again);
+    reader.ask("INCR k\r\nINCR k\r\nPING", ":1\r\n:2\r\n+PONG\r\n").await;
+    writer.ok("SET k 3").await;
+    reader.expect(invalidation("k")).await;
+}
