@@ -162,7 +162,9 @@ impl Core {
         if mutants::on(Mutant::GetFromOwnerMemory) {
             return self.answer_cached(read, self.name(0));
         }
-        if self.read_under_lease(read.partition)
+        // Frontends poll the users and the functions, which would keep an idle cluster's lease alive.
+        if ![Database::SHARED, Database::SCRIPTS].contains(&read.op.key.database())
+            && self.read_under_lease(read.partition)
             && let Some(&holder) = read.cached.holders.first()
         {
             return self.answer_cached(read, self.name(holder));

@@ -1,7 +1,7 @@
 //! Read leases, which spare reads their read-index check. See `docs/protocol.md#read-leases`.
 //!
-//! Each question for a worker's promises also asks for a lease. The answer covers the partitions that it
-//! shows as promised to this frontend.
+//! While clients read, each question for a worker's promises also asks for a lease. The answer covers the
+//! partitions that it shows as promised to this frontend.
 
 use std::time::Duration;
 
@@ -62,15 +62,17 @@ impl Core {
     /// Stops using leases for good. Returns the request that gives them back, which may go to the workers
     /// once all cores of this incarnation have stopped.
     pub fn stop_leases(&mut self) -> Option<ReplicaRequest> {
-        let lease = LeaseRequest { length: Duration::ZERO, ..self.lease_request()? };
+        let lease = self.lease.as_ref().map(|_| LeaseRequest { holder: self.me, length: Duration::ZERO })?;
         if !mutants::on(Mutant::LeaseAfterReturn) {
             self.lease = None;
         }
         Some(ReplicaRequest::Promises { since: 0, lease: Some(lease) })
     }
 
-    pub(super) fn lease_request(&self) -> Option<LeaseRequest> {
-        self.lease.as_ref().map(|lease| LeaseRequest { holder: self.me, length: lease.length })
+    /// `None` unless a read has wanted a lease lately.
+    pub(super) fn lease_request(&self, now: Duration) -> Option<LeaseRequest> {
+        let lease = self.lease.as_ref().filter(|lease| now < lease.renew_at)?;
+        Some(LeaseRequest { holder: self.me, length: lease.length })
     }
 
     /// Whether a lease proves that no other frontend has taken the partition or the log over.

@@ -169,8 +169,9 @@ impl Core {
 
     /// Returns whether the worker may be asked.
     pub(super) fn ask_promises(&mut self, worker: WorkerIx, round: Option<Id>) -> bool {
-        let (since, lease) = (self.read_index.reported(worker).upto, self.lease_request());
+        let since = self.read_index.reported(worker).upto;
         let asked_at = self.lease.as_ref().map_or(Duration::ZERO, Lease::now);
+        let lease = self.lease_request(asked_at);
         self.call(worker, Target::Promises { round, asked_at }, ReplicaRequest::Promises { since, lease })
     }
 

@@ -52,7 +52,7 @@ impl Core {
         let Some(promise) = partition.empty_under() else { return Some(done) };
         let spared =
             Spared { partition: id, promise, generation: partition.generation(), since: self.now, done };
-        if self.is_leased(id) || mutants::on(Mutant::FlushSparedUnproven) {
+        if mutants::on(Mutant::FlushSparedUnproven) {
             self.answer_spared(spared);
         } else {
             self.read_index.spare(spared);

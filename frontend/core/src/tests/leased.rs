@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tercet_common::Epoch;
+use tercet_common::{Database, Epoch, Key};
 
 use super::cached::{asked, seen};
 use super::world::{World, key};
 use crate::Group;
+use crate::op::ReadLevel;
 
 /// A frontend that asked for a lease of 100 ms at time 0, and its lease clock in milliseconds.
 fn leased() -> (World, Arc<AtomicU64>) {
@@ -67,4 +68,16 @@ pub(super) fn a_ring_change_of_the_key_or_the_log_suspends_the_lease() {
             assert_eq!(third, group.is_joint(), "{name}");
         }
     }
+}
+
+#[test]
+fn reads_of_the_users_neither_use_a_lease_nor_renew_it() {
+    let (mut world, millis) = leased();
+    let users = Key::new(Database::SHARED, "k").unwrap();
+    for now in [0, 0, 1_000] {
+        millis.store(now, Ordering::Relaxed);
+        assert!(!world.read_key(0, users.clone(), ReadLevel::Quorum).is_given());
+        world.run_all();
+    }
+    assert!(waits(&mut world));
 }

@@ -214,10 +214,14 @@ impl World {
     }
 
     pub(super) fn read(&mut self, frontend: usize, key: &str, level: ReadLevel) -> Answer<Option<Found>> {
+        self.read_key(frontend, self::key(key), level)
+    }
+
+    pub(super) fn read_key(&mut self, frontend: usize, key: Key, level: ReadLevel) -> Answer<Option<Found>> {
         let answer = Answer::default();
         let given = answer.clone();
         let done = Box::new(move |result| given.give(result));
-        let op = ReadOp { key: self::key(key), level, whole: true, done };
+        let op = ReadOp { key, level, whole: true, done };
         self.with(frontend, |core| core.submit(Op::Read(op)));
         answer
     }
