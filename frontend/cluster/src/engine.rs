@@ -28,7 +28,7 @@ pub struct ClusterEngine(pub Arc<Cluster>);
 
 impl Operations for ClusterEngine {
     fn submit(&self, op: Op) {
-        self.0.traffic.count();
+        self.0.traffic.count(1);
         self.0.start(op);
     }
 
@@ -38,7 +38,7 @@ impl Operations for ClusterEngine {
         need: Need,
         intent: Intent,
     ) -> BoxFuture<'static, Result<Locked, OpError>> {
-        self.0.traffic.count();
+        self.0.traffic.count(1);
         let refusal = match self.0.serving(&keys) {
             Ok(_) if self.0.load() >= self.0.config.operations_max => OpError::Busy(Busy::Operations),
             Ok(_) => return self.0.begin(keys, need, intent),
@@ -49,6 +49,10 @@ impl Operations for ClusterEngine {
 
     fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
         self.0.are_in_memory(keys)
+    }
+
+    fn count_squashed(&self, commands: usize) {
+        self.0.traffic.count(commands as u64);
     }
 
     fn pieces_moved(&self) -> u64 {

@@ -23,8 +23,8 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    pub(super) fn count(&self) {
-        self.begun.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn count(&self, operations: u64) {
+        self.begun.fetch_add(operations, Ordering::Relaxed);
     }
 }
 

@@ -65,6 +65,8 @@ pub trait Operations: Send + Sync {
     fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
         vec![false; keys.len()]
     }
+    /// For statistics: so many more commands have shared the transaction of another.
+    fn count_squashed(&self, _commands: usize) {}
     /// Rises while large values move to or from workers.
     fn pieces_moved(&self) -> u64;
 }

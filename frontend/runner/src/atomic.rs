@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use smallvec::SmallVec;
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tercet_common::pages::Interrupt;
 use tercet_common::{Databases, Key};
@@ -264,7 +265,8 @@ impl<T: Send + 'static> Execution<T> {
             self.serves_others = interrupt == Interrupt::WouldBlock;
             return Ok(Ran::NeedsThread(draft));
         }
-        let mut commit = commit(*draft);
+        let keys = draft.transaction.keys().len();
+        let mut commit = commit(*draft, [keys]);
         Ok(if commit.must_begin_again() {
             Ran::Outdated
         } else {
@@ -370,14 +372,15 @@ impl<T: Send + 'static> Execution<T> {
     }
 }
 
-pub(super) fn commit(mut draft: Draft) -> Commit {
+/// `key_counts` has the number of keys of each command. Metrics count those with several as transactions.
+pub(super) fn commit(mut draft: Draft, key_counts: impl IntoIterator<Item = usize>) -> Commit {
     let changes = draft.take_changes();
     let Draft { transaction, notices, served, unblocked, .. } = draft;
     served.iter().for_each(|(claim, _)| claim.waiter().leave_lines());
-    let keys = transaction.keys().len();
+    let key_counts: SmallVec<[_; 2]> = key_counts.into_iter().filter(|keys| *keys > 1).collect();
     transaction.with_notices(notices).with_unblocked(unblocked).commit_then(changes, move |outcome| {
         served.into_iter().for_each(|(claim, reply)| claim.end(reply, outcome));
-        if keys > 1 {
+        for keys in key_counts {
             ACTIVITY.transaction_keys.record(keys as f64);
             match outcome {
                 Ok(()) => ACTIVITY.committed.increment(1),

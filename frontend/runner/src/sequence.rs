@@ -91,9 +91,12 @@ impl Sequence {
         self.cost.written_bytes.swap(0, Relaxed)
     }
 
-    /// How long each command of the last shared transaction has computed, on average.
+    /// How long a gathered command will compute, judged by the last shared transaction.
     pub fn squashed_time(&self) -> Duration {
-        Duration::from_micros(self.cost.squashed_micros.load(Relaxed))
+        match self.gathered.as_ref().map(|group| group.kind) {
+            Some(Kind::Transactions) => Duration::from_micros(self.cost.squashed_micros.load(Relaxed)),
+            Some(Kind::DirectReads) | None => Duration::ZERO,
+        }
     }
 
     pub fn executor(&mut self, coordinator: &Coordinator) -> Executor {

@@ -122,6 +122,10 @@ impl Renumbered {
         self.stored.operations.are_in_memory(&stored_keys(&self.numbering.get(), keys))
     }
 
+    pub fn count_squashed(&self, commands: usize) {
+        self.stored.operations.count_squashed(commands);
+    }
+
     pub(crate) fn begin(
         &self,
         keys: Vec<Key>,

@@ -26,6 +26,7 @@ pub(crate) fn start(Group { coordinator, mut calls, replies, .. }: Group, lone_r
         let mut rows = Vec::with_capacity(calls.len());
         rows.extend(places.map(|at| found.rows()[at].clone()));
         tracing::trace!(commands = rows.len(), "commands share a read");
+        coordinator.engine().count_squashed(rows.len() - 1);
         let rest = calls.split_off(rows.len());
         let mut together = std::mem::replace(&mut calls, rest).into_iter().map(|(call, _)| call).zip(rows);
         let coordinator = coordinator.clone();

@@ -184,6 +184,7 @@ impl Squash {
         }
         let Some(commit) = self.commit(draft, &ran) else { return self.separate(ran.len()) };
         tracing::trace!(commands = ran.len(), "commands share a transaction");
+        self.coordinator.engine().count_squashed(ran.len() - 1);
         self.commands.drain(..ran.len());
         self.cost.shared_by(ran.len(), commit.bytes, began_at.elapsed());
         let unanswered = self.unanswered.clone();
@@ -246,7 +247,8 @@ impl Squash {
         if let Some(mut record) = record {
             draft.run_sparing(&mut record, 0).ok().filter(|_| draft.counts())?;
         }
-        let mut commit = atomic::commit(*draft);
+        let key_counts = self.commands.range(..ran.len()).map(|command| command.call.keys.len());
+        let mut commit = atomic::commit(*draft, key_counts);
         if commit.is_refused() {
             return None;
         }
