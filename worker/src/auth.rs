@@ -13,24 +13,29 @@ const HEADER: &str = "authorization";
 #[error("the cluster secret must be visible ASCII characters without spaces, at least one")]
 pub struct InvalidSecret;
 
-/// `Bearer <secret>`; `None` where no secret is set. Cheap to clone.
+/// `Bearer <secret>` for each accepted secret, of which the first is sent. Empty where no secret is
+/// set. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Secret(Option<Arc<MetadataValue<Ascii>>>);
+pub(crate) struct Secret(Arc<[MetadataValue<Ascii>]>);
+
+fn bearer(secret: &str) -> Result<MetadataValue<Ascii>, InvalidSecret> {
+    if secret.is_empty() || !secret.bytes().all(|b| b.is_ascii_graphic()) {
+        return Err(InvalidSecret);
+    }
+    let mut value: MetadataValue<Ascii> = format!("Bearer {secret}").parse().map_err(|_| InvalidSecret)?;
+    value.set_sensitive(true);
+    Ok(value)
+}
 
 impl Secret {
-    pub(crate) fn new(secret: Option<&str>) -> Result<Self, InvalidSecret> {
-        let Some(secret) = secret else { return Ok(Self(None)) };
-        if secret.is_empty() || !secret.bytes().all(|b| b.is_ascii_graphic()) {
-            return Err(InvalidSecret);
-        }
-        let mut value: MetadataValue<_> = format!("Bearer {secret}").parse().map_err(|_| InvalidSecret)?;
-        value.set_sensitive(true);
-        Ok(Self(Some(Arc::new(value))))
+    pub(crate) fn new<'a>(secrets: impl IntoIterator<Item = &'a str>) -> Result<Self, InvalidSecret> {
+        let values = secrets.into_iter().map(bearer).collect::<Result<Vec<_>, _>>()?;
+        Ok(Self(values.into()))
     }
 
     /// Adds the secret to an outgoing request.
     pub(crate) fn attach<T>(&self, request: &mut Request<T>) {
-        if let Some(value) = &self.0 {
+        if let Some(value) = self.0.first() {
             request.metadata_mut().insert(HEADER, MetadataValue::clone(value));
         }
     }
@@ -39,9 +44,8 @@ impl Secret {
 /// Rejects calls without the secret.
 impl Interceptor for Secret {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        let Some(expected) = &self.0 else { return Ok(request) };
         let shown = request.metadata().get(HEADER).map_or(&[][..], |value| value.as_encoded_bytes());
-        if bool::from(shown.ct_eq(expected.as_encoded_bytes())) {
+        if self.0.is_empty() || self.0.iter().any(|value| bool::from(shown.ct_eq(value.as_encoded_bytes()))) {
             Ok(request)
         } else {
             Err(Status::unauthenticated("the cluster secret is missing or wrong"))
@@ -67,6 +71,18 @@ mod tests {
             assert_eq!(guard.call(shown(wrong)).unwrap_err().code(), tonic::Code::Unauthenticated);
         }
         assert!(Secret::new(None).unwrap().call(shown(None)).is_ok());
+    }
+
+    #[test]
+    fn of_several_secrets_each_passes_and_the_first_is_sent() {
+        let mut both = Secret::new(["old", "new"]).unwrap();
+        for (secret, passes) in [(Some("old"), true), (Some("new"), true), (Some("x"), false), (None, false)]
+        {
+            assert_eq!(both.call(shown(secret)).is_ok(), passes, "{secret:?}");
+        }
+        let mut request = Request::new(());
+        both.attach(&mut request);
+        assert!(Secret::new(["old"]).unwrap().call(request).is_ok());
     }
 
     #[test]

@@ -16,6 +16,8 @@ pub struct Config {
     pub cluster_id: String,
     /// Demanded from callers when set; must be set when `grpc_listen` is not loopback.
     pub cluster_secret: Option<String>,
+    /// Accepted beside `cluster_secret` but never sent, so that parts can change it one at a time.
+    pub other_cluster_secrets: Vec<String>,
     /// Mutual TLS with frontends.
     pub cluster_tls: Option<Tls>,
     /// Where the Replica service listens. Port 0 picks a free one.
@@ -61,6 +63,7 @@ impl Config {
             version: env!("CARGO_PKG_VERSION"),
             cluster_id: "tercet".to_owned(),
             cluster_secret: None,
+            other_cluster_secrets: Vec::new(),
             cluster_tls: None,
             grpc_listen: SocketAddr::from(([127, 0, 0, 1], Self::GRPC_PORT)),
             advertise: None,

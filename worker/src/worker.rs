@@ -119,7 +119,9 @@ impl Worker {
         store: Arc<dyn Store>,
         metrics: Option<PrometheusHandle>,
     ) -> Result<Self, RunError> {
-        let secret = Secret::new(config.cluster_secret.as_deref())?;
+        let secret = Secret::new(
+            config.cluster_secret.iter().chain(&config.other_cluster_secrets).map(String::as_str),
+        )?;
         if config.cluster_secret.is_none() && !config.grpc_listen.ip().is_loopback() {
             return Err(RunError::SecretMissing { listen: config.grpc_listen });
         }

@@ -91,7 +91,7 @@ impl Role for FrontendRole {
         ),
         Setting::secret(
             "cluster-secret",
-            "The same on all frontends and workers; required unless `listen` is a loopback address",
+            "The same on all frontends and workers; required unless `listen` is a loopback address. Further lines are accepted too, for changing it",
         ),
         tls::CERT,
         tls::KEY,
@@ -216,7 +216,9 @@ pub(crate) fn read(
     r.apply("protected-mode", &mut c.protected_mode, yes_no);
     r.apply("allowed-hosts", &mut c.allowed_hosts, |text| list(text, host_pattern));
     r.apply("cluster-id", &mut c.cluster_id, cluster_id);
-    c.cluster_secret = r.secret("cluster-secret").map(Secret::new);
+    let mut secrets = r.cluster_secrets().into_iter().map(Secret::new);
+    c.cluster_secret = secrets.next();
+    c.other_cluster_secrets = secrets.collect();
     c.tls = tls::for_clients(&mut r);
     c.cluster_tls = tls::for_cluster(&mut r);
     r.apply("clients-max", &mut c.clients_max, count);
@@ -427,7 +429,7 @@ mod tests {
             ("protected-mode", "no"),
             ("allowed-hosts", "kv.example,*.svc"),
             ("cluster-id", "c1"),
-            ("cluster-secret", "s"),
+            ("cluster-secret", "s\nt"),
             ("tls-cert", &cert),
             ("tls-key", &key),
             ("tls-client-ca", &ca),

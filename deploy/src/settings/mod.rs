@@ -343,6 +343,15 @@ impl<'a> Reader<'a> {
         None
     }
 
+    /// Reads the lines of `cluster-secret`. A part sends the first, and accepts each.
+    pub(crate) fn cluster_secrets(&mut self) -> Vec<String> {
+        let text = self.secret("cluster-secret").unwrap_or_default();
+        if text.lines().any(|line| line.is_empty() || !line.bytes().all(|byte| byte.is_ascii_graphic())) {
+            self.problem("each line of `cluster-secret` must be one word of visible ASCII characters");
+        }
+        text.lines().map(str::to_owned).collect()
+    }
+
     /// Returns `value` if no problem was found.
     pub(crate) fn finish<T>(self, value: Option<T>) -> Result<T, Problems> {
         match value {

@@ -55,7 +55,7 @@ impl Role for WorkerRole {
         ),
         Setting::secret(
             "cluster-secret",
-            "The same on all frontends and workers; required unless `listen` is a loopback address",
+            "The same on all frontends and workers; required unless `listen` is a loopback address. Further lines are accepted too, for changing it",
         ),
         tls::CLUSTER_CERT,
         tls::CLUSTER_KEY,
@@ -108,7 +108,9 @@ pub(crate) fn read(
         text => address::listen(text).map(Some).map_err(|expected| format!("{expected}, or off")),
     });
     r.apply("cluster-id", &mut c.cluster_id, cluster_id);
-    c.cluster_secret = r.secret("cluster-secret");
+    let mut secrets = r.cluster_secrets().into_iter();
+    c.cluster_secret = secrets.next();
+    c.other_cluster_secrets = secrets.collect();
     c.cluster_tls = tls::for_cluster(&mut r);
     r.apply("writers", &mut c.writers, connections);
     r.apply("readers", &mut c.readers, connections);
@@ -218,6 +220,17 @@ mod tests {
             // Without `pair` the outcome differs, or the two that are required are missing.
             let rest: Vec<_> = other.iter().enumerate().filter(|(j, _)| *j != i).map(|(_, p)| *p).collect();
             assert_ne!(parse(&rest).map(|c| format!("{c:?}")).unwrap_or_default(), text, "{pair:?}");
+        }
+    }
+
+    #[test]
+    fn each_line_of_the_cluster_secret_is_a_secret() {
+        let config = parse(&[LEAST[0], LEAST[1], ("cluster-secret", "old\r\nnew\n")]).unwrap();
+        assert_eq!(config.cluster_secret.as_deref(), Some("old"));
+        assert_eq!(config.other_cluster_secrets, ["new"]);
+        for wrong in ["\n", "x1y2\n\nnew", "x1y2\n# a comment", "x1y2 new"] {
+            let text = parse(&[LEAST[0], LEAST[1], ("cluster-secret", wrong)]).unwrap_err();
+            assert!(text.contains("each line") && !text.contains("x1y2"), "{text}");
         }
     }
 

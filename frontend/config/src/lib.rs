@@ -22,6 +22,8 @@ pub struct Config {
     pub cluster_id: String,
     /// Shared by all parts of a cluster; demanded on listeners that are not loopback.
     pub cluster_secret: Option<Secret>,
+    /// Accepted beside `cluster_secret` but never sent, so that parts can change it one at a time.
+    pub other_cluster_secrets: Vec<Secret>,
     /// Mutual TLS with the other parts of the cluster.
     pub cluster_tls: Option<Tls>,
     /// TLS for RESP and REST.
@@ -151,6 +153,7 @@ impl Config {
             version: env!("CARGO_PKG_VERSION"),
             cluster_id: "tercet".to_owned(),
             cluster_secret: None,
+            other_cluster_secrets: Vec::new(),
             cluster_tls: None,
             tls: None,
             workers,
@@ -197,6 +200,11 @@ impl Config {
             cluster_enabled: false,
             shards: None,
         }
+    }
+
+    /// The secrets of which another part must show one. Empty if it need show none.
+    pub fn accepted_cluster_secrets(&self) -> Vec<Secret> {
+        self.cluster_secret.iter().chain(&self.other_cluster_secrets).cloned().collect()
     }
 }
 

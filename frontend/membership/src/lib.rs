@@ -183,9 +183,7 @@ pub(crate) async fn start_with(
     let local_addr = listener.local_addr().map_err(listen_error)?;
 
     let members = Members::new(detector, bootstrap.clone());
-    let (cluster_id, secret) = (config.cluster_id.clone(), config.cluster_secret.clone());
-    let shared =
-        Arc::new(Shared::new(cluster_id, secret, config.cluster_tls.clone(), incarnation, timing, members));
+    let shared = Arc::new(Shared::new(config, incarnation, timing, members));
     let embedded = Arc::new(Embedded::new(shared.clone(), bootstrap, retry_policy()));
     let tasks = TaskTracker::new();
     tasks.spawn(serve(shared.clone(), listener, config.cluster_tls.clone(), routes));

@@ -37,12 +37,14 @@ impl ControllerService {
     }
 }
 
-/// Whether a call carries the cluster's secret as `authorization: Bearer …`.
-pub fn check_secret(secret: Option<&Secret>, metadata: &MetadataMap) -> Result<(), Status> {
-    let Some(secret) = secret else { return Ok(()) };
+/// Whether a call carries one of the `accepted` secrets, if there are any, as `authorization: Bearer …`.
+pub fn check_secret(accepted: &[Secret], metadata: &MetadataMap) -> Result<(), Status> {
+    if accepted.is_empty() {
+        return Ok(());
+    }
     let given = metadata.get("authorization").map(|value| value.as_bytes());
     match given.and_then(|value| value.strip_prefix(b"Bearer ")) {
-        Some(given) if secret.matches(given) => Ok(()),
+        Some(given) if accepted.iter().any(|secret| secret.matches(given)) => Ok(()),
         Some(_) => Err(Status::unauthenticated("wrong cluster secret")),
         None => Err(Status::unauthenticated("this cluster demands a secret (`authorization: Bearer …`)")),
     }
@@ -56,7 +58,7 @@ impl Controller for ControllerService {
         &self,
         request: Request<Streaming<v1::HeartbeatRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        check_secret(self.shared.secret.as_ref(), request.metadata())?;
+        check_secret(&self.shared.accepted_secrets, request.metadata())?;
         if let Some(local) = request.local_addr().filter(|local| !local.ip().to_canonical().is_loopback()) {
             self.shared.reached_at.get_or_init(|| (local.ip().to_canonical(), local.port()).into());
         }

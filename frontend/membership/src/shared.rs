@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis};
-use tercet_config::Secret;
-use tercet_tls::Tls;
+use tercet_config::{Config, Secret};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +20,7 @@ use super::peers::Peers;
 /// State shared by the membership tasks.
 pub(super) struct Shared {
     pub(super) cluster_id: String,
-    pub(super) secret: Option<Secret>,
+    pub(super) accepted_secrets: Vec<Secret>,
     pub(super) incarnation: Incarnation,
     pub(super) timing: Timing,
     pub(super) stop: CancellationToken,
@@ -39,19 +38,17 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(
-        cluster_id: String,
-        secret: Option<Secret>,
-        tls: Option<Tls>,
-        incarnation: Incarnation,
-        timing: Timing,
-        members: Members,
-    ) -> Self {
+    pub(super) fn new(config: &Config, incarnation: Incarnation, timing: Timing, members: Members) -> Self {
         let view = watch::Sender::new(Arc::new(members.view(Duration::ZERO)));
         Self {
-            peers: Peers::new(cluster_id.clone(), secret.clone(), tls, timing.call_timeout),
-            cluster_id,
-            secret,
+            peers: Peers::new(
+                config.cluster_id.clone(),
+                config.cluster_secret.clone(),
+                config.cluster_tls.clone(),
+                timing.call_timeout,
+            ),
+            cluster_id: config.cluster_id.clone(),
+            accepted_secrets: config.accepted_cluster_secrets(),
             incarnation,
             timing,
             stop: CancellationToken::new(),

@@ -67,7 +67,7 @@ struct FakeReplica {
 
 impl FakeReplica {
     fn check(&self, request: &Request<impl Sized>) -> Result<(), Status> {
-        service::check_secret(self.secret.map(Secret::new).as_ref(), request.metadata())
+        service::check_secret(self.secret.map(Secret::new).as_slice(), request.metadata())
     }
 }
 
@@ -371,6 +371,19 @@ async fn the_secret_is_demanded_and_sent() {
         assert_eq!(status.code(), Code::Unauthenticated, "{wrong:?}");
     }
     let _beating = beat_to(&frontend, w1.message(), Some("Bearer sesame")).await.unwrap();
+    formed(&frontend).await;
+}
+
+#[tokio::test]
+async fn another_secret_is_accepted_but_not_sent() {
+    let mut config = config(&["w1"]);
+    config.cluster_secret = Some(Secret::new("old"));
+    config.other_cluster_secrets = vec![Secret::new("new")];
+    let frontend = start_with(&config, Incarnation(7), timing(), Routes::default()).await.unwrap();
+    let w1 = Worker::start_with("w1", FakeReplica { secret: Some("old"), ..FakeReplica::default() }).await;
+    let status = beat_to(&frontend, w1.message(), Some("Bearer third")).await.err().unwrap();
+    assert_eq!(status.code(), Code::Unauthenticated);
+    let _beating = beat_to(&frontend, w1.message(), Some("Bearer new")).await.unwrap();
     formed(&frontend).await;
 }
 

@@ -28,11 +28,11 @@ use super::relay::{http, port};
 use super::{Route, Shared};
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
-    let secret = shared.config.cluster_secret.clone();
+    let accepted = shared.config.accepted_cluster_secrets();
     let server = FrontendServer::new(Service(shared)).max_decoding_message_size(MESSAGE_BYTES_MAX);
     // An interceptor runs before any message is read.
     Routes::new(InterceptedService::new(server, move |request: Request<()>| {
-        check_secret(secret.as_ref(), request.metadata()).map(|()| request)
+        check_secret(&accepted, request.metadata()).map(|()| request)
     }))
 }
 
