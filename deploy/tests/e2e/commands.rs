@@ -302,3 +302,20 @@ fn the_notation_is_read_as_written() {
         assert!(parse(script).iter().all(|section| !section.steps.is_empty()));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_count_each_command_of_a_pipeline() {
+    let cluster = alone().await;
+    let (mut client, rest) = (cluster.client().await, cluster.rest());
+    let operations = async || rest.counter("tercet_shard_operations_total{slots=\"0-16383\"}").await;
+    let transactions = async || rest.counter("tercet_transactions_total{outcome=\"committed\"}").await;
+    client.command("MSET counted:a 0 counted:b 0").await;
+    let (operations_before, transactions_before) = (operations().await, transactions().await);
+    client.send("INCR counted:a\r\nMSET counted:a 0 counted:b 0\r\n".repeat(200).as_bytes()).await;
+    for _ in 0..400 {
+        client.reply().await;
+    }
+    assert_eq!(transactions().await - transactions_before, 200);
+    eventually("all are counted", async || (operations().await >= operations_before + 400).then_some(()))
+        .await;
+}
