@@ -12,7 +12,7 @@ use tercet_coordinator::api::{
     Accuracy, Busy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
 };
 use tercet_coordinator::databases::numbering::CurrentNumbering;
-use tercet_coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
+use tercet_coordinator::engine::{Admin, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
 use tercet_coordinator::hub::Hub;
 use tercet_coordinator::scrub::ScrubState;
 use tercet_coordinator::status::ClusterStatus;
@@ -113,7 +113,7 @@ impl Listings for ClusterEngine {
         })
     }
 
-    fn fence(&self) -> BoxFuture<'static, Result<(), OpError>> {
+    fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move { scan::fence::fence(&cluster).await })
     }

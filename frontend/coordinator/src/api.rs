@@ -21,7 +21,7 @@ pub use tercet_core::op::{
 
 use super::ahead::ReadAhead;
 use super::announced::ValueDetail;
-use super::engine::Engine;
+use super::engine::{Engine, Fence};
 use super::memory_budget::{MemoryBudget, Reservation};
 use super::responder::Answer;
 use super::shards::{Router, Shards};
@@ -389,9 +389,9 @@ impl Coordinator {
         self.engine.keys(from, limit, filter).await
     }
 
-    /// Afterwards each change of a key is shown by listings and reads, or else recorded by the captures that
-    /// existed at the call.
-    pub async fn fence(&self) -> Result<(), OpError> {
+    /// Each change of a key is shown by the listings and reads that are made while the fence holds, or else
+    /// recorded by the captures that existed at the call.
+    pub async fn fence(&self) -> Result<Fence, OpError> {
         self.snapshots().drain().await;
         self.engine.stored.listings.fence().await
     }

@@ -86,6 +86,9 @@ pub trait Values: Send + Sync {
     fn suspect(&self, key: Key);
 }
 
+/// Says whether a [fence](Listings::fence) has held so far. It breaks when a replica that was out of reach returns.
+pub type Fence = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// Pages and counts of keys, for SCAN, DBSIZE, snapshots and background sweeps.
 pub trait Listings: Send + Sync {
     /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen
@@ -100,7 +103,7 @@ pub trait Listings: Send + Sync {
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
     /// Makes sure that no put which has ended, of any frontend, can still land on a replica that is in reach.
-    fn fence(&self) -> BoxFuture<'static, Result<(), OpError>>;
+    fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>>;
     fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
 }
 

@@ -27,7 +27,7 @@ use super::api::{
     ScanPage, Update, WorkerReadError, WriteOp, Written, data_within,
 };
 use super::databases::numbering::CurrentNumbering;
-use super::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
+use super::engine::{Admin, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
 use super::inspect::Inspect;
 use super::status::{ClusterStatus, DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
 use super::transaction::{Intent, Locked, Need};
@@ -52,6 +52,7 @@ struct State {
     /// The seq of the latest version.
     seq: u64,
     flushes: u64,
+    late_puts: u64,
     /// The next commit takes effect, but is reported as uncertain.
     loses_answer: bool,
     refusal: Option<CommitError>,
@@ -104,6 +105,13 @@ impl MemoryEngine {
     /// Simulates an uncertain write of a stored key. Settling it `takes` this long, or fails if that is `None`.
     pub fn leave(&self, key: Key, content: Content, takes: Option<Duration>) {
         self.state.lock().in_doubt.push((key, content, takes));
+    }
+
+    /// Simulates a replica that returns, and gives a delayed put its quorum.
+    pub fn put_late(&self, key: Key, content: Content) {
+        let mut state = self.state.lock();
+        state.late_puts += 1;
+        state.put(key, content);
     }
 
     /// Stops the clock at `now`.
@@ -289,8 +297,11 @@ impl Listings for MemoryEngine {
         Box::pin(async move { Ok(page) })
     }
 
-    fn fence(&self) -> BoxFuture<'static, Result<(), OpError>> {
-        Box::pin(async { Ok(()) })
+    fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {
+        let (this, late_puts) =
+            (self.this.upgrade().expect("the engine is in use"), self.state.lock().late_puts);
+        let fence: Fence = Arc::new(move || this.state.lock().late_puts == late_puts);
+        Box::pin(async { Ok(fence) })
     }
 
     fn count(&self, _: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {

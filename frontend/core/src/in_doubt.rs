@@ -60,6 +60,18 @@ impl Core {
         unknown_upto.is_none().then(|| keys.iter().cloned().collect())
     }
 
+    /// Reports the in-doubt bases again that are still being written back, for an index that has missed them.
+    pub fn repeat_in_doubt_bases(&mut self) {
+        let adopts = |phase: &Phase| match phase {
+            Phase::Put(put) => put.batch.adopts,
+            Phase::Moving(moving) => moving.batch.adopts,
+            // These have yet to read their base.
+            Phase::Idle | Phase::Waiting { .. } | Phase::Base(_) => false,
+        };
+        let queues = self.queues.iter().filter(|(_, queue)| adopts(&queue.phase));
+        self.out.in_doubt_bases.extend(queues.map(|(_, queue)| queue.key.clone()));
+    }
+
     /// The promise that all replicas must give before that comparison. It is above all unknown in-doubt
     /// writes, and so are the puts in flight. `None` while there is no such promise, or a replica is out of
     /// reach.

@@ -230,12 +230,10 @@ impl Core {
         }
     }
 
-    /// The replicas in reach that have not answered the present term's prepare.
+    /// The replicas that have not answered the present term's prepare.
     pub fn unpromised(&self, id: PartitionId) -> impl Iterator<Item = WorkerIx> {
         let has_promised = move |worker| self.partition(id).is_some_and(|p| p.has_promised(worker));
-        self.replicas(id)
-            .into_iter()
-            .filter(move |worker| self.is_available(*worker) && !has_promised(*worker))
+        self.replicas(id).into_iter().filter(move |worker| !has_promised(*worker))
     }
 
     /// Prunes earlier owners from future clocks. Call it when a comparison that ran entirely under

@@ -139,6 +139,7 @@ struct ReportedState {
     available: bool,
     /// A report is in progress. Its thread also reports any change that happens meanwhile.
     telling: bool,
+    changes: u64,
 }
 
 /// The connection to one worker, with its queues and circuit breaker.
@@ -264,6 +265,12 @@ impl Link {
             && self.breaker_state() == BreakerState::Closed
     }
 
+    /// Names the present outage, once it has been reported. Nobody asks the worker while this stays the same.
+    pub fn outage(&self) -> Option<u64> {
+        let told = self.told.lock();
+        (!told.available && !told.telling && !self.is_available()).then_some(told.changes)
+    }
+
     /// A client for the unary calls, while the link is up.
     pub fn client(&self) -> Option<ReplicaClient<Channel>> {
         self.channel.lock().clone().map(client)
@@ -296,7 +303,7 @@ impl Link {
                 if told.telling || told.available == available {
                     return;
                 }
-                *told = ReportedState { available, telling: true };
+                *told = ReportedState { available, telling: true, changes: told.changes + 1 };
                 available
             };
             tracing::info!(worker = %self.id, available, ?state, "worker availability changed");
@@ -572,5 +579,18 @@ mod tests {
         link.tell(&events);
         assert!(!link.is_available());
         assert_eq!(*events.believes.lock(), [true, false]);
+    }
+
+    #[test]
+    fn even_a_short_return_ends_an_outage() {
+        let link = Link::new(0, WorkerId::new("w1").unwrap(), None, 1);
+        let events = Slow { link: link.clone(), believes: Mutex::default() };
+        let first = link.outage().unwrap();
+        link.set_healthy(true, &events);
+        assert_eq!(link.outage(), Some(first));
+        link.connected.store(true, Ordering::SeqCst);
+        assert_eq!(link.outage(), None);
+        link.tell(&events);
+        assert_ne!(link.outage().unwrap(), first);
     }
 }

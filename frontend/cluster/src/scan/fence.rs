@@ -1,14 +1,20 @@
 //! Shuts earlier owners out of all replicas, so that no delayed put lands behind a listing.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
-use tercet_common::ReplicaRequest;
+use tercet_common::{Refusal, ReplicaReply, ReplicaRequest};
 use tercet_coordinator::api::OpError;
+use tercet_coordinator::engine::Fence;
+use tercet_core::Core;
 
 use crate::Cluster;
 
 /// See [`tercet_coordinator::engine::Listings::fence`].
-pub(crate) async fn fence(cluster: &Cluster) -> Result<(), OpError> {
-    cluster.serving([])?;
+pub(crate) async fn fence(cluster: &Cluster) -> Result<Fence, OpError> {
+    let formed = cluster.serving([])?;
+    // This comes first: a write-back that has failed by now has ended its term.
+    cluster.each_core(Core::repeat_in_doubt_bases);
     let (mut prepares, mut owns_all) = (Vec::new(), true);
     cluster.with_partitions(&Vec::from_iter(cluster.partitions.iter()), |core, partition| {
         let Some(promise) = core.promise_of(partition) else {
@@ -18,8 +24,29 @@ pub(crate) async fn fence(cluster: &Cluster) -> Result<(), OpError> {
         let prepare = |worker| (worker, ReplicaRequest::Prepare { partition, promise });
         prepares.extend(core.unpromised(partition).map(prepare));
     });
+    let peers = formed.roster.all().into_iter();
+    let absent = Vec::from_iter(peers.filter_map(|peer| Some((peer.link.outage()?, peer))));
+    prepares.retain(|(worker, _)| absent.iter().all(|(_, peer)| peer.ix != *worker));
     let ask = |(worker, prepare)| cluster.ask(worker, prepare, cluster.config.request_timeout);
-    // A replica that refuses the prepare would refuse an older put, too.
-    let is_fenced = owns_all && join_all(prepares.into_iter().map(ask)).await.iter().all(Option::is_some);
-    if is_fenced { Ok(()) } else { Err(OpError::ReadUnavailable) }
+    if !owns_all || !join_all(prepares.into_iter().map(ask)).await.into_iter().all(refuses_older_puts) {
+        return Err(OpError::ReadUnavailable);
+    }
+    Ok(Arc::new(move || absent.iter().all(|(outage, peer)| peer.link.outage() == Some(*outage))))
+}
+
+/// Judges the answer to a prepare. A replica that is busy or has yet to hear of the epoch has promised nothing.
+fn refuses_older_puts(reply: Option<ReplicaReply>) -> bool {
+    matches!(reply, Some(ReplicaReply::Prepared { .. } | ReplicaReply::Refused(Refusal::Promise { .. })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_fences_only_if_it_names_a_higher_promise() {
+        let fences = |refusal| refuses_older_puts(Some(ReplicaReply::Refused(refusal)));
+        assert!(fences(Refusal::Promise { promised: Default::default() }));
+        assert!(![Refusal::Busy, Refusal::Unavailable, Refusal::NotMember].into_iter().any(fences));
+    }
 }

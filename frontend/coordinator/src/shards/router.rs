@@ -18,7 +18,7 @@ use tercet_core::transactions::{Committed, KeyChange, Unapplied};
 use super::{Destination, Shards, remote};
 use crate::databases::numbering::CurrentNumbering;
 use crate::databases::renumbered::Renumbered;
-use crate::engine::{Admin, Engine, Flushes, Listings, Operations, Properties, Settling, Values};
+use crate::engine::{Admin, Engine, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
 use crate::hub::Hub;
 use crate::inspect::Inspect;
 use crate::scrub::ScrubState;
@@ -146,7 +146,7 @@ impl Listings for Router {
         self.page(from, move |engine| engine.keys(from, limit, filter), |page| &mut page.next)
     }
 
-    fn fence(&self) -> Answer<()> {
+    fn fence(&self) -> Answer<Fence> {
         refused()
     }
 

@@ -226,8 +226,8 @@ fn an_owner_reports_when_a_rival_may_have_written() {
     }
 }
 
-#[test]
-fn an_uncertain_write_is_reported_when_it_surfaces() {
+/// Only worker 0 has a write of `k`, and worker 2 is out of reach.
+fn with_uncertain_write() -> World {
     let mut world = World::new(1);
     let set = world.set(0, "k", "v");
     world.pass(Duration::from_secs(10), |packet| {
@@ -235,9 +235,27 @@ fn an_uncertain_write_is_reported_when_it_surfaces() {
     });
     assert!(set.take().unwrap().is_err());
     world.with(0, |core| core.peer(2, false));
+    world
+}
+
+#[test]
+fn an_uncertain_write_is_reported_when_it_surfaces() {
+    let mut world = with_uncertain_write();
     let get = world.get(0, "k");
     world.pass(Duration::from_secs(1), |_| false);
     assert!(get.take().unwrap().unwrap().is_some());
     assert_eq!(world.cores[0].out.side_effects.doubtful, [key("k")]);
     assert!(world.cores[0].out.in_doubt_bases.contains(&key("k")));
+}
+
+#[test]
+fn an_uncertain_write_is_reported_again_while_it_is_written_back() {
+    let mut world = with_uncertain_write();
+    let _under_way = (world.get(0, "k"), world.set(0, "other", "v"));
+    world.pass(Duration::from_millis(300), |packet| {
+        matches!(packet, Packet::Request { request: ReplicaRequest::Put { .. }, .. })
+    });
+    world.cores[0].out.in_doubt_bases.clear();
+    world.cores[0].repeat_in_doubt_bases();
+    assert_eq!(world.cores[0].out.in_doubt_bases, [key("k")]);
 }

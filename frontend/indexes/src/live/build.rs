@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tercet_commands::quoted;
 use tercet_common::key::slot_of_prefix;
 use tercet_common::{Content, Key, KeyFilter, ListedKey, PartitionId, Partitions};
+use tercet_coordinator::engine::Fence;
 use tercet_coordinator::hub::captures::Image;
 use tercet_coordinator::{OpError, RowId};
 use tokio::sync::{Semaphore, mpsc};
@@ -32,10 +33,11 @@ type Part<T> = (Vec<T>, f64);
 impl LiveIndex {
     pub(super) async fn build(&self, origin: Origin) -> Result<(), OpError> {
         let began = Instant::now();
-        retry(|| self.coordinator.fence()).await?;
+        let fence = retry(|| self.coordinator.fence()).await?;
         if !matches!(origin, Origin::Command { skips_scan: true }) {
             let ((listed, to_read), (read, to_insert)) = (mpsc::channel(1), mpsc::channel(1));
-            tokio::try_join!(self.list(listed), self.read(to_read, read), self.insert(to_insert))?;
+            let (list, read) = (self.list(fence.clone(), listed), self.read(fence, to_read, read));
+            tokio::try_join!(list, read, self.insert(to_insert))?;
         }
         let end = self.capture.end();
         self.change(false, move |state| state.stage = Stage::Built(end)).await?;
@@ -43,7 +45,21 @@ impl LiveIndex {
         Ok(())
     }
 
-    async fn list(&self, listed: mpsc::Sender<Part<ListedKey>>) -> Result<(), OpError> {
+    /// Repeats a step until only fenced replicas can have answered it.
+    async fn fenced<T, F>(&self, fence: &mut Fence, step: impl Fn() -> F) -> Result<T, OpError>
+    where
+        F: Future<Output = Result<T, OpError>>,
+    {
+        loop {
+            let output = retry(&step).await?;
+            if fence() {
+                return Ok(output);
+            }
+            *fence = retry(|| self.coordinator.fence()).await?;
+        }
+    }
+
+    async fn list(&self, mut fence: Fence, listed: mpsc::Sender<Part<ListedKey>>) -> Result<(), OpError> {
         let mut prefixes: Vec<Bytes> = self.definition.prefixes().to_vec();
         prefixes.sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
@@ -55,7 +71,9 @@ impl LiveIndex {
             let filter = KeyFilter { prefix: prefix.clone(), ..KeyFilter::default() };
             let mut next = Some(RowId::start_of(partitions.first));
             while let Some(from) = next.filter(|from| partitions.has(from.partition)) {
-                let mut page = retry(|| self.coordinator.keys(from, PAGE_KEYS, filter.clone())).await?;
+                let mut page = self
+                    .fenced(&mut fence, || self.coordinator.keys(from, PAGE_KEYS, filter.clone()))
+                    .await?;
                 page.keys.retain(|listed| types.contains(&Some(listed.data_type)));
                 let progress = (nth as f64 + share_before(from, partitions)) / prefixes.len() as f64;
                 next = listed.send((page.keys, progress)).await.ok().and(page.next);
@@ -66,6 +84,7 @@ impl LiveIndex {
 
     async fn read(
         &self,
+        mut fence: Fence,
         mut listed: mpsc::Receiver<Part<ListedKey>>,
         read: mpsc::Sender<Part<(Key, Image)>>,
     ) -> Result<(), OpError> {
@@ -75,7 +94,7 @@ impl LiveIndex {
             loop {
                 let batch;
                 (batch, rest) = rest.split_at(batch_keys.min(rest.len()));
-                let images = retry(|| self.read_batch(batch)).await?;
+                let images = self.fenced(&mut fence, || self.read_batch(batch)).await?;
                 let bytes: usize = images.iter().flat_map(|(_, image)| image).map(Content::data_len).sum();
                 batch_keys = if bytes < BATCH_BYTES { batch_keys * 2 } else { batch_keys / 2 };
                 batch_keys = batch_keys.clamp(BATCH_KEYS_MIN, BATCH_KEYS_MAX);

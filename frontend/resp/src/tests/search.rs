@@ -270,3 +270,19 @@ async fn only_the_writers_of_an_index_wait_while_it_is_behind() {
     capture.consume(&capture.ended().await);
     client.play("HSET d:a n 1 => 1").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_build_reads_again_what_an_unfenced_replica_may_have_answered() {
+    let server = TestServer::new();
+    let (mut writer, mut client) = (server.connect(), server.connect());
+    client.play("HSET d:a n 1 => 1").await;
+    let let_build_begin = hold(&server, &mut writer, "SET other 1").await;
+    client.ok(CREATE).await;
+    let submitted = server.engine.submitted();
+    server.engine.hold();
+    let_build_begin();
+    server.engine.until_submitted(submitted + 1).await;
+    server.engine.release();
+    server.engine.inner.put_late(key("d:a"), Content::Tombstone);
+    client.play("FT.SEARCH i * NOCONTENT => [0]").await;
+}

@@ -12,7 +12,7 @@ use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, R
 use tercet_coordinator::api::data_within;
 use tercet_coordinator::databases::copies::may_have_value;
 use tercet_coordinator::databases::numbering::CurrentNumbering;
-use tercet_coordinator::engine::{Admin, Flushes, Listings, Operations, Properties, Settling, Values};
+use tercet_coordinator::engine::{Admin, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
 use tercet_coordinator::hub::Hub;
 use tercet_coordinator::inspect::Inspect;
 use tercet_coordinator::locking::{self, ask};
@@ -87,7 +87,7 @@ impl Listings for SimEngine {
         unreachable!("simulated clients do not list keys")
     }
 
-    fn fence(&self) -> Asked<()> {
+    fn fence(&self) -> Asked<Fence> {
         unreachable!("simulated clients do not list keys")
     }
 
