@@ -31,7 +31,7 @@ use tercet_common::damage::Tally;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
 use tercet_common::sync::{DigestEntry, PartitionState, SYNC_ENTRIES_MAX, SyncReply};
-use tercet_common::{Ballot, Epoch, KeyHash, PartitionId, Row, SyncRequest};
+use tercet_common::{Ballot, Epoch, Key, KeyHash, PartitionId, Row, SyncRequest};
 use tercet_core::WorkerIx;
 
 use super::stretch::{START, Stretch};
@@ -92,6 +92,7 @@ pub async fn copy<P: Peers>(
         old: job.old.len(),
         verifies: false,
         merged: PartitionState::default(),
+        in_doubt: Vec::new(),
         done,
         progress,
     };
@@ -127,6 +128,8 @@ struct Run<'a, P> {
     verifies: bool,
     /// The merged partition state of all sources.
     merged: PartitionState,
+    /// The keys of all [`Plan::in_doubt`].
+    in_doubt: Vec<Key>,
     done: &'a mut Copied,
     progress: &'a mut (dyn FnMut(&Copied) + Send),
 }
@@ -137,7 +140,8 @@ struct Plan {
     evict: Vec<(KeyHash, Ballot)>,
     /// Rows to fetch, each with the index of its source.
     wanted: Vec<(usize, KeyHash, Ballot)>,
-    /// Those of them from before the joint epoch that not every source has.
+    /// Those of them from before the joint epoch that not every source has. They are fetched even if the joining
+    /// replica has them, since only a row tells its key.
     in_doubt: BTreeSet<KeyHash>,
     kept: u64,
 }
@@ -184,13 +188,11 @@ impl<P: Peers> Run<'_, P> {
         }
         let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
         let PartitionState { gc_threshold, vector, highest, .. } = self.merged.clone();
-        order(
-            self.peers,
-            self.joining,
-            SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest },
-        )
-        .await?;
-        Ok(true)
+        let finish = SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest };
+        let finished = order(self.peers, self.joining, finish).await;
+        // An index that was begun meanwhile has neither heard of these rows nor been shown them.
+        self.in_doubt.iter().for_each(|key| self.peers.copies_in_doubt(key));
+        finished.map(|()| true)
     }
 
     /// The digests of the sources, and then the joining replica's.
@@ -327,16 +329,16 @@ impl<P: Peers> Run<'_, P> {
             let highest =
                 shown.map(|(source, entry)| (source, entry.ballot)).max_by_key(|(_, ballot)| *ballot);
             let merged = highest.map_or(Ballot::ZERO, |(_, ballot)| ballot);
+            let is_in_doubt = merged.epoch < self.scope.epoch
+                && across.iter().any(|entry| entry.as_ref().is_none_or(|entry| entry.ballot != merged));
             let stale = |own: &Ballot| *own > merged && own.epoch < self.scope.epoch;
             if let Some(own) = own.filter(stale).filter(|_| !mutants::on(Mutant::StaleRowsKept)) {
                 plan.evict.push((hash, own));
-            } else if own.is_some_and(|own| own >= merged) {
+            } else if own.is_some_and(|own| own > merged || own == merged && !is_in_doubt) {
                 plan.kept += 1;
                 continue;
             }
-            if merged.epoch < self.scope.epoch
-                && across.iter().any(|entry| entry.as_ref().is_none_or(|entry| entry.ballot != merged))
-            {
+            if is_in_doubt {
                 plan.in_doubt.insert(hash);
             }
             plan.wanted.extend(highest.map(|(source, ballot)| (source, hash, ballot)));
@@ -364,6 +366,7 @@ impl<P: Peers> Run<'_, P> {
                     }
                     if plan.in_doubt.contains(&hashes[at]) {
                         self.peers.copies_in_doubt(&row.key);
+                        self.in_doubt.push(row.key.clone());
                     }
                     at += 1;
                     // Bodies count too. They are sent first, and not kept for long without their rows.

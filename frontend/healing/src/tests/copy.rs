@@ -70,11 +70,15 @@ fn an_empty_joining_replica_gets_all_and_shows_it_at_the_end() {
 }
 
 #[test]
-fn an_old_version_that_one_source_lacks_is_reported_as_in_doubt() {
+fn an_old_version_that_one_source_lacks_is_reported_when_it_is_sent_and_when_it_is_shown() {
     let rows = [(0, 1, old(1)), (1, 1, old(1)), (0, 2, old(2)), (1, 2, old(3)), (0, 3, joint(1))];
-    let world = world(&rows.map(|(worker, n, ballot)| (worker, row(n, ballot, value("v")))));
-    copied(&world).unwrap();
-    assert_eq!(world.0.lock().in_doubt, [key(2)]);
+    for of_earlier_copy in [None, Some((JOINING, 2, old(3)))] {
+        let rows = rows.into_iter().chain(of_earlier_copy);
+        let world =
+            world(&Vec::from_iter(rows.map(|(worker, n, ballot)| (worker, row(n, ballot, value("v"))))));
+        copied(&world).unwrap();
+        assert_eq!(world.0.lock().in_doubt, [key(2), key(2)]);
+    }
 }
 
 #[test]
