@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tercet_common::{Content, DataType, Database, Key, Partitions, UnixMillis};
-use tercet_coordinator::OpError;
 use tercet_coordinator::hub::captures::Capture;
+use tercet_coordinator::{OpError, eviction};
 
 use super::support::TestServer;
 use crate::testing::TestClient;
@@ -285,4 +285,42 @@ async fn a_build_reads_again_what_an_unfenced_replica_may_have_answered() {
     server.engine.release();
     server.engine.inner.put_late(key("d:a"), Content::Tombstone);
     client.play("FT.SEARCH i * NOCONTENT => [0]").await;
+}
+
+#[tokio::test]
+async fn a_hash_is_not_found_once_its_last_field_has_expired() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    server.engine.inner.set_now(UnixMillis(1));
+    client
+        .play("HSET d:b stays 1 => 1\nHPEXPIREAT d:a 9 FIELDS 1 n => [1]\nHPEXPIREAT d:b 9 FIELDS 1 n => [1]")
+        .await;
+    server.engine.inner.set_now(UnixMillis::now());
+    let dialogue = format!("{ALL} => [1 d:b [stays 1]]\nFT.SEARCH i \"@n:[1 2]\" => [0]");
+    client.play(&dialogue).await;
+    server.restarted().connect().play(&dialogue).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_evicted_document_is_not_found() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    tokio::spawn(Box::pin(eviction::run(server.gateway.coordinator.clone())));
+    client.play("EXPIRE d:a 1000 => 1\nCONFIG SET maxmemory-policy volatile-ttl maxmemory 1 => OK").await;
+    while client.answer("EXISTS d:a").await == "1" {
+        tokio::time::advance(Duration::from_millis(10)).await;
+    }
+    client.play("FT.SEARCH i * NOCONTENT => [1 d:b]").await;
+}
+
+#[tokio::test]
+async fn a_search_keeps_its_place_among_squashed_commands() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    client.send(format!("HINCRBY d:b n 1\r\nHINCRBY d:b n 1\r\n{ALL}\r\n").repeat(3)).await;
+    for n in [4, 6, 8] {
+        for expected in [(n - 1).to_string(), n.to_string(), format!("[2 d:a [n 1] d:b [n {n}]]")] {
+            assert_eq!(client.next_answer().await, expected);
+        }
+    }
 }
