@@ -1,5 +1,6 @@
 //! Runs one `FT.*` command.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -8,16 +9,18 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_commands::{Call, CommandError, Event, KeyUse, Reply};
 use tercet_common::{Key, PartitionId, UnixMillis};
-use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard};
-use tercet_coordinator::{Coordinator, OpError};
+use tercet_coordinator::OpError;
+use tercet_coordinator::shards::{Destination, Neighbour};
 use tercet_runner::Failure;
 use tercet_search::{Answer, Definition, Query, Request, Status, errors};
 use tokio::time::{Instant, sleep};
+use tokio::try_join;
 
 use crate::Indexes;
 use crate::catalog::{Catalog, slot_of};
 use crate::live::{LiveIndex, OUTDATED, Origin};
 use crate::search::{KEYS_AT_ONCE, Limit, key, search};
+use crate::shard::Shard;
 use crate::work::{self, SEARCHES};
 
 /// FT.CREATE waits this long for the build, so that a small index is complete when it answers.
@@ -37,27 +40,6 @@ pub struct Command {
     pub indexes: Arc<Indexes>,
     pub client: Box<dyn Client>,
     pub request: Request,
-}
-
-/// The shard that has an index's keys.
-pub(crate) struct Shard<'a> {
-    frontend: &'a Coordinator,
-    /// Present if there are several.
-    guard: Option<ShardGuard>,
-}
-
-impl Shard<'_> {
-    fn coordinator(&self) -> &Coordinator {
-        self.guard.as_ref().map_or(self.frontend, ShardGuard::coordinator)
-    }
-
-    /// With one shard, confirming the catalog is proof enough.
-    async fn prove_active(&self) -> Result<(), Failure> {
-        if let Some(shard) = self.guard.as_ref().map(ShardGuard::coordinator) {
-            shard.outline(shard.engine().numbering.names().numbering()).await?;
-        }
-        Ok(())
-    }
 }
 
 impl Command {
@@ -86,13 +68,13 @@ impl Command {
         self.client.permit(definition.prefixes()).map(|()| definition.clone())
     }
 
-    /// Enters the index's shard, or redirects the client.
-    async fn enter(&self, definition: &Definition) -> Result<Shard<'_>, Failure> {
+    /// Finds the index's shard, or redirects the client.
+    async fn shard_of(&self, definition: &Definition) -> Result<Shard<'_>, Failure> {
         let frontend = &self.indexes.coordinator;
-        let Some(shards) = frontend.shards() else { return Ok(Shard { frontend, guard: None }) };
+        let Some(shards) = frontend.shards() else { return Ok(Shard::Only(frontend)) };
         let slot = slot_of(definition)?;
         match shards.find(PartitionId::of_slot(slot)).await? {
-            Destination::Here(guard) => Ok(Shard { frontend, guard: Some(guard) }),
+            Destination::Here(guard) => Ok(Shard::OneOfSeveral(guard.shard)),
             Destination::There(other) => Err(self.client.redirect(slot, &other).into()),
         }
     }
@@ -103,7 +85,7 @@ impl Command {
         name: &[u8],
     ) -> Result<(Arc<LiveIndex>, Shard<'_>), Failure> {
         let definition = self.find(catalog, name)?;
-        let shard = self.enter(&definition).await?;
+        let shard = self.shard_of(&definition).await?;
         Ok((self.indexes.live(&definition, shard.coordinator()).await?, shard))
     }
 
@@ -115,10 +97,15 @@ impl Command {
     {
         let cached = self.indexes.cached();
         let (outcome, stored) = match self.open(&cached, name).await {
-            Ok((live, shard)) => match read(live).await {
-                Err(failure @ Failure::Op(_)) => return Err(failure),
-                outcome => (outcome, tokio::try_join!(self.indexes.confirm(), shard.prove_active())?.0),
-            },
+            Ok((live, shard)) => {
+                let confirmed = pin!(async {
+                    match read(live).await {
+                        Err(failure @ Failure::Op(_)) => Err(failure),
+                        outcome => Ok((outcome, try_join!(self.indexes.confirm(), shard.prove_active())?.0)),
+                    }
+                });
+                shard.while_here(confirmed).await?
+            }
             Err(failure) => (Err(failure), self.indexes.confirm().await?),
         };
         if Arc::ptr_eq(&cached, &stored) || cached.find(name) == stored.find(name) {
@@ -209,7 +196,7 @@ impl Command {
         new: &Definition,
         skips_scan: bool,
     ) -> Result<(), Failure> {
-        let shard = self.enter(new).await?;
+        let shard = self.shard_of(new).await?;
         let edit = |catalog: &mut Catalog| {
             if catalog.find(new.name()) != old {
                 return Err(old.map_or(errors::INDEX_EXISTS.into(), |_| OUTDATED));
@@ -217,9 +204,11 @@ impl Command {
             catalog.define(new.clone());
             Ok(())
         };
-        self.indexes.change(Some((new, shard.coordinator(), Origin::Command { skips_scan })), edit).await?;
+        self.indexes.change(Some((new, &shard, Origin::Command { skips_scan })), edit).await?;
         // The index exists, however its build ends.
-        if let Ok(live) = self.indexes.live(new, shard.coordinator()).await {
+        if !shard.is_leaving()
+            && let Ok(live) = self.indexes.live(new, shard.coordinator()).await
+        {
             let _ = live.snapshot(Instant::now() + BUILD_WAIT).await;
         }
         Ok(())
@@ -254,7 +243,9 @@ impl Command {
         let catalog = self.indexes.confirm().await?;
         let definition = self.find(&catalog, name)?;
         // Its frontend has to free it. One without a slot has none, if an earlier release has divided the cluster.
-        let _shard = if slot_of(&definition).is_ok() { Some(self.enter(&definition).await?) } else { None };
+        if slot_of(&definition).is_ok() {
+            self.shard_of(&definition).await?;
+        }
         let drop_definition = self.indexes.change(None, |catalog| {
             let is_current = catalog.find(name) == Some(&definition);
             is_current.then(|| catalog.drop_if(|other| *other == definition)).ok_or(OUTDATED)
@@ -262,7 +253,7 @@ impl Command {
         if !deletes_documents {
             return drop_definition.await;
         }
-        let (live, _shard) = self.open(&catalog, name).await?;
+        let (live, _) = self.open(&catalog, name).await?;
         let index = live.snapshot(deadline).await?.index;
         let keys = work::on_thread(&SEARCHES, move || {
             Vec::from_iter(index.keys().map(Bytes::copy_from_slice).map(key))

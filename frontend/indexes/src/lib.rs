@@ -20,6 +20,7 @@ mod live;
 mod memory;
 mod registry;
 mod search;
+mod shard;
 mod transaction;
 mod work;
 

@@ -22,6 +22,7 @@ use crate::cursors::Cursors;
 use crate::gauges::Gauges;
 use crate::live::{LiveIndex, OUTDATED, Origin};
 use crate::memory::Memory;
+use crate::shard::Shard;
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
@@ -141,7 +142,7 @@ impl Indexes {
     /// Changes the stored catalog. `created` is the index that this defines, with its shard.
     pub(crate) async fn change(
         &self,
-        created: Option<(&Definition, &Coordinator, Origin)>,
+        created: Option<(&Definition, &Shard<'_>, Origin)>,
         edit: impl Fn(&mut Catalog) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         // In an outage, clients fail here together, and not one by one behind the lock.
@@ -149,8 +150,10 @@ impl Indexes {
         let _alone = self.refreshing.lock().await;
         catalog::change(&self.coordinator, edit).await?;
         let start = |known: &mut Known| {
-            if let Some((definition, shard, origin)) = created {
-                self.start(known, definition, shard, origin);
+            if let Some((definition, shard, origin)) = created
+                && !shard.is_leaving()
+            {
+                self.start(known, definition, shard.coordinator(), origin);
             }
         };
         // The change is stored, whether or not it can be read back.

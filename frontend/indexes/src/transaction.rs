@@ -22,6 +22,7 @@ impl Command {
     /// Waits for the index to be built, which cannot go on during the transaction. That reports any failure.
     pub async fn await_index(&self) {
         if let Request::Query { index, .. } = &self.request
+            && self.indexes.coordinator.shards().is_none()
             && let Ok(catalog) = self.indexes.confirm().await
             && let Ok((live, _)) = self.open(&catalog, index).await
         {

@@ -25,7 +25,7 @@ fn key(name: &'static str) -> Key {
 }
 
 /// Sends a command, and holds its first operation back until the result is called.
-async fn hold(server: &TestServer, client: &mut TestClient, line: &str) -> impl FnOnce() + use<> {
+pub(super) async fn hold(server: &TestServer, client: &mut TestClient, line: &str) -> impl FnOnce() + use<> {
     let submitted = server.engine.submitted();
     server.engine.hold();
     client.send(format!("{line}\r\n")).await;

@@ -15,6 +15,7 @@ use tercet_links::peer::Peer;
 use tercet_session::gateway::Gateway;
 
 use super::cluster::frontend;
+use super::search::hold;
 use super::support::TestServer;
 
 const MOVED: &str = "-MOVED 15495 127.0.0.1:2";
@@ -162,4 +163,16 @@ async fn a_move_does_not_wait_for_the_read_of_a_feed() {
     let mut read = pin!(server.gateway.coordinator.read_anywhere(&key, 0));
     assert!(poll!(&mut read).is_pending() && server.engine.submitted() == 1);
     assert!(poll!(pin!(shard.leave())).is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_leaves_without_waiting_for_a_search_which_follows_it() {
+    let server = TestServer::sharded();
+    let (mut client, rest, own) = (server.connect(), server.new_shard(), server.new_shard());
+    server.place(&rest, Place::Here(own.clone()));
+    client.ok("FT.CREATE i PREFIX 1 {a} SCHEMA n NUMERIC").await;
+    let _never = hold(&server, &mut client, "FT.SEARCH i *").await;
+    assert!(poll!(pin!(own.leave())).is_ready());
+    server.place(&rest, server.there());
+    assert_eq!(client.next_answer().await, MOVED);
 }

@@ -1,0 +1,48 @@
+//! The shard that has an index's keys.
+
+use std::sync::Arc;
+
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::shards::OwnShard;
+use tercet_runner::Failure;
+
+use crate::live::OUTDATED;
+
+/// It holds no guard. A move would wait for that, while the command waits for a build, or for the catalog in a
+/// shard that is moving.
+pub(crate) enum Shard<'a> {
+    Only(&'a Coordinator),
+    OneOfSeveral(Arc<OwnShard>),
+}
+
+impl Shard<'_> {
+    pub(crate) fn coordinator(&self) -> &Coordinator {
+        match self {
+            Self::Only(coordinator) => coordinator,
+            Self::OneOfSeveral(shard) => &shard.coordinator,
+        }
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        matches!(self, Self::OneOfSeveral(shard) if shard.leaving.is_cancelled())
+    }
+
+    /// Gives `read` up when the shard leaves, so that the command can follow it.
+    pub(crate) async fn while_here<T>(
+        &self,
+        read: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let Self::OneOfSeveral(shard) = self else { return read.await };
+        let outcome = shard.leaving.run_until_cancelled(read).await;
+        outcome.filter(|_| !self.is_leaving()).unwrap_or(Err(OUTDATED))
+    }
+
+    /// With one shard, confirming the catalog is proof enough.
+    pub(crate) async fn prove_active(&self) -> Result<(), Failure> {
+        if let Self::OneOfSeveral(shard) = self {
+            let coordinator = &shard.coordinator;
+            coordinator.outline(coordinator.engine().numbering.names().numbering()).await?;
+        }
+        Ok(())
+    }
+}
