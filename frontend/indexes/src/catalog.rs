@@ -1,6 +1,7 @@
 //! The definitions and aliases of all indexes. They are stored in one key, so every change is atomic.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,10 +13,13 @@ use tercet_coordinator::{Change, Coordinator, OpError};
 use tercet_core::transactions::names;
 use tercet_runner::Failure;
 use tercet_search::{Definition, Request, errors};
+use tokio::time::timeout;
 
 /// Each write compares its keys with the prefixes of all indexes.
 const INDEXES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1024 * 1024;
+/// How long a flush waits for the catalog if its frontend knows of no index.
+const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Default)]
 pub(crate) struct Catalog {
@@ -164,12 +168,19 @@ pub async fn drop_flushed(coordinator: &Coordinator) -> Result<(), Failure> {
     let Some(shards) = coordinator.shards() else { return Ok(()) };
     let mut flushed = Vec::from_iter(shards.map().own().map(|(shard, _)| shard));
     flushed.retain(|shard| coordinator.partitions().has(shard.first));
+    let (frontend, captures) = (coordinator.for_frontend(), coordinator.hub().captures());
+    // A shard that has just arrived may have an index all the same. But no flush may fail on that suspicion.
+    if captures.statuses(coordinator.partitions()).is_empty()
+        && !matches!(timeout(LOOK_TIMEOUT, frontend.outline(names::indexes())).await, Ok(Ok(Some(_))))
+    {
+        return Ok(());
+    }
     let edit = |catalog: &mut Catalog| {
         catalog.drop_if(|definition| flushed.iter().any(|shard| is_within(definition, *shard)));
         Ok(())
     };
-    change(&coordinator.for_frontend(), edit).await.map_err(|_| OpError::Uncertain)?;
+    change(&frontend, edit).await.map_err(|_| OpError::Uncertain)?;
     // Their tenures then read the catalog again.
-    coordinator.hub().captures().close(coordinator.partitions());
+    captures.close(coordinator.partitions());
     Ok(())
 }

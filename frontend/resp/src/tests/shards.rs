@@ -176,3 +176,21 @@ async fn a_shard_leaves_without_waiting_for_a_search_which_follows_it() {
     server.place(&rest, server.there());
     assert_eq!(client.next_answer().await, MOVED);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_needs_the_first_shard_only_if_there_is_an_index() {
+    for has_index in [false, true] {
+        let server = TestServer::with_patience(Duration::from_secs(5));
+        let (mut client, own) = (server.connect(), server.new_shard());
+        server.place(&own, Place::Here(own.clone()));
+        if has_index {
+            client.ok("FT.CREATE i PREFIX 1 {a} SCHEMA n NUMERIC").await;
+        }
+        let go_on = hold(&server, &mut client, "FLUSHALL").await;
+        let places = Partitions::split(2).zip([Place::Moving, Place::Here(own)]).collect();
+        server.gateway.coordinator.shards().unwrap().set(ShardMap { places, ..ShardMap::default() });
+        go_on();
+        let reply = client.next_answer().await;
+        assert!(reply.starts_with(if has_index { "-UNCERTAIN" } else { "OK" }), "{reply}");
+    }
+}
