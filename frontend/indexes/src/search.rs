@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use tercet_commands::CommandError;
 use tercet_common::{Content, Database, Key, UnixMillis, pages};
 use tercet_coordinator::hub::captures::UndoLog;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Need, OpError};
 use tercet_runner::Failure;
 use tercet_search::{Answer, Found, Query, errors};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::live::{LiveIndex, OUTDATED, Snapshot};
@@ -41,7 +42,12 @@ impl Limit {
     /// It interrupts an inline run that takes long.
     pub(crate) fn is_reached(&self) -> bool {
         pages::spend(STEP_WORK);
-        Instant::now() >= self.deadline || self.abandoned.is_cancelled()
+        self.check().is_err()
+    }
+
+    pub(crate) fn check(&self) -> Result<(), CommandError> {
+        let is_over = Instant::now() >= self.deadline || self.abandoned.is_cancelled();
+        if is_over { Err(errors::TIMEOUT) } else { Ok(()) }
     }
 }
 
@@ -49,14 +55,26 @@ pub(crate) fn key(name: Bytes) -> Key {
     Key::new(Database::ZERO, name).expect("an index holds only the names of keys")
 }
 
+/// The limit also ends the waits for a thread and for documents.
 pub(crate) async fn search(
+    live: &LiveIndex,
+    snapshot: Snapshot,
+    query: &Query,
+    limit: Limit,
+    is_resp3: bool,
+) -> Result<Answer, Failure> {
+    let _abandon = limit.abandoned.clone().drop_guard();
+    let answer = timeout_at(limit.deadline, answer(live, snapshot, query, limit, is_resp3));
+    answer.await.map_err(|_| errors::TIMEOUT)?
+}
+
+async fn answer(
     live: &LiveIndex,
     Snapshot { mut index, undo_log, now }: Snapshot,
     query: &Query,
     limit: Limit,
     is_resp3: bool,
 ) -> Result<Answer, Failure> {
-    let _abandon = limit.abandoned.clone().drop_guard();
     let mut documents = Documents::new(live, undo_log, &limit);
     let mut expired = Vec::<Key>::new();
     let mut is_long = false;
@@ -117,9 +135,6 @@ impl<'a> Documents<'a> {
             }
             let keys = Vec::from_iter(found.wanted()[first..].iter().take(KEYS_AT_ONCE).cloned().map(key));
             let contents = self.read(&keys).await?;
-            if self.limit.is_reached() {
-                return Err(errors::TIMEOUT.into());
-            }
             for (key, content) in keys.into_iter().zip(&contents) {
                 self.sizes.push(content.data_len());
                 match content {
@@ -127,9 +142,10 @@ impl<'a> Documents<'a> {
                     content => self.keep_if_expiring(key, content),
                 }
             }
+            let limit = self.limit.clone();
             let supplied;
             (found, supplied) =
-                work::run(&SEARCHES, found, move |found| supply(found, first, &contents)).await?;
+                work::run(&SEARCHES, found, move |found| supply(found, first, &contents, &limit)).await?;
             supplied?;
         }
         Ok(found)
@@ -162,8 +178,9 @@ impl<'a> Documents<'a> {
     }
 }
 
-fn supply(found: &mut Found, first: usize, contents: &[Content]) -> Result<(), Failure> {
+fn supply(found: &mut Found, first: usize, contents: &[Content], limit: &Limit) -> Result<(), Failure> {
     for (at, content) in (first..).zip(contents) {
+        limit.check()?;
         if let Some(value) = work::value_of(content).map_err(OpError::from)? {
             found.supply(at, &value)?;
         }

@@ -20,13 +20,13 @@ use crate::work;
 
 impl Command {
     /// Waits for the index to be built, which cannot go on during the transaction. That reports any failure.
-    pub async fn await_index(&self) {
+    pub async fn await_index(&self, deadline: Instant) {
         if let Request::Query { index, .. } = &self.request
             && self.indexes.coordinator.shards().is_none()
             && let Ok(catalog) = self.indexes.confirm().await
             && let Ok((live, _)) = self.open(&catalog, index).await
         {
-            let _ = live.snapshot(Instant::now() + self.indexes.config.slow_timeout).await;
+            let _ = live.snapshot(deadline).await;
         }
     }
 
@@ -63,7 +63,8 @@ impl Command {
             let snapshot = live.snapshot(Instant::now() + self.indexes.config.request_timeout).await?;
             Ok((live, snapshot.index))
         })??;
-        let (mut draft, limit) = (scope.draft(), Limit::new(query, self.indexes.config.slow_timeout));
+        // All clients of the database are waiting.
+        let (mut draft, limit) = (scope.draft(), Limit::new(query, self.indexes.config.request_timeout));
         if draft.outside_number(Database::ZERO) != Database::ZERO {
             return Err(refusal("after SWAPDB"));
         }
@@ -89,6 +90,7 @@ impl Command {
             return Ok(refused);
         }
         for (at, key) in wanted.iter().enumerate() {
+            limit.check()?;
             let entry = scope.draft().look_at(key)?.ok_or(OUTDATED)?;
             scope.draft().with_pages(|_| found.supply(at, &entry.value))?;
         }

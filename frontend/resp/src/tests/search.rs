@@ -324,3 +324,35 @@ async fn a_search_keeps_its_place_among_squashed_commands() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_ends_the_wait_for_documents() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    let _lock = server.gateway.coordinator.begin(vec![key("d:a")]).await.unwrap();
+    assert!(client.answer(&format!("{ALL} TIMEOUT 5")).await.contains("Timeout"));
+}
+
+#[tokio::test]
+async fn a_search_in_a_transaction_has_only_the_time_of_a_request() {
+    let server = TestServer::with(|config| config.request_timeout = Duration::ZERO);
+    let (mut client, tags) = (server.connect(), String::from_iter((0..5_000).map(|nth| format!("{nth},"))));
+    let dialogue = format!(
+        "FT.CREATE i SCHEMA t TAG => OK
+        HSET d:a t {tags} => 1
+        MULTI => OK
+        FT.TAGVALS i t => QUEUED"
+    );
+    client.play(&dialogue).await;
+    assert!(client.answer("EXEC").await.contains("Timeout"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_planned_failover_does_not_wait_for_a_slow_search() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    let _never = hold(&server, &mut client, ALL).await;
+    server.gateway.failover.begin_leaving();
+    server.gateway.clients.wake_all();
+    assert!(client.next_answer().await.starts_with("-LOADING"));
+}

@@ -1,16 +1,23 @@
 //! `FT.*`: the rows of the search commands, which [`tercet_indexes`] runs.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Keys};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
 use tercet_common::Database;
+use tercet_coordinator::OpError;
 use tercet_coordinator::shards::Neighbour;
 use tercet_indexes::{Client, Command};
 use tercet_runner::batch::Step;
 use tercet_runner::program::Program;
-use tercet_runner::{Pending, atomic};
+use tercet_runner::{Failure, Pending, atomic};
 use tercet_search::{Request, errors};
+use tokio::time::{Instant, sleep};
 
 use super::table::Entry;
 use super::{Handler, SessionContext, Spec};
@@ -20,6 +27,9 @@ use crate::gateway::Gateway;
 use crate::{Session, routing};
 
 pub const GROUP: &str = "search";
+
+/// How long a planned failover waits for a search. All other clients wait with it.
+const LEAVING_GRACE: Duration = Duration::from_millis(250);
 
 const QUERY: Spec = Spec {
     name: "ft.search",
@@ -89,15 +99,34 @@ pub(crate) fn is_query(entry: &Entry) -> bool {
 fn run(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, CommandError> {
     let entry = context.gateway.table.find(args.name().as_bytes()).expect("it was found by this name");
     let reply = parse(context.gateway, context.session, entry, args, log::Context::TopLevel)?.run();
-    Ok(if entry.has(Flag::Write) { atomic::start(reply) } else { Pending::Later(reply) })
+    Ok(if entry.has(Flag::Write) {
+        atomic::start(reply)
+    } else {
+        until_leaving(context.gateway.clone(), reply)
+    })
+}
+
+/// A read that takes long is left to the successor.
+fn until_leaving(gateway: Arc<Gateway>, reply: BoxFuture<'static, Result<Reply, Failure>>) -> Pending {
+    // A gateway that begins to leave wakes its clients.
+    let leaving =
+        poll_fn(move |_| if gateway.failover.is_leaving() { Poll::Ready(()) } else { Poll::Pending });
+    Pending::later(async move {
+        tokio::select! {
+            biased;
+            reply = reply => reply,
+            () = leaving.then(|()| sleep(LEAVING_GRACE)) => Err(OpError::MOVING.into()),
+        }
+    })
 }
 
 /// A query between MULTI and EXEC.
 pub(crate) fn step(context: &SessionContext<'_>, entry: &'static Entry, args: Args) -> Step {
     let command = parse(context.gateway, context.session, entry, args, log::Context::Multi);
+    let deadline = Instant::now() + context.gateway.config.slow_timeout;
     Step::Program(Box::pin(async move {
         let command = command?;
-        command.await_index().await;
+        command.await_index(deadline).await;
         Ok(Program { keys: atomic::Keys::default(), run: Box::new(move |scope| command.run_in(scope)) })
     }))
 }
