@@ -71,6 +71,11 @@ impl Cursors {
         Ok(is_own.then(|| open.remove(&id)).flatten().ok_or(errors::NO_CURSOR)?.cursor)
     }
 
+    /// Ends the cursors of other indexes, which no command could delete.
+    pub(crate) fn retain(&self, is_current: impl Fn(&Definition) -> bool) {
+        self.0.lock().retain(|_, open| is_current(&open.definition));
+    }
+
     pub(crate) fn count(&self, index: &Bytes) -> usize {
         self.0.lock().values().filter(|open| open.definition.name() == index).count()
     }

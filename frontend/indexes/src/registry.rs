@@ -131,9 +131,11 @@ impl Indexes {
     async fn refresh(&self, then: impl FnOnce(&mut Known)) -> Result<Arc<Catalog>, Failure> {
         let row = self.coordinator.get(names::indexes()).await?;
         let catalog = Arc::new(Catalog::decode(&row.as_deref().map(data_of).unwrap_or_default())?);
+        let is_current = |definition: &Definition| catalog.find(definition.name()) == Some(definition);
+        self.cursors.retain(is_current);
         let mut known = self.known.lock();
         (known.catalog, known.version) = (catalog.clone(), row.map(|row| row.ballot));
-        known.live.retain(|name, Running(live)| catalog.definitions.get(name) == Some(&live.definition));
+        known.live.retain(|_, Running(live)| is_current(&live.definition));
         then(&mut known);
         self.changed.notify_waiters();
         Ok(catalog)
@@ -148,7 +150,8 @@ impl Indexes {
         // In an outage, clients fail here together, and not one by one behind the lock.
         self.confirm().await?;
         let _alone = self.refreshing.lock().await;
-        catalog::change(&self.coordinator, edit).await?;
+        // An uncertain change may have been stored.
+        catalog::change(&self.coordinator, edit).await.inspect_err(|_| self.changed.notify_waiters())?;
         let start = |known: &mut Known| {
             if let Some((definition, shard, origin)) = created
                 && !shard.is_leaving()

@@ -8,7 +8,6 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tercet_commands::Flag;
 use tercet_session::command::table::{Entry, TABLE};
 use tercet_session::gateway::Gateway;
 use tokio_util::sync::CancellationToken;
@@ -81,7 +80,7 @@ pub(super) fn path_command(request: &Parts) -> Option<&'static Entry> {
 
 /// Whether a request surely changes nothing.
 pub fn only_reads(request: &Parts) -> bool {
-    request.method.is_safe() && path_command(request).is_none_or(|entry| entry.has(Flag::ReadOnly))
+    request.method.is_safe() && path_command(request).is_none_or(Entry::is_repeatable_read)
 }
 
 /// The answer to a request that was with the active frontend when that was lost.

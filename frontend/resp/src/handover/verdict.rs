@@ -114,7 +114,9 @@ fn has_effect(entry: &Entry) -> bool {
         "client|kill",
         "sentinel|failover",
     ];
-    entry.may_write() || OTHERS.contains(&entry.name)
+    entry.may_write()
+        || entry.has(Flag::ReadOnly) && !entry.is_repeatable_read()
+        || OTHERS.contains(&entry.name)
 }
 
 /// The whole commands in `input`, and where each ends.
@@ -185,5 +187,18 @@ impl<'a> Writes<'a> {
         let meets =
             self.any_key || any_key && !self.keys.is_empty() || keys.any(|key| self.keys.contains(key));
         if reads && meets { Verdict::Overtaken } else { Verdict::Doubtful }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_session::command::table::TABLE;
+
+    use super::*;
+
+    #[test]
+    fn a_search_may_run_again_but_not_the_read_of_a_cursor() {
+        assert!(!has_effect(TABLE.find(b"ft.search").unwrap()));
+        assert!(has_effect(TABLE.find(b"ft.cursor").unwrap()));
     }
 }

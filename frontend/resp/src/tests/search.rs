@@ -356,3 +356,16 @@ async fn a_planned_failover_does_not_wait_for_a_slow_search() {
     server.gateway.clients.wake_all();
     assert!(client.next_answer().await.starts_with("-LOADING"));
 }
+
+#[tokio::test]
+async fn a_cursor_ends_with_its_index() {
+    for command in ["FT.DROPINDEX i DD", "FLUSHDB"] {
+        let server = TestServer::new();
+        let mut client = indexed(&server).await;
+        let reply = client.answer("FT.AGGREGATE i * LOAD 1 n WITHCURSOR COUNT 1").await;
+        let id = reply.rsplit(' ').next().unwrap().trim_end_matches(']');
+        client
+            .play(&format!("{command} => OK\n{CREATE} => OK\nFT.CURSOR READ i {id} => -Cursor not found…"))
+            .await;
+    }
+}

@@ -75,7 +75,7 @@ fn only_reads(app: &App, command: &Words) -> bool {
     app.gateway
         .table
         .resolve(command)
-        .is_ok_and(|entry| entry.has(Flag::ReadOnly) && !entry.has(Flag::Blocking))
+        .is_ok_and(|entry| entry.is_repeatable_read() && !entry.has(Flag::Blocking))
 }
 
 pub(crate) async fn serve(mut spread: Spread) -> Result<Response, Problem> {

@@ -71,6 +71,11 @@ impl Entry {
         self.has(Flag::Write) || self.has(Flag::NoMandatoryKeys) && !self.has(Flag::ReadOnly)
     }
 
+    /// Whether it is a read that may run again after its reply was lost. A cursor would skip rows.
+    pub fn is_repeatable_read(&self) -> bool {
+        self.has(Flag::ReadOnly) && self.name != "ft.cursor"
+    }
+
     /// Whether it needs keys and values only, and no session.
     pub fn is_data(&self) -> bool {
         matches!(self.spec.run, Some(Handler::Call(_) | Handler::Data(_)))
