@@ -146,11 +146,11 @@ impl Task {
         }
         let archive = tasks.spawn(cluster.clone().run_archive(&ring));
         tokio::select! {
-                    () = background::run(cluster, coordinator, &self.membership, ring, &tasks, &stopped) => {}
-                    () = self.serve(endings) => self.enter(Stage::Released),
-        () = cluster.recovered().then(|()| self.gateways.resp.indexes.serve(coordinator)) => {}
-                    () = self.states.closed() => {}
-                }
+            () = background::run(cluster, coordinator, &self.membership, ring, &tasks, &stopped) => {}
+            () = self.serve(endings) => self.enter(Stage::Released),
+            () = cluster.recovered().then(|()| self.gateways.resp.indexes.serve(coordinator)) => {}
+            () = self.states.closed() => {}
+        }
         archive.abort();
         self.states.borrow().own.iter().for_each(|own| drop(own.leave()));
         cluster.stop_serving();

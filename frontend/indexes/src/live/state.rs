@@ -30,7 +30,7 @@ pub(super) enum Unknown {
 
 pub(super) enum Stage {
     /// The scan skips the `written` keys, because it may have read an older version.
-    Building { written: HashSet<Key>, progress: f64, origin: Origin },
+    Building { written: HashSet<Key>, written_bytes: usize, progress: f64, origin: Origin },
     /// The scan may have shown writes up to this position.
     Built(Position),
     /// It did not fit into memory at this time. Its capture is closed.
@@ -55,15 +55,17 @@ impl State {
             index: Index::new(definition),
             position: 0,
             unknown: BTreeMap::new(),
-            stage: Stage::Building { written: HashSet::new(), progress: 0.0, origin },
+            stage: Stage::Building { written: HashSet::new(), written_bytes: 0, progress: 0.0, origin },
             charge: Charge::new(memory),
             gauges: Gauges::new(),
         }
     }
 
     pub(super) fn apply_written(&mut self, key: Key, entry: Entry) {
-        if let Stage::Building { written, .. } = &mut self.stage {
-            written.insert(key.detached());
+        if let Stage::Building { written, written_bytes, .. } = &mut self.stage
+            && written.insert(key.detached())
+        {
+            *written_bytes += size_of::<Key>() + key.as_bytes().len();
         }
         self.set(key, entry);
     }
@@ -104,7 +106,9 @@ impl State {
 
     /// Counts the memory after a change. Returns whether the index fits, and gives it up otherwise.
     pub(super) fn check_memory(&mut self) -> bool {
-        let has_grown = self.charge.set(self.index.memory());
+        // A build may wait through a long outage, while keys come and go.
+        let extra = if let Stage::Building { written_bytes, .. } = self.stage { written_bytes } else { 0 };
+        let has_grown = self.charge.set(self.index.memory() + extra);
         let is_over = match self.stage {
             Stage::Building { origin: Origin::Command { .. }, .. } => self.charge.memory.is_full(),
             _ => self.charge.memory.is_exhausted(),

@@ -369,3 +369,15 @@ async fn a_cursor_ends_with_its_index() {
             .await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_keys_that_are_written_during_a_build_count_against_the_memory_limit() {
+    let server = TestServer::with(|config| config.search_memory_bytes = 100_000);
+    let (mut writer, mut client) = (server.connect(), server.connect());
+    let _never = hold(&server, &mut writer, "SET other 1").await;
+    client.ok(CREATE).await;
+    for nth in 0..100 {
+        client.ok(&format!("SET d:{nth:01000} text")).await;
+    }
+    client.play(&format!("{ALL} => -OOM the index does not fit…")).await;
+}
