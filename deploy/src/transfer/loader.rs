@@ -73,6 +73,7 @@ pub(super) struct Loader {
     /// Encoded commands by database and key. With one per key, their order does not matter.
     batch: BTreeMap<u64, HashMap<Bytes, Vec<u8>>>,
     media_types: Vec<Vec<u8>>,
+    indexes: Option<Vec<u8>>,
     batch_keys: usize,
     batch_bytes: usize,
     /// The function libraries and users that were loaded or spared, as [`label`] names them.
@@ -87,6 +88,7 @@ impl Loader {
             fit: Fit::of(client),
             batch: BTreeMap::new(),
             media_types: Vec::new(),
+            indexes: None,
             batch_keys: 0,
             batch_bytes: 0,
             labels: HashSet::new(),
@@ -246,12 +248,21 @@ impl Loader {
         Ok(())
     }
 
-    /// Takes the definitions of search indexes, as SNAPSHOT INDEXES returns them.
-    pub(super) fn indexes(&mut self, dump: &[u8]) -> anyhow::Result<()> {
-        self.flush()?;
+    /// Takes the definitions of search indexes, as SNAPSHOT INDEXES returns them. They are loaded last, because a
+    /// full index would refuse keys.
+    pub(super) fn indexes(&mut self, dump: &[u8]) {
+        self.indexes = Some(dump.to_vec());
+    }
+
+    fn store_indexes(&mut self) -> anyhow::Result<()> {
+        let Some(dump) = self.indexes.take() else { return Ok(()) };
         match self.clients[0].call::<u64>(cmd("SNAPSHOT").arg("SETINDEXES").arg(dump)) {
             Ok(count) => self.loaded.indexes += count,
             Err(error) => self.refuse("the list of search indexes", error.downcast::<Refusal>()?),
+        }
+        // A frontend begins to build when it reads the definitions, at the latest for the first search.
+        for address in self.clients[0].slots().addresses() {
+            let _ = self.clients[0].at(&address).attempt(|frontend| frontend.call::<()>(&cmd("FT._LIST")));
         }
         Ok(())
     }
@@ -285,6 +296,7 @@ impl Loader {
 
     pub(super) fn finish(mut self) -> anyhow::Result<Loaded> {
         self.flush()?;
+        self.store_indexes()?;
         Ok(self.loaded)
     }
 }

@@ -81,7 +81,7 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
     }
     loader.users(std::fs::read(dir.join(USERS))?.split(|byte| *byte == b'\n'))?;
     if manifest.has_indexes() {
-        loader.indexes(&std::fs::read(dir.join(INDEXES))?)?;
+        loader.indexes(&std::fs::read(dir.join(INDEXES))?);
     }
     let loaded = Loaded { moment: Some(manifest.moment), ..loader.finish()? };
     // After a refusal the key stays, so that the restore can be resumed once the cause is fixed.

@@ -20,6 +20,7 @@ use super::backup::{Backup, backup, claim};
 use super::export::export;
 use super::import::{Origin, load};
 use super::live::{self, Source};
+use super::loader::Loader;
 use super::manifest::{DATA, Manifest, USERS};
 use super::restore::{progress_key, restore};
 
@@ -44,6 +45,17 @@ fn a_backup_of_format_1_is_restored_with_its_users() {
     target.run("AUTH ada secret");
     target.run("GET text");
     assert!(target.client.call::<()>(cmd("DEL").arg("text")).unwrap_err().to_string().contains("NOPERM"));
+}
+
+#[test]
+fn search_indexes_are_loaded_last() {
+    let (mut source, mut target) = (Node::tercet(), Node::tercet());
+    source.run("FT.CREATE books SCHEMA title TEXT");
+    let mut loader = Loader::new(&mut target.client);
+    loader.indexes(&source.client.indexes().unwrap());
+    assert_eq!(target.run("FT._LIST"), Value::Array(Vec::new()));
+    assert_eq!(loader.finish().unwrap().indexes, 1);
+    assert_eq!(target.run("FT._LIST"), source.run("FT._LIST"));
 }
 
 #[test]

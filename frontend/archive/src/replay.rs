@@ -13,7 +13,7 @@ use prost::Message;
 use tercet_common::key::hash_slot;
 use tercet_common::value::{Damaged, Open};
 use tercet_common::{DataType, Database, Key, PartitionId, UnixMillis, Value, pages};
-use tercet_core::transactions::names::{Names, described_hash};
+use tercet_core::transactions::names::{Names, described_hash, indexes};
 
 use crate::catalog::Catalog;
 use crate::frame::{Link, hash};
@@ -214,6 +214,9 @@ impl Replay {
                 return Ok(());
             } else if record.is_of(&numbering) {
                 self.numbering = Numbering::parse(&record.data)?;
+            } else if record.is_of(&indexes()) {
+                // They are loaded last, so a resumed restore must not have passed them.
+                self.append(BUCKETS - 1, &record)?;
             } else if record.database == MEDIA_TYPES {
                 self.append(hash(described_hash(&record.key)) as usize % BUCKETS, &record)?;
             } else if record.is_hidden() || is_wanted(&record.key) {

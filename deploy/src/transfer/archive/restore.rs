@@ -200,7 +200,7 @@ fn load(
             Ok(libraries) => libraries.iter().try_for_each(|text| loader.library(text))?,
             Err(error) => loader.refuse("the list of functions", error),
         },
-        Database::TRANSACTIONS if key == names::indexes() => loader.indexes(&bytes)?,
+        Database::TRANSACTIONS if key == names::indexes() => loader.indexes(&bytes),
         Database::SHARED => match stored_lines(&bytes) {
             Some(lines) => loader.users(lines.iter().map(Vec::as_slice))?,
             None => loader.refuse("the list of users", Damaged),
