@@ -79,6 +79,12 @@ pub(crate) fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
     Ok(if code == ExitCode::SUCCESS { verified } else { code })
 }
 
+/// A source without search, or a user who may not ask, is no reason to fail.
+pub(super) fn index_warning(source: &mut Client) -> Option<String> {
+    let names = source.attempt(|source| source.call::<Vec<String>>(&cmd("FT._LIST"))).ok()?;
+    (!names.is_empty()).then(|| format!("{NO_INDEXES}: {}", names.join(", ").escape_debug()))
+}
+
 impl ImportArgs {
     fn origin(&self, cluster: &mut Client) -> anyhow::Result<Origin> {
         if !self.source.contains("://") {
@@ -99,11 +105,8 @@ impl ImportArgs {
             is_apart && client.info("server")?.get("run_id") != cluster.info("server")?.get("run_id"),
             "the source is also the target: name the cluster with --resp"
         );
-        // A source without search, or a user who may not ask, is no reason to fail.
-        let indexes =
-            client.attempt(|source| source.call::<Vec<String>>(&cmd("FT._LIST"))).unwrap_or_default();
-        if !indexes.is_empty() {
-            eprintln!("{NO_INDEXES}: {}", indexes.join(", ").escape_debug());
+        if let Some(warning) = index_warning(&mut client) {
+            eprintln!("{warning}");
         }
         let source =
             if self.one_node { Source::node(client, database) } else { Source::whole(client, database)? };

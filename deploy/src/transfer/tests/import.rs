@@ -10,7 +10,7 @@ use tercet_harness::ports::free_port;
 use super::support::{Node, testdata};
 use crate::transfer::dry_run::{self, plan};
 use crate::transfer::export::export;
-use crate::transfer::import::{Origin, load};
+use crate::transfer::import::{Origin, index_warning, load};
 use crate::transfer::live::{self, Source};
 use crate::transfer::loader::Loaded;
 use crate::transfer::verify::{Compared, verify};
@@ -255,4 +255,15 @@ fn a_redis_cluster_is_imported_from_one_node_while_a_slot_moves() {
         replicated(&mut high, "FLUSHALL");
     });
     assert_eq!(compare(&high, &mut target), Compared { equal: 4, ..Compared::default() });
+}
+
+#[test]
+fn the_indexes_of_a_running_source_are_named_if_it_tells_them() {
+    let mut source = Node::tercet();
+    assert_eq!(index_warning(&mut source.client), None);
+    source.run("FT.CREATE books SCHEMA title TEXT");
+    source.run("FT.CREATE notes SCHEMA title TEXT");
+    assert!(index_warning(&mut source.client).unwrap().ends_with("FT.CREATE: books, notes"));
+    source.run("ACL SETUSER default -@search");
+    assert_eq!(index_warning(&mut source.client), None);
 }
