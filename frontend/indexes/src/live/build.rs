@@ -12,14 +12,11 @@ use tercet_coordinator::{OpError, RowId};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
+use super::batch_size::BatchSize;
 use super::state::Stage;
 use super::{LiveIndex, Origin};
 
 const PAGE_KEYS: usize = 10_000;
-/// Keys are read in batches, which grow while they stay below this size.
-const BATCH_BYTES: usize = 4 * 1024 * 1024;
-const BATCH_KEYS_MIN: usize = 64;
-const BATCH_KEYS_MAX: usize = 2_048;
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -88,16 +85,16 @@ impl LiveIndex {
         mut listed: mpsc::Receiver<Part<ListedKey>>,
         read: mpsc::Sender<Part<(Key, Image)>>,
     ) -> Result<(), OpError> {
-        let mut batch_keys = BATCH_KEYS_MIN;
+        let mut size = BatchSize::new();
         while let Some((keys, progress)) = listed.recv().await {
             let mut rest = &keys[..];
             loop {
                 let batch;
-                (batch, rest) = rest.split_at(batch_keys.min(rest.len()));
+                (batch, rest) = rest.split_at(size.keys.min(rest.len()));
+                let began = Instant::now();
                 let images = self.fenced(&mut fence, || self.read_batch(batch)).await?;
                 let bytes: usize = images.iter().flat_map(|(_, image)| image).map(Content::data_len).sum();
-                batch_keys = if bytes < BATCH_BYTES { batch_keys * 2 } else { batch_keys / 2 };
-                batch_keys = batch_keys.clamp(BATCH_KEYS_MIN, BATCH_KEYS_MAX);
+                size.adjust(batch.len(), bytes, began.elapsed());
                 if read.send((images, progress)).await.is_err() {
                     return Ok(());
                 }

@@ -6,6 +6,7 @@
 //! expiry, vector graph ──────┘     └─ keys in doubt ─settle─▶ written again, and so captured
 //! ```
 
+mod batch_size;
 mod build;
 mod state;
 mod upkeep;

@@ -1,0 +1,61 @@
+//! How many keys a build reads at once. Pure.
+
+use std::time::Duration;
+
+const BYTES_MAX: usize = 4 * 1024 * 1024;
+const KEYS_MIN: usize = 64;
+const KEYS_MAX: usize = 2_048;
+/// Just below the default of `hedge-after`. A read that queues for longer also goes to the third replica, and so
+/// do the clients' reads behind it.
+const QUEUEING_MAX: Duration = Duration::from_millis(40);
+/// Delay shrinks a batch no further, so that a build gets on in a busy cluster too.
+const DELAYED_KEYS_MIN: usize = 256;
+
+pub(super) struct BatchSize {
+    pub(super) keys: usize,
+    /// Of any full batch. It stands for the distance to the workers.
+    shortest: Duration,
+}
+
+impl BatchSize {
+    pub(super) fn new() -> Self {
+        Self { keys: KEYS_MIN, shortest: Duration::MAX }
+    }
+
+    /// Learns from a batch that has been read.
+    pub(super) fn adjust(&mut self, keys: usize, bytes: usize, took: Duration) {
+        let is_full = keys == self.keys;
+        if is_full {
+            self.shortest = self.shortest.min(took);
+        }
+        let queueing = took.saturating_sub(self.shortest);
+        if bytes >= BYTES_MAX || queueing > QUEUEING_MAX && self.keys > DELAYED_KEYS_MIN {
+            self.keys = KEYS_MIN.max(self.keys / 2);
+        } else if is_full && (2 * queueing <= QUEUEING_MAX || self.keys < DELAYED_KEYS_MIN) {
+            self.keys = KEYS_MAX.min(self.keys * 2);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_follow_queueing_and_bytes_but_not_distance() {
+        for distance in [Duration::ZERO, Duration::from_millis(100)] {
+            let mut size = BatchSize::new();
+            for (micros_each, bytes_each, expected) in
+                [(5, 100, KEYS_MAX), (30, 100, 1_024), (900, 100, DELAYED_KEYS_MIN), (5, 100_000, KEYS_MIN)]
+            {
+                for _ in 0..10 {
+                    let took = distance + Duration::from_micros(size.keys as u64 * micros_each);
+                    size.adjust(size.keys, size.keys * bytes_each, took);
+                    // The listing had a page without documents.
+                    size.adjust(0, 0, Duration::ZERO);
+                }
+                assert_eq!(size.keys, expected);
+            }
+        }
+    }
+}
