@@ -59,7 +59,7 @@ pub(crate) struct Terms {
 }
 
 /// What scorers divide by. Each word counts with the weight of its field.
-#[derive(Clone, Copy, Default, PartialEq)]
+#[derive(Clone, Copy)]
 pub(crate) struct Norms {
     pub length: u32,
     /// Of the most frequent word.

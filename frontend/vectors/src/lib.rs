@@ -11,10 +11,10 @@
 mod element;
 mod graph;
 mod kernels;
+mod paged;
 mod ranking;
 mod search;
 mod space;
-mod table;
 
 use std::sync::Arc;
 
@@ -23,12 +23,12 @@ use smallvec::SmallVec;
 pub use self::element::Element;
 use self::graph::Graph;
 pub use self::graph::{Hnsw, MAX_EF_CONSTRUCTION, MAX_M, Step};
+pub use self::paged::PagedMap;
 pub use self::search::{Neighbor, Query, Stopped};
 pub use self::space::{MAX_DIMENSIONS, Metric, Space, Vector, WrongLength};
-use self::table::Table;
 
 /// Each document's vectors: at least one, and the [linkable](Space::is_linkable) ones first.
-type Documents = Table<SmallVec<[Vector; 1]>>;
+type Documents = PagedMap<SmallVec<[Vector; 1]>>;
 
 /// The vectors of one field, by document number. All of them, and all queries, must come from its [`Space`].
 ///

@@ -2,11 +2,11 @@
 //! only while a clone has it too.
 
 mod name;
-mod paged;
 mod sorted;
 mod table;
 
+pub(crate) use tercet_vectors::PagedMap;
+
 pub(crate) use self::name::Name;
-pub(crate) use self::paged::{Paged, Sparse};
 pub(crate) use self::sorted::Sorted;
 pub(crate) use self::table::Table;

@@ -7,7 +7,7 @@ use std::ops::{Index, IndexMut};
 use hashbrown::DefaultHashBuilder;
 use roaring::RoaringBitmap;
 
-use super::{Name, Paged};
+use super::{Name, PagedMap};
 
 /// Ends a chain. No entry has this number.
 const END: u32 = 0;
@@ -15,9 +15,9 @@ const END: u32 = 0;
 /// A new entry gets the lowest free number. So numbers are dense, and do not depend on the hashes.
 #[derive(Clone, Default)]
 pub(crate) struct Table<V> {
-    entries: Paged<Entry<V>>,
-    /// The first entry of each bucket, from 0 to `number_max`.
-    heads: Paged<u32>,
+    entries: PagedMap<Entry<V>>,
+    /// The first entry of each bucket, from 0 to `number_max`. A bucket that was never used has none.
+    heads: PagedMap<u32>,
     number_max: u32,
     /// The unused numbers up to `number_max`.
     free: RoaringBitmap,
@@ -25,7 +25,7 @@ pub(crate) struct Table<V> {
     memory: usize,
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Entry<V> {
     name: Name,
     hash: u32,
@@ -34,10 +34,10 @@ struct Entry<V> {
 }
 
 impl<V: Clone + Default> Table<V> {
-    const ENTRY_BYTES: usize = size_of::<Entry<V>>() + size_of::<u32>();
+    const ENTRY_BYTES: usize = size_of::<Entry<V>>() + size_of::<Option<u32>>();
 
     pub(crate) fn len(&self) -> usize {
-        self.number_max as usize - self.free.len() as usize
+        self.entries.len()
     }
 
     pub(crate) fn number_max(&self) -> u32 {
@@ -55,7 +55,7 @@ impl<V: Clone + Default> Table<V> {
 
     pub(crate) fn find(&self, name: &[u8]) -> Option<u32> {
         let hash = self.hasher.hash_one(name) as u32;
-        let mut number = self.heads[self.bucket(hash)];
+        let mut number = *self.heads.get(self.bucket(hash))?;
         while number != END {
             let entry = &self.entries[number];
             if entry.hash == hash && *entry.name == *name {
@@ -72,13 +72,13 @@ impl<V: Clone + Default> Table<V> {
         self.free.remove(number);
         let (name, hash) = (Name::new(name), self.hasher.hash_one(name) as u32);
         self.memory += Self::ENTRY_BYTES + name.heap_bytes();
-        self.entries[number] = Entry { name, hash, ..Entry::default() };
+        self.entries.insert(number, Entry { name, hash, next: END, value: V::default() });
         self.link(number);
         number
     }
 
     pub(crate) fn remove(&mut self, number: u32) -> Name {
-        let Entry { name, hash, next, .. } = std::mem::take(&mut self.entries[number]);
+        let Entry { name, hash, next, .. } = self.entries.remove(number).expect("the number is in use");
         let bucket = self.bucket(hash);
         let mut link = &mut self.heads[bucket];
         while *link != number {
@@ -100,7 +100,7 @@ impl<V: Clone + Default> Table<V> {
     /// Puts an entry at the head of its bucket, and returns its former successor.
     fn link(&mut self, number: u32) -> u32 {
         let bucket = self.bucket(self.entries[number].hash);
-        let head = std::mem::replace(&mut self.heads[bucket], number);
+        let head = self.heads.insert(bucket, number).unwrap_or(END);
         std::mem::replace(&mut self.entries[number].next, head)
     }
 
@@ -108,7 +108,7 @@ impl<V: Clone + Default> Table<V> {
     fn grow(&mut self) -> u32 {
         let split = self.bucket(self.number_max + 1);
         self.number_max += 1;
-        let mut number = std::mem::replace(&mut self.heads[split], END);
+        let mut number = self.heads.insert(split, END).unwrap_or(END);
         while number != END {
             number = self.link(number);
         }
@@ -116,7 +116,7 @@ impl<V: Clone + Default> Table<V> {
     }
 }
 
-impl<V> Index<u32> for Table<V> {
+impl<V: Clone> Index<u32> for Table<V> {
     type Output = V;
 
     fn index(&self, number: u32) -> &V {

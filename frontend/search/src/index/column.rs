@@ -6,7 +6,7 @@ use tercet_common::UnixMillis;
 use tercet_vectors::Vectors;
 
 use super::{Dictionary, Ranges, set_member};
-use crate::collections::{Name, Sparse};
+use crate::collections::{Name, PagedMap};
 use crate::definition::{Field, Kind};
 use crate::document::{Content, FieldValue, Terms};
 use crate::text::Language;
@@ -21,7 +21,7 @@ pub(crate) struct Column {
     /// The documents with a valid value.
     pub present: RoaringBitmap,
     pub(super) invalid: RoaringBitmap,
-    pub originals: Sparse<Option<Name>>,
+    pub originals: PagedMap<Name>,
     originals_heap_bytes: usize,
     pub(super) expiries: Ranges<UnixMillis>,
 }
@@ -57,8 +57,8 @@ impl Column {
         );
         set_member(&mut self.invalid, document, matches!(value.content, Content::Invalid));
         self.expiries.set(document, value.expires_at.as_slice());
-        if self.originals[document] != value.original {
-            let old = self.originals.replace(document, value.original.clone());
+        if self.originals.get(document) != value.original.as_ref() {
+            let old = self.originals.set(document, value.original.clone());
             self.originals_heap_bytes += value.original.as_ref().map_or(0, Name::heap_bytes);
             self.originals_heap_bytes -= old.as_ref().map_or(0, Name::heap_bytes);
         }

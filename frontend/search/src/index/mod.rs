@@ -19,7 +19,7 @@ pub use self::info::Status;
 pub(crate) use self::ranges::Interval;
 use self::ranges::Ranges;
 pub(crate) use self::terms::Dictionary;
-use crate::collections::{Paged, Table};
+use crate::collections::{PagedMap, Table};
 use crate::definition::{Definition, Schema};
 use crate::document::{Document, FieldValue, Norms};
 
@@ -42,7 +42,8 @@ pub(crate) struct Documents {
     pub visible: Set,
     /// Those with an invalid field. They are in the columns too, because that field may expire.
     pub hidden: RoaringBitmap,
-    pub norms: Paged<Norms>,
+    /// Of each key.
+    pub norms: PagedMap<Norms>,
     /// The sum of the lengths in `norms`.
     pub length: u64,
     expiries: Ranges<UnixMillis>,
@@ -75,7 +76,7 @@ impl Index {
         assert_eq!(document.fields.len(), self.columns.len(), "the document is of another definition");
         let documents = Arc::make_mut(&mut self.documents);
         let number = documents.keys.find(key).unwrap_or_else(|| documents.keys.add(key));
-        documents.describe(number, document.norms, document.expires_at);
+        documents.describe(number, Some(document.norms), document.expires_at);
         for (column, value) in self.columns.iter_mut().zip(&document.fields) {
             Arc::make_mut(column).set(number, value);
         }
@@ -93,7 +94,7 @@ impl Index {
             Arc::make_mut(column).set(number, &FieldValue::default());
         }
         let documents = Arc::make_mut(&mut self.documents);
-        documents.describe(number, Norms::default(), None);
+        documents.describe(number, None, None);
         documents.keys.remove(number);
         documents.hidden.remove(number);
         Arc::make_mut(&mut documents.visible).remove(number);
@@ -184,14 +185,15 @@ impl Index {
 }
 
 impl Documents {
-    fn describe(&mut self, number: u32, norms: Norms, expires_at: Option<UnixMillis>) {
-        let old = std::mem::replace(&mut self.norms[number], norms);
-        self.length = self.length + u64::from(norms.length) - u64::from(old.length);
+    fn describe(&mut self, number: u32, norms: Option<Norms>, expires_at: Option<UnixMillis>) {
+        let length = |norms: Option<Norms>| norms.map_or(0, |norms| u64::from(norms.length));
+        self.length += length(norms);
+        self.length -= length(self.norms.set(number, norms));
         self.expiries.set(number, expires_at.as_slice());
     }
 
     fn memory(&self) -> usize {
-        self.keys.memory() + self.keys.len() * size_of::<Norms>() + self.expiries.memory()
+        self.keys.memory() + self.norms.memory() + self.expiries.memory()
     }
 }
 

@@ -9,7 +9,7 @@ use tercet_common::UnixMillis;
 use super::set_of;
 use crate::Result;
 use crate::budget::Budget;
-use crate::collections::{Sorted, Sparse};
+use crate::collections::{PagedMap, Sorted};
 
 const SIGN: u64 = 1 << 63;
 /// Reading this many entries in order takes as long as looking at the values of one document.
@@ -39,7 +39,7 @@ pub(crate) struct Interval {
 
 #[derive(Clone)]
 pub(crate) struct Ranges<T: Copy> {
-    values: Sparse<SmallVec<[T; 1]>>,
+    values: PagedMap<SmallVec<[T; 1]>>,
     /// The rank and the document of each value.
     entries: Sorted<(u64, u32)>,
     memory: usize,
@@ -73,24 +73,29 @@ impl Region<f64> for Interval {
 
 impl<T: Copy> Default for Ranges<T> {
     fn default() -> Self {
-        Self { values: Sparse::default(), entries: Sorted::default(), memory: 0 }
+        Self { values: PagedMap::default(), entries: Sorted::default(), memory: 0 }
     }
 }
 
 impl<T: Ranked> Ranges<T> {
     pub(super) fn set(&mut self, document: u32, values: &[T]) {
-        if *self.values[document] == *values {
+        if self.values(document) == values {
             return;
         }
-        let old = self.values.replace(document, SmallVec::from_slice(values));
+        let new = (!values.is_empty()).then(|| SmallVec::from_slice(values));
+        let old = self.values.set(document, new).unwrap_or_default();
         old.iter().for_each(|value| self.entries.remove(&(value.rank(), document)));
         values.iter().for_each(|value| self.entries.insert((value.rank(), document)));
         self.memory = self.memory + Self::memory_of(values) - Self::memory_of(&old);
     }
 
+    fn values(&self, document: u32) -> &[T] {
+        self.values.get(document).map_or(&[], |values| values)
+    }
+
     /// The value that a document is sorted by.
     pub(crate) fn first(&self, document: u32) -> Option<T> {
-        self.values[document].first().copied()
+        self.values(document).first().copied()
     }
 
     /// The document with the lowest value, and its first value.
@@ -158,7 +163,7 @@ impl<T: Ranked> Ranges<T> {
     ) -> Result<RoaringBitmap> {
         let mut found = Vec::new();
         for document in among {
-            let values = &self.values[document];
+            let values = self.values(document);
             budget.step(1 + values.len())?;
             if values.iter().any(|value| region.contains(*value)) {
                 found.push(document);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::postings::Postings;
-use crate::collections::{Name, Sorted, Sparse, Table};
+use crate::collections::{Name, PagedMap, Sorted, Table};
 use crate::document::{GAP, Terms};
 use crate::text::Language;
 
@@ -27,7 +27,7 @@ pub(crate) struct Dictionary {
     by_stem: Sorted<(Name, u32)>,
     language: Option<Language>,
     /// For each document: numbers of terms, or [`GAP`].
-    sequences: Sparse<Option<Arc<[u32]>>>,
+    sequences: PagedMap<Arc<[u32]>>,
     postings: usize,
     /// Of `by_name`, `by_stem` and what `sequences` point to.
     memory: usize,
@@ -62,7 +62,7 @@ impl Dictionary {
     }
 
     pub(crate) fn sequence(&self, document: u32) -> &[u32] {
-        self.sequences[document].as_deref().unwrap_or_default()
+        self.sequences.get(document).map_or(&[], |sequence| sequence)
     }
 
     /// In the order of their names.
@@ -90,7 +90,7 @@ impl Dictionary {
         }
         let mut old = Numbers::from_slice(self.sequence(document));
         self.memory = self.memory + sequence_memory(&terms.sequence) - sequence_memory(&old);
-        self.sequences.replace(document, (!terms.sequence.is_empty()).then(|| sequence.collect()));
+        self.sequences.set(document, (!terms.sequence.is_empty()).then(|| sequence.collect()));
 
         old.sort_unstable();
         for (&number, (_, count)) in numbers.iter().zip(&terms.distinct) {

@@ -153,7 +153,7 @@ impl Run<'_> {
             if source == Source::Score { self.scoring.of(&rows.documents, budget)? } else { Vec::new() };
         rows.fill(slot, budget, &mut |rows, row, _| {
             let document = rows.documents[row];
-            let original = |field: usize| index.columns[field].originals[document].as_deref();
+            let original = |field: usize| index.columns[field].originals.get(document).map(|name| &name[..]);
             Ok(match source {
                 Source::Key => Cell::text(index.documents.keys.name(document)),
                 Source::Score => Cell::Number(scores[row]),

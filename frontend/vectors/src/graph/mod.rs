@@ -21,7 +21,7 @@ use smallvec::{SmallVec, smallvec};
 
 use self::owners::Owners;
 pub(crate) use self::walk::Walk;
-use crate::table::Table;
+use crate::paged::PagedMap;
 use crate::{Documents, Space, Vector};
 
 pub const MAX_M: usize = 512;
@@ -44,9 +44,9 @@ pub struct Hnsw {
 pub(crate) struct Graph {
     space: Space,
     pub(crate) settings: Hnsw,
-    nodes: Table<Arc<Node>>,
+    nodes: PagedMap<Arc<Node>>,
     /// The vector of each node. Kept apart, because a search needs nothing else of most nodes that it meets.
-    points: Table<Vector>,
+    points: PagedMap<Vector>,
     /// The nodes of each layer. None is empty.
     layers: Vec<RoaringBitmap>,
     /// The numbers of removed nodes. Together with those of `nodes`, they count from 0 without a gap.
@@ -54,7 +54,7 @@ pub(crate) struct Graph {
     /// The nodes without owners. Searches pass through them until they are unlinked.
     dead: RoaringBitmap,
     /// By document: the node of each vector that is linked, in the order of its vectors.
-    linked: Table<SmallVec<[u32; 4]>>,
+    linked: PagedMap<SmallVec<[u32; 4]>>,
     /// The documents with a linkable vector that is not linked yet.
     pub(crate) pending: RoaringBitmap,
     /// The documents with a vector that is not linkable.
@@ -119,12 +119,12 @@ impl Graph {
         Self {
             space,
             settings: Hnsw { m, ef_construction, ..settings },
-            nodes: Table::default(),
-            points: Table::default(),
+            nodes: PagedMap::default(),
+            points: PagedMap::default(),
             layers: Vec::new(),
             free: RoaringBitmap::new(),
             dead: RoaringBitmap::new(),
-            linked: Table::default(),
+            linked: PagedMap::default(),
             pending: RoaringBitmap::new(),
             unlinkable: RoaringBitmap::new(),
             turn: 0,

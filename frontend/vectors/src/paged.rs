@@ -8,41 +8,54 @@ const FANOUT: usize = 64;
 /// `None` instead of a page without entries.
 type Page<T> = Option<Arc<[Option<T>; FANOUT]>>;
 
+/// A clone copies one pointer for every 4096 numbers, and shares all pages with the original.
 #[derive(Clone)]
-pub(crate) struct Table<T> {
+pub struct PagedMap<T> {
     root: Vec<Page<Arc<[Option<T>; FANOUT]>>>,
     len: usize,
     leaves: usize,
 }
 
-impl<T> Default for Table<T> {
+impl<T> Default for PagedMap<T> {
     fn default() -> Self {
         Self { root: Vec::new(), len: 0, leaves: 0 }
     }
 }
 
-impl<T: Clone> Table<T> {
-    pub(crate) fn len(&self) -> usize {
+impl<T: Clone> PagedMap<T> {
+    pub fn len(&self) -> usize {
         self.len
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
     /// The bytes of the leaves, without what their entries point to.
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         self.leaves * size_of::<[Option<T>; FANOUT]>()
     }
 
-    pub(crate) fn get(&self, key: u32) -> Option<&T> {
+    pub fn get(&self, key: u32) -> Option<&T> {
         let [high, middle, low] = digits(key);
         self.root.get(high)?.as_ref()?[middle].as_ref()?[low].as_ref()
     }
 
-    pub(crate) fn insert(&mut self, key: u32, value: T) {
-        if self.slot(key).replace(value).is_none() {
-            self.len += 1;
+    pub fn insert(&mut self, key: u32, value: T) -> Option<T> {
+        let old = self.slot(key).replace(value);
+        self.len += usize::from(old.is_none());
+        old
+    }
+
+    /// Inserts or removes, and returns the old value.
+    pub fn set(&mut self, key: u32, value: Option<T>) -> Option<T> {
+        match value {
+            Some(value) => self.insert(key, value),
+            None => self.remove(key),
         }
     }
 
-    pub(crate) fn remove(&mut self, key: u32) -> Option<T> {
+    pub fn remove(&mut self, key: u32) -> Option<T> {
         self.get(key)?;
         let value = self.slot(key).take();
         self.len -= 1;
@@ -55,7 +68,7 @@ impl<T: Clone> Table<T> {
     }
 
     /// In the order of the keys.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         let leaves = entries(0, &self.root).flat_map(|(prefix, branch)| entries(prefix, &branch[..]));
         leaves.flat_map(|(prefix, leaf)| entries(prefix, &leaf[..]))
     }
@@ -71,20 +84,21 @@ impl<T: Clone> Table<T> {
     }
 }
 
-impl<T: Clone> Index<u32> for Table<T> {
+impl<T: Clone> Index<u32> for PagedMap<T> {
     type Output = T;
 
     fn index(&self, key: u32) -> &T {
-        self.get(key).expect("the key is in the table")
+        self.get(key).expect("the key is in the map")
     }
 }
 
-impl<T: Clone> IndexMut<u32> for Table<T> {
+impl<T: Clone> IndexMut<u32> for PagedMap<T> {
     fn index_mut(&mut self, key: u32) -> &mut T {
-        self.slot(key).as_mut().expect("the key is in the table")
+        self.slot(key).as_mut().expect("the key is in the map")
     }
 }
 
+#[inline]
 fn digits(key: u32) -> [usize; 3] {
     let key = key as usize;
     [key / FANOUT / FANOUT, key / FANOUT % FANOUT, key % FANOUT]
