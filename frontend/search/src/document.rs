@@ -1,6 +1,7 @@
 //! Turns a key's value into what an index keeps of it.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use hashbrown::HashMap;
 use smallvec::{SmallVec, smallvec};
@@ -19,6 +20,8 @@ use crate::text::{lowercase, tokenize};
 pub(crate) const GAP: u32 = u32::MAX;
 /// For [`spend`]: tokenizing this many bytes takes about as long as visiting a record.
 const BYTES_PER_RECORD: usize = 4;
+/// Of all fields together. Many may name the same value, so the limit on a value does not bound them.
+const DOCUMENT_BYTES_MAX: usize = if cfg!(test) { 1 << 18 } else { 1 << 26 };
 
 /// A value, ready to be inserted into an index of the definition that made it.
 #[derive(Clone)]
@@ -41,7 +44,7 @@ pub(crate) struct FieldValue {
 pub(crate) enum Content {
     #[default]
     Missing,
-    /// It does not fit the field's type, and hides the whole document.
+    /// It does not fit the field's type or is too large, and hides the whole document.
     Invalid,
     Terms(Terms),
     Numbers(SmallVec<[f64; 1]>),
@@ -75,8 +78,12 @@ impl Definition {
         now: UnixMillis,
     ) -> Option<Document> {
         let schema = &*self.0;
-        let fields = schema.fields.iter().map(|field| Extractor { schema, field }.extract(value, now));
-        let fields: Vec<_> = fields.collect::<Option<_>>()?;
+        let bytes_left = &Cell::new(DOCUMENT_BYTES_MAX);
+        let extract = |field| Extractor { schema, field, bytes_left }.extract(value, now);
+        let fields: Vec<_> = schema.fields.iter().map(extract).collect::<Option<_>>()?;
+        // A hash ends with its last field, whether that is in the schema or not.
+        let end = if let Value::Hash(hash) = value { hash.end() } else { None };
+        let expires_at = expires_at.into_iter().chain(end).min();
         Some(Document { norms: Norms::of(schema, &fields), fields, expires_at })
     }
 }
@@ -84,6 +91,8 @@ impl Definition {
 struct Extractor<'a> {
     schema: &'a Schema,
     field: &'a Field,
+    /// Of [`DOCUMENT_BYTES_MAX`].
+    bytes_left: &'a Cell<usize>,
 }
 
 impl Extractor<'_> {
@@ -104,12 +113,18 @@ impl Extractor<'_> {
             },
             _ => return None,
         };
-        let original = original.as_deref().map(Name::new);
+        let original = original.as_deref().filter(|_| content.is_some()).map(Name::new);
         Some(FieldValue { content: content.unwrap_or(Content::Invalid), original, expires_at })
     }
 
+    /// Accounts for a value that is about to be read. `None` if the document has no room for it.
+    fn admit(&self, value: &[u8]) -> Option<()> {
+        spend(value.len() / BYTES_PER_RECORD);
+        self.bytes_left.get().checked_sub(value.len()).map(|left| self.bytes_left.set(left))
+    }
+
     fn of_bytes(&self, bytes: &[u8]) -> Option<Content> {
-        spend(bytes.len() / BYTES_PER_RECORD);
+        self.admit(bytes)?;
         Some(match self.field.kind {
             Kind::Text { .. } | Kind::Tag { .. } => Content::Terms(self.terms(&[bytes])),
             Kind::Numeric => Content::Numbers(smallvec![double::parse(bytes)?]),
@@ -121,7 +136,7 @@ impl Extractor<'_> {
     fn of_json(&self, matches: &[Text]) -> Option<Content> {
         let mut values = Vec::new();
         for found in matches {
-            spend(found.as_bytes().len() / BYTES_PER_RECORD);
+            self.admit(found.as_bytes())?;
             if found.kind() == json::Kind::Array && !matches!(self.field.kind, Kind::Vector { .. }) {
                 values.extend(found.children().map(|child| child.value));
             } else {

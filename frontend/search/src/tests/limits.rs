@@ -57,3 +57,11 @@ fn memory_is_limited() {
     let reply = server.ask("ft.search i ?", &" ".repeat(1 << 21));
     assert_eq!(show(&reply), "-Too many bytes in a query: the limit is 1048576");
 }
+
+#[test]
+fn fields_cannot_multiply_a_value_without_bound() {
+    let mut server = script("ft.create i schema g as a tag g as b tag");
+    server.ask("hset k g ?", &"x".repeat(100_000));
+    server.script("ft.search i * limit 0 0 -> [:1] \n ft.alter i schema add g as c tag");
+    assert_eq!(server.index.unwrap().failures(), 1);
+}

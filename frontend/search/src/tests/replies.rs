@@ -107,3 +107,19 @@ fn keys_and_fields_live_through_their_last_millisecond() {
         "#,
     );
 }
+
+#[test]
+fn a_hash_ends_with_its_last_field() {
+    script(
+        r#"
+        ft.create i schema g tag
+        hset k g a other 1
+        hpexpire k 10 fields 1 g
+        hpexpire k 20 fields 1 other
+        @advance 20
+        ft.search i * nocontent    -> [:1, "k"]
+        @advance 1
+        ft.search i * nocontent    -> [:0]
+        "#,
+    );
+}
