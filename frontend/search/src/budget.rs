@@ -55,7 +55,11 @@ impl<'a> Budget<'a> {
 
     pub(crate) fn allocate(&mut self, bytes: usize) -> Result<()> {
         self.bytes = self.bytes.saturating_add(bytes);
-        check_limit(self.bytes, BYTES_MAX, "bytes of memory for one query")?;
+        check_memory(self.bytes)?;
         self.scan(bytes)
     }
+}
+
+pub(crate) fn check_memory(bytes: usize) -> Result<()> {
+    check_limit(bytes, BYTES_MAX, "bytes of memory for one query")
 }

@@ -41,6 +41,7 @@ impl<'a> Scanner<'a> {
 
     /// Takes all of the tokens, or none.
     pub(crate) fn eat_all(&mut self, tokens: &[&str]) -> bool {
+        self.peek();
         let mut ahead = *self;
         tokens.iter().all(|token| ahead.eat(token)).then(|| *self = ahead).is_some()
     }

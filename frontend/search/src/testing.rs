@@ -88,7 +88,8 @@ impl Server {
         let mut stop = || checks.next().is_none();
         let mut found = index.search(query, self.store.now, &mut stop)?;
         self.keys_read = found.wanted().len();
-        for at in 0..self.keys_read {
+        // Twice, as after an interruption.
+        for at in (0..self.keys_read).chain(0..self.keys_read) {
             found.supply(at, &self.store.entries[&key(&found.wanted()[at])].value)?;
         }
         Ok(match found.finish(self.store.is_resp3, &mut stop)? {

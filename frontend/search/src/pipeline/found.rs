@@ -1,13 +1,14 @@
 //! The part of a search that needs the keys' values, and no index.
 
 use bytes::Bytes;
+use hashbrown::HashSet;
 use tercet_common::value::json::{Child, Kind, Text};
 use tercet_common::{UnixMillis, Value};
 
 use super::output::answer;
-use super::{Answer, Cell, Plan, Rows};
+use super::{Answer, Cell, Plan, Rows, Stage};
 use crate::Result;
-use crate::budget::Budget;
+use crate::budget::{Budget, check_memory};
 use crate::definition::{Location, display};
 use crate::index::Index;
 
@@ -17,6 +18,8 @@ pub struct Found {
     rows: Rows,
     /// One for each row, or none.
     wanted: Vec<Bytes>,
+    /// The supplied rows that [`Self::shortlist`] has not ruled out.
+    contenders: HashSet<usize>,
     now: UnixMillis,
     /// [`Budget::bytes`]
     bytes: usize,
@@ -59,7 +62,7 @@ impl Found {
                 wanted.push(Bytes::copy_from_slice(key));
             }
         }
-        Ok(Self { plan, rows, wanted, now, bytes: budget.bytes() })
+        Ok(Self { plan, rows, wanted, contenders: HashSet::new(), now, bytes: budget.bytes() })
     }
 
     /// The keys whose values the reply needs.
@@ -70,15 +73,33 @@ impl Found {
     /// Takes what it needs of the value that `wanted()[at]` had at the time of the search. Like a
     /// command, it may be [interrupted](tercet_common::pages), and can then be repeated.
     pub fn supply(&mut self, at: usize, value: &Value) -> Result<()> {
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never, self.bytes);
         for (slot, load) in &self.plan.loads {
             let cell = load.read(value, self.now)?;
-            budget.allocate(cell.memory())?;
-            self.rows.columns[*slot][at] = cell;
+            self.bytes += cell.memory();
+            self.bytes -= std::mem::replace(&mut self.rows.columns[*slot][at], cell).memory();
+            check_memory(self.bytes)?;
         }
-        self.bytes = budget.bytes();
+        self.shortlist(at);
         Ok(())
+    }
+
+    /// If a sort comes next, the rows that cannot reach its page keep only what it sorts by. So a page
+    /// does not need the memory of all matches.
+    fn shortlist(&mut self, row: usize) {
+        let Some(Stage::Sort { keys, max }) = self.plan.stages.front() else { return };
+        self.contenders.insert(row);
+        if self.contenders.len() <= max.saturating_mul(2) {
+            return;
+        }
+        let mut contenders = Vec::from_iter(self.contenders.iter().copied());
+        for row in self.rows.split_off_last(&mut contenders, keys, *max) {
+            self.contenders.remove(&row);
+            for (slot, _) in self.plan.loads.iter().filter(|(slot, _)| keys.iter().all(|key| key.0 != *slot))
+            {
+                self.bytes -=
+                    std::mem::take(&mut self.rows.columns[*slot][row]).memory() - Cell::Null.memory();
+            }
+        }
     }
 
     /// To be called once all values are supplied. `stop` is as for [`Index::search`].

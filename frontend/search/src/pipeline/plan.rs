@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use hashbrown::DefaultHashBuilder;
+use indexmap::IndexMap;
 use tercet_common::{DataType, UnixMillis};
 
 use super::expression::Expression;
@@ -18,8 +20,9 @@ use crate::query::Probe;
 use crate::request::{Aggregate, Operation, Projection, Reduction, Search, Selection};
 
 const PROPERTIES_MAX: usize = 2048;
-/// Parsing a JSONPath is slow.
+/// Parsing a JSONPath is slow, and its tree is large.
 const STEPS_PER_PATH_BYTE: usize = 32;
+const MEMORY_PER_PATH_BYTE: usize = 128;
 
 /// The number of a column.
 pub(super) type Slot = usize;
@@ -83,9 +86,11 @@ impl Stage {
     }
 }
 
-/// A name that stages can use, and that the reply shows.
+/// The names that stages can use, in the order in which the reply shows them.
+type Properties = IndexMap<Bytes, Property, DefaultHashBuilder>;
+
+#[derive(Clone)]
 struct Property {
-    name: Bytes,
     value: Origin,
     /// What the reply shows instead: a number exactly as it is stored.
     shown: Option<Origin>,
@@ -105,55 +110,58 @@ pub(super) struct Planner<'a> {
     schema: &'a Schema,
     selection: &'a Selection,
     plan: Plan,
-    properties: Vec<Property>,
+    properties: Properties,
     loads_all: bool,
     /// Rows no longer stand for documents.
     is_grouped: bool,
 }
 
-impl Property {
-    fn new(name: &[u8], value: Origin) -> Self {
+impl From<Origin> for Property {
+    fn from(value: Origin) -> Self {
         let is_computed = matches!(value, Origin::Slot(_));
-        Self { name: Bytes::copy_from_slice(name), value, shown: None, is_computed }
+        Self { value, shown: None, is_computed }
     }
 }
 
 impl<'a> Planner<'a> {
     pub(super) fn new(schema: &'a Schema, selection: &'a Selection, probes: &[Probe]) -> Result<Self> {
         let plan = Plan::of(Shape::Rows(None));
-        let mut planner =
-            Self { schema, selection, plan, properties: Vec::new(), loads_all: false, is_grouped: false };
+        let mut planner = Self {
+            schema,
+            selection,
+            plan,
+            properties: Properties::default(),
+            loads_all: false,
+            is_grouped: false,
+        };
         for (at, probe) in probes.iter().enumerate() {
             let Some(alias) = &probe.alias else { continue };
             if schema.find(alias).is_some() {
                 return Err(about("Property `{}` already exists in schema", alias));
             }
-            planner.define_new(Property::new(alias, Origin::Index(Source::Distance(at))))?;
+            planner.define_new(alias, Origin::Index(Source::Distance(at)))?;
         }
         Ok(planner)
     }
 
     pub(super) fn search(mut self, search: &Search, budget: &mut Budget) -> Result<Plan> {
-        let distances = self.properties.len();
+        let returned = search.returned.iter().flatten();
+        let returned = returned.map(|it| Ok((it.name.clone(), self.project(&it.identifier, budget)?)));
+        let mut shown: Properties = returned.collect::<Result<_>>()?;
+        check_limit(shown.len(), PROPERTIES_MAX, "properties")?;
+        if search.returned.is_none() {
+            shown = self.properties.clone();
+        }
         if let Some((name, is_descending)) = &search.sort_by {
-            let renamed =
-                search.returned.iter().flatten().find(|it| it.name == name && it.identifier != name);
-            let slot = self.resolve(renamed.map_or(name, |it| &it.identifier), budget)?;
-            self.plan.stages.push_back(Stage::Sort { keys: vec![(slot, *is_descending)], max: usize::MAX });
+            if search.returned.is_none() {
+                // As in Redis, the field that is sorted by comes before the others.
+                shown.insert(name.clone(), self.project(name, budget)?);
+            }
+            let keys = vec![(self.sort_key(name, search, budget)?, *is_descending)];
+            self.plan.stages.push_back(Stage::Sort { keys, max: usize::MAX });
         }
         self.limit(search.page.clone());
-        let sorted_by = self.properties.split_off(distances);
-        if let Some(returned) = &search.returned {
-            let returned = returned.iter().map(|it| self.project(it, budget)).collect::<Result<Vec<_>>>()?;
-            self.properties.clear();
-            returned.into_iter().try_for_each(|property| self.define(property).map(drop))?;
-        } else {
-            // As in Redis, the field that is sorted by comes before the others.
-            for Property { name, .. } in sorted_by {
-                self.load(&Projection { identifier: name.clone(), name }, budget)?;
-            }
-            self.loads_all = true;
-        }
+        (self.properties, self.loads_all) = (shown, search.returned.is_none());
         let key = self.slot(Origin::Index(Source::Key));
         let score = search.with_scores.then(|| self.slot(Origin::Index(Source::Score)));
         Ok(self.finish(Shape::Documents { key, score, has_payloads: search.with_payloads }))
@@ -169,7 +177,7 @@ impl<'a> Planner<'a> {
             return Err(unsupported(b"DIALECT 3 or 4 in FT.AGGREGATE on JSON"));
         }
         if aggregate.adds_scores {
-            self.define(Property::new(b"__score", Origin::Index(Source::Score)))?;
+            self.define(b"__score", Origin::Index(Source::Score).into())?;
         }
         for operation in &aggregate.operations {
             match operation {
@@ -182,7 +190,7 @@ impl<'a> Planner<'a> {
                 }
                 Operation::Apply { expression, name } => {
                     let (expression, slot) = (self.expression(expression, budget)?, self.new_slot(None));
-                    self.define(Property::new(name, Origin::Slot(slot)))?;
+                    self.define(name, Origin::Slot(slot).into())?;
                     self.plan.stages.push_back(Stage::Apply(expression, slot));
                 }
                 Operation::Filter(expression) => {
@@ -227,22 +235,22 @@ impl<'a> Planner<'a> {
         for name in names {
             let slot = self.resolve(name, budget)?;
             keys.push(slot);
-            results.push(Property::new(name, Origin::Slot(slot)));
+            results.push((name, slot));
         }
         for Reduction { reducer, properties, name } in reductions {
             let inputs = properties.iter().map(|name| self.resolve(name, budget)).collect::<Result<_>>()?;
             let output = self.new_slot(None);
             folds.push(Fold { reducer: *reducer, inputs, output });
-            results.push(Property::new(name, Origin::Slot(output)));
+            results.push((name, output));
         }
         self.plan.stages.push_back(Stage::Group(Group { keys, folds, seed: now.0.cast_unsigned() }));
         (self.is_grouped, self.loads_all) = (true, false);
         self.properties.clear();
-        results.into_iter().try_for_each(|property| self.define_new(property))
+        results.into_iter().try_for_each(|(name, slot)| self.define_new(name, Origin::Slot(slot)))
     }
 
     fn finish(mut self, shape: Shape) -> Plan {
-        for Property { name, value, shown, is_computed } in std::mem::take(&mut self.properties) {
+        for (name, Property { value, shown, is_computed }) in std::mem::take(&mut self.properties) {
             let slot = self.slot(shown.unwrap_or(value));
             self.plan.outputs.push(Output::Property { name, slot, shows_null: is_computed });
         }
@@ -253,18 +261,25 @@ impl<'a> Planner<'a> {
         Plan { shape, ..self.plan }
     }
 
+    /// FT.SEARCH also sorts by a name that RETURN gives, unless a field or a distance has that name.
+    fn sort_key(&mut self, name: &[u8], search: &Search, budget: &mut Budget) -> Result<Slot> {
+        let is_known = |name: &[u8]| self.schema.find(name).is_some() || self.properties.contains_key(name);
+        match search.returned.iter().flatten().find(|it| it.name == name && !is_known(name)) {
+            Some(it) if is_known(&it.identifier) => self.resolve(&it.identifier, budget),
+            Some(it) => Ok(self.slot(self.project(&it.identifier, budget)?.value)),
+            None => self.resolve(name, budget),
+        }
+    }
+
     /// The slot of a property. A field of the schema needs no LOAD.
     fn resolve(&mut self, name: &[u8], budget: &mut Budget) -> Result<Slot> {
-        budget.step(self.properties.len())?;
-        let at = match (self.position(name), self.schema.find(name)) {
+        budget.scan(name.len())?;
+        let at = match (self.properties.get_index_of(name), self.schema.find(name)) {
             (Some(at), _) => at,
             _ if self.is_grouped => return Err(about("Property `{}` not loaded nor in pipeline", name)),
-            (_, Some(field)) if !self.loads_all => {
-                self.define(Property::new(name, self.sort_value(field)))?
-            }
+            (_, Some(field)) if !self.loads_all => self.define(name, self.sort_value(field).into())?,
             _ if self.loads_all || name == b"__key" => {
-                let name = Bytes::copy_from_slice(name);
-                self.define(self.project(&Projection { identifier: name.clone(), name }, budget)?)?
+                self.define(name, self.project(&Bytes::copy_from_slice(name), budget)?)?
             }
             _ => return Err(about("Property `{}` not loaded nor in schema", name)),
         };
@@ -273,25 +288,26 @@ impl<'a> Planner<'a> {
         Ok(slot)
     }
 
-    fn load(&mut self, projection: &Projection, budget: &mut Budget) -> Result<()> {
-        if projection.identifier != projection.name || self.position(&projection.name).is_none() {
-            self.define(self.project(projection, budget)?)?;
+    fn load(&mut self, Projection { identifier, name }: &Projection, budget: &mut Budget) -> Result<()> {
+        if identifier != name || !self.properties.contains_key(name) {
+            self.define(name, self.project(identifier, budget)?)?;
         }
         Ok(())
     }
 
-    fn project(&self, Projection { identifier, name }: &Projection, budget: &mut Budget) -> Result<Property> {
-        budget.step(self.properties.len())?;
+    fn project(&self, identifier: &Bytes, budget: &mut Budget) -> Result<Property> {
+        budget.allocate(size_of::<Property>() + identifier.len())?;
         let (value, location) = if let Some(at) = self.schema.find(identifier) {
             let field = &self.schema.fields[at];
             let is_in_index = field.keeps_original() && self.shown_form() == Form::Text;
             (self.value(at), (!is_in_index).then(|| field.location.clone()))
-        } else if let Some(at) = self.position(identifier) {
-            (self.properties[at].value.clone(), None)
+        } else if let Some(property) = self.properties.get(identifier) {
+            (property.value.clone(), None)
         } else if identifier == "__key" {
             (Origin::Index(Source::Key), None)
         } else {
             let location = if self.schema.data_type == DataType::Json && identifier.starts_with(b"$") {
+                budget.allocate(identifier.len() * MEMORY_PER_PATH_BYTE)?;
                 budget.step(identifier.len() * STEPS_PER_PATH_BYTE)?;
                 Location::parse(identifier, DataType::Json)?
             } else {
@@ -301,7 +317,7 @@ impl<'a> Planner<'a> {
             (Origin::Key(Load::Field(location.clone(), Form::Typed)), Some(location))
         };
         let shown = location.map(|location| Origin::Key(Load::Field(location, self.shown_form())));
-        Ok(Property { shown, ..Property::new(name, value) })
+        Ok(Property { shown, ..value.into() })
     }
 
     fn value(&self, at: usize) -> Origin {
@@ -333,26 +349,17 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn position(&self, name: &[u8]) -> Option<usize> {
-        self.properties.iter().position(|property| property.name == name)
-    }
-
     /// Adds or replaces a property, and returns its position.
-    fn define(&mut self, property: Property) -> Result<usize> {
-        if let Some(at) = self.position(&property.name) {
-            self.properties[at] = property;
-            return Ok(at);
-        }
-        self.properties.push(property);
-        check_limit(self.properties.len(), PROPERTIES_MAX, "properties")?;
-        Ok(self.properties.len() - 1)
+    fn define(&mut self, name: &[u8], property: Property) -> Result<usize> {
+        let (at, _) = self.properties.insert_full(Bytes::copy_from_slice(name), property);
+        check_limit(self.properties.len(), PROPERTIES_MAX, "properties").map(|()| at)
     }
 
-    fn define_new(&mut self, property: Property) -> Result<()> {
-        match self.position(&property.name) {
-            Some(_) => Err(about("Property `{}` specified more than once", &property.name)),
-            None => self.define(property).map(drop),
+    fn define_new(&mut self, name: &[u8], value: Origin) -> Result<()> {
+        if self.properties.contains_key(name) {
+            return Err(about("Property `{}` specified more than once", name));
         }
+        self.define(name, value.into()).map(drop)
     }
 
     fn slot(&mut self, origin: Origin) -> Slot {

@@ -59,25 +59,37 @@ impl Rows {
         Ok(())
     }
 
-    /// Equal rows keep their order, or reverse it if the last key is descending.
     fn sorted(&self, keys: &[(Slot, bool)], max: usize, budget: &mut Budget) -> Result<Vec<usize>> {
         let passes = 1 + self.len.min(max).max(1).ilog2() as usize;
-        budget.step(self.len * keys.len() * passes / 2)?;
-        let reverses_ties = keys.last().is_some_and(|(_, is_descending)| *is_descending);
-        let order = |a: &usize, b: &usize| -> Ordering {
-            let by_key = |&(slot, is_descending): &(Slot, bool)| {
-                self.columns[slot][*a].order(&self.columns[slot][*b], is_descending)
-            };
-            let tie = if reverses_ties { b.cmp(a) } else { a.cmp(b) };
-            keys.iter().map(by_key).find(|order| order.is_ne()).unwrap_or(tie)
-        };
+        let cells = keys.iter().flat_map(|(slot, _)| &self.columns[*slot]);
+        budget.scan(passes * cells.map(Cell::memory).sum::<usize>())?;
         let mut rows = Vec::from_iter(0..self.len);
-        if max < rows.len() {
-            rows.select_nth_unstable_by(max, order);
-            rows.truncate(max);
-        }
-        rows.sort_unstable_by(order);
+        self.split_off_last(&mut rows, keys, max);
+        rows.sort_unstable_by(|a, b| self.order(keys, *a, *b));
         Ok(rows)
+    }
+
+    /// Leaves the `count` of these rows that sort first, and returns the others. Neither are in order.
+    pub(super) fn split_off_last(
+        &self,
+        rows: &mut Vec<usize>,
+        keys: &[(Slot, bool)],
+        count: usize,
+    ) -> Vec<usize> {
+        if count >= rows.len() {
+            return Vec::new();
+        }
+        rows.select_nth_unstable_by(count, |a, b| self.order(keys, *a, *b));
+        rows.split_off(count)
+    }
+
+    /// Equal rows keep their order, or reverse it if the last key is descending.
+    fn order(&self, keys: &[(Slot, bool)], a: usize, b: usize) -> Ordering {
+        let by_key = |&(slot, is_descending): &(Slot, bool)| {
+            self.columns[slot][a].order(&self.columns[slot][b], is_descending)
+        };
+        let tie = if let Some((_, true)) = keys.last() { b.cmp(&a) } else { a.cmp(&b) };
+        keys.iter().map(by_key).find(|order| order.is_ne()).unwrap_or(tie)
     }
 
     /// Keeps these distinct rows, in this order.

@@ -65,3 +65,26 @@ fn fields_cannot_multiply_a_value_without_bound() {
     server.script("ft.search i * limit 0 0 -> [:1] \n ft.alter i schema add g as c tag");
     assert_eq!(server.index.unwrap().failures(), 1);
 }
+
+#[test]
+fn a_sorted_page_needs_no_memory_for_the_other_documents() {
+    let (mut server, large) = (script("ft.create i schema t text"), "x".repeat(1 << 19));
+    for n in 0..40 {
+        let rank = n * 7 % 40;
+        server.ask(
+            &format!("hset {rank} t {rank:02} large ?"),
+            if (37..39).contains(&rank) { "no" } else { &large },
+        );
+    }
+    server.script(
+        r#"ft.search i * sortby t desc limit 1 2 return 1 large -> [:40, "38", {"large": "no"}, "37", {"large": "no"}]"#,
+    );
+}
+
+#[test]
+fn sorting_long_texts_counts_as_work() {
+    let mut server = script("ft.create i schema t text \n hset 1 t x \n hset 2 t x");
+    server.checks_max = Some(10);
+    let command = format!("ft.aggregate i * params 2 p ? apply $p as p {}", "sortby 1 @p ".repeat(20));
+    assert_eq!(show(&server.ask(&command, &"x".repeat(1 << 16))), "-Timeout limit was reached");
+}

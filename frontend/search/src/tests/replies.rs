@@ -123,3 +123,17 @@ fn a_hash_ends_with_its_last_field() {
         "#,
     );
 }
+
+#[test]
+fn sorting_by_a_name_that_return_gives() {
+    script(
+        r#"
+        ft.create i on json schema $.n as n numeric
+        json.set 1 $ {"n":10,"m":20}
+        json.set 2 $ {"n":9,"m":3}
+        ft.search i * return 3 $.n as n sortby n limit 0 1    -> [:2, "2", {"n": "9"}]
+        ft.search i * return 3 n as x sortby x limit 0 1      -> [:2, "2", {"x": "9"}]
+        ft.search i * return 3 $.m as x sortby x limit 0 1    -> [:2, "2", {"x": "3"}]
+        "#,
+    );
+}
