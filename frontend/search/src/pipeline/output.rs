@@ -45,18 +45,21 @@ pub struct Cursor {
     total: usize,
     paging: Paging,
     memory: usize,
+    is_done: bool,
 }
 
 impl Cursor {
-    /// The next rows with the cursor's id, or with 0 if they are the last. A `count` stays in force.
+    /// The next rows with the cursor's id, or with 0 if it is done. A `count` stays in force.
     pub fn read(&mut self, id: u64, count: Option<usize>, is_resp3: bool) -> Reply {
         self.paging.count = count.filter(|count| *count > 0).unwrap_or(self.paging.count);
+        self.is_done = self.rows.len() < self.paging.count;
         let page = rows_reply(self.total, self.rows.by_ref().take(self.paging.count).collect(), is_resp3);
         Reply::array([page, Reply::Integer(if self.is_done() { 0 } else { id.cast_signed() })])
     }
 
+    /// As in Redis, only a page that is not full ends it. Clients read or delete it after a full one.
     pub fn is_done(&self) -> bool {
-        self.rows.len() == 0
+        self.is_done
     }
 
     /// Its size in bytes before the first read.
@@ -96,6 +99,7 @@ pub(super) fn answer(plan: Plan, rows: &Rows, is_resp3: bool, budget: &mut Budge
                 total: rows.total,
                 paging,
                 memory,
+                is_done: false,
             }));
         }
         Shape::Tags(tags) => Reply::Set(tags.into_iter().map(Reply::Bulk).collect()),

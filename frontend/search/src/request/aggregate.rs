@@ -100,10 +100,10 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
 
 /// As in Redis, a sorted result is one page unless the client says how long it may be.
 fn limit_last_sort(operations: &mut Vec<Operation>) {
-    let mut from_last = operations.iter().rev();
-    let last = from_last
-        .find(|it| matches!(it, Operation::Sort { .. } | Operation::Limit(_) | Operation::Group { .. }));
-    if let Some(Operation::Sort { max: None, .. }) = last {
+    let mut last_steps = operations.iter().rev().take_while(|it| !matches!(it, Operation::Group { .. }));
+    if last_steps.clone().any(|it| matches!(it, Operation::Sort { .. }))
+        && !last_steps.any(|it| matches!(it, Operation::Limit(_) | Operation::Sort { max: Some(_), .. }))
+    {
         operations.push(Operation::Limit(0..COUNT_DEFAULT));
     }
 }

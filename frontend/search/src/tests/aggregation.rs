@@ -109,3 +109,32 @@ fn keys_are_read_only_for_the_rows_that_need_them() {
         assert_eq!(server.keys_read, keys, "{command}");
     }
 }
+
+#[test]
+fn a_full_page_does_not_end_a_cursor() {
+    shop().script(
+        "
+        ft.aggregate i two withcursor count 2    -> [[:2, {}, {}], :7]
+        ft.cursor read i 7                       -> [[:2], :0]
+        ",
+    );
+}
+
+#[test]
+fn a_sort_returns_ten_rows_unless_it_is_given_a_length() {
+    let mut server = script("ft.create i schema n numeric");
+    (0..15).for_each(|n| server.script(&format!("hset {n} n {n}")));
+    for (steps, rows) in [
+        ("load 1 n", 15),
+        ("sortby 1 @n", 10),
+        ("sortby 1 @n max 0", 10),
+        ("sortby 1 @n max 12", 12),
+        ("sortby 1 @n max 5 limit 2 99", 13),
+        ("limit 0 99 apply -@n as m sortby 1 @m", 15),
+        ("limit 0 99 groupby 1 @n sortby 1 @n", 10),
+        ("sortby 1 @n groupby 1 @n", 15),
+    ] {
+        let reply = show(&server.ask(&format!("ft.aggregate i ? {steps}"), "*"));
+        assert_eq!(reply.matches('{').count(), rows, "{steps}");
+    }
+}
