@@ -1,4 +1,5 @@
-//! FT.INFO. In RESP2, libraries read the start of the definition and of each attribute by position.
+//! FT.INFO. In RESP2, libraries read the start of the definition and of each attribute by position,
+//! and node-redis 4 all entries up to the stop words.
 
 use bytes::Bytes;
 use tercet_commands::Reply;
@@ -31,14 +32,19 @@ impl Index {
             ("hash_indexing_failures", Reply::length(self.failures())),
             ("indexing", Reply::boolean_integer(state.progress.is_some())),
             ("percent_indexed", Reply::Double(state.progress.unwrap_or(1.0))),
-            ("vector_backlog", Reply::length(self.backlog())),
-            ("number_of_uses", Reply::length(state.uses as usize)),
-            ("cursor_stats", map([("index_total", Reply::length(state.cursors))])),
+            // Nothing is left to a garbage collector.
+            ("gc_stats", map([("bytes_collected", Reply::Double(0.0))])),
+            ("cursor_stats", cursor_stats(state.cursors)),
         ]);
         if let Some(words) = &schema.custom_stop_words {
             entries.push(("stopwords_list", Reply::array(words.iter().cloned().map(Reply::Bulk))));
         }
-        entries.push(("Index Errors", self.errors()));
+        entries.extend([
+            ("total_index_memory_sz_mb", megabytes(self.memory())),
+            ("vector_backlog", Reply::length(self.backlog())),
+            ("number_of_uses", Reply::length(state.uses as usize)),
+            ("Index Errors", self.errors()),
+        ]);
         map(entries)
     }
 
@@ -57,8 +63,6 @@ impl Index {
 
     fn sizes(&self) -> Vec<(&'static str, Reply)> {
         let sum = |of: fn(&Column) -> usize| self.columns.iter().map(|column| of(column)).sum::<usize>();
-        let ratio = |a: usize, b: usize| Reply::Double(a as f64 / b.max(1) as f64);
-        let megabytes = |bytes| ratio(bytes, 1 << 20);
         let (records, inverted) = (sum(|column| column.terms.postings()), sum(Column::inverted_memory));
         let keys = &self.documents.keys;
         vec![
@@ -68,14 +72,14 @@ impl Index {
             ("num_records", Reply::length(records)),
             ("inverted_sz_mb", megabytes(inverted)),
             ("vector_index_sz_mb", megabytes(sum(Column::vectors_memory))),
+            // Postings have no blocks or offsets here, but clients expect these names.
+            ("total_inverted_index_blocks", Reply::Integer(0)),
+            ("offset_vectors_sz_mb", Reply::Double(0.0)),
             ("doc_table_size_mb", megabytes(self.documents.memory() - keys.memory())),
             ("sortable_values_size_mb", megabytes(sum(Column::originals_memory))),
             ("key_table_size_mb", megabytes(keys.memory())),
-            ("total_index_memory_sz_mb", megabytes(self.memory())),
             ("records_per_doc_avg", ratio(records, keys.len())),
             ("bytes_per_record_avg", ratio(inverted, records)),
-            // Postings have no offsets here, but clients expect these names.
-            ("offset_vectors_sz_mb", Reply::Double(0.0)),
             ("offsets_per_term_avg", Reply::Double(0.0)),
             ("offset_bits_per_record_avg", Reply::Double(0.0)),
         ]
@@ -97,6 +101,19 @@ impl Index {
             ("last indexing error key", Reply::bulk(key)),
         ])
     }
+}
+
+fn ratio(a: usize, b: usize) -> Reply {
+    Reply::Double(a as f64 / b.max(1) as f64)
+}
+
+fn megabytes(bytes: usize) -> Reply {
+    ratio(bytes, 1 << 20)
+}
+
+/// All count the cursors of this index, which may be the only one that the client is allowed to see.
+fn cursor_stats(open: usize) -> Reply {
+    map(["global_idle", "global_total", "index_total"].map(|name| (name, Reply::length(open))))
 }
 
 fn attribute(field: &Field, is_resp3: bool) -> Reply {

@@ -1,5 +1,6 @@
 //! FT.CREATE, FT.ALTER and FT.INFO.
 
+use tercet_commands::Reply;
 use tercet_commands::testing::{show, words};
 
 use super::script;
@@ -53,6 +54,7 @@ fn info_describes_the_schema_and_the_failures() {
         "+index_definition: {+key_type: +HASH, +prefixes: [+k], +default_score: ,1}",
         "[+identifier, +a, +attribute, +t, +type, +TEXT, +WEIGHT, ,1, +SORTABLE, +NOSTEM]",
         "+num_docs: :0",
+        "+cursor_stats: {+global_idle: :0",
         "+hash_indexing_failures: :1",
         r#""Invalid NUMERIC value in field `n`", +last indexing error key: "k""#,
     ] {
@@ -60,4 +62,14 @@ fn info_describes_the_schema_and_the_failures() {
     }
     server.store.is_resp3 = true;
     assert!(show(&server.run(&words("ft.info i"))).contains("+WEIGHT: ,1, +flags: [+SORTABLE, +NOSTEM]}"));
+}
+
+#[test]
+fn info_has_its_entries_where_clients_look_for_them() {
+    let mut server = script("ft.create i stopwords 0 schema t text");
+    let Reply::Map(entries) = server.run(&words("ft.info i")) else { panic!("not a map") };
+    assert_eq!(
+        [4, 12, 20, 23, 24].map(|at| show(&entries[at].0)),
+        ["+num_docs", "+doc_table_size_mb", "+indexing", "+cursor_stats", "+stopwords_list"]
+    );
 }
