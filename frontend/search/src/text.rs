@@ -1,6 +1,7 @@
 //! Words in text: the same rules for documents and for queries.
 
 use std::borrow::Cow;
+use std::ops::{Range, RangeInclusive};
 
 use frostem::{Algorithm, Stemmer};
 
@@ -8,7 +9,7 @@ use crate::Result;
 use crate::errors::about;
 
 /// Words of other lengths are their own stems.
-const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=128;
+const STEMMED_BYTES: RangeInclusive<usize> = 4..=128;
 
 pub(crate) const STOP_WORDS: [&str; 33] = [
     "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no",
@@ -80,10 +81,17 @@ pub(crate) fn lowercase<'a>(text: impl Into<Cow<'a, [u8]>>) -> Cow<'a, [u8]> {
 }
 
 /// The words of a text, in lower case and without escapes.
-pub(crate) fn tokenize(mut text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+pub(crate) fn tokenize(text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    locate_words(text).map(|(_, word)| word)
+}
+
+/// Like [`tokenize`], with the place of each word.
+pub(crate) fn locate_words(text: &[u8]) -> impl Iterator<Item = (Range<usize>, Cow<'_, [u8]>)> {
+    let mut end = 0;
     let words = std::iter::from_fn(move || {
-        text = &text[text.iter().position(|byte| is_in_word(*byte))?..];
-        text.split_off(..span(text, is_in_word))
+        let start = end + text[end..].iter().position(|byte| is_in_word(*byte))?;
+        end = start + span(&text[start..], is_in_word);
+        Some((start..end, lowercase(unescape(&text[start..end]))))
     });
-    words.map(|word| lowercase(unescape(word))).filter(|word| !word.is_empty())
+    words.filter(|(_, word)| !word.is_empty())
 }

@@ -40,7 +40,7 @@ pub(crate) struct Schema {
     pub data_type: DataType,
     pub language: Language,
     pub score: f64,
-    /// Options that ask for what every index does. FT.INFO lists them.
+    /// Options that change nothing in what the index keeps. FT.INFO lists them.
     pub options: Vec<&'static str>,
     pub custom_stop_words: Option<Vec<Bytes>>,
     pub stop_words: HashSet<Vec<u8>>,

@@ -10,6 +10,7 @@ mod expression;
 mod found;
 mod functions;
 mod group;
+mod highlight;
 mod output;
 mod plan;
 mod rows;
@@ -68,8 +69,11 @@ impl Index {
         plan: &dyn Fn(Planner, &mut Budget) -> Result<Plan>,
     ) -> Result<(Plan, Rows)> {
         let parsed = query::parse(self.schema(), selection, budget)?;
-        let plan = plan(Planner::new(self.schema(), selection, &parsed.probes)?, budget)?;
+        let mut plan = plan(Planner::new(self.schema(), selection, &parsed.probes)?, budget)?;
         let matches = &Matches::find(self, &parsed, selection, budget)?;
+        if let Some(highlighter) = &mut plan.highlighter {
+            highlighter.collect_words(self, matches, budget)?;
+        }
         Run { scoring: Scoring { index: self, matches, scorer: selection.scorer }, plan }.run(budget)
     }
 

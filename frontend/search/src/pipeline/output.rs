@@ -75,8 +75,7 @@ impl Cursor {
 
 pub(super) fn answer(plan: Plan, rows: &Rows, is_resp3: bool, budget: &mut Budget) -> Result<Answer> {
     let bytes_before = budget.bytes();
-    let contents =
-        (0..rows.len).map(|row| fields(&plan.outputs, rows, row, budget)).collect::<Result<Vec<_>>>()?;
+    let contents = (0..rows.len).map(|row| fields(&plan, rows, row, budget)).collect::<Result<Vec<_>>>()?;
     Ok(Answer::Reply(match plan.shape {
         Shape::Documents { key, score, has_payloads } => {
             let results = contents.into_iter().enumerate().map(|(row, fields)| {
@@ -106,10 +105,10 @@ pub(super) fn answer(plan: Plan, rows: &Rows, is_resp3: bool, budget: &mut Budge
     }))
 }
 
-fn fields(outputs: &[Output], rows: &Rows, row: usize, budget: &mut Budget) -> Result<Fields> {
+fn fields(plan: &Plan, rows: &Rows, row: usize, budget: &mut Budget) -> Result<Fields> {
     budget.allocate(size_of::<Fields>())?;
     let mut fields = Fields::new();
-    for output in outputs {
+    for output in &plan.outputs {
         match output {
             Output::Property { name, slot, shows_null } => {
                 let cell = &rows.columns[*slot][row];
@@ -130,6 +129,9 @@ fn fields(outputs: &[Output], rows: &Rows, row: usize, budget: &mut Budget) -> R
                 }
             }
         }
+    }
+    if let Some(highlighter) = &plan.highlighter {
+        fields.iter_mut().try_for_each(|field| highlighter.mark(field, budget))?;
     }
     Ok(fields)
 }

@@ -11,6 +11,7 @@ use tercet_common::{DataType, UnixMillis};
 use super::expression::Expression;
 use super::found::{Form, Load};
 use super::group::{Fold, Group};
+use super::highlight::Highlighter;
 use super::output::{Output, Shape};
 use crate::Result;
 use crate::budget::Budget;
@@ -35,6 +36,7 @@ pub(super) struct Plan {
     /// Those that have yet to run.
     pub stages: VecDeque<Stage>,
     pub outputs: Vec<Output>,
+    pub highlighter: Option<Box<Highlighter>>,
     pub shape: Shape,
 }
 
@@ -65,7 +67,14 @@ pub(super) enum Stage {
 
 impl Plan {
     pub(super) fn of(shape: Shape) -> Self {
-        Self { sources: Vec::new(), loads: Vec::new(), stages: VecDeque::new(), outputs: Vec::new(), shape }
+        Self {
+            sources: Vec::new(),
+            loads: Vec::new(),
+            stages: VecDeque::new(),
+            outputs: Vec::new(),
+            highlighter: None,
+            shape,
+        }
     }
 
     /// Takes the next stage, unless it has to wait for the keys' values.
@@ -162,6 +171,12 @@ impl<'a> Planner<'a> {
         }
         self.limit(search.page.clone());
         (self.properties, self.loads_all) = (shown, search.returned.is_none());
+        if let Some(highlight) = &search.highlight {
+            if self.shown_form() == Form::AllMatches {
+                return Err(unsupported(b"HIGHLIGHT with DIALECT 3 or 4 on JSON"));
+            }
+            self.plan.highlighter = Some(Highlighter::new(self.schema, search, highlight)?.into());
+        }
         let key = self.slot(Origin::Index(Source::Key));
         let score = search.with_scores.then(|| self.slot(Origin::Index(Source::Score)));
         Ok(self.finish(Shape::Documents { key, score, has_payloads: search.with_payloads }))

@@ -92,6 +92,19 @@ impl Matches {
     pub(crate) fn has_words(&self) -> bool {
         self.root.has_words()
     }
+
+    /// The field and the number of each term that the query's words stand for, unless they are negated.
+    pub(crate) fn terms(&self) -> Vec<(usize, u32)> {
+        let (mut terms, mut clauses) = (Vec::new(), vec![&self.root]);
+        while let Some(clause) = clauses.pop() {
+            match &clause.reason {
+                Reason::Filter | Reason::All => {}
+                Reason::Term(occurrences) => terms.extend(occurrences.iter().map(|it| (it.field, it.term))),
+                Reason::And(parts) | Reason::Or(parts) => clauses.extend(parts),
+            }
+        }
+        terms
+    }
 }
 
 impl Matched {

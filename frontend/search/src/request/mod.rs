@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tercet_commands::{CommandError, wrong_arity};
 
 pub(crate) use self::aggregate::{Aggregate, Operation, Paging, Reduction};
-pub(crate) use self::search::{Projection, Search};
+pub(crate) use self::search::{Highlight, Projection, Search};
 pub(crate) use self::selection::Selection;
 use crate::Result;
 use crate::definition::{Addition, Definition};

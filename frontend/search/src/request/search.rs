@@ -20,6 +20,14 @@ pub(crate) struct Search {
     pub page: Range<usize>,
     pub with_scores: bool,
     pub with_payloads: bool,
+    pub highlight: Option<Highlight>,
+}
+
+pub(crate) struct Highlight {
+    /// Empty for all TEXT fields.
+    pub fields: Vec<Bytes>,
+    /// What comes before and after each matching word.
+    pub tags: [Bytes; 2],
 }
 
 /// `identifier [AS name]`, in RETURN or LOAD.
@@ -35,6 +43,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
         page: 0..COUNT_DEFAULT,
         with_scores: false,
         with_payloads: false,
+        highlight: None,
     };
     let mut has_content = true;
     while let Some(word) = words.next() {
@@ -50,6 +59,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
             b"LIMIT" => search.page = parse_limit(words)?,
             b"WITHSCORES" => search.with_scores = true,
             b"WITHPAYLOADS" => search.with_payloads = true,
+            b"HIGHLIGHT" => search.highlight = Some(parse_highlight(words)?),
             b"FILTER" => {
                 let mut next = || words.value("FILTER");
                 selection.numeric_filters.push((next()?.clone(), parse_interval(next()?, next()?)?));
@@ -67,6 +77,18 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
         search.returned = Some(Vec::new());
     }
     Ok(Question::Search(selection, search))
+}
+
+/// `[FIELDS count field …] [TAGS open close]`
+fn parse_highlight(words: &mut Words) -> Result<Highlight> {
+    let mut highlight = Highlight { fields: Vec::new(), tags: ["<b>".into(), "</b>".into()] };
+    if words.eat("FIELDS") {
+        highlight.fields = words.list("FIELDS")?.to_vec();
+    }
+    if words.eat("TAGS") {
+        highlight.tags = [words.value("TAGS")?.clone(), words.value("TAGS")?.clone()];
+    }
+    Ok(highlight)
 }
 
 /// `offset count`

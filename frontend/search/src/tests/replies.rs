@@ -18,7 +18,7 @@ fn hashes_in_both_protocols() {
         ft.search i * sortby g desc nocontent             -> [:2, "k1", "k2"]
         ft.search i * limit 0 0                           -> [:2]
         ft.search i * sortby other                        -> -Property `other` not loaded nor in schema
-        ft.search i * highlight                           -> -HIGHLIGHT is not supported
+        ft.search i * summarize                           -> -SUMMARIZE is not supported
         ft.tagvals i g                                    -> ["x", "y"]
         ft.tagvals i t                                    -> -Not a tag field
         "#,
@@ -134,6 +134,27 @@ fn sorting_by_a_name_that_return_gives() {
         ft.search i * return 3 $.n as n sortby n limit 0 1    -> [:2, "2", {"n": "9"}]
         ft.search i * return 3 n as x sortby x limit 0 1      -> [:2, "2", {"x": "9"}]
         ft.search i * return 3 $.m as x sortby x limit 0 1    -> [:2, "2", {"x": "3"}]
+        "#,
+    );
+}
+
+#[test]
+fn highlighting() {
+    script(
+        r#"
+        ft.create i schema t text body as u text g tag
+        hset k t "Cats, a dog." body cat g cat
+        ft.search i cat highlight                             -> [:1, "k", {"t": "<b>Cats</b>, a dog.", "body": "<b>cat</b>", "g": "cat"}]
+        ft.search i "@t:(cat do*)" highlight tags [ ]         -> [:1, "k", {"t": "[Cats], a [dog].", "body": "cat", "g": "cat"}]
+        ft.search i cat highlight fields 1 u return 2 t u     -> [:1, "k", {"t": "Cats, a dog.", "u": "<b>cat</b>"}]
+        ft.search i dog|-cat highlight return 3 t as x        -> [:1, "k", {"x": "Cats, a <b>dog</b>."}]
+        ft.search i cat highlight fields 1 x                  -> -Property `x` is not in schema
+        ft.create i nohl schema t text
+        ft.search i cat highlight                             -> -HIGHLIGHT is not possible in an index with NOHL
+        ft.create i on json schema $.t as t text
+        json.set j $ {"t":"cat"}
+        ft.search i cat highlight return 1 $.t                -> [:1, "j", {"$.t": "<b>cat</b>"}]
+        ft.search i cat highlight                             -> -HIGHLIGHT on JSON without RETURN is not supported
         "#,
     );
 }
