@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_commands::Reply;
+use tercet_commands::{Reply, double};
 
 use super::{Cell, Plan, Rows, Slot};
 use crate::Result;
@@ -16,7 +16,7 @@ type Fields = Vec<(Reply, Reply)>;
 
 pub(super) enum Shape {
     /// FT.SEARCH
-    Documents { key: Slot, score: Option<Slot>, has_payloads: bool },
+    Documents { key: Slot, score: Option<Slot>, has_payloads: bool, sort_key: Option<Slot> },
     /// FT.AGGREGATE
     Rows(Option<Paging>),
     /// FT.TAGVALS
@@ -53,7 +53,8 @@ impl Cursor {
     pub fn read(&mut self, id: u64, count: Option<usize>, is_resp3: bool) -> Reply {
         self.paging.count = count.filter(|count| *count > 0).unwrap_or(self.paging.count);
         self.is_done = self.rows.len() < self.paging.count;
-        let page = rows_reply(self.total, self.rows.by_ref().take(self.paging.count).collect(), is_resp3);
+        let total = if self.rows.len() == 0 { 0 } else { self.total };
+        let page = rows_reply(total, self.rows.by_ref().take(self.paging.count).collect(), is_resp3);
         Reply::array([page, Reply::Integer(if self.is_done() { 0 } else { id.cast_signed() })])
     }
 
@@ -77,13 +78,14 @@ pub(super) fn answer(plan: Plan, rows: &Rows, is_resp3: bool, budget: &mut Budge
     let bytes_before = budget.bytes();
     let contents = (0..rows.len).map(|row| fields(&plan, rows, row, budget)).collect::<Result<Vec<_>>>()?;
     Ok(Answer::Reply(match plan.shape {
-        Shape::Documents { key, score, has_payloads } => {
+        Shape::Documents { key, score, has_payloads, sort_key } => {
             let results = contents.into_iter().enumerate().map(|(row, fields)| {
                 let score = score.and_then(|slot| rows.columns[slot][row].to_number());
                 let parts = [
                     Some(("id", rows.columns[key][row].to_reply())),
                     score.map(|score| ("score", Reply::Double(score))),
                     has_payloads.then_some(("payload", Reply::Null)),
+                    sort_key.map(|slot| ("sortkey", sort_key_reply(&rows.columns[slot][row]))),
                     (!plan.outputs.is_empty()).then_some(("extra_attributes", Reply::Map(fields))),
                 ];
                 parts.into_iter().flatten()
@@ -134,6 +136,15 @@ fn fields(plan: &Plan, rows: &Rows, row: usize, budget: &mut Budget) -> Result<F
         fields.iter_mut().try_for_each(|field| highlighter.mark(field, budget))?;
     }
     Ok(fields)
+}
+
+/// Its first character tells the type.
+fn sort_key_reply(cell: &Cell) -> Reply {
+    match cell {
+        Cell::Number(number) => Reply::bulk(format!("#{}", double::format(*number))),
+        Cell::Text(text) => Reply::bulk([b"$", &text[..]].concat()),
+        Cell::List(_) | Cell::Null => Reply::Null,
+    }
 }
 
 fn rows_reply(total: usize, rows: Vec<Fields>, is_resp3: bool) -> Reply {

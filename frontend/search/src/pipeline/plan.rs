@@ -161,13 +161,15 @@ impl<'a> Planner<'a> {
         if search.returned.is_none() {
             shown = self.properties.clone();
         }
+        let mut sort_key = None;
         if let Some((name, is_descending)) = &search.sort_by {
             if search.returned.is_none() {
                 // As in Redis, the field that is sorted by comes before the others.
                 shown.insert(name.clone(), self.project(name, budget)?);
             }
-            let keys = vec![(self.sort_key(name, search, budget)?, *is_descending)];
-            self.plan.stages.push_back(Stage::Sort { keys, max: usize::MAX });
+            let slot = self.sort_key(name, search, budget)?;
+            sort_key = search.with_sort_keys.then_some(slot);
+            self.plan.stages.push_back(Stage::Sort { keys: vec![(slot, *is_descending)], max: usize::MAX });
         }
         self.limit(search.page.clone());
         (self.properties, self.loads_all) = (shown, search.returned.is_none());
@@ -179,7 +181,7 @@ impl<'a> Planner<'a> {
         }
         let key = self.slot(Origin::Index(Source::Key));
         let score = search.with_scores.then(|| self.slot(Origin::Index(Source::Score)));
-        Ok(self.finish(Shape::Documents { key, score, has_payloads: search.with_payloads }))
+        Ok(self.finish(Shape::Documents { key, score, has_payloads: search.with_payloads, sort_key }))
     }
 
     pub(super) fn aggregate(

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{Question, Selection};
 use crate::Result;
+use crate::errors::unsupported;
 use crate::query::{parse_circle, parse_interval};
 use crate::words::{Words, keyword};
 
@@ -20,6 +21,7 @@ pub(crate) struct Search {
     pub page: Range<usize>,
     pub with_scores: bool,
     pub with_payloads: bool,
+    pub with_sort_keys: bool,
     pub highlight: Option<Highlight>,
 }
 
@@ -43,6 +45,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
         page: 0..COUNT_DEFAULT,
         with_scores: false,
         with_payloads: false,
+        with_sort_keys: false,
         highlight: None,
     };
     let mut has_content = true;
@@ -59,6 +62,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
             b"LIMIT" => search.page = parse_limit(words)?,
             b"WITHSCORES" => search.with_scores = true,
             b"WITHPAYLOADS" => search.with_payloads = true,
+            b"WITHSORTKEYS" => search.with_sort_keys = true,
             b"HIGHLIGHT" => search.highlight = Some(parse_highlight(words)?),
             b"FILTER" => {
                 let mut next = || words.value("FILTER");
@@ -73,6 +77,9 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
             _ => selection.parse_option(word, words)?,
         }
     }
+    if search.with_sort_keys && search.sort_by.is_none() {
+        return Err(unsupported(b"WITHSORTKEYS without SORTBY"));
+    }
     if !has_content {
         search.returned = Some(Vec::new());
     }
@@ -83,7 +90,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
 fn parse_highlight(words: &mut Words) -> Result<Highlight> {
     let mut highlight = Highlight { fields: Vec::new(), tags: ["<b>".into(), "</b>".into()] };
     if words.eat("FIELDS") {
-        highlight.fields = words.list("FIELDS")?.to_vec();
+        highlight.fields = words.list("FIELDS")?.iter().map(property).collect();
     }
     if words.eat("TAGS") {
         highlight.tags = [words.value("TAGS")?.clone(), words.value("TAGS")?.clone()];

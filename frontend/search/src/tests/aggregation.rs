@@ -115,7 +115,7 @@ fn a_full_page_does_not_end_a_cursor() {
     shop().script(
         "
         ft.aggregate i two withcursor count 2    -> [[:2, {}, {}], :7]
-        ft.cursor read i 7                       -> [[:2], :0]
+        ft.cursor read i 7                       -> [[:0], :0]
         ",
     );
 }

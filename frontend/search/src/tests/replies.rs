@@ -5,7 +5,7 @@ use super::script;
 #[test]
 fn hashes_in_both_protocols() {
     let mut server = script(
-        r#"
+        r##"
         ft.create i prefix 1 k schema t text sortable u text price as n numeric g tag
         hset k1 t apple u apple price 10.50 g "X, y"
         hset k2 t Banana u Banana price 9 other 1
@@ -16,12 +16,14 @@ fn hashes_in_both_protocols() {
         ft.search i * sortby t return 1 t limit 1 5       -> [:2, "k2", {"t": "Banana"}]
         ft.search i * sortby u return 0                   -> [:2, "k2", "k1"]
         ft.search i * sortby g desc nocontent             -> [:2, "k1", "k2"]
+        ft.search i * sortby n nocontent withsortkeys     -> [:2, "k2", "#9", "k1", "#10.5"]
+        ft.search i * sortby g nocontent withsortkeys     -> [:2, "k1", "$X, y", "k2", nil]
         ft.search i * limit 0 0                           -> [:2]
         ft.search i * sortby other                        -> -Property `other` not loaded nor in schema
         ft.search i * summarize                           -> -SUMMARIZE is not supported
         ft.tagvals i g                                    -> ["x", "y"]
         ft.tagvals i t                                    -> -Not a tag field
-        "#,
+        "##,
     );
     server.store.is_resp3 = true;
     server.script(concat!(
