@@ -132,3 +132,11 @@ fn an_index_has_its_own_language_and_stop_words() {
     server.check("", &[("Kindern", "1"), ("the", "1"), ("die", "")]);
     server.check("language english", &[("Kindern", "")]);
 }
+
+#[test]
+fn in_dialect_1_no_phrase_begins_with_a_stop_word() {
+    let (mut server, query) = (pets(), r#"(@t:"the king")"#);
+    assert_eq!(show(&server.ask("ft.search i ?", query)), "-Syntax error at offset 5 near the");
+    server.check("dialect 1", &[(r#""cats chase the mice""#, "1")]);
+    server.check("dialect 2", &[(query, "3")]);
+}

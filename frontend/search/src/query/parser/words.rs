@@ -6,7 +6,7 @@ use super::Parser;
 use crate::Result;
 use crate::errors::error;
 use crate::query::{Clause, Node, Pattern, Proximity};
-use crate::text::{is_in_word, lowercase, span, tokenize, unescape};
+use crate::text::{is_in_word, locate_words, lowercase, span, tokenize, unescape};
 
 const EDITS_MAX: usize = 3;
 
@@ -76,7 +76,16 @@ impl<'a> Parser<'a, '_> {
     }
 
     fn phrase(&mut self) -> Result<Node> {
+        let mut start = self.input;
         let text = self.input.quoted()?;
+        // As in Redis. Redis OM for Node explains this error to its users.
+        if self.is_dialect_1()
+            && let Some((place, word)) = locate_words(text).next()
+            && self.is_stop_word(&word)
+        {
+            start.take(1 + place.start);
+            return Err(start.error_near("Syntax error", &text[place]));
+        }
         if text.is_empty() {
             return self.empty();
         }
