@@ -26,7 +26,7 @@ pub(crate) struct Field {
     pub name: Bytes,
     pub kind: Kind,
     pub is_sortable: bool,
-    /// UNF: a sortable field keeps its case.
+    /// UNF: a sortable field keeps its case. As in Redis, it is implied for JSON and for numbers.
     pub is_unnormalized: bool,
     /// Not NOINDEX.
     pub is_searchable: bool,
@@ -77,6 +77,8 @@ impl Field {
         while let Some(rest) = field.parse_option(*words)? {
             *words = rest;
         }
+        let is_never_normalized = data_type == DataType::Json || matches!(kind, Kind::Numeric);
+        field.is_unnormalized |= field.is_sortable && is_never_normalized;
         Ok(field)
     }
 

@@ -142,7 +142,7 @@ fn attribute(field: &Field, is_resp3: bool) -> Reply {
     let flags = [
         ("CASESENSITIVE", matches!(field.kind, Kind::Tag { is_case_sensitive: true, .. })),
         ("SORTABLE", field.is_sortable),
-        ("UNF", field.is_unnormalized || field.is_sortable && matches!(field.kind, Kind::Numeric)),
+        ("UNF", field.is_unnormalized),
         ("NOSTEM", matches!(field.kind, Kind::Text { is_stemmed: false, .. })),
         ("NOINDEX", !field.is_searchable),
         ("WITHSUFFIXTRIE", field.has_suffix_trie),

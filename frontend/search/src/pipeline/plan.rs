@@ -346,12 +346,10 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// As in Redis, a SORTABLE text or tag of a hash is in lower case unless it is UNF.
+    /// As in Redis, a SORTABLE text or tag is in lower case unless it is UNF.
     fn sort_value(&self, at: usize) -> Origin {
         let field = &self.schema.fields[at];
-        let is_normalized =
-            field.is_sortable && !field.is_unnormalized && self.schema.data_type == DataType::Hash;
-        if is_normalized && field.keeps_original() {
+        if field.is_sortable && !field.is_unnormalized && field.keeps_original() {
             Origin::Index(Source::Lowercase(at))
         } else {
             self.value(at)

@@ -73,3 +73,9 @@ fn info_has_its_entries_where_clients_look_for_them() {
         ["+num_docs", "+doc_table_size_mb", "+indexing", "+cursor_stats", "+stopwords_list"]
     );
 }
+
+#[test]
+fn a_sortable_field_of_json_is_unnormalized() {
+    let mut server = script("ft.create i on json schema $.t text sortable");
+    assert!(show(&server.run(&words("ft.info i"))).contains("+SORTABLE, +UNF]"));
+}
