@@ -17,7 +17,7 @@ pub(super) const DUMP: Command = Command {
     summary: "Returns a serialized representation of the value stored at a key.",
     since: "2.6.0",
     complexity: "O(N) where N is the length of the value.",
-    notes: "Redis's RDB format, never compressed; Redis 5 and later restore it.",
+    notes: "Redis's RDB format, never compressed; Redis 5 restores the basic types.",
     subcommands: &[],
     run: Some(dump),
 };
