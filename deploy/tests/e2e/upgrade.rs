@@ -114,6 +114,15 @@ async fn a_crashed_cluster_of_format_7_opens_with_every_write_in_its_log() {
     opens_with_every_write_in_its_log("format_7").await;
 }
 
+#[tokio::test]
+async fn a_crashed_cluster_of_format_8_opens_with_its_search_index() {
+    let postgres = TestPostgres::start(&[]);
+    let (_parts, mut client, found) = open(&postgres, "format_8", &["logged-title"]).await;
+    assert_eq!(found, [[Database::TRANSACTIONS].into()]);
+    let books = client.command("FT.SEARCH shelf title NOCONTENT SORTBY year").await;
+    assert_eq!(books, Reply::Array(vec![Reply::Integer(2), Reply::bulk("book:2"), Reply::bulk("book:1")]));
+}
+
 async fn opens_with_every_write_in_its_log(format: &str) {
     let postgres = TestPostgres::start(&[]);
     let items: Vec<String> = (1..=1000).map(|n| format!("{n:040}")).collect();
