@@ -16,7 +16,6 @@ use crate::Command;
 use crate::catalog::Catalog;
 use crate::live::OUTDATED;
 use crate::search::{Limit, key};
-use crate::work;
 
 impl Command {
     /// Waits for the index to be built, which cannot go on during the transaction. That reports any failure.
@@ -75,7 +74,7 @@ impl Command {
             for key in &written {
                 match draft
                     .look_at(key)?
-                    .and_then(|entry| work::document(&live.definition, &entry.value, entry.expires_at, now))
+                    .and_then(|entry| live.definition.document(&entry.value, entry.expires_at, now))
                 {
                     Some(document) => index.insert(key.as_bytes(), &document),
                     None => index.remove(key.as_bytes()),

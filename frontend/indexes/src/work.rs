@@ -4,9 +4,8 @@ use std::borrow::Cow;
 
 use tercet_common::pages::{self, Interrupt};
 use tercet_common::value::Damaged;
-use tercet_common::{Content, UnixMillis, Value};
+use tercet_common::{Content, Value};
 use tercet_coordinator::{OpError, with_pages};
-use tercet_search::{Definition, Document};
 use tokio::sync::Semaphore;
 
 /// Upkeep has threads of its own, so that slow searches cannot hold up the writes.
@@ -72,15 +71,4 @@ pub(crate) fn value_of(content: &Content) -> Result<Option<Cow<'_, Value>>, Dama
         Content::Value { data_type, data, .. } => Ok(Some(Cow::Owned(Value::decode(*data_type, data)?))),
         Content::Large { .. } => Err(Damaged),
     }
-}
-
-/// A hash expires with its last field, which may be long before its key is deleted.
-pub(crate) fn document(
-    definition: &Definition,
-    value: &Value,
-    expires_at: Option<UnixMillis>,
-    now: UnixMillis,
-) -> Option<Document> {
-    let end = if let Value::Hash(hash) = value { hash.end() } else { None };
-    definition.document(value, expires_at.into_iter().chain(end).min(), now)
 }

@@ -134,8 +134,7 @@ impl LiveIndex {
 fn entry(definition: &Definition, image: &Image, now: UnixMillis) -> Entry {
     let Some(content) = image else { return Entry::Unknown(Unknown::InDoubt) };
     let document = || {
-        Ok(work::value_of(content)?
-            .and_then(|value| work::document(definition, &value, content.expires_at(), now)))
+        Ok(work::value_of(content)?.and_then(|value| definition.document(&value, content.expires_at(), now)))
     };
     match catch_damage(document).flatten() {
         Ok(document) => document.map_or(Entry::Absent, Entry::Document),
