@@ -119,9 +119,10 @@ impl Command {
         let searched = self.read(name, |live| async move {
             let snapshot = live.snapshot(deadline).await?;
             let limit = Limit::new(query, self.indexes.config.slow_timeout);
-            Ok((search(&live, snapshot, query, limit, self.client.is_resp3()).await?, live))
+            let classes = &self.indexes.size_classes;
+            Ok((search(classes, &live, snapshot, query, limit, self.client.is_resp3()).await?, live))
         });
-        let (answer, live) = searched.await?;
+        let ((answer, _permit), live) = searched.await?;
         Ok(self.reply(&live, answer)?)
     }
 

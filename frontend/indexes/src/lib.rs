@@ -6,12 +6,14 @@
 //! registry      one live index for each definition in this frontend's shards
 //! live          an index, and the task that builds it and applies the captured writes
 //! search        snapshot ─▶ query ─▶ documents as of the snapshot ─▶ reply
+//! admission     bounds the memory of all queries together
 //! command       finds a command's index, runs it, and confirms the catalog
 //! transaction   a search inside MULTI or a script
 //! ```
 //!
 //! A live index is only a cache. Whenever it may have missed a change, it is thrown away and built again.
 
+mod admission;
 pub mod catalog;
 mod command;
 mod cursors;

@@ -17,6 +17,7 @@ use tercet_search::Definition;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use crate::admission::{SizeClasses, size_classes};
 use crate::catalog::{self, Catalog, is_within};
 use crate::cursors::Cursors;
 use crate::gauges::Gauges;
@@ -31,6 +32,7 @@ pub struct Indexes {
     /// Of the whole frontend. It reaches the catalog in any shard.
     pub(crate) coordinator: Coordinator,
     memory: Arc<Memory>,
+    pub(crate) size_classes: SizeClasses,
     pub(crate) cursors: Arc<Cursors>,
     known: Mutex<Known>,
     /// Makes catalogs reach `known` in the order in which they were stored.
@@ -73,7 +75,16 @@ impl Indexes {
         // The metrics exist without an index, too.
         drop(Gauges::new());
         let memory = Memory::new(config.search_memory_bytes);
-        Arc::new(Self { config, coordinator, memory, cursors, known, refreshing, changed })
+        Arc::new(Self {
+            config,
+            coordinator,
+            memory,
+            size_classes: size_classes(),
+            cursors,
+            known,
+            refreshing,
+            changed,
+        })
     }
 
     /// Whether writes that add to an index are refused.

@@ -11,10 +11,12 @@ use tercet_coordinator::hub::captures::UndoLog;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Need, OpError};
 use tercet_runner::Failure;
-use tercet_search::{Answer, Found, Query, errors};
+use tercet_search::{Answer, Found, QUERY_BYTES_MAX, Query, errors};
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::SizeClasses;
 use crate::live::{LiveIndex, OUTDATED, Snapshot};
 use crate::work::{self, SEARCHES};
 
@@ -55,17 +57,34 @@ pub(crate) fn key(name: Bytes) -> Key {
     Key::new(Database::ZERO, name).expect("an index holds only the names of keys")
 }
 
-/// The limit also ends the waits for a thread and for documents.
-pub(crate) async fn search(
+/// The limit also ends the waits for a permit, a thread and documents. The permit covers the answer's memory.
+pub(crate) async fn search<'a>(
+    classes: &'a SizeClasses,
     live: &LiveIndex,
     snapshot: Snapshot,
     query: &Query,
     limit: Limit,
     is_resp3: bool,
-) -> Result<Answer, Failure> {
+) -> Result<(Answer, SemaphorePermit<'a>), Failure> {
     let _abandon = limit.abandoned.clone().drop_guard();
-    let answer = timeout_at(limit.deadline, answer(live, snapshot, query, limit, is_resp3));
-    answer.await.map_err(|_| errors::TIMEOUT)?
+    let mut first = Some(snapshot);
+    for class in classes {
+        let attempt = async {
+            let permit = class.permits.acquire().await.expect("nobody closes it");
+            // A snapshot keeps what writes replace, so none is held in the wait for a larger class.
+            let snapshot = match first.take() {
+                Some(snapshot) => snapshot,
+                None => live.snapshot(limit.deadline).await?,
+            };
+            let answer = answer(live, snapshot, query, limit.clone(), class.bytes_max, is_resp3).await?;
+            Ok::<_, Failure>((answer, permit))
+        };
+        match timeout_at(limit.deadline, attempt).await.map_err(|_| errors::TIMEOUT)? {
+            Err(Failure::Command(error)) if error == errors::out_of_memory(class.bytes_max) => {}
+            outcome => return outcome,
+        }
+    }
+    Err(errors::out_of_memory(QUERY_BYTES_MAX).into())
 }
 
 async fn answer(
@@ -73,6 +92,7 @@ async fn answer(
     Snapshot { mut index, undo_log, now }: Snapshot,
     query: &Query,
     limit: Limit,
+    bytes_max: usize,
     is_resp3: bool,
 ) -> Result<Answer, Failure> {
     let mut documents = Documents::new(live, undo_log, &limit);
@@ -84,7 +104,7 @@ async fn answer(
         let (snapshot, query, stop) = (index.clone(), query.clone(), limit.clone());
         let searched = work::run(&SEARCHES, 0, move |runs| {
             *runs += 1;
-            snapshot.search(&query, now, &mut || stop.is_reached())
+            snapshot.search(&query, now, bytes_max, &mut || stop.is_reached())
         });
         let (runs, found) = searched.await?;
         let found = documents.supply(found?, &mut expired).await?;

@@ -9,7 +9,7 @@ use tercet_coordinator::{Loading, OpError};
 use tercet_core::transactions::names;
 use tercet_runner::Failure;
 use tercet_runner::program::{Halt, Scope};
-use tercet_search::{Query, Request};
+use tercet_search::{QUERY_BYTES_MAX, Query, Request};
 use tokio::time::Instant;
 
 use crate::Command;
@@ -80,7 +80,8 @@ impl Command {
                     None => index.remove(key.as_bytes()),
                 }
             }
-            index.search(query, now, &mut || limit.is_reached())
+            // It needs no admission, since only one transaction at a time holds the database.
+            index.search(query, now, QUERY_BYTES_MAX, &mut || limit.is_reached())
         })?;
         drop(draft);
         let wanted = Vec::from_iter(found.wanted().iter().cloned().map(key));

@@ -1,26 +1,27 @@
 //! Limits on the time and the memory of one query.
 
 use crate::Result;
-use crate::errors::{TIMEOUT, check_limit};
+use crate::errors::{TIMEOUT, out_of_memory};
 
 /// A step takes about as long as visiting one document, so this is some tens of microseconds.
 const STEPS_PER_CHECK: usize = 2048;
 /// Scanning or copying this many bytes counts as a step.
 const BYTES_PER_STEP: usize = 64;
 /// All that a query allocates for sets of documents, rows and its reply.
-const BYTES_MAX: usize = if cfg!(test) { 1 << 24 } else { 1 << 30 };
+pub const QUERY_BYTES_MAX: usize = if cfg!(test) { 1 << 24 } else { 1 << 30 };
 
 pub(crate) struct Budget<'a> {
     stop: &'a mut dyn FnMut() -> bool,
     /// Since the last call of `stop`.
     steps: usize,
     bytes: usize,
+    pub(crate) bytes_max: usize,
 }
 
 impl<'a> Budget<'a> {
     /// For a query that has allocated `bytes` so far.
-    pub(crate) fn new(stop: &'a mut dyn FnMut() -> bool, bytes: usize) -> Self {
-        Self { stop, steps: 0, bytes }
+    pub(crate) fn new(stop: &'a mut dyn FnMut() -> bool, bytes: usize, bytes_max: usize) -> Self {
+        Self { stop, steps: 0, bytes, bytes_max }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -55,11 +56,11 @@ impl<'a> Budget<'a> {
 
     pub(crate) fn allocate(&mut self, bytes: usize) -> Result<()> {
         self.bytes = self.bytes.saturating_add(bytes);
-        check_memory(self.bytes)?;
+        check_memory(self.bytes, self.bytes_max)?;
         self.scan(bytes)
     }
 }
 
-pub(crate) fn check_memory(bytes: usize) -> Result<()> {
-    check_limit(bytes, BYTES_MAX, "bytes of memory for one query")
+pub(crate) fn check_memory(bytes: usize, bytes_max: usize) -> Result<()> {
+    if bytes > bytes_max { Err(out_of_memory(bytes_max)) } else { Ok(()) }
 }

@@ -29,9 +29,17 @@ pub(crate) fn bad_value(option: &str, expected: impl Display) -> CommandError {
     CommandError::text(format!("Bad arguments for {option}: expected {expected}"))
 }
 
+pub fn out_of_memory(bytes_max: usize) -> CommandError {
+    too_many("bytes of memory for one query", bytes_max)
+}
+
+fn too_many(what: &str, max: usize) -> CommandError {
+    CommandError::text(format!("Too many {what}: the limit is {max}"))
+}
+
 pub(crate) fn check_limit(count: usize, max: usize, what: &str) -> Result<(), CommandError> {
     if count > max {
-        return Err(CommandError::text(format!("Too many {what}: the limit is {max}")));
+        return Err(too_many(what, max));
     }
     Ok(())
 }

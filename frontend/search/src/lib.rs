@@ -32,6 +32,7 @@ mod tests;
 mod text;
 mod words;
 
+pub use self::budget::QUERY_BYTES_MAX;
 pub use self::definition::{Addition, Definition};
 pub use self::document::Document;
 pub use self::index::{Index, Status, Step};

@@ -86,7 +86,7 @@ impl Server {
     fn search(&mut self, index: &Index, query: &Query) -> Result<Reply> {
         let mut checks = 0..self.checks_max.unwrap_or(usize::MAX);
         let mut stop = || checks.next().is_none();
-        let mut found = index.search(query, self.store.now, &mut stop)?;
+        let mut found = index.search(query, self.store.now, crate::QUERY_BYTES_MAX, &mut stop)?;
         self.keys_read = found.wanted().len();
         // Twice, as after an interruption.
         for at in (0..self.keys_read).chain(0..self.keys_read) {

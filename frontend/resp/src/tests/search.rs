@@ -381,3 +381,30 @@ async fn the_keys_that_are_written_during_a_build_count_against_the_memory_limit
     }
     client.play(&format!("{ALL} => -OOM the index does not fit…")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn large_queries_wait_for_each_other_and_hold_up_no_small_one() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    // The copies of its tag outgrow the smallest size class before any document is read.
+    client.ok("FT.CREATE wide PREFIX 1 w: SCHEMA t TAG SORTABLE").await;
+    client.play(&format!("HSET w:a t {} other 1 => 2", "x".repeat(50_000))).await;
+    let copies = String::from_iter((0..50).map(|nth| format!("APPLY @t AS t{nth} ")));
+    let count = "GROUPBY 0 REDUCE COUNT 0 AS count";
+    let mut held = Vec::new();
+    for _ in 0..8 {
+        let mut other = server.connect();
+        let line = format!("FT.AGGREGATE wide * {copies} LOAD 1 other GROUPBY 1 @other");
+        held.push((hold(&server, &mut other, &line).await, other));
+    }
+    assert_eq!(client.answer(ALL).await, BOTH);
+    assert!(
+        client.answer(&format!("FT.AGGREGATE wide * TIMEOUT 5 {copies} {count}")).await.contains("Timeout")
+    );
+    client.send(format!("FT.AGGREGATE wide * {copies} {count}\r\n")).await;
+    for (go_on, mut other) in held {
+        go_on();
+        assert_eq!(other.next_answer().await, "[1 [other 1]]");
+    }
+    assert_eq!(client.next_answer().await, "[1 [count 1]]");
+}

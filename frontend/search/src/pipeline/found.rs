@@ -23,6 +23,7 @@ pub struct Found {
     now: UnixMillis,
     /// [`Budget::bytes`]
     bytes: usize,
+    bytes_max: usize,
 }
 
 /// What a column takes from each key.
@@ -62,7 +63,15 @@ impl Found {
                 wanted.push(Bytes::copy_from_slice(key));
             }
         }
-        Ok(Self { plan, rows, wanted, contenders: HashSet::new(), now, bytes: budget.bytes() })
+        Ok(Self {
+            plan,
+            rows,
+            wanted,
+            contenders: HashSet::new(),
+            now,
+            bytes: budget.bytes(),
+            bytes_max: budget.bytes_max,
+        })
     }
 
     /// The keys whose values the reply needs.
@@ -77,7 +86,7 @@ impl Found {
             let cell = load.read(value, self.now)?;
             self.bytes += cell.memory();
             self.bytes -= std::mem::replace(&mut self.rows.columns[*slot][at], cell).memory();
-            check_memory(self.bytes)?;
+            check_memory(self.bytes, self.bytes_max)?;
         }
         self.shortlist(at);
         Ok(())
@@ -104,7 +113,7 @@ impl Found {
 
     /// To be called once all values are supplied. `stop` is as for [`Index::search`].
     pub fn finish(mut self, is_resp3: bool, stop: &mut dyn FnMut() -> bool) -> Result<Answer> {
-        let budget = &mut Budget::new(stop, self.bytes);
+        let budget = &mut Budget::new(stop, self.bytes, self.bytes_max);
         self.plan.stages.iter().try_for_each(|stage| self.rows.run(stage, budget))?;
         answer(self.plan, &self.rows, is_resp3, budget)
     }

@@ -41,9 +41,16 @@ const STEPS_PER_EXPIRY: usize = 512;
 
 impl Index {
     /// Calls `stop` after every few tens of microseconds of work, and fails with
-    /// [`TIMEOUT`](crate::errors::TIMEOUT) if it says so.
-    pub fn search(&self, query: &Query, now: UnixMillis, stop: &mut dyn FnMut() -> bool) -> Result<Found> {
-        let budget = &mut Budget::new(stop, 0);
+    /// [`TIMEOUT`](crate::errors::TIMEOUT) if it says so. Beyond `bytes_max`, it or its [`Found`] fails with
+    /// [`out_of_memory`](crate::errors::out_of_memory).
+    pub fn search(
+        &self,
+        query: &Query,
+        now: UnixMillis,
+        bytes_max: usize,
+        stop: &mut dyn FnMut() -> bool,
+    ) -> Result<Found> {
+        let budget = &mut Budget::new(stop, 0, bytes_max);
         let mut index = Cow::Borrowed(self);
         while index.has_expired(now) {
             budget.step(STEPS_PER_EXPIRY)?;
