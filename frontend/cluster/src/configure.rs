@@ -31,6 +31,7 @@ impl Cluster {
             Some(formed) if formed.ring().config.epoch >= config.epoch => return new,
             Some(formed) => {
                 let ring = self.number(&formed.roster, &formed.repairs, config, &mut new);
+                self.discard_indexes_in_doubt(&formed.ring(), &ring);
                 for peer in &new {
                     self.each_core(|core| {
                         core.add_worker(peer.id.clone());
@@ -58,6 +59,15 @@ impl Cluster {
         };
         debug_assert_eq!(formed.ring().config.epoch, config.epoch);
         new
+    }
+
+    /// A replica that an unknown copy has filled may give any in-doubt write its quorum. Call it before the
+    /// cores count on that replica.
+    fn discard_indexes_in_doubt(&self, before: &RingState, after: &RingState) {
+        let copies = self.healing.own_copies.lock();
+        if !self.partitions.iter().all(|id| copies.cover(id, &before.group(id), &after.group(id))) {
+            self.hub.captures().close(self.partitions);
+        }
     }
 
     /// Gives every member its index, and adds those that had none to `new`.

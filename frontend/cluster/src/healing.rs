@@ -1,6 +1,7 @@
 //! The mailbox between the coordinator and `tercet_healing`, which the coordinator must not import.
 //! Orders, missed writes and deletions go in; progress comes out.
 
+mod own_copies;
 pub(crate) mod progress;
 mod scrub_orders;
 pub(crate) mod shell;
@@ -18,6 +19,7 @@ use tercet_coordinator::{DrainError, OpError};
 use tercet_core::WorkerIx;
 use tokio::sync::{mpsc, oneshot};
 
+use self::own_copies::OwnCopies;
 use self::progress::Progress;
 use self::scrub_orders::ScrubOrders;
 use super::Cluster;
@@ -46,6 +48,7 @@ type Settle = fn(Arc<Cluster>, Settling) -> BoxFuture<'static, Result<(), OpErro
 /// The interface of healing to the rest of the frontend.
 pub struct Healing {
     pub(crate) progress: Progress,
+    pub(crate) own_copies: Mutex<OwnCopies>,
     scrubs: ScrubOrders,
     /// Settles in-doubt writes. Set before the cluster serves.
     pub(crate) settle: OnceLock<Settle>,
@@ -67,6 +70,7 @@ impl Healing {
         let (orders, queue) = mpsc::channel(ORDERS);
         Self {
             progress: Progress::new(),
+            own_copies: Mutex::default(),
             scrubs: ScrubOrders::default(),
             settle: OnceLock::new(),
             own: Mutex::default(),

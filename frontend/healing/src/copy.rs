@@ -48,6 +48,8 @@ pub struct Copied {
     /// Stale rows that it had to delete.
     pub evicted: u64,
     pub stretches: u64,
+    /// The joining replica has acknowledged the end of this very copy.
+    pub is_acknowledged: bool,
 }
 
 /// Limits of one message to the joining replica. A single row may exceed the byte limit.
@@ -189,10 +191,11 @@ impl<P: Peers> Run<'_, P> {
         let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
         let PartitionState { gc_threshold, vector, highest, .. } = self.merged.clone();
         let finish = SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest };
-        let finished = order(self.peers, self.joining, finish).await;
+        order(self.peers, self.joining, finish).await?;
         // An index that was begun meanwhile has neither heard of these rows nor been shown them.
         self.in_doubt.iter().for_each(|key| self.peers.copies_in_doubt(key));
-        finished.map(|()| true)
+        self.done.is_acknowledged = true;
+        Ok(true)
     }
 
     /// The digests of the sources, and then the joining replica's.

@@ -319,7 +319,7 @@ proptest! {
 #[test]
 fn a_second_copy_leaves_a_joining_replica_alone_whose_copy_has_finished() {
     let world = world(&[(0, row(1, old(2), value("only one has it"))), (1, row(1, old(1), value("a")))]);
-    copied(&world).unwrap();
+    assert!(copied(&world).unwrap().is_acknowledged);
     let before = shown(&world);
     assert_eq!(before, [(hash(1), old(2))].into());
     let second = CopyJob { old: vec![2, 1, 0], name: 2, ..job() };

@@ -448,6 +448,9 @@ async fn run_copy(
     };
     let outcome = copy::copy(&*cluster, &job, &mut done, &mut progress).await;
     progress(&done);
+    if done.is_acknowledged {
+        cluster.healing.own_copies.lock().insert(partition, joining, job.epoch);
+    }
     Finished { task, outcome, found: Found::Copy(job.epoch) }
 }
 
