@@ -106,6 +106,7 @@ fn errors_say_where_and_why() {
         ("@c:{\"\"}", "Use `INDEXEMPTY` in field creation to search for an empty string"),
         ("ismissing(@n)", "'ismissing' requires field 'n' to be defined with 'INDEXMISSING'"),
         ("cats=>{$phonetic:true}", "The attribute $phonetic is not supported"),
+        ("((cats mice) | dogs)=>{$slop:0}", "The attribute $slop is not supported on a union"),
         ("@p:[WITHIN $x]", "WITHIN is not supported"),
         ("*=>[KNN 1 @n $x]", "Expected a VECTOR field at offset 12 near n"),
     ] {

@@ -216,6 +216,11 @@ impl<'a> Parser<'a, '_> {
             (b"INORDER", Clause::And(_, proximity)) => {
                 proximity.is_in_order = flag().ok_or_else(|| bad_value("$inorder", "true or false"))?;
             }
+            (b"SLOP" | b"INORDER", Clause::Or(parts))
+                if parts.iter().any(|part| matches!(part.clause, Clause::And(..))) =>
+            {
+                return Err(about("The attribute ${} is not supported on a union", name));
+            }
             // A single word meets both.
             (b"SLOP" | b"INORDER", _) => {}
             (b"PHONETIC", _) if flag() == Some(false) => {}
