@@ -149,18 +149,28 @@ groups:
           runbook: deploy/prometheus/RUNBOOK.md#archivegap
 
       - alert: ArchiveStopped
-        # The lag is above 0 only on an active frontend that has an archive.
+        # The lag is above 0 only on an active frontend that has an archive. With shards, each active one must.
         expr: |
           max by (cluster) (max_over_time(tercet_archive_lag_seconds[1d])) > 0
-            and max by (cluster) (tercet_frontend_active) == 1
-            unless max by (cluster) (tercet_archive_lag_seconds) > 0
+            and max by (cluster) (tercet_frontend_active == 1 unless tercet_archive_lag_seconds > 0)
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "The active frontend does not archive"
+          summary: "An active frontend does not archive"
           description: "The cluster had an archive within the last day. New writes cannot be restored."
           runbook: deploy/prometheus/RUNBOOK.md#archivestopped
+
+      - alert: ShardUnserved
+        # A shard without a frontend has no series of its own, so count what is missing. A partition has 16 slots.
+        expr: 16 * (1024 - sum by (cluster) (tercet_partitions_owned)) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No frontend serves {{ $value }} of 16384 slots"
+          description: "Their keys can be neither read nor written, unless their frontend is only not scraped."
+          runbook: deploy/prometheus/RUNBOOK.md#shardunserved
 
       - alert: ShardStalled
         expr: max by (cluster, slots) (tercet_shard_stalled) > 0

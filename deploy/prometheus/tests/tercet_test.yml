@@ -280,10 +280,48 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, cluster: t }
             exp_annotations:
-              summary: The active frontend does not archive
+              summary: An active frontend does not archive
               description: The cluster had an archive within the last day. New writes cannot be restored.
               runbook: deploy/prometheus/RUNBOOK.md#archivestopped
       - { eval_time: 6m, alertname: ArchiveStopped }
+
+  - name: one of two active frontends lacks the archive
+    interval: 1m
+    input_series:
+      - { series: 'tercet_frontend_active{cluster="t",instance="f1"}', values: '1x4' }
+      - { series: 'tercet_archive_lag_seconds{cluster="t",instance="f1"}', values: '1x4' }
+      - { series: 'tercet_frontend_active{cluster="t",instance="f2"}', values: '1x4' }
+      - { series: 'tercet_archive_lag_seconds{cluster="t",instance="f2"}', values: '0x3 1' }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: ArchiveStopped
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t }
+            exp_annotations:
+              summary: An active frontend does not archive
+              description: The cluster had an archive within the last day. New writes cannot be restored.
+              runbook: deploy/prometheus/RUNBOOK.md#archivestopped
+      - { eval_time: 4m, alertname: ArchiveStopped }
+
+  - name: a shard moves, later loses its frontend, and is taken over after three minutes
+    interval: 30s
+    input_series:
+      - { series: 'tercet_partitions_owned{cluster="t",instance="f1"}', values: '512x11 1024x2' }
+      - { series: 'tercet_partitions_owned{cluster="t",instance="f2"}', values: '512 0 stale' }
+      - { series: 'tercet_partitions_owned{cluster="t",instance="f3"}', values: '_ _ 100 512 512 512 stale' }
+      - { series: 'tercet_partitions_owned{cluster="other",instance="g1"}', values: '1024x14' }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: ShardUnserved }
+      - { eval_time: 2m, alertname: ShardUnserved }
+      - eval_time: 4m
+        alertname: ShardUnserved
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t }
+            exp_annotations:
+              summary: No frontend serves 8192 of 16384 slots
+              description: Their keys can be neither read nor written, unless their frontend is only not scraped.
+              runbook: deploy/prometheus/RUNBOOK.md#shardunserved
+      - { eval_time: 6m, alertname: ShardUnserved }
 
   - name: one of two shards stalls
     interval: 1m
