@@ -11,6 +11,7 @@ existingSecret: ""
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt for RESP and REST, valid for NAME.NAMESPACE.svc.
+  # Sentinel and cluster clients also need *.NAME-frontend.NAMESPACE.svc.
   clientsSecret: ""
   # The same for mutual TLS between the parts, valid for *.NAME-frontend.NAMESPACE.svc and
   # *.NAME-worker.NAMESPACE.svc.
@@ -36,6 +37,9 @@ ipv4Only: false
 service:
   type: ClusterIP
   annotations: {}
+  # One more Service for each frontend, for cluster clients outside Kubernetes. Announce their
+  # addresses in frontend.settings: {resp-advertise: "$(POD).example.org:6379"}.
+  perFrontend: false
 
 frontend:
   # One is active and the others stand by, unless the settings ask for shards: {shards: 2}.
@@ -54,6 +58,7 @@ worker:
   replicas: 4
   # Values of the node label topology.kubernetes.io/zone. Each gets a StatefulSet, and the copies
   # of a key go to different zones. Choose this before the first install: it names the workers.
+  # With zones, the frontends are spread over zones too.
   zones: []
   # Only for trials: with two workers on a node, losing that node makes keys unavailable.
   shareNodes: false

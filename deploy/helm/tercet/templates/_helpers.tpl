@@ -53,6 +53,13 @@ topologySpreadConstraints:
     whenUnsatisfiable: ScheduleAnyway
     labelSelector:
       matchLabels: {{- include "tercet.labels" . | nindent 8 }}
+  {{- if and $values.worker.zones (eq (last .) "frontend") }}
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels: {{- include "tercet.labels" . | nindent 8 }}
+  {{- end }}
 volumes:
   - {name: secrets, secret: {secretName: {{ include "tercet.secret" (first .) | quote }}}}
   {{- with $values.tls.clusterSecret }}

@@ -76,6 +76,8 @@ spec:
             {{- if .Values.tls.clientsSecret }}
             - {name: TERCET_TLS_CERT, value: /etc/tercet/tls/tls.crt}
             - {name: TERCET_TLS_KEY, value: /etc/tercet/tls/tls.key}
+            # Clients check the certificate against the address that they are sent to.
+            - {name: TERCET_RESP_ADVERTISE, value: $(POD).{{ include "tercet.domain" $role }}}
             # For `kubectl exec … tercet status`.
             - {name: TERCET_CACERT, value: /etc/tercet/tls/tls.crt}
             {{- end }}

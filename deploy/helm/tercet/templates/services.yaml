@@ -25,3 +25,21 @@ spec:
     - {name: grpc, port: {{ first $ports }}}
     - {name: http, port: {{ last $ports }}}
 {{- end }}
+{{- if .Values.service.perFrontend }}
+{{- range until (int .Values.frontend.replicas) }}
+{{- $pod := printf "%s-frontend-%d" (include "tercet.name" $) . }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $pod }}
+  annotations: {{ toJson $.Values.service.annotations }}
+spec:
+  type: {{ $.Values.service.type }}
+  # A frontend gets shards before its probe has noticed that it is ready.
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: {{ $pod }}}
+  ports:
+    - {name: resp, port: 6379}
+{{- end }}
+{{- end }}
