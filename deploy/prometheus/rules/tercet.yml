@@ -163,7 +163,8 @@ groups:
 
       - alert: ShardUnserved
         # A shard without a frontend has no series of its own, so count what is missing. A partition has 16 slots.
-        expr: 16 * (1024 - sum by (cluster) (tercet_partitions_owned)) > 0
+        # The smallest shard has 256. Fewer are partitions that nobody has used since they lost their quorum.
+        expr: 16 * (1024 - sum by (cluster) (tercet_partitions_owned)) >= 256
         for: 1m
         labels:
           severity: critical

@@ -323,6 +323,21 @@ tests:
               runbook: deploy/prometheus/RUNBOOK.md#shardunserved
       - { eval_time: 6m, alertname: ShardUnserved }
 
+  - name: the smallest shard is missed, but a few idle partitions are not
+    interval: 1m
+    input_series:
+      - { series: 'tercet_partitions_owned{cluster="t",instance="f1"}', values: '1008x2' }
+      - { series: 'tercet_partitions_owned{cluster="idle",instance="g1"}', values: '1009x2' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ShardUnserved
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t }
+            exp_annotations:
+              summary: No frontend serves 256 of 16384 slots
+              description: Their keys can be neither read nor written, unless their frontend is only not scraped.
+              runbook: deploy/prometheus/RUNBOOK.md#shardunserved
+
   - name: one of two shards stalls
     interval: 1m
     input_series:
