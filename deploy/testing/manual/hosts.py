@@ -31,20 +31,25 @@ def start_network() -> None:
     sh(f"""touch hosts; mount --bind hosts /etc/hosts
         ip link set lo up; ip link add lan address 02:00:00:00:00:01 up type bridge
         ip address add {BRIDGE}/24 dev lan""")
-    publish(BRIDGE, "s3.example.org")
 
 
 def start_s3() -> None:
     """Serves the manual's bucket at the manual's endpoint."""
     login = {"accessKey": os.environ["AWS_ACCESS_KEY_ID"], "secretKey": os.environ["AWS_SECRET_ACCESS_KEY"]}
     identity = {"name": "tercet", "credentials": [login], "actions": ["Read", "Write", "List"]}
-    (WORK / "s3.json").write_text(json.dumps({"identities": [identity]}))
-    sh(f"""tercet certs s3 --host s3.example.org
-        weed server -dir=s3 -ip={BRIDGE} -master.telemetry=false -master.volumeSizeLimitMB=100 -volume.max=40 \
-            -s3 -s3.config=s3.json -s3.port=443 \
-            -s3.cert.file=s3/s3.example.org.crt -s3.key.file=s3/s3.example.org.key &>s3.log &""")
-    until("SeaweedFS listens", lambda: sh("ss -Hltn sport = 443"))
-    sh(f"weed shell -master={BRIDGE}:9333 <<<'s3.bucket.create -name bucket'")
+    sh("tercet certs s3 --host s3.example.org")
+    # It needs a host of its own, because it keeps sockets with fixed names in /tmp.
+    host = Host("s3")
+    publish(host.address, "s3.example.org")
+    host.put(Path(sh("command -v weed").strip()), "/usr/bin/weed")
+    for kind in ("crt", "key"):
+        host.put(WORK / f"s3/s3.example.org.{kind}", f"/s3.{kind}")
+    host.path("/s3.json").write_text(json.dumps({"identities": [identity]}))
+    host.run(f"""weed server -dir=/srv -ip={host.address} -master.telemetry=false \
+        -master.volumeSizeLimitMB=100 -volume.max=40 \
+        -s3 -s3.config=/s3.json -s3.port=443 -s3.cert.file=/s3.crt -s3.key.file=/s3.key &>/var/log/s3.log &""")
+    until("SeaweedFS listens", lambda: host.run("ss -Hltn sport = 443"))
+    host.run(f"weed shell -master={host.address}:9333 -filer={host.address}:8888 <<<'s3.bucket.create -name bucket'")
 
 
 class Host:
