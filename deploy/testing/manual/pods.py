@@ -6,7 +6,6 @@ import shlex
 import ssl
 import subprocess
 import threading
-import time
 import traceback
 import urllib.error
 import urllib.request
@@ -33,6 +32,9 @@ class Pod:
         self.host.put(TERCET, "/usr/bin/tercet")
         self.mount_secrets(spec["volumes"])
         self.sidecars = [self.start_postgres(sidecar) for sidecar in spec.get("initContainers", [])]
+        if self.sidecars:
+            probe = [*self.host.enter, "pg_isready", "--quiet", "--username=tercet"]
+            until("the sidecar has started", lambda: subprocess.call(probe) == 0)
         user = ["setpriv", "--reuid=10001", "--regid=10001", "--clear-groups"]
         enter = [*self.host.enter, *user, "env", "-i", *self.variables(self.container)]
         (WORK / f"{self.name}.exec").write_text(f'exec {shlex.join(enter)} "$@"')
@@ -106,7 +108,7 @@ class Nodes(threading.Thread):
 
     def __init__(self, cluster: Kubernetes) -> None:
         super().__init__(daemon=True)
-        self.cluster = cluster
+        self.cluster, self.stopping = cluster, threading.Event()
         self.pods: dict[str, Pod] = {}
         self.job: subprocess.Popen[bytes] | None = None
 
@@ -141,14 +143,17 @@ class Nodes(threading.Thread):
 
     def run(self) -> None:
         try:
-            while True:
+            while not self.stopping.wait(1):
                 self.tend_pods()
                 self.tend_job()
-                time.sleep(1)
         except Exception:
             # Helm would wait for half an hour.
             traceback.print_exc()
             os._exit(1)
+
+    def stop(self) -> None:
+        self.stopping.set()
+        self.join()
 
 
 def main(stack: ExitStack) -> None:
@@ -157,6 +162,7 @@ def main(stack: ExitStack) -> None:
     cluster = Kubernetes(stack, TERCET, 6443)
     nodes, admin = Nodes(cluster), Shell("env", f"KUBECONFIG={cluster.dir}/config")
     nodes.start()
+    stack.callback(nodes.stop)
     admin.run(KUBECTL)
     for step in ("1.", "2.", "3.", "4.", "5."):
         admin.run(*blocks("kubernetes", step))
