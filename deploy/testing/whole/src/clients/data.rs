@@ -81,7 +81,8 @@ impl Request {
         let any = |_| Self::draw(run, group(), role);
         let plain = |Self { group, steps, .. }| Self { group, form: Form::Plain, steps: steps[..1].to_vec() };
         let read = |group| {
-            let step = if group < FIRST_QUEUE { Step::Get } else { Step::Range };
+            let step =
+                if group < FIRST_QUEUE || DOCUMENTS.contains(&group) { Step::Get } else { Step::Range };
             Self { group, form: Form::Plain, steps: vec![step(within(0..2))] }
         };
         match within(0..10) {
