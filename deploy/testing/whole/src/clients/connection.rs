@@ -18,9 +18,9 @@ use crate::scenario::frontend_name;
 use crate::trace::note;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The errors which promise that nothing was applied.
-const REFUSALS: [&str; 7] =
-    ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "NOREPLICAS", "EXECABORT"];
+/// The errors which promise that nothing was applied. The last is that of a search.
+const REFUSALS: [&str; 8] =
+    ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "NOREPLICAS", "EXECABORT", "Timeout"];
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Reply {
