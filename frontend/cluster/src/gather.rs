@@ -45,6 +45,8 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
             if worker.role == Role::Member && ring.config.members[member].leaving {
                 worker.role = Role::Leaving;
             }
+            // Copies are placed by the ring's zone, whatever the worker reports.
+            worker.zone.clone_from(&ring.config.members[member].zone);
             worker.partitions = ownership[member].replicas;
             worker.primary_partitions = ownership[member].primaries;
         }

@@ -282,3 +282,11 @@ async fn only_frontends_within_the_upgrade_window_are_answered() {
     assert!(refusal.message().starts_with("frontend `f2` is too old: release 0.1.0"), "{refusal}");
     poll("0.2.0+1a2b3c4").await.unwrap();
 }
+
+#[tokio::test]
+async fn the_status_shows_the_zones_of_the_ring_and_not_those_that_workers_report() {
+    let (frontends, _workers) = start(1, |config| config.workers[0].zone = "north".into()).await;
+    until(async || http(&frontends[0], "GET /readyz").await.starts_with("HTTP/1.1 200")).await;
+    let status = http(&frontends[0], "GET /admin/status").await;
+    assert_eq!(status.matches(r#""zone":"north""#).count(), 1, "{status}");
+}
