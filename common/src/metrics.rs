@@ -146,6 +146,7 @@ metrics! {
     STANDBYS = Gauge "tercet_frontend_standbys" [] "Standbys that are ready to take over from this frontend.";
 
     // Frontend: shards.
+    SLOTS_SERVED = Gauge "tercet_slots_served" [] "Hash slots that this frontend serves; 0 on a standby. A cluster has 16384.";
     SHARD_OPERATIONS = Counter "tercet_shard_operations_total" ["slots"]
         "Transactions and operations on single keys, by the hash slots of their shard.";
     SHARD_STALLED = Gauge "tercet_shard_stalled" ["slots"] "1 while commands have waited for `slow-timeout`, and none has succeeded.";

@@ -162,9 +162,9 @@ groups:
           runbook: deploy/prometheus/RUNBOOK.md#archivestopped
 
       - alert: ShardUnserved
-        # A shard without a frontend has no series of its own, so count what is missing. A partition has 16 slots.
-        # The smallest shard has 256. Fewer are partitions that nobody has used since they lost their quorum.
-        expr: 16 * (1024 - sum by (cluster) (tercet_partitions_owned)) >= 256
+        # A shard without a frontend has no series of its own, so count what is missing.
+        # During an upgrade, frontends of 0.3 report only their partitions, which have 16 slots each.
+        expr: 16384 - sum by (cluster) (tercet_slots_served or 16 * tercet_partitions_owned) > 0
         for: 1m
         labels:
           severity: critical

@@ -306,10 +306,10 @@ tests:
   - name: a shard moves, later loses its frontend, and is taken over after three minutes
     interval: 30s
     input_series:
-      - { series: 'tercet_partitions_owned{cluster="t",instance="f1"}', values: '512x11 1024x2' }
-      - { series: 'tercet_partitions_owned{cluster="t",instance="f2"}', values: '512 0 stale' }
-      - { series: 'tercet_partitions_owned{cluster="t",instance="f3"}', values: '_ _ 100 512 512 512 stale' }
-      - { series: 'tercet_partitions_owned{cluster="other",instance="g1"}', values: '1024x14' }
+      - { series: 'tercet_slots_served{cluster="t",instance="f1"}', values: '8192x11 16384x2' }
+      - { series: 'tercet_slots_served{cluster="t",instance="f2"}', values: '8192 0 stale' }
+      - { series: 'tercet_slots_served{cluster="t",instance="f3"}', values: '_ _ 0 8192 8192 8192 stale' }
+      - { series: 'tercet_slots_served{cluster="other",instance="g1"}', values: '16384x14' }
     alert_rule_test:
       - { eval_time: 1m, alertname: ShardUnserved }
       - { eval_time: 2m, alertname: ShardUnserved }
@@ -323,11 +323,14 @@ tests:
               runbook: deploy/prometheus/RUNBOOK.md#shardunserved
       - { eval_time: 6m, alertname: ShardUnserved }
 
-  - name: the smallest shard is missed, but a few idle partitions are not
+  - name: the smallest shard is missed, but neither idle partitions nor a frontend of 0.3
     interval: 1m
     input_series:
-      - { series: 'tercet_partitions_owned{cluster="t",instance="f1"}', values: '1008x2' }
-      - { series: 'tercet_partitions_owned{cluster="idle",instance="g1"}', values: '1009x2' }
+      - { series: 'tercet_slots_served{cluster="t",instance="f1"}', values: '16128x2' }
+      - { series: 'tercet_slots_served{cluster="idle",instance="g1"}', values: '16384x2' }
+      - { series: 'tercet_partitions_owned{cluster="idle",instance="g1"}', values: '500x2' }
+      - { series: 'tercet_slots_served{cluster="upgrading",instance="h1"}', values: '0x2' }
+      - { series: 'tercet_partitions_owned{cluster="upgrading",instance="h2"}', values: '1024x2' }
     alert_rule_test:
       - eval_time: 2m
         alertname: ShardUnserved

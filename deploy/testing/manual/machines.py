@@ -68,7 +68,7 @@ def set_up(admin: Shell, machines: list[Host]) -> None:
 def lose_a_shard(admin: Shell, machines: list[Host]) -> None:
     """A frontend is lost while too few workers are left to give its shards to another."""
     machines[1].run("systemctl stop tercet-worker")
-    # While Prometheus still reaches the frontend, it counts as the owner of its slots.
+    # While Prometheus still reaches the frontend, it counts as serving its slots.
     for other in machines[:2]:
         machines[2].run(f"ip route add blackhole {other.address}")
     until("the quorum is missed", lambda: query(firing("QuorumLost")))

@@ -43,6 +43,7 @@ async fn a_standby_serves_and_takes_over() {
     assert!(run(&cluster, &["status"]).await.contains("frontend running; restarted once"));
     let metrics = rest.get("/metrics").await;
     assert!(metrics.text().contains("tercet_frontend_active 0"));
+    assert!(metrics.text().contains("tercet_slots_served 0"));
     assert!(!metrics.text().contains("tercet_partitions_owned"), "left over from its time as the active one");
 
     let mut direct = cluster.client().await;

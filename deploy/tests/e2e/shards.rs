@@ -46,6 +46,12 @@ async fn wait_for_shares(cluster: &Cluster, shares: &[usize]) -> Vec<SocketAddr>
     status.frontends.iter().map(|frontend| frontend.address.parse().expect("an address")).collect()
 }
 
+async fn wait_for_slots_of_first(cluster: &Cluster, slots: usize) {
+    let line = format!("tercet_slots_served {slots}\n");
+    eventually(&line, async || cluster.rest().get("/metrics").await.text().contains(&line).then_some(()))
+        .await;
+}
+
 #[tokio::test]
 async fn counters_survive_resharding_and_a_failover_in_a_swapped_database() {
     let _turn = turn().await;
@@ -72,8 +78,10 @@ async fn counters_survive_resharding_and_a_failover_in_a_swapped_database() {
 
     wait_for_shares(&cluster, &[1, 1]).await;
     count_on(first, &mut count).await;
+    wait_for_slots_of_first(&cluster, 8192).await;
     cluster.node("kill", "frontend2").await;
     wait_for_shares(&cluster, &[2]).await;
+    wait_for_slots_of_first(&cluster, 16384).await;
     count_on(first, &mut count).await;
     assert_eq!(ask(first, "DBSIZE").await, Reply::Integer(4));
     cluster.node("start", "frontend2").await;

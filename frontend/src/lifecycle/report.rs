@@ -63,6 +63,9 @@ impl Driver {
     pub(super) fn publish(&self) {
         self.membership.set_active(self.is_named());
         metrics::FRONTEND_ACTIVE.gauge(&[]).set(f64::from(!self.held.is_empty()));
+        let serving = self.held.values().filter(|held| held.stage() == Stage::Serving);
+        let slots: usize = serving.map(|held| held.shard.partitions.slots().len()).sum();
+        metrics::SLOTS_SERVED.gauge(&[]).set(slots as f64);
         let placement = (self.is_named() && self.is_sharded()).then_some(&self.placement);
         let has_new_placement = self.shared.placement.lock().as_ref() != placement;
         if has_new_placement {
