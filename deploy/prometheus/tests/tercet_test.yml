@@ -330,7 +330,7 @@ tests:
       - { series: 'tercet_slots_served{cluster="idle",instance="g1"}', values: '16384x2' }
       - { series: 'tercet_partitions_owned{cluster="idle",instance="g1"}', values: '500x2' }
       - { series: 'tercet_slots_served{cluster="upgrading",instance="h1"}', values: '0x2' }
-      - { series: 'tercet_partitions_owned{cluster="upgrading",instance="h2"}', values: '1024x2' }
+      - { series: 'tercet_partitions_owned{cluster="upgrading",instance="h2"}', values: '1009x2' }
     alert_rule_test:
       - eval_time: 2m
         alertname: ShardUnserved
@@ -338,6 +338,23 @@ tests:
           - exp_labels: { severity: critical, cluster: t }
             exp_annotations:
               summary: No frontend serves 256 of 16384 slots
+              description: Their keys can be neither read nor written, unless their frontend is only not scraped.
+              runbook: deploy/prometheus/RUNBOOK.md#shardunserved
+
+  - name: one cluster loses all frontends, and another only a standby
+    interval: 1m
+    input_series:
+      - { series: 'up{cluster="t",job="tercet-frontend",instance="f1"}', values: '0x2' }
+      - { series: 'up{cluster="other",job="tercet-frontend",instance="g1"}', values: '1x2' }
+      - { series: 'up{cluster="other",job="tercet-frontend",instance="g2"}', values: '0x2' }
+      - { series: 'tercet_slots_served{cluster="other",job="tercet-frontend",instance="g1"}', values: '16384x2' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ShardUnserved
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t }
+            exp_annotations:
+              summary: No frontend serves 16384 of 16384 slots
               description: Their keys can be neither read nor written, unless their frontend is only not scraped.
               runbook: deploy/prometheus/RUNBOOK.md#shardunserved
 
