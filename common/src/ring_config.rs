@@ -27,7 +27,7 @@ use crate::ring::{
     check_word,
 };
 use crate::shards::{Resharding, Shard};
-use crate::{Epoch, Incarnation, PARTITIONS, PartitionId, WorkerId};
+use crate::{ClusterIdentity, Epoch, Incarnation, PARTITIONS, PartitionId, WorkerId};
 
 /// A worker of the ring.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -93,7 +93,10 @@ impl Assignment {
 /// [`RingConfig::from_table`] validate it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RingConfig {
+    /// The cluster's name, from the setting `cluster-id`.
     pub cluster_id: String,
+    /// `None` until all parts of a cluster from release 0.4 or earlier are upgraded. It never changes once it is set.
+    pub identity: Option<ClusterIdentity>,
     /// The number of the configuration.
     pub epoch: Epoch,
     /// Copies of every partition, if there are enough workers.
@@ -160,7 +163,16 @@ impl RingConfig {
             Assignment { epoch, replicas, next: None }
         };
         let partitions = PartitionId::all().map(place).collect();
-        Ok(Self { cluster_id, epoch, replicas, members, partitions, shards: Vec::new(), resharding: None })
+        Ok(Self {
+            cluster_id,
+            identity: None,
+            epoch,
+            replicas,
+            members,
+            partitions,
+            shards: Vec::new(),
+            resharding: None,
+        })
     }
 
     /// A whole table, as decided before. Checks every limit and every index; does not sort.
@@ -191,7 +203,16 @@ impl RingConfig {
                 check_set(set, members.len(), replicas).map_err(malformed)?;
             }
         }
-        Ok(Self { cluster_id, epoch, replicas, members, partitions, shards: Vec::new(), resharding: None })
+        Ok(Self {
+            cluster_id,
+            identity: None,
+            epoch,
+            replicas,
+            members,
+            partitions,
+            shards: Vec::new(),
+            resharding: None,
+        })
     }
 
     pub fn assignment(&self, partition: PartitionId) -> &Assignment {

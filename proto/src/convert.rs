@@ -13,9 +13,9 @@ use tercet_common::ring_config::Replicas;
 use tercet_common::ring_register::{Ask, RegisterState, Vote};
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{
-    Assignment, Ballot, Body, BodyId, Checksum, Content, DataType, Database, Epoch, Incarnation, Key,
-    KeyHash, Member, PARTITIONS, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, RingConfig,
-    RingError, Row, RowId, Term, UnixMillis, VectorClock, WorkerId,
+    Assignment, Ballot, Body, BodyId, Checksum, ClusterIdentity, Content, DataType, Database, Epoch,
+    Incarnation, Key, KeyHash, Member, PARTITIONS, PartitionId, Promise, Refusal, ReplicaReply,
+    ReplicaRequest, RingConfig, RingError, Row, RowId, Term, UnixMillis, VectorClock, WorkerId,
 };
 
 use crate::{clock as wire, v1};
@@ -484,6 +484,7 @@ impl From<&RingConfig> for v1::RingConfiguration {
         };
         let mut wire = Self {
             cluster_id: config.cluster_id.clone(),
+            identity: config.identity.map(|identity| identity.0),
             epoch: config.epoch.0,
             replicas: u32::try_from(config.replicas).unwrap_or(u32::MAX),
             members: config.members.iter().map(member).collect(),
@@ -520,6 +521,7 @@ impl TryFrom<v1::RingConfiguration> for RingConfig {
         }
         let table = config.partitions.into_iter().map(assignment_from_wire).collect::<Result<_, _>>()?;
         Ok(Self {
+            identity: config.identity.map(ClusterIdentity),
             shards,
             resharding,
             ..Self::from_table(config.cluster_id, epoch, replicas, members, table)?

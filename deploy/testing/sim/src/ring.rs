@@ -105,6 +105,7 @@ pub(crate) fn first(
         let partitions = drawn.iter().map(row).collect();
         Ok(RingConfig {
             cluster_id: CLUSTER.into(),
+            identity: None,
             epoch: Epoch(1),
             replicas: REPLICAS,
             members,
