@@ -13,6 +13,8 @@ use crate::{
 pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
 /// It stores ring configurations with several shards.
 pub const KNOWS_SHARDS: u32 = 7;
+/// It stores its cluster's identity, and answers at once when a second process claims its place.
+pub const KNOWS_IDENTITY: u32 = 8;
 
 pub const COUNT_EXCEPTIONS_MAX: usize = 16 * 1024;
 

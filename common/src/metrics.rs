@@ -135,6 +135,7 @@ metrics! {
     REPLICA_BATCH = Histogram "tercet_replica_batch_requests" ["worker"] "Requests per batch sent to a replica.", ITEMS;
     REPLICA_CONNECTED = Gauge "tercet_replica_connected" ["worker"] "1 while the stream to the worker is up.";
     BREAKER_OPEN = Gauge "tercet_breaker_open" ["worker"] "1 while the circuit breaker keeps requests from the worker, 0.5 while it probes.";
+    WORKERS_REFUSED = Gauge "tercet_workers_refused" [] "Running workers that this frontend refuses, such as clones and workers of another cluster.";
     WORKER_HEALTH = Gauge "tercet_worker_health" ["worker"] "Failure detector's verdict: 3 alive, 2 suspect, 1 dead, 0 never seen.";
     WORKER_HEARTBEAT_AGE = Gauge "tercet_worker_heartbeat_age_seconds" ["worker"] "Time since the worker's last heartbeat.";
     RING_EPOCH = Gauge "tercet_ring_epoch" [] "Configuration number of the ring.";

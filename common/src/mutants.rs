@@ -171,6 +171,16 @@ mutants! {
     DecideWithoutElectors => "decide-without-electors",
     /// A worker that forgot promises and votes counts as a voter.
     CountForgetful => "count-forgetful",
+    /// A worker takes a configuration of another cluster for its higher number.
+    ForeignRingStored => "foreign-ring-stored",
+    /// A frontend believes a worker of another cluster.
+    ForeignWorkerBelieved => "foreign-worker-believed",
+    /// A frontend believes a worker whose history contradicts that of the running majority.
+    DivergedWorkerBelieved => "diverged-worker-believed",
+    /// A later start of a worker takes the place of one that still runs.
+    CloneTakesPlace => "clone-takes-place",
+    /// A worker deletes a former partition that its present replicas have not confirmed.
+    DropUnconfirmed => "drop-unconfirmed",
     /// A frontend becomes the active one without giving the partitions new epochs.
     ClaimWithoutEpochs => "claim-without-epochs",
     /// A transaction is answered before a quorum has it in the log.

@@ -264,6 +264,11 @@ impl RingConfig {
         voters
     }
 
+    /// The members that [vote](Self::voters).
+    pub fn voting_members(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().zip(self.voters()).filter_map(|(member, votes)| votes.then_some(member))
+    }
+
     /// Each member's share, in the order of [`RingConfig::members`]. Joining replicas hold what they
     /// copy.
     pub fn ownership(&self) -> Vec<Ownership> {

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! 1. **Find out.** Every worker is read. The newest configuration that any of them knows to be
-//!    decided is the base.
+//!    decided is the base. The caller passes on only the answers of its own cluster's workers.
 //! 2. **Complete.** A vote for the next number may have been decided by a frontend that died: it is
 //!    proposed again.
 //! 3. **Decide.** Prepare at a majority of the base's voters; the vote of the highest term among
@@ -35,7 +35,7 @@ use crate::backoff::{Backoff, BackoffPolicy};
 use crate::mutants::{self, Mutant};
 use crate::quorum::majority;
 use crate::ring_register::{Ask, RegisterState, Vote, number};
-use crate::{Epoch, Incarnation, RingConfig, Term, WorkerId};
+use crate::{ClusterIdentity, Epoch, Incarnation, RingConfig, Term, WorkerId};
 
 /// A worker's identity: its id and the uuid of its data.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -196,6 +196,20 @@ impl Proposer {
         }
     }
 
+    /// Sets the identity with which the first configuration is proposed from here on.
+    pub fn found_with(&mut self, identity: Option<ClusterIdentity>) {
+        if let Some(first) = self.bootstrap.as_mut().filter(|first| first.config.identity != identity) {
+            Arc::make_mut(&mut first.config).identity = identity;
+        }
+    }
+
+    /// Takes a configuration that some worker knows to be decided as the base, if it is the newest.
+    pub fn adopt(&mut self, decided: &Arc<RingConfig>) {
+        if decided.epoch > self.base() {
+            self.learn(Electorate::of(decided.clone()));
+        }
+    }
+
     /// Records a worker's answer to any request.
     pub fn answered(&mut self, voter: &Voter, state: RegisterState, now: Duration) {
         let Some(seen) = self.voters.get_mut(voter) else { return };
@@ -204,8 +218,8 @@ impl Proposer {
             return;
         }
         self.highest = self.highest.max(state.promised.n);
-        if let Some(decided) = state.decided.as_ref().filter(|decided| decided.epoch > self.base()) {
-            self.learn(Electorate::of(decided.clone()));
+        if let Some(decided) = &state.decided {
+            self.adopt(decided);
         }
         if let Some(seen) = self.voters.get_mut(voter) {
             seen.state = Some(state);

@@ -66,9 +66,15 @@ pub fn number(config: Option<&Arc<RingConfig>>) -> Epoch {
 impl RegisterState {
     /// Applies a request. Returns the new state, to be stored before replying, or `None` if nothing
     /// changes. The reply is always the stored state, from which the proposer sees whether it was
-    /// refused for a higher promise or a wrong number.
+    /// refused for a higher promise, a wrong number or another cluster.
     #[must_use]
     pub fn step(&self, ask: &Ask) -> Option<Self> {
+        let is_foreign = |config| self.decided.as_ref().is_some_and(|own| !own.is_same_cluster(config));
+        if ask.known.iter().chain(&ask.accept).map(Arc::as_ref).any(is_foreign)
+            && !mutants::on(Mutant::ForeignRingStored)
+        {
+            return None;
+        }
         let mut next = self.clone();
         if let Some(known) = ask.known.as_ref().filter(|known| known.epoch > self.number()) {
             next.decided = Some(known.clone());

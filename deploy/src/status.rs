@@ -68,6 +68,7 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     let mut out = String::new();
     let head = [
         ("cluster", status.cluster_id.clone()),
+        ("identity", status.identity.clone().unwrap_or_else(|| "none yet".to_owned())),
         (
             "health",
             if status.ready && (status.damaged.count > 0 || p.impaired > 0) {
@@ -108,6 +109,8 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         .map(|text| ("damage", text));
     let obstacles = status.start_obstacles.iter().map(|obstacle| ("start", obstacle.clone()));
     let obstacles = obstacles.chain(status.stalls.iter().map(|stall| ("stalled", stall.clone())));
+    let obstacles =
+        obstacles.chain(status.refused_workers.iter().map(|worker| ("refused", worker.to_string())));
     for (name, value) in
         head.into_iter().chain(shards(status)).chain(archive).chain(indexes).chain(damage).chain(obstacles)
     {

@@ -33,7 +33,7 @@ use parking_lot::{Mutex, RwLock};
 use tercet_common::backoff::{Backoff, BackoffPolicy};
 use tercet_common::damage::Holes;
 use tercet_common::ring_register::RegisterState;
-use tercet_common::{PARTITIONS, PartitionId, RingConfig, RowId, WorkerId};
+use tercet_common::{ClusterIdentity, PARTITIONS, PartitionId, RingConfig, RowId, WorkerId};
 use tercet_proto::BATCH_BYTES_TARGET;
 use tokio::sync::{Notify, RwLockReadGuard, watch};
 use tokio_util::sync::CancellationToken;
@@ -90,6 +90,11 @@ pub struct Engine {
     /// The stored ring register. Requests are applied one at a time, so that the membership stays
     /// in step.
     register: tokio::sync::Mutex<RegisterState>,
+    /// That of the register's decided configuration, for callers that cannot wait for its lock.
+    cluster_identity: Mutex<Option<ClusterIdentity>>,
+    /// A frontend has found that this worker runs on a clone of a disk.
+    pub(crate) is_clone: AtomicBool,
+    confirmation: Mutex<Option<leftovers::Confirmation>>,
     metrics: EngineMetrics,
     bodies: Bodies,
     started: Instant,
@@ -128,6 +133,9 @@ impl Engine {
             journal_seq: AtomicU64::new(0),
             open: watch::Sender::new(false),
             register: tokio::sync::Mutex::new(RegisterState::default()),
+            cluster_identity: Mutex::new(None),
+            is_clone: AtomicBool::new(false),
+            confirmation: Mutex::new(None),
             metrics: EngineMetrics::new(),
             bodies: Bodies::default(),
             started: Instant::now(),
@@ -147,6 +155,11 @@ impl Engine {
     /// `None` before the first opening.
     pub fn identity(&self) -> Option<Identity> {
         self.identity.lock().clone()
+    }
+
+    /// `None` until the worker has joined a cluster that has one.
+    pub fn cluster_identity(&self) -> Option<ClusterIdentity> {
+        *self.cluster_identity.lock()
     }
 
     /// The highest journal seq that is known to be durable.
@@ -192,6 +205,7 @@ impl Engine {
         let member =
             |config: &Arc<RingConfig>| Membership::from_config(config, &self.id, &identity.worker_uuid);
         let membership = register.decided.as_ref().map(member);
+        *self.cluster_identity.lock() = register.decided.as_ref().and_then(|config| config.identity);
         *self.register.lock().await = register;
         self.journal_seq.fetch_max(identity.journal_seq, Ordering::Relaxed);
         info!(

@@ -10,18 +10,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
+use tercet_common::Epoch;
 use tercet_common::backoff::BackoffPolicy;
-use tercet_common::message::KNOWS_SHARDS;
+use tercet_common::message::KNOWS_IDENTITY;
 use tercet_common::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
-use tercet_proto::v1;
+use tercet_proto::convert::partition_from_wire;
 use tercet_proto::v1::controller_client::ControllerClient;
+use tercet_proto::{life, v1};
 use tercet_tls::{Tls, grpc};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio::time::MissedTickBehavior;
 use tonic::transport::Endpoint;
 use tonic::{Request, Status};
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 use crate::auth::Secret;
 use crate::config::Config;
@@ -42,6 +44,8 @@ pub(crate) struct FrontendReports {
     /// The active one has said that this worker votes and holds its rows. It stays set, so that the
     /// loss of the frontends does not make all workers unready.
     pub(crate) caught_up: AtomicBool,
+    /// The boot generation of the last process that has claimed this worker's place.
+    rival: watch::Sender<Option<u64>>,
 }
 
 /// Notices when more damage has been found.
@@ -92,11 +96,18 @@ pub(crate) async fn probe(
     let mut overdue: Option<(Instant, Probe)> = None;
     let mut healthy = true;
     let mut damage = DamageWatch::default();
+    let mut rivals = heard.rival.subscribe();
+    // The last one that was known when the present probe began.
+    let mut rival = None;
     loop {
         let (began, mut probe) = match overdue.take() {
             Some(overdue) => overdue,
             None => {
-                ticks.tick().await;
+                tokio::select! {
+                    _ = ticks.tick() => {}
+                    _ = rivals.changed() => {}
+                }
+                rival = *rivals.borrow_and_update();
                 let engine = engine.clone();
                 (Instant::now(), Box::pin(async move { engine.probe_commit().await }) as Probe)
             }
@@ -124,6 +135,10 @@ pub(crate) async fn probe(
                 beat.opened_journal_seq = identity.journal_seq;
             }
             beat.journal_seq = journal_seq.max(beat.opened_journal_seq);
+            // A successor on the same database would have shut this process out of it.
+            if healthy {
+                beat.outlived_generation = rival;
+            }
             beat.hears_active = heard.active.swap(false, Ordering::Relaxed);
             beat.damage = Some(damage.report(engine.damage(), usage.rebuilds));
             beat.health = Some(v1::WorkerHealth {
@@ -143,7 +158,7 @@ pub(crate) async fn probe(
 }
 
 /// The features that this worker understands: see `HeartbeatRequest.features`.
-const FEATURES: u32 = KNOWS_SHARDS;
+const FEATURES: u32 = KNOWS_IDENTITY;
 
 /// The part of a beat that never changes.
 pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatRequest {
@@ -156,73 +171,102 @@ pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatReque
         version: config.version.to_owned(),
         frontends: u32::try_from(config.frontends.len()).unwrap_or(u32::MAX),
         features: FEATURES,
+        is_newcomer: true,
         ..Default::default()
     }
 }
 
-/// Sends heartbeats to one frontend forever, reconnecting as needed.
-pub(crate) async fn beat(
-    frontend: Endpoint,
-    tls: Option<Tls>,
-    secret: Secret,
-    beats: watch::Receiver<v1::HeartbeatRequest>,
-    heard: Arc<FrontendReports>,
-) {
-    let name = frontend.uri().to_string();
-    let policy = BackoffPolicy::new(Duration::from_millis(50), RECONNECT_WAIT_MAX, 0.5);
-    let mut backoff = policy.expect("constants in order").start(rand::random());
-    let mut reported = false;
-    loop {
-        let mut registered = false;
-        let beating = beat_once(&frontend, tls.clone(), &secret, beats.clone(), &heard, &mut registered);
-        let status = match beating.await {
-            Ok(()) => Status::unavailable("the frontend ended the stream"),
-            Err(status) => status,
-        };
-        if registered {
-            backoff.reset();
-            reported = false;
+/// What the heartbeat streams to all frontends share.
+#[derive(Clone)]
+pub(crate) struct Streams {
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) tls: Option<Tls>,
+    pub(crate) secret: Secret,
+    pub(crate) beats: watch::Sender<v1::HeartbeatRequest>,
+    pub(crate) heard: Arc<FrontendReports>,
+}
+
+impl Streams {
+    /// Sends heartbeats to one frontend forever, reconnecting as needed.
+    pub(crate) async fn beat(self, frontend: Endpoint) {
+        let name = frontend.uri().to_string();
+        let policy = BackoffPolicy::new(Duration::from_millis(50), RECONNECT_WAIT_MAX, 0.5);
+        let mut backoff = policy.expect("constants in order").start(rand::random());
+        let mut reported = None;
+        loop {
+            let mut registered = false;
+            let status = match self.beat_once(&frontend, &mut registered).await {
+                Ok(()) => Status::unavailable("the frontend ended the stream"),
+                Err(status) => status,
+            };
+            if registered {
+                backoff.reset();
+                reported = None;
+            }
+            // It keeps calling, so that every frontend can name it.
+            if life::is_refused_as_clone(&status) && !self.engine.is_clone.swap(true, Ordering::Relaxed) {
+                error!(reason = status.message(), "this worker serves nobody until it is restarted");
+                self.beats.send_modify(|beat| beat.is_clone = true);
+            }
+            if reported.replace(status.code()) == Some(status.code()) {
+                debug!(frontend = name, code = ?status.code(), error = status.message(), "no heartbeat");
+            } else {
+                warn!(frontend = name, code = ?status.code(), error = status.message(), "cannot send heartbeats; will try again");
+            }
+            tokio::time::sleep(backoff.next_wait()).await;
         }
-        if reported {
-            debug!(frontend = name, code = ?status.code(), error = status.message(), "no heartbeat");
-        } else {
-            warn!(frontend = name, code = ?status.code(), error = status.message(), "cannot send heartbeats; will try again");
-            reported = true;
+    }
+
+    async fn beat_once(&self, frontend: &Endpoint, registered: &mut bool) -> Result<(), Status> {
+        let channel = grpc::connect(frontend, self.tls.clone()).await;
+        let channel = channel.map_err(|e| Status::unavailable(with_causes(&e)))?;
+        let again = Arc::new(Notify::new());
+        let mut request = Request::new(each(self.beats.subscribe(), again.clone()));
+        self.secret.attach(&mut request);
+        let mut replies = ControllerClient::new(channel).heartbeat(request).await?.into_inner();
+        while let Some(reply) = replies.message().await? {
+            if reply.rival_generation.is_some() {
+                // The first answer must not wait for the disk.
+                again.notify_one();
+                self.heard
+                    .rival
+                    .send_if_modified(|last| std::mem::replace(last, reply.rival_generation) != *last);
+            }
+            if reply.is_active {
+                self.heard.active.store(true, Ordering::Relaxed);
+                self.heard.caught_up.fetch_or(!reply.is_behind, Ordering::Relaxed);
+                let confirmed = reply.confirmed_partitions.into_iter().flat_map(partition_from_wire);
+                self.engine.confirm_partitions(Epoch(reply.epoch), confirmed.collect());
+            }
+            if !std::mem::replace(registered, true) {
+                info!(frontend = %frontend.uri(), epoch = reply.epoch, "registered");
+                // That is no reason for a heartbeat of its own.
+                self.beats.send_if_modified(|beat| {
+                    beat.is_newcomer = false;
+                    false
+                });
+            }
         }
-        tokio::time::sleep(backoff.next_wait()).await;
+        Ok(())
     }
 }
 
-async fn beat_once(
-    frontend: &Endpoint,
-    tls: Option<Tls>,
-    secret: &Secret,
-    beats: watch::Receiver<v1::HeartbeatRequest>,
-    heard: &FrontendReports,
-    registered: &mut bool,
-) -> Result<(), Status> {
-    let channel = grpc::connect(frontend, tls).await;
-    let channel = channel.map_err(|e| Status::unavailable(with_causes(&e)))?;
-    let mut request = Request::new(each(beats));
-    secret.attach(&mut request);
-    let mut replies = ControllerClient::new(channel).heartbeat(request).await?.into_inner();
-    while let Some(reply) = replies.message().await? {
-        heard.active.fetch_or(reply.is_active, Ordering::Relaxed);
-        heard.caught_up.fetch_or(reply.is_active && !reply.is_behind, Ordering::Relaxed);
-        if !std::mem::replace(registered, true) {
-            info!(frontend = %frontend.uri(), epoch = reply.epoch, "registered");
-        }
+/// Yields the latest heartbeat as soon as there has been a probe, then each new one, and the same one
+/// whenever `again` is notified. A slow stream skips the ones it missed.
+fn each(
+    mut beats: watch::Receiver<v1::HeartbeatRequest>,
+    again: Arc<Notify>,
+) -> impl Stream<Item = v1::HeartbeatRequest> {
+    if beats.borrow().health.is_some() {
+        beats.mark_changed();
     }
-    Ok(())
-}
-
-/// Yields the latest heartbeat as soon as there has been a probe, then each new one. A slow stream
-/// skips the ones it missed.
-fn each(beats: watch::Receiver<v1::HeartbeatRequest>) -> impl Stream<Item = v1::HeartbeatRequest> {
-    stream::unfold(beats, async |mut beats| {
-        beats.changed().await.ok()?;
+    stream::unfold((beats, again), async |(mut beats, again)| {
+        tokio::select! {
+            changed = beats.changed() => changed.ok()?,
+            () = again.notified() => {}
+        }
         let beat = beats.borrow_and_update().clone();
-        Some((beat, beats))
+        Some((beat, (beats, again)))
     })
 }
 

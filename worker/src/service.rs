@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::{Stream, stream};
 use tercet_common::message::COUNT_EXCEPTIONS_MAX;
@@ -45,6 +46,25 @@ impl Service {
         Self { engine, scans: Semaphore::new(SCANS_MAX), stop }
     }
 
+    /// Checks that the caller is of this worker's cluster.
+    fn check_caller(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        self.check_reader(metadata)?;
+        life::check_cluster(metadata, self.engine.cluster_identity())
+    }
+
+    /// Checks that the caller may ask which cluster this worker belongs to.
+    fn check_reader(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        if self.engine.is_clone.load(Ordering::Relaxed) {
+            return Err(Status::aborted("this worker runs on a clone of a disk"));
+        }
+        if self.engine.cluster_identity().is_some() && !life::names_cluster(metadata) {
+            return Err(Status::failed_precondition(
+                "this cluster has an identity, which needs a frontend of a release after 0.4",
+            ));
+        }
+        Ok(())
+    }
+
     /// Checks that the call is meant for this uuid and boot, and returns the boot generation. A
     /// frontend that expects another boot has not verified that this one kept its promises.
     fn check_life(&self, metadata: &MetadataMap) -> Result<u64, Status> {
@@ -67,6 +87,7 @@ impl ReplicaService for Service {
         &self,
         request: Request<Streaming<v1::RequestBatch>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
+        self.check_caller(request.metadata())?;
         let boot_generation = self.check_life(request.metadata())?;
         let registration = self.engine.register();
         let gone = CancellationToken::new();
@@ -88,16 +109,21 @@ impl ReplicaService for Service {
 
     async fn decide(&self, request: Request<v1::DecideRequest>) -> Result<Response<v1::DecideReply>, Status> {
         self.check_life(request.metadata())?;
-        let request = request.into_inner();
+        let (metadata, _, request) = request.into_parts();
         self.engine.check_cluster(&request.cluster_id).map_err(refused_status)?;
         let worker_uuid = request.worker_uuid.clone();
         let ask: Ask = request.try_into().map_err(invalid)?;
+        match ask == Ask::default() {
+            true => self.check_reader(&metadata)?,
+            false => self.check_caller(&metadata)?,
+        }
         let state = self.engine.decide(&worker_uuid, &ask).await.map_err(refused_status)?;
         Ok(Response::new((&state).into()))
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {
         self.check_life(request.metadata())?;
+        self.check_caller(request.metadata())?;
         let v1::RenewRequest { cluster_id, worker_uuid } = request.into_inner();
         self.engine.check_cluster(&cluster_id).map_err(refused_status)?;
         let worker_uuid = self.engine.renew(&worker_uuid).await.map_err(refused_status)?;
@@ -106,6 +132,7 @@ impl ReplicaService for Service {
 
     async fn remember(&self, request: Request<v1::RememberRequest>) -> Result<Response<v1::Nothing>, Status> {
         self.check_life(request.metadata())?;
+        self.check_caller(request.metadata())?;
         let v1::RememberRequest { cluster_id, memory } = request.into_inner();
         self.engine.check_cluster(&cluster_id).map_err(refused_status)?;
         let memory = memory.unwrap_or_default().try_into().map_err(invalid)?;
@@ -115,12 +142,14 @@ impl ReplicaService for Service {
 
     async fn recall(&self, request: Request<v1::RecallRequest>) -> Result<Response<v1::SyncMemory>, Status> {
         self.check_life(request.metadata())?;
+        self.check_caller(request.metadata())?;
         self.engine.check_cluster(&request.into_inner().cluster_id).map_err(refused_status)?;
         let memory = self.engine.recall().await.map_err(refused_status)?;
         Ok(Response::new(memory.into()))
     }
 
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanReply>, Status> {
+        self.check_caller(request.metadata())?;
         let request = request.into_inner();
         let (from, options) = scan_from_wire(&request)?;
         let _permit = self.scan_permit().await?;
@@ -143,6 +172,7 @@ impl ReplicaService for Service {
         &self,
         request: Request<v1::KeepPieceRequest>,
     ) -> Result<Response<v1::Nothing>, Status> {
+        self.check_caller(request.metadata())?;
         let v1::KeepPieceRequest { partition, key_hash, body, nth, data, checksum } = request.into_inner();
         let at = piece_from_wire(partition, &key_hash, body, nth)?;
         let piece = Piece { data, checksum: checksum.map(Checksum) };
@@ -157,6 +187,7 @@ impl ReplicaService for Service {
         &self,
         request: Request<v1::ReadPieceRequest>,
     ) -> Result<Response<v1::ReadPieceReply>, Status> {
+        self.check_caller(request.metadata())?;
         let v1::ReadPieceRequest { partition, key_hash, body, nth, start, end } = request.into_inner();
         let at = piece_from_wire(partition, &key_hash, body, nth)?;
         let piece = self.engine.read_piece(at).await.map_err(store_status)?;
@@ -173,6 +204,7 @@ impl ReplicaService for Service {
     }
 
     async fn count(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountReply>, Status> {
+        self.check_caller(request.metadata())?;
         let v1::CountRequest { partitions, now_ms, estimate, except } = request.into_inner();
         if partitions.len() > usize::from(tercet_common::PARTITIONS) {
             return Err(Status::invalid_argument("more partitions than there are"));

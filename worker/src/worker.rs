@@ -163,19 +163,16 @@ impl Worker {
         let address = config.advertise.clone().unwrap_or_else(|| local_addr.to_string());
         info!(worker = %config.id, %local_addr, address, "serving");
         let beats = watch::Sender::new(heartbeat::first_beat(&config, address));
+        let tls = config.cluster_tls.clone();
+        let streams = heartbeat::Streams {
+            engine: engine.clone(),
+            tls,
+            secret,
+            beats: beats.clone(),
+            heard: heard.clone(),
+        };
         for frontend in frontends {
-            let receiver = beats.subscribe();
-            until(
-                &tasks,
-                &stop,
-                heartbeat::beat(
-                    frontend,
-                    config.cluster_tls.clone(),
-                    secret.clone(),
-                    receiver,
-                    heard.clone(),
-                ),
-            );
+            until(&tasks, &stop, streams.clone().beat(frontend));
         }
         until(&tasks, &stop, heartbeat::probe(engine.clone(), config.heartbeat_interval, beats, heard));
         stop_on_error.disarm();

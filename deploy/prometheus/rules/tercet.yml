@@ -176,6 +176,16 @@ groups:
           description: "Their keys can be neither read nor written, unless their frontend is only not scraped."
           runbook: deploy/prometheus/RUNBOOK.md#shardunserved
 
+      - alert: WorkerRefused
+        expr: max by (cluster) (tercet_workers_refused) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} running workers are kept out of the cluster"
+          description: "They are clones, belong to another cluster, or use an id that is taken. `tercet status` names them."
+          runbook: deploy/prometheus/RUNBOOK.md#workerrefused
+
       - alert: ShardStalled
         expr: max by (cluster, slots) (tercet_shard_stalled) > 0
         labels:

@@ -448,3 +448,18 @@ tests:
               summary: w1 has unrepaired damage in 2 partitions
               description: Some keys cannot be read, or could not after one more failure.
               runbook: deploy/prometheus/RUNBOOK.md#damageunrepaired
+
+  - name: two clones that keep calling
+    interval: 1m
+    input_series:
+      - { series: 'tercet_workers_refused{cluster="t",instance="f1"}', values: '1 0 2 2 2' }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: WorkerRefused }
+      - eval_time: 4m
+        alertname: WorkerRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t }
+            exp_annotations:
+              summary: 2 running workers are kept out of the cluster
+              description: They are clones, belong to another cluster, or use an id that is taken. `tercet status` names them.
+              runbook: deploy/prometheus/RUNBOOK.md#workerrefused

@@ -65,6 +65,9 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
     for obstacle in &status.start_obstacles {
         report.problem("cluster", obstacle, "bring missing workers back, and restart no frontend meanwhile");
     }
+    for worker in &status.refused_workers {
+        report.problem("cluster", worker, "stop that process, and see the runbook under WorkerRefused");
+    }
     for stall in &status.stalls {
         report.problem(
             "cluster",

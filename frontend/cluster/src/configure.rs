@@ -93,6 +93,7 @@ impl Cluster {
             peer.ix
         };
         let workers = config.members.iter().map(&mut number).collect();
+        roster.with_links(|peers| peers.iter().for_each(|peer| peer.link.set_cluster(config.identity)));
         RingState { config: config.clone(), workers }
     }
 

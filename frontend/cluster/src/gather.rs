@@ -61,6 +61,8 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
     });
     ClusterStatus {
         cluster_id: cluster.config.cluster_id.clone(),
+        identity: config.and_then(|config| Some(config.identity?.to_string())),
+        refused_workers: cluster.membership.refused_workers(),
         ready: cluster.is_recovered() && survey.partitions.unavailable == 0 && stall.is_none(),
         stalls: stall.into_iter().collect(),
         epoch: config.map_or(0, |config| config.epoch.0),
@@ -81,8 +83,10 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         archive: cluster.archive.as_ref().map(|shipper| shipper.status()),
         start_obstacles: formed
             .zip(ring)
-            .map(|(formed, ring)| start_obstacles(cluster, formed, &ring))
-            .unwrap_or_default(),
+            .into_iter()
+            .flat_map(|(formed, ring)| start_obstacles(cluster, formed, &ring))
+            .chain(cluster.membership.membership().obstacle())
+            .collect(),
     }
 }
 

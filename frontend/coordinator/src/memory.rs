@@ -408,6 +408,8 @@ impl Admin for MemoryEngine {
             indexes: Vec::new(),
             archive: None,
             start_obstacles: Vec::new(),
+            identity: None,
+            refused_workers: Vec::new(),
             stalls: Vec::new(),
         }
     }

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tercet_common::WorkerId;
 use tercet_common::key::SLOTS;
-pub use tercet_membership::Health;
+pub use tercet_membership::{Health, RefusedWorker};
 
 use crate::hub::captures::IndexStatus;
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: String,
+    /// The cluster's random identity, in hexadecimal. `None` until it has formed, and all its parts are upgraded.
+    #[serde(default)]
+    pub identity: Option<String>,
     /// Every partition has a quorum of reachable replicas, and no shard is stalled.
     pub ready: bool,
     /// The ring's configuration number; 0 before the cluster has formed.
@@ -24,6 +27,8 @@ pub struct ClusterStatus {
     pub expired_keys: u64,
     pub replicas: usize,
     pub workers: Vec<WorkerStatus>,
+    #[serde(default)]
+    pub refused_workers: Vec<RefusedWorker>,
     pub partitions: PartitionStatus,
     #[serde(default)]
     pub ring: RingStatus,

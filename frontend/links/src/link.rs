@@ -21,7 +21,8 @@ use tercet_common::backoff::BackoffPolicy;
 use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{
-    Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx, metrics as m,
+    ClusterIdentity, Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx,
+    metrics as m,
 };
 use tercet_config::Secret;
 use tercet_proto::trace::{Span, Table};
@@ -160,6 +161,7 @@ pub struct Link {
     origin: Instant,
     channel: Mutex<Option<Channel>>,
     secret: Option<Secret>,
+    cluster: Mutex<Option<ClusterIdentity>>,
     /// The spans of unanswered requests that are traced, by request id.
     spans: Table<u64, Vec<Span>>,
     batch_sizes: Histogram,
@@ -190,6 +192,7 @@ impl Link {
             origin: Instant::now(),
             channel: Mutex::new(None),
             secret,
+            cluster: Mutex::new(None),
             spans: Table::default(),
             batch_sizes: m::REPLICA_BATCH.histogram(&[&name]),
             connected_gauge: m::REPLICA_CONNECTED.gauge(&[&name]),
@@ -276,9 +279,14 @@ impl Link {
         self.channel.lock().clone().map(client)
     }
 
-    /// Puts the cluster secret on a request.
+    /// Sets the identity that every further call carries.
+    pub fn set_cluster(&self, identity: Option<ClusterIdentity>) {
+        *self.cluster.lock() = identity;
+    }
+
+    /// Puts the cluster's secret and identity on a request.
     pub fn authorize<T>(&self, message: T) -> tonic::Request<T> {
-        authorize(message, self.secret.as_ref())
+        authorize(message, self.secret.as_ref(), *self.cluster.lock())
     }
 
     /// Sets the worker's gauges.
@@ -515,8 +523,13 @@ fn client(channel: Channel) -> ReplicaClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-pub(crate) fn authorize<T>(message: T, secret: Option<&Secret>) -> tonic::Request<T> {
+pub(crate) fn authorize<T>(
+    message: T,
+    secret: Option<&Secret>,
+    cluster: Option<ClusterIdentity>,
+) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
+    life::name_cluster(request.metadata_mut(), cluster);
     if let Some(value) = secret.and_then(|s| format!("Bearer {}", s.expose()).parse().ok()) {
         request.metadata_mut().insert("authorization", value);
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tercet_common::ClusterIdentity;
 use tercet_config::{Config, Secret};
 use tercet_membership::{CONNECTION_WINDOW, STREAM_WINDOW};
 use tercet_proto::MESSAGE_BYTES_MAX;
@@ -21,6 +22,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Peer {
     channel: Channel,
     secret: Option<Secret>,
+    cluster: Option<ClusterIdentity>,
 }
 
 impl Peer {
@@ -33,7 +35,13 @@ impl Peer {
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
         let channel = grpc::connect_lazily(&endpoint, config.cluster_tls.clone());
-        Ok(Self { channel, secret: config.cluster_secret.clone() })
+        Ok(Self { channel, secret: config.cluster_secret.clone(), cluster: None })
+    }
+
+    /// Names the caller's cluster in every call, so that a frontend of another one at that address refuses it.
+    #[must_use]
+    pub fn in_cluster(self, cluster: Option<ClusterIdentity>) -> Self {
+        Self { cluster, ..self }
     }
 
     pub fn client(&self) -> FrontendClient<Channel> {
@@ -41,7 +49,7 @@ impl Peer {
     }
 
     pub fn request<T>(&self, message: T) -> Request<T> {
-        authorize(message, self.secret.as_ref())
+        authorize(message, self.secret.as_ref(), self.cluster)
     }
 }
 

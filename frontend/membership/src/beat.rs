@@ -1,9 +1,11 @@
 //! A validated heartbeat. Its fields end up in logs, metrics and dial attempts, so each is checked
 //! against a limit.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use http::uri::Authority;
+use tercet_common::message::KNOWS_IDENTITY;
 use tercet_common::release::{self, TooOld};
 use tercet_common::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
 use tercet_common::worker_id::InvalidWorkerId;
@@ -20,6 +22,8 @@ pub struct Beat {
     pub identity: Identity,
     /// Where its Replica service is, `host:port`.
     pub address: String,
+    /// Where its heartbeats come from, which tells two machines with the same `address` apart.
+    pub source: Option<IpAddr>,
     /// The last durable journal seq: now, and when the worker started.
     pub journal_seq: u64,
     pub opened_journal_seq: u64,
@@ -63,6 +67,18 @@ pub struct Report {
     pub has_one_frontend: bool,
     /// `None` before release 0.4.
     pub damage: Option<Damage>,
+    /// No frontend has accepted this process yet.
+    pub is_newcomer: bool,
+    /// Some frontend has refused this process for good.
+    pub is_clone: bool,
+    /// The boot generation of a rival, after whose start this worker's database has still committed.
+    pub outlived_generation: Option<u64>,
+}
+
+impl Report {
+    pub fn knows_identity(&self) -> bool {
+        self.features >= KNOWS_IDENTITY
+    }
 }
 
 /// What a worker knows of damage to its storage: see `WorkerDamage` in `tercet.proto`.
@@ -77,7 +93,7 @@ pub struct Damage {
 }
 
 impl Damage {
-    fn from_wire(message: &v1::WorkerDamage) -> Self {
+    pub(super) fn from_wire(message: &v1::WorkerDamage) -> Self {
         let v1::WorkerDamage { copies, found, rebuilds, last_found_seconds, .. } = *message;
         let mut damage = Self { copies, found, rebuilds, last_found_seconds, ..Self::default() };
         for id in message.partitions.iter().filter(|id| **id < u32::from(PARTITIONS)) {
@@ -137,6 +153,7 @@ impl Beat {
             worker,
             identity: Identity { uuid: message.worker_uuid, boot_generation: message.boot_generation },
             address: message.address,
+            source: None,
             journal_seq: message.journal_seq,
             opened_journal_seq: message.opened_journal_seq,
             frontends: message.frontends,
@@ -159,19 +176,39 @@ impl Beat {
                 hears_active: message.hears_active,
                 has_one_frontend: message.frontends == 1,
                 damage: message.damage.as_ref().map(Damage::from_wire),
+                is_newcomer: message.is_newcomer,
+                is_clone: message.is_clone,
+                outlived_generation: message.outlived_generation,
             },
         })
+    }
+
+    /// Where the process is, for people: `kv1:7380 (from 10.0.0.7)`.
+    pub(super) fn whereabouts(&self) -> String {
+        let advertised = self.address.parse::<std::net::SocketAddr>().ok().map(|address| address.ip());
+        match self.source.filter(|source| Some(*source) != advertised) {
+            Some(source) => format!("{} (from {source})", self.address),
+            None => self.address.clone(),
+        }
     }
 }
 
 #[cfg(test)]
 impl Beat {
+    /// Like [`Self::plain`], from a worker of this release.
+    pub(super) fn upgraded(worker: &str, uuid: &str, boot_generation: u64) -> Self {
+        let mut beat = Self::plain(worker, uuid, boot_generation);
+        beat.report.features = KNOWS_IDENTITY;
+        beat
+    }
+
     /// The heartbeat of a healthy worker with an empty journal.
     pub(super) fn plain(worker: &str, uuid: &str, boot_generation: u64) -> Self {
         Self {
             worker: WorkerId::new(worker).unwrap(),
             identity: Identity { uuid: uuid.to_owned(), boot_generation },
             address: format!("{worker}:7380"),
+            source: None,
             journal_seq: 0,
             opened_journal_seq: 0,
             frontends: 1,
@@ -200,7 +237,7 @@ fn can_be_dialled(address: &str) -> bool {
     }
     let Ok(authority) = address.parse::<Authority>() else { return false };
     let host = authority.host().trim_matches(['[', ']']);
-    let unspecified = host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    let unspecified = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     !host.is_empty() && !unspecified && authority.port_u16().is_some_and(|port| port != 0)
 }
 

@@ -8,7 +8,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
-use tercet_common::ring_proposer::Progress;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, RingConfig, metrics};
 use tokio::sync::{Notify, watch};
@@ -64,6 +63,16 @@ impl Embedded {
     pub fn reread(&self) {
         self.ring_manager.lock().reread();
         self.proposed.notify_one();
+    }
+
+    /// See [`RingManager::allow_identity`].
+    pub fn allow_identity(&self, is_allowed: bool) {
+        self.ring_manager.lock().allow_identity(is_allowed);
+    }
+
+    /// See [`RingManager::obstacle`].
+    pub fn obstacle(&self) -> Option<String> {
+        self.ring_manager.lock().obstacle()
     }
 
     /// Proposes `next` as the successor of configuration `expected`, and returns once it is in
@@ -129,6 +138,9 @@ impl Embedded {
         self.shared.peers.keep(workers.iter().map(|worker| worker.address.as_str()));
         let findings = self.ring_manager.lock().step(&workers, self.shared.now());
         for (worker, found) in &findings {
+            if let Some(error) = found.foreign {
+                tracing::warn!(worker = %worker.id(), address = worker.address, %error, "refused a worker");
+            }
             if found.is_trusted_early && !worker.findings.is_trusted_early {
                 tracing::warn!(worker = %worker.id(),
                     "worker may vote although a member is down that could detect a rollback of its disk; \
@@ -136,7 +148,9 @@ impl Embedded {
             }
         }
         self.shared.change_if(|members| {
-            let news = findings.into_iter().filter(|(worker, found)| members.found(&worker.mark, *found));
+            let news = findings
+                .into_iter()
+                .filter(|(worker, found)| members.found(&worker.mark, *found, self.shared.now()));
             news.count() > 0
         });
         self.publish();
@@ -179,9 +193,10 @@ impl Embedded {
                 self.shared.change(|members, _, _| members.renewed(worker));
             }
             // Heartbeats and the breaker already report a worker that is down or restarting, and
-            // reminders are retried anyway. Other errors need an operator.
+            // reminders are retried anyway. Vetting reports one that is foreign. Other errors need an operator.
             (Taken::Noted, Some(status))
                 if call == Kind::Remember
+                    || call == Kind::Recall && status.code() == Code::FailedPrecondition
                     || matches!(
                         status.code(),
                         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted
@@ -204,7 +219,7 @@ impl Embedded {
         let formation = match &in_force {
             Some(_) => Formation::Formed,
             None => {
-                let Progress { confirmed, needed, .. } = progress;
+                let (confirmed, needed) = progress;
                 Formation::Forming { confirmed, needed }
             }
         };
@@ -215,9 +230,11 @@ impl Embedded {
             tracing::info!(
                 number = config.epoch.0,
                 members = config.member_list(),
+                identity = config.identity.map(tracing::field::display),
                 "ring configuration in force"
             );
             report_ring(&config);
+            self.shared.peers.set_identity(config.identity);
             self.shared.change(|members, _, _| members.set_ring(config.clone()));
             self.shared.ring.send_replace(Some(config));
         }

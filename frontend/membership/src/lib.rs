@@ -16,7 +16,8 @@
 //! **Guarantees.** Each number has at most one configuration, even with several proposers. A ring
 //! is published only after a majority of its members has stored it. A worker that returns with
 //! different data, or with older data than the others have on record, may not vote. If workers are
-//! missing at startup, a majority serves without them after a short wait.
+//! missing at startup, a majority serves without them after a short wait. Nothing is taken from a
+//! worker of another cluster, or from a clone of one that runs.
 
 pub mod beat;
 mod embedded;
@@ -42,14 +43,14 @@ use std::time::Duration;
 pub use embedded::Embedded;
 use futures_util::future::BoxFuture;
 use members::Members;
-pub use members::{Health, MembersView, Seen, Standing, WorkerView};
+pub use members::{Health, MembersView, RefusedWorker, Seen, Standing, WorkerView};
 use service::ControllerService;
 pub use service::check_secret;
 use shared::Shared;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::detector::{DetectorConfig, DetectorError};
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError};
+use tercet_common::{ClusterIdentity, Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError};
 use tercet_config::Config;
 use tercet_os::net::TcpListener;
 use tercet_proto::v1::controller_server::ControllerServer;
@@ -171,7 +172,9 @@ pub(crate) async fn start_with(
 ) -> Result<MembershipHandle, StartError> {
     let member = |w: &tercet_config::RingWorker| Member::named(w.id.clone(), w.virtual_nodes, w.zone.clone());
     let members = config.workers.iter().map(member).collect();
-    let bootstrap = Arc::new(RingConfig::new(config.cluster_id.clone(), Epoch(1), REPLICAS, members)?);
+    let bootstrap = RingConfig::new(config.cluster_id.clone(), Epoch(1), REPLICAS, members)?;
+    // The incarnation is random, and a frontend founds or upgrades one cluster at most.
+    let bootstrap = Arc::new(RingConfig { identity: Some(ClusterIdentity(incarnation.0)), ..bootstrap });
     // Three beats fit the timeout, as with the defaults of 2 s and 6 s.
     let detector = DetectorConfig::new(timing.heartbeat_timeout / 3, timing.heartbeat_timeout)?;
     let address = config.grpc_listen;
@@ -242,6 +245,11 @@ impl MembershipHandle {
     /// All workers as of now.
     pub fn members_now(&self) -> MembersView {
         self.shared.read(|members, now| members.view(now))
+    }
+
+    /// The workers that keep calling, and are kept out.
+    pub fn refused_workers(&self) -> Vec<RefusedWorker> {
+        self.shared.read(|members, now| members.refused(now))
     }
 
     /// A link to a worker has ended: see [`Members::answered`].

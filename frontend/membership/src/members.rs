@@ -9,6 +9,8 @@
 //! configuration names, be known to have lost none of it, and know the configuration. A replica
 //! that forgot its promises would break the register protocol.
 
+mod rivals;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +19,13 @@ use serde::{Deserialize, Serialize};
 use tercet_common::detector::{Detector, DetectorConfig, Transition, Verdict};
 use tercet_common::ring_proposer::Voter;
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{Epoch, RingConfig, UnixMillis, WorkerId};
+use tercet_common::{Epoch, Member, PartitionId, RingConfig, UnixMillis, WorkerId};
 
+pub(crate) use self::rivals::ANSWER_TIMEOUT;
+pub use self::rivals::RefusedWorker;
+use self::rivals::{Challenge, Refusal};
 use super::beat::{Beat, Identity, Report};
+use super::ring_manager::Foreign;
 use super::witnesses::{Claim, Soundness};
 
 /// The most workers that a frontend tracks: the largest ring, plus three times as many spares.
@@ -75,8 +81,8 @@ pub struct WorkerView {
     pub id: WorkerId,
     pub standing: Standing,
     pub health: Health,
-    /// The number of the newest configuration that it holds, or 0 for none. `None` until it has
-    /// answered.
+    /// The number of the newest configuration that it holds, or 0 for none. `None` until it is
+    /// vetted.
     pub holds: Option<Epoch>,
     /// How often it has returned after being declared dead.
     pub returns: u32,
@@ -113,15 +119,24 @@ pub struct Session(u64);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
     #[error(
-        "worker id {id} is in use by another worker (uuid {holder}), which is alive; give this one (uuid {claimant}) \
-         an id of its own, or stop the other"
+        "worker id {id} is in use by another worker (uuid {holder}), which is alive at {holder_address}; give this \
+         one (uuid {claimant}) an id of its own, or stop the other"
     )]
-    IdInUse { id: WorkerId, holder: String, claimant: String },
+    IdInUse { id: WorkerId, holder: String, holder_address: String, claimant: String },
     #[error(
-        "a later start of worker {id} is known (boot generation {known}, this is {claimed}): this process, or the \
-         database that it was restored from, is out of date"
+        "a later start of worker {id} is known at {holder_address} (boot generation {known}, this is {claimed}): \
+         this process, or the database that it was restored from, is out of date"
     )]
-    OutOfDate { id: WorkerId, known: u64, claimed: u64 },
+    OutOfDate { id: WorkerId, holder_address: String, known: u64, claimed: u64 },
+    #[error("a worker with the same data still runs at {holder_address}")]
+    Contested { holder_address: String },
+    #[error(
+        "it runs on a clone of a worker's disk{}",
+        original.as_ref().map(|address| format!(", whose original runs at {address}")).unwrap_or_default()
+    )]
+    Clone { original: Option<String> },
+    #[error(transparent)]
+    Foreign(#[from] Foreign),
     #[error("this frontend knows {WORKERS_MAX} workers already")]
     TooMany,
     #[error("worker {0} has registered on another stream")]
@@ -137,14 +152,19 @@ pub struct Findings {
     /// It counts as sound although a missing witness could not be asked.
     pub is_trusted_early: bool,
     /// The number of the newest decided configuration that it knows, or 0 for none. `None` until it
-    /// has answered.
+    /// is vetted.
     pub holds: Option<Epoch>,
+    /// It has to be refused.
+    pub foreign: Option<Foreign>,
 }
 
 #[derive(Clone, Debug)]
 struct Entry {
     beat: Beat,
     session: Session,
+    /// Its stream has not ended.
+    is_connected: bool,
+    challenge: Option<Challenge>,
     last_beat: UnixMillis,
     findings: Findings,
     /// It is sound and has once known the newest configuration, so it is a member for as long as
@@ -186,6 +206,8 @@ pub struct Registered {
     pub beats: u64,
     /// It sends heartbeats to this frontend only.
     pub is_ours_alone: bool,
+    /// It can store a cluster's identity.
+    pub knows_identity: bool,
     pub address: String,
     pub standing: Standing,
     pub findings: Findings,
@@ -222,6 +244,7 @@ pub struct Members {
     workers: BTreeMap<WorkerId, Entry>,
     /// The high-water mark in each worker's last reply before its link ended.
     answered: BTreeMap<WorkerId, HighWaterMark>,
+    refusals: Vec<Refusal>,
     sessions: u64,
 }
 
@@ -234,6 +257,7 @@ impl Members {
             in_force: false,
             workers: BTreeMap::new(),
             answered: BTreeMap::new(),
+            refusals: Vec::new(),
             sessions: 0,
         }
     }
@@ -245,19 +269,12 @@ impl Members {
         now: Duration,
         wall: UnixMillis,
     ) -> Result<Session, RegisterError> {
+        if let Err(error) = self.check_claim(&beat, now) {
+            return Err(self.refuse(beat, error, now));
+        }
+        self.forget_refusal(&beat, now);
         let id = &beat.worker;
-        if let Some(known) = self.workers.get(id) {
-            let (holder, claimant) = (&known.beat.identity, &beat.identity);
-            let alive = self.detector.verdict(id, now) != Verdict::Dead && !known.renewed;
-            if holder.uuid != claimant.uuid && alive {
-                let (holder, claimant) = (holder.uuid.clone(), claimant.uuid.clone());
-                return Err(RegisterError::IdInUse { id: id.clone(), holder, claimant });
-            }
-            if holder.uuid == claimant.uuid && holder.boot_generation > claimant.boot_generation && alive {
-                let (known, claimed) = (holder.boot_generation, claimant.boot_generation);
-                return Err(RegisterError::OutOfDate { id: id.clone(), known, claimed });
-            }
-        } else {
+        if !self.workers.contains_key(id) {
             self.free_slot(id, now)?;
         }
         self.sessions += 1;
@@ -267,7 +284,17 @@ impl Members {
         let known = known.map(|known| (known.findings, known.admitted, known.beats + 1));
         let (findings, admitted, beats) = known.unwrap_or_default();
         self.detector.heartbeat(id, now, beat.report.database_commits);
-        let entry = Entry { session, last_beat: wall, findings, admitted, renewed: false, beats, beat };
+        let entry = Entry {
+            session,
+            is_connected: true,
+            challenge: None,
+            last_beat: wall,
+            findings,
+            admitted,
+            renewed: false,
+            beats,
+            beat,
+        };
         self.workers.insert(entry.beat.worker.clone(), entry);
         Ok(session)
     }
@@ -280,6 +307,12 @@ impl Members {
         now: Duration,
         wall: UnixMillis,
     ) -> Result<(), RegisterError> {
+        if beat.report.is_clone {
+            return Err(self.refuse(beat, RegisterError::Clone { original: None }, now));
+        }
+        if let Some(error @ RegisterError::Foreign(_)) = self.refusal_of(&beat, now) {
+            return Err(error.clone());
+        }
         let entry = match self.workers.get_mut(&beat.worker) {
             Some(entry) if entry.session == session => entry,
             Some(entry) if entry.session.0 > session.0 => return Err(RegisterError::Superseded(beat.worker)),
@@ -292,6 +325,7 @@ impl Members {
         self.detector.heartbeat(&beat.worker, now, beat.report.database_commits);
         entry.beat = beat;
         entry.beats += 1;
+        entry.challenge = None;
         entry.last_beat = wall;
         if entry.beat.report.commit_running.is_some() {
             self.excuse_shared_slowness(now);
@@ -347,12 +381,17 @@ impl Members {
 
     /// Records findings about one boot of a worker. Returns `false` if they are not new, or if the
     /// worker has restarted since.
-    pub fn found(&mut self, of: &HighWaterMark, findings: Findings) -> bool {
+    pub fn found(&mut self, of: &HighWaterMark, findings: Findings, now: Duration) -> bool {
         let Some(entry) = self.workers.get_mut(&of.worker).filter(|entry| entry.is_start(of)) else {
             return false;
         };
         if entry.findings == findings {
             return false;
+        }
+        if let Some(foreign) = findings.foreign {
+            let beat = entry.beat.clone();
+            self.refuse(beat, foreign.into(), now);
+            return true;
         }
         entry.findings = findings;
         if findings.soundness != Soundness::Sound {
@@ -398,12 +437,48 @@ impl Members {
             answered_journal_seq: self.answered_before(entry),
             beats: entry.beats,
             is_ours_alone: entry.beat.frontends == 1,
+            knows_identity: entry.beat.report.knows_identity(),
             mark: entry.mark(),
             address: entry.beat.address.clone(),
             standing: self.standing(entry),
             findings: entry.findings,
         };
         self.workers.values().filter(|entry| !entry.renewed).map(registered).collect()
+    }
+
+    /// The partitions whose rows `worker` may delete, and the number of the configuration that says so. Each
+    /// of their replicas has stored that configuration, commits, reports no damage in the partition, and is among
+    /// `caught_up`.
+    pub fn confirmed_partitions(
+        &self,
+        worker: &WorkerId,
+        caught_up: &[Identity],
+        now: Duration,
+    ) -> (Epoch, Vec<PartitionId>) {
+        let ring = &self.ring;
+        let in_step =
+            |id: &WorkerId| self.workers.get(id).filter(|entry| entry.findings.holds == Some(ring.epoch));
+        let report = |member: &Member| {
+            let Entry { beat, admitted, .. } = in_step(&member.id)?;
+            let is_well = *admitted && self.detector.verdict(&member.id, now) == Verdict::Alive;
+            (is_well
+                && member.id != *worker
+                && member.uuid == beat.identity.uuid
+                && caught_up.contains(&beat.identity))
+            .then_some(&beat.report)
+        };
+        let reports: Vec<_> = ring.members.iter().map(report).collect();
+        let is_held = |id: &PartitionId| {
+            let holds = |member: &u16| {
+                reports[usize::from(*member)]
+                    .is_some_and(|it| it.damage.is_none_or(|damage| !damage.is_in(*id)))
+            };
+            !ring.assignment(*id).is_joint() && ring.assignment(*id).replicas.iter().all(holds)
+        };
+        match in_step(worker) {
+            Some(_) => (ring.epoch, PartitionId::all().filter(is_held).collect()),
+            None => (ring.epoch, Vec::new()),
+        }
     }
 
     /// Verdicts that changed since the last call.
@@ -454,249 +529,4 @@ impl From<Verdict> for Health {
 }
 
 #[cfg(test)]
-mod tests {
-    use tercet_common::{Member, REPLICAS};
-
-    use super::*;
-
-    const fn s(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    fn id(id: &str) -> WorkerId {
-        WorkerId::new(id).unwrap()
-    }
-
-    fn members() -> Members {
-        let ring = ["w1", "w2", "w3"].map(|w| Member::named(id(w), 128, ""));
-        let config = RingConfig::new("c", Epoch(1), REPLICAS, ring.to_vec()).unwrap();
-        Members::new(DetectorConfig::default(), Arc::new(config))
-    }
-
-    fn start(worker: &str, uuid: &str, boot_generation: u64) -> HighWaterMark {
-        HighWaterMark { worker: id(worker), uuid: uuid.to_owned(), boot_generation, journal_seq: 0 }
-    }
-
-    impl Members {
-        fn registers(
-            &mut self,
-            worker: &str,
-            uuid: &str,
-            generation: u64,
-            at: u64,
-        ) -> Result<Session, RegisterError> {
-            self.register(Beat::plain(worker, uuid, generation), s(at), UnixMillis(at as i64 * 1_000))
-        }
-
-        fn finds(&mut self, worker: &str, uuid: &str, boot_generation: u64, soundness: Soundness) -> bool {
-            let holds = Some(self.ring.epoch);
-            self.found(
-                &start(worker, uuid, boot_generation),
-                Findings { soundness, holds, ..Findings::default() },
-            )
-        }
-
-        /// Puts configuration `epoch` in force, with these (id, uuid) members.
-        fn forms(&mut self, epoch: u64, members: &[(&str, &str)]) {
-            let member = |(w, uuid): &(&str, &str)| Member {
-                uuid: (*uuid).to_owned(),
-                ..Member::named(id(w), 128, "")
-            };
-            let workers = vec![Member::named(id("w1"), 128, ""), Member::named(id("w2"), 128, "")];
-            let mut config = RingConfig::new("c", Epoch(epoch), 2, workers).unwrap();
-            config.members = members.iter().map(member).collect();
-            self.set_ring(Arc::new(config));
-        }
-
-        fn sees(&self, worker: &str, at: u64) -> (Standing, Health) {
-            let view = self.view(s(at));
-            let worker = view.get(&id(worker)).unwrap();
-            (worker.standing, worker.health)
-        }
-    }
-
-    #[test]
-    fn answers_of_another_start_are_held_against_a_worker() {
-        let mut members = members();
-        let answered = |members: &Members| members.registered()[0].answered_journal_seq;
-        members.registers("w1", "a", 1, 0).unwrap();
-        members.answered(HighWaterMark { journal_seq: 70, ..start("w1", "a", 1) });
-        assert_eq!(answered(&members), 0, "a link may end though the worker goes on");
-        members.registers("w1", "a", 2, 1).unwrap();
-        assert_eq!(answered(&members), 70);
-        members.answered(HighWaterMark { journal_seq: 60, ..start("w1", "a", 2) });
-        assert_eq!(answered(&members), 70, "the most counts");
-        members.renewed(&start("w1", "a", 2));
-        members.registers("w1", "b", 1, 2).unwrap();
-        assert_eq!(answered(&members), 0, "other data");
-    }
-
-    #[test]
-    fn members_of_the_ring_are_in_view_before_they_register() {
-        let view = members().view(s(0));
-        assert_eq!(view.workers.len(), 3);
-        assert!(view.workers.iter().all(|w| w.health == Health::Unknown && w.seen.is_none()));
-    }
-
-    #[test]
-    fn a_worker_outside_the_configuration_is_a_spare() {
-        let mut members = members();
-        members.registers("w9", "u9", 1, 0).unwrap();
-        assert_eq!(members.sees("w9", 0), (Standing::Spare, Health::Alive));
-    }
-
-    #[test]
-    fn silence_kills_and_a_beat_revives() {
-        let mut members = members();
-        let session = members.registers("w1", "u1", 1, 0).unwrap();
-        assert_eq!(members.sees("w1", 5).1, Health::Suspect);
-        assert_eq!(members.sees("w1", 6).1, Health::Dead);
-        members.beat(session, Beat::plain("w1", "u1", 1), s(7), UnixMillis(7_000)).unwrap();
-        assert_eq!(members.sees("w1", 7).1, Health::Alive);
-        assert_eq!(members.view(s(7)).get(&id("w1")).unwrap().returns, 1);
-    }
-
-    #[test]
-    fn a_hanging_commit_kills_a_worker_unless_half_of_the_workers_have_one() {
-        let workers = ["w1", "w2", "w3", "w4"];
-        for (hanging, health) in [(1, Health::Dead), (2, Health::Suspect), (4, Health::Suspect)] {
-            let mut members = members();
-            let sessions = workers.map(|worker| members.registers(worker, worker, 1, 0).unwrap());
-            for at in 1..=10 {
-                for (nth, worker) in workers.into_iter().enumerate() {
-                    let mut beat = Beat::plain(worker, worker, 1);
-                    beat.report.database_commits = nth >= hanging;
-                    beat.report.commit_running = (nth < hanging).then_some(s(at));
-                    members.beat(sessions[nth], beat, s(at), UnixMillis(0)).unwrap();
-                }
-            }
-            assert_eq!(members.sees("w1", 10).1, health, "{hanging} hanging");
-        }
-    }
-
-    #[test]
-    fn two_workers_cannot_share_an_id_while_the_first_is_alive() {
-        let mut members = members();
-        members.registers("w1", "u1", 1, 0).unwrap();
-        assert!(
-            matches!(members.registers("w1", "u2", 1, 5), Err(RegisterError::IdInUse { .. })),
-            "suspect lives"
-        );
-        assert!(members.registers("w1", "u2", 1, 6).is_ok(), "dead makes room");
-    }
-
-    const THREE: [(&str, &str); 3] = [("w1", "u1"), ("w2", "u2"), ("w3", "u3")];
-
-    #[test]
-    fn a_member_is_sound_and_knows_the_configuration() {
-        let mut members = members();
-        members.registers("w1", "u1", 1, 0).unwrap();
-        assert!(members.finds("w1", "u1", 1, Soundness::Sound));
-        assert_eq!(members.sees("w1", 0).0, Standing::Joining, "nothing is in force");
-        members.forms(1, &THREE);
-        assert_eq!(members.sees("w1", 0).0, Standing::Member);
-        members.registers("w2", "u2", 1, 0).unwrap();
-        assert!(members.finds("w2", "u2", 1, Soundness::Open));
-        assert_eq!(members.sees("w2", 0).0, Standing::Joining);
-        members.forms(2, &THREE);
-        assert_eq!(members.sees("w1", 0).0, Standing::Member, "a change of the ring does not interrupt it");
-        assert_eq!(members.view(s(0)).get(&id("w1")).unwrap().holds, Some(Epoch(1)));
-    }
-
-    #[test]
-    fn a_member_over_other_data_must_not_vote() {
-        let mut members = members();
-        members.forms(1, &THREE);
-        members.registers("w1", "u2", 1, 9).unwrap();
-        members.finds("w1", "u2", 1, Soundness::Sound);
-        assert_eq!(members.sees("w1", 9).0, Standing::Replaced);
-        members.registers("w1", "u1", 2, 30).unwrap();
-        assert_eq!(members.sees("w1", 30).0, Standing::Joining, "its own data is welcome again");
-    }
-
-    #[test]
-    fn a_worker_may_be_a_member_beside_the_data_that_it_had() {
-        let mut members = members();
-        members.registers("w1", "new", 1, 0).unwrap();
-        members.finds("w1", "new", 1, Soundness::Sound);
-        members.forms(1, &[("w1", "new"), ("w1", "old"), ("w2", "u2")]);
-        assert_eq!(members.sees("w1", 0).0, Standing::Member);
-        assert_eq!(members.view(s(0)).workers.len(), 2);
-    }
-
-    #[test]
-    fn a_worker_that_lost_something_comes_back_as_another() {
-        let mut members = members();
-        members.forms(1, &THREE);
-        members.registers("w1", "u1", 5, 0).unwrap();
-        members.finds("w1", "u1", 5, Soundness::Sound);
-        assert_eq!(members.sees("w1", 0).0, Standing::Member);
-        members.finds("w1", "u1", 5, Soundness::Lost);
-        assert_eq!(members.sees("w1", 0).0, Standing::Lost);
-        members.renewed(&start("w1", "u1", 5));
-        assert!(members.registered().is_empty());
-        members.registers("w1", "u9", 5, 1).unwrap();
-        assert_eq!(members.sees("w1", 1).0, Standing::Replaced);
-    }
-
-    #[test]
-    fn an_older_start_of_a_worker_that_lives_is_out_of_date() {
-        let mut members = members();
-        members.registers("w1", "u1", 5, 0).unwrap();
-        let error = members.registers("w1", "u1", 4, 5).unwrap_err();
-        assert_eq!(error, RegisterError::OutOfDate { id: id("w1"), known: 5, claimed: 4 });
-        assert!(members.registers("w1", "u1", 4, 6).is_ok(), "dead, and perhaps restored: others will tell");
-    }
-
-    #[test]
-    fn a_reconnect_stays_a_member_and_a_restart_is_looked_at_again() {
-        let mut members = members();
-        members.forms(1, &THREE);
-        members.registers("w1", "u1", 1, 0).unwrap();
-        assert!(members.finds("w1", "u1", 1, Soundness::Sound));
-        members.registers("w1", "u1", 1, 1).unwrap();
-        assert_eq!(members.sees("w1", 1).0, Standing::Member);
-        members.registers("w1", "u1", 2, 2).unwrap();
-        assert_eq!(members.sees("w1", 2).0, Standing::Joining);
-        assert!(!members.finds("w1", "u1", 1, Soundness::Sound), "what the life before was is void");
-        assert!(members.finds("w1", "u1", 2, Soundness::Sound));
-    }
-
-    #[test]
-    fn the_newest_stream_of_a_worker_counts() {
-        let mut members = members();
-        let old = members.registers("w1", "u1", 1, 0).unwrap();
-        let mut moved = Beat::plain("w1", "u1", 1);
-        moved.address = "elsewhere:1".to_owned();
-        members.register(moved, s(1), UnixMillis(1_000)).unwrap();
-        let error = members.beat(old, Beat::plain("w1", "u1", 1), s(2), UnixMillis(2_000)).unwrap_err();
-        assert_eq!(error, RegisterError::Superseded(id("w1")));
-        assert_eq!(members.view(s(2)).get(&id("w1")).unwrap().address(), Some("elsewhere:1"));
-    }
-
-    #[test]
-    fn a_stream_cannot_change_its_worker() {
-        let mut members = members();
-        let session = members.registers("w1", "u1", 1, 0).unwrap();
-        for other in [Beat::plain("w2", "u1", 1), Beat::plain("w1", "u2", 1), Beat::plain("w1", "u1", 2)] {
-            let error = members.beat(session, other, s(1), UnixMillis(0)).unwrap_err();
-            assert_eq!(error, RegisterError::OtherWorker);
-        }
-    }
-
-    #[test]
-    fn spares_are_bounded_and_never_displace_members() {
-        let mut members = members();
-        let spares = WORKERS_MAX - 3;
-        for n in 0..spares {
-            members.registers(&format!("s{n}"), "u", 1, u64::from(n > 0) * 10).unwrap();
-        }
-        assert!(members.registers("one-more", "u", 1, 10).is_ok(), "s0 is dead and makes room");
-        assert!(members.view(s(10)).get(&id("s0")).is_none());
-        assert_eq!(members.registers("and-another", "u", 1, 10), Err(RegisterError::TooMany));
-        for member in ["w1", "w2", "w3"] {
-            members.registers(member, "u", 1, 10).unwrap();
-        }
-        assert_eq!(members.view(s(10)).workers.len(), WORKERS_MAX);
-    }
-}
+mod tests;

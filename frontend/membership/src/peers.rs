@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tercet_common::ClusterIdentity;
 use tercet_common::ring_register::{Ask, RegisterState};
 use tercet_common::sync::{HighWaterMark, PeerProgress};
 use tercet_config::Secret;
@@ -24,6 +25,7 @@ const ANSWER_BYTES_MAX: usize = 512 * 1024;
 
 pub(super) struct Peers {
     cluster_id: String,
+    identity: Mutex<Option<ClusterIdentity>>,
     secret: Option<Secret>,
     tls: Option<Tls>,
     /// The deadline of one call, including connecting.
@@ -39,7 +41,19 @@ impl Peers {
         tls: Option<Tls>,
         timeout: Duration,
     ) -> Self {
-        Self { cluster_id, secret, tls, timeout, channels: Mutex::new(HashMap::new()) }
+        Self {
+            cluster_id,
+            identity: Mutex::new(None),
+            secret,
+            tls,
+            timeout,
+            channels: Mutex::new(HashMap::new()),
+        }
+    }
+
+    /// Sets the identity that every further call carries.
+    pub(super) fn set_identity(&self, identity: Option<ClusterIdentity>) {
+        *self.identity.lock() = identity;
     }
 
     /// Drops the connections to all other addresses.
@@ -95,6 +109,7 @@ impl Peers {
         if let Some(secret) = &self.secret {
             request.metadata_mut().insert("authorization", bearer(secret)?);
         }
+        life::name_cluster(request.metadata_mut(), *self.identity.lock());
         life::name_life(request.metadata_mut(), &to.mark.uuid, to.mark.boot_generation);
         let client =
             ReplicaClient::new(self.channel(&to.address)?).max_decoding_message_size(ANSWER_BYTES_MAX);

@@ -21,16 +21,21 @@
 //! detected after a crash (see [`super::witnesses`]). Each [`RingManager::remind`] causes one call per
 //! member, with only the marks that changed.
 
+mod vetting;
+
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::backoff::{Backoff, BackoffPolicy};
+use tercet_common::quorum::majority;
 use tercet_common::ring_proposer::{Progress, Proposer, StaleProposal, Voter};
 use tercet_common::ring_register::{self, Ask, RegisterState};
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{Epoch, Incarnation, RingConfig, WorkerId};
+use tercet_common::{Epoch, Incarnation, Member, RingConfig, WorkerId};
 
+pub use self::vetting::Foreign;
+use self::vetting::Vetting;
 use super::members::{Findings, Registered, Standing};
 use super::witnesses::{Soundness, Witnesses};
 
@@ -135,6 +140,12 @@ struct Known {
     voter: Voter,
     boot_generation: u64,
     address: String,
+    /// Its ring register, and the number of the call that read it last.
+    state: Option<RegisterState>,
+    last_read: u64,
+    /// `None` once it is vetted. Until then the proposer and the witnesses hear nothing of it.
+    vetting: Option<Vetting>,
+    foreign: Option<Foreign>,
     soundness: Soundness,
     /// When its soundness became [`Soundness::Likely`].
     likely_since: Option<Duration>,
@@ -152,6 +163,10 @@ impl Known {
             voter: worker.voter(),
             boot_generation: worker.mark.boot_generation,
             address: worker.address.clone(),
+            state: None,
+            last_read: 0,
+            vetting: Some(Vetting::default()),
+            foreign: None,
             soundness: Soundness::Open,
             likely_since: None,
             judged: None,
@@ -224,6 +239,12 @@ impl Known {
 /// The membership state of one frontend.
 #[derive(Debug)]
 pub struct RingManager {
+    /// See [`Self::new`].
+    first: Arc<RingConfig>,
+    /// No worker's data stands in the way of founding a cluster.
+    may_found: bool,
+    /// See [`Self::allow_identity`].
+    may_add_identity: bool,
     proposer: Proposer,
     witnesses: Witnesses,
     waits: Waits,
@@ -238,10 +259,14 @@ pub struct RingManager {
 }
 
 impl RingManager {
-    /// `first` is configuration number 1, built from the settings.
+    /// `first` is configuration number 1, built from the settings. Its identity also goes to a cluster that
+    /// lacks one.
     pub fn new(me: Incarnation, first: Arc<RingConfig>, waits: Waits) -> Self {
         Self {
-            proposer: Proposer::new(me, Some(first), waits.form),
+            proposer: Proposer::new(me, Some(first.clone()), waits.form),
+            first,
+            may_found: true,
+            may_add_identity: false,
             witnesses: Witnesses::default(),
             waits,
             known: BTreeMap::new(),
@@ -260,8 +285,10 @@ impl RingManager {
             self.proposer.tick(now);
         }
         self.follow(workers);
+        self.vet(workers, now);
         let news = self.judge(workers, now);
         self.name_members(workers, now);
+        self.add_identity(workers, now);
         news
     }
 
@@ -307,16 +334,20 @@ impl RingManager {
             let judged = Some((worker.beats, worker.standing, worker.answered_journal_seq));
             let mut is_trusted_early = worker.findings.is_trusted_early;
             if std::mem::replace(&mut known.judged, judged) != judged || all {
-                let judged = self.witnesses.judge(worker.claim(), newest.as_deref());
+                let judged = match self.witnesses.judge(worker.claim(), newest.as_deref()) {
+                    judged if judged == Soundness::Lost || known.vetting.is_none() => judged,
+                    _ => Soundness::Open,
+                };
                 is_trusted_early = known.settle(judged, self.waits.witness, now);
                 let is_sound = known.soundness == Soundness::Sound;
-                self.proposer.trust(&known.voter, is_sound, now);
+                self.proposer.trust(&known.voter, is_sound && (newest.is_some() || self.may_found), now);
                 if worker.standing == Standing::Member && is_sound {
                     self.witnesses.saw(&worker.mark, worker.is_ours_alone);
                 }
             }
-            let holds = self.proposer.knows(&known.voter);
-            let findings = Findings { soundness: known.soundness, is_trusted_early, holds };
+            let holds = self.proposer.knows(&known.voter).filter(|_| known.vetting.is_none());
+            let findings =
+                Findings { soundness: known.soundness, is_trusted_early, holds, foreign: known.foreign };
             if findings != worker.findings {
                 news.push((worker, findings));
             }
@@ -347,10 +378,35 @@ impl RingManager {
         let _ = self.proposer.propose(Arc::new(next), now);
     }
 
+    /// Says whether this frontend leads, and all others that it hears can keep an identity.
+    pub fn allow_identity(&mut self, is_allowed: bool) {
+        self.may_add_identity = is_allowed;
+    }
+
+    /// Proposes an identity for a cluster of an earlier release, once all its members can store it.
+    fn add_identity(&mut self, workers: &[Registered], now: Duration) {
+        let identity = self.first.identity.filter(|_| self.may_add_identity);
+        let Some(ring) =
+            self.proposer.in_force().filter(|ring| ring.identity.is_none() && identity.is_some())
+        else {
+            return;
+        };
+        let is_upgraded =
+            |member: &Member| workers.iter().any(|it| *it.id() == member.id && it.knows_identity);
+        if self.proposer.is_idle() && ring.members.iter().all(is_upgraded) {
+            let next = RingConfig { identity, epoch: Epoch(ring.epoch.0 + 1), ..RingConfig::clone(ring) };
+            // If a newer configuration was decided, this runs again once that one is in force.
+            let _ = self.proposer.propose(Arc::new(next), now);
+        }
+    }
+
     /// Call periodically. Schedules a reminder for every member, and reads one worker again in case
     /// another frontend has decided or learned something.
     pub fn remind(&mut self) {
         self.known.values_mut().for_each(|known| known.remind = true);
+        if self.proposer.decided().is_none() {
+            self.known.values_mut().flat_map(|known| &mut known.vetting).for_each(|it| it.is_stale = true);
+        }
         // Judging again reveals whether a worker still waits for witnesses.
         self.unjudged = true;
         self.looked = self.looked.wrapping_add(1);
@@ -381,12 +437,21 @@ impl RingManager {
                     continue;
                 }
                 let call = match kind {
+                    _ if known.foreign.is_some() => None,
                     Kind::Renew => known.is_lost().then_some(Call::Renew),
                     Kind::Remember if reminders >= REMINDERS_MAX => None,
                     Kind::Remember => known.reminder(worker.standing, workers).map(Call::Remember),
                     _ if known.is_lost() => None,
-                    Kind::Decide => self.proposer.ask_of(&known.voter).map(Call::Decide),
-                    Kind::Recall => self.witnesses.wants_recall(&known.voter).then_some(Call::Recall),
+                    Kind::Decide => match &known.vetting {
+                        Some(vetting) => (known.state.is_none() || vetting.is_stale).then(Ask::default),
+                        None => self.proposer.ask_of(&known.voter),
+                    }
+                    .map(Call::Decide),
+                    Kind::Recall => match &known.vetting {
+                        Some(vetting) => vetting.marks.is_none(),
+                        None => self.witnesses.wants_recall(&known.voter),
+                    }
+                    .then_some(Call::Recall),
                 };
                 let Some(call) = call else {
                     known.attempts[kind as usize] = None;
@@ -432,12 +497,30 @@ impl RingManager {
         }
         match reply {
             // The proposer tolerates late and duplicate replies.
-            Some(Reply::State(state)) => self.proposer.answered(&known.voter, state, now),
-            _ if !is_awaited => return Taken::Void,
-            Some(Reply::Marks(memory)) => {
-                self.unjudged = true;
-                self.witnesses.recalled(&known.voter, memory);
+            Some(Reply::State(state)) => {
+                let is_ours = |theirs: &Arc<_>| {
+                    self.proposer.decided().is_some_and(|ours| ours.is_same_cluster(theirs))
+                };
+                if worker_call.nr > known.last_read {
+                    (known.state, known.last_read) = (Some(state.clone()), worker_call.nr);
+                }
+                match &mut known.vetting {
+                    Some(vetting) => vetting.is_stale = false,
+                    None if state.decided.as_ref().is_none_or(is_ours) => {
+                        self.proposer.answered(&known.voter, state, now)
+                    }
+                    // It was blank, and has joined some cluster since.
+                    None => (known.vetting, self.unjudged) = (Some(Vetting::default()), true),
+                }
             }
+            _ if !is_awaited => return Taken::Void,
+            Some(Reply::Marks(marks)) => match &mut known.vetting {
+                Some(vetting) => vetting.marks = Some(marks),
+                None => {
+                    self.unjudged = true;
+                    self.witnesses.recalled(&known.voter, marks);
+                }
+            },
             Some(Reply::NewUuid(uuid)) => return Taken::Renewed(uuid),
             Some(Reply::Remembered) => {
                 if let Call::Remember(news) = &worker_call.call {
@@ -469,9 +552,13 @@ impl RingManager {
         self.proposer.decided()
     }
 
-    /// See [`Proposer::progress`].
-    pub fn progress(&self) -> Progress {
-        self.proposer.progress()
+    /// How many workers have done the present step towards a configuration in force, and how many must.
+    pub fn progress(&self) -> (usize, usize) {
+        if let Some(config) = self.awaited() {
+            return (self.present(config).count(), majority(config.voting_members().count()));
+        }
+        let Progress { confirmed, needed, .. } = self.proposer.progress();
+        (confirmed, needed)
     }
 
     /// Nothing is proposed or left to complete.
@@ -487,326 +574,4 @@ impl RingManager {
 }
 
 #[cfg(test)]
-mod tests {
-    use tercet_common::detector::DetectorConfig;
-    use tercet_common::{Member, REPLICAS, UnixMillis};
-
-    use super::super::beat::Beat;
-    use super::super::members::Members;
-    use super::*;
-
-    const fn ms(ms: u64) -> Duration {
-        Duration::from_millis(ms)
-    }
-
-    fn id(id: &str) -> WorkerId {
-        WorkerId::new(id).unwrap()
-    }
-
-    /// A ring manager, its registry, and the ring registers of well-behaved workers.
-    struct Rig {
-        ring_manager: RingManager,
-        members: Members,
-        workers: Vec<Registered>,
-        registers: BTreeMap<WorkerId, RegisterState>,
-        now: Duration,
-    }
-
-    impl Rig {
-        /// `listed` members, none of which has registered.
-        fn new(listed: &[&str]) -> Self {
-            let members = listed.iter().map(|w| Member::named(id(w), 8, "")).collect();
-            let first = Arc::new(RingConfig::new("c", Epoch(1), REPLICAS, members).unwrap());
-            let retry = BackoffPolicy::new(ms(100), ms(400), 0.0).unwrap();
-            let waits = Waits { form: ms(500), witness: ms(6_000), retry };
-            Self {
-                ring_manager: RingManager::new(Incarnation(1), first.clone(), waits),
-                members: Members::new(DetectorConfig::default(), first),
-                workers: Vec::new(),
-                registers: BTreeMap::new(),
-                now: ms(0),
-            }
-        }
-
-        /// The cluster has formed.
-        fn formed(listed: &[&str]) -> Self {
-            let mut rig = Self::new(listed);
-            listed.iter().for_each(|worker| rig.registers(worker, 1, 0));
-            rig.settle();
-            assert!(rig.ring_manager.in_force().is_some());
-            rig
-        }
-
-        fn registers(&mut self, worker: &str, boot_generation: u64, journal_seq: u64) {
-            self.registers_at(worker, boot_generation, journal_seq, &format!("{worker}:1"));
-        }
-
-        fn registers_at(&mut self, worker: &str, boot_generation: u64, journal_seq: u64, address: &str) {
-            let beat = Beat {
-                address: address.to_owned(),
-                journal_seq,
-                opened_journal_seq: journal_seq,
-                ..Beat::plain(worker, &format!("u-{worker}"), boot_generation)
-            };
-            self.members.register(beat, self.now, UnixMillis(0)).unwrap();
-        }
-
-        /// Steps until nothing changes, and returns the calls that are due.
-        fn due(&mut self, capacity: usize) -> Vec<WorkerCall> {
-            loop {
-                self.workers = self.members.registered();
-                for (worker, findings) in self.ring_manager.step(&self.workers, self.now) {
-                    self.members.found(&worker.mark, findings);
-                }
-                if let Some(ring) = self.ring_manager.in_force() {
-                    self.members.set_ring(ring.clone());
-                }
-                if self.members.registered() == self.workers {
-                    return self.ring_manager.due(&self.workers, capacity, self.now);
-                }
-            }
-        }
-
-        fn reply(&mut self, worker_call: &WorkerCall) -> Reply {
-            match &worker_call.call {
-                Call::Decide(ask) => {
-                    let register = self.registers.entry(worker_call.to.id().clone()).or_default();
-                    register.step(ask).into_iter().for_each(|next| *register = next);
-                    Reply::State(register.clone())
-                }
-                Call::Recall => Reply::Marks(Vec::new()),
-                Call::Renew => Reply::NewUuid("another".to_owned()),
-                Call::Remember(_) => Reply::Remembered,
-            }
-        }
-
-        fn answer(&mut self, worker_call: &WorkerCall) -> Taken {
-            let reply = self.reply(worker_call);
-            self.ring_manager.answered(worker_call, Some(reply), self.now)
-        }
-
-        /// Answers calls until none are left.
-        fn settle(&mut self) {
-            loop {
-                let due = self.due(CALLS_MAX);
-                if due.is_empty() {
-                    return;
-                }
-                due.iter().for_each(|worker_call| _ = self.answer(worker_call));
-            }
-        }
-
-        /// Restarts the frontend and only the workers in `back`.
-        fn power_cut(&mut self, back: &[&str]) {
-            let listed: Vec<String> = self.registers.keys().map(WorkerId::to_string).collect();
-            let fresh = Self::new(&listed.iter().map(String::as_str).collect::<Vec<_>>());
-            *self = Self { registers: std::mem::take(&mut self.registers), ..fresh };
-            back.iter().for_each(|worker| self.registers(worker, 2, 50));
-            self.settle();
-        }
-
-        /// The workers that may vote, and those among them that do so despite a missing witness.
-        fn trusted(&self) -> (Vec<String>, Vec<String>) {
-            let named = |is_so: fn(&Findings) -> bool| {
-                let workers = self.workers.iter().filter(|worker| is_so(&worker.findings));
-                workers.map(|worker| worker.id().to_string()).collect()
-            };
-            (named(|found| found.soundness == Soundness::Sound), named(|found| found.is_trusted_early))
-        }
-
-        /// The reminders that are due: each recipient, and the workers whose marks it gets.
-        fn told(&mut self) -> Vec<(String, Vec<String>)> {
-            let due = self.due(CALLS_MAX).into_iter().filter_map(|worker_call| {
-                _ = self.answer(&worker_call);
-                let Call::Remember(news) = worker_call.call else { return None };
-                Some((worker_call.to.id().to_string(), news.iter().map(|w| w.worker.to_string()).collect()))
-            });
-            due.collect()
-        }
-    }
-
-    #[test]
-    fn a_call_is_made_once_and_again_after_its_backoff() {
-        let mut rig = Rig::new(&["w1"]);
-        rig.registers("w1", 1, 0);
-        let first = rig.due(CALLS_MAX);
-        assert_eq!(first.iter().map(|e| e.call.kind()).collect::<Vec<_>>(), [Kind::Decide, Kind::Recall]);
-        assert!(rig.due(CALLS_MAX).is_empty(), "under way");
-        assert_eq!(rig.ring_manager.answered(&first[0], None, rig.now), Taken::Noted);
-        assert!(rig.due(CALLS_MAX).is_empty(), "it waits");
-        assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(100)));
-        assert_eq!(rig.ring_manager.wakes_at(false), None, "no room: when a call ends");
-        rig.now = ms(100);
-        let again = rig.due(CALLS_MAX);
-        assert_eq!(again.len(), 1);
-        assert_eq!(
-            rig.ring_manager.answered(&first[0], None, rig.now),
-            Taken::Void,
-            "it was given up before"
-        );
-        assert!(rig.due(CALLS_MAX).is_empty(), "the second one is under way");
-        _ = rig.ring_manager.answered(&again[0], None, rig.now);
-        assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(300)), "twice as long");
-    }
-
-    #[test]
-    fn no_more_calls_are_made_than_there_is_room_for() {
-        let mut rig = Rig::new(&["w1", "w2"]);
-        rig.registers("w1", 1, 0);
-        rig.registers("w2", 1, 0);
-        assert_eq!(rig.due(0).len(), 0);
-        assert_eq!([rig.due(3).len(), rig.due(3).len(), rig.due(3).len()], [3, 1, 0]);
-    }
-
-    #[test]
-    fn an_answer_of_an_earlier_start_or_address_is_void() {
-        let mut rig = Rig::new(&["w1"]);
-        rig.registers("w1", 1, 0);
-        let before = rig.due(CALLS_MAX);
-        rig.registers_at("w1", 1, 0, "elsewhere:1");
-        let moved = rig.due(CALLS_MAX);
-        assert_eq!(moved.len(), 2, "it is asked at its new address");
-        assert!(before.iter().all(|worker_call| rig.answer(worker_call) == Taken::Void));
-        rig.registers("w1", 2, 0);
-        assert_eq!(rig.due(CALLS_MAX).len(), 2);
-        assert!(moved.iter().all(|worker_call| rig.answer(worker_call) == Taken::Void));
-    }
-
-    /// Otherwise a late reply to an earlier call would pass for the reply to the latest one.
-    #[test]
-    fn what_a_worker_remembers_counts_for_the_call_that_is_under_way() {
-        let mut rig = Rig::new(&["w1"]);
-        rig.registers("w1", 1, 0);
-        let before = rig.due(CALLS_MAX);
-        rig.registers_at("w1", 1, 0, "elsewhere:1");
-        rig.due(CALLS_MAX);
-        rig.registers("w1", 1, 0);
-        rig.due(CALLS_MAX);
-        assert_eq!(rig.answer(&before[1]), Taken::Void, "back where it was, and asked again");
-        assert_eq!(rig.answer(&before[0]), Taken::Noted, "a state of the register counts, early or late");
-    }
-
-    #[test]
-    fn members_are_told_of_the_others_once_after_each_reminder() {
-        let mut rig = Rig::formed(&["w1", "w2"]);
-        let row = |to: &str, of: &str| (to.to_owned(), vec![of.to_owned()]);
-        assert_eq!(rig.told(), [], "nobody reminded");
-        rig.ring_manager.remind();
-        assert_eq!(rig.told(), [row("w1", "w2"), row("w2", "w1")]);
-        rig.ring_manager.remind();
-        assert_eq!(rig.told(), [], "nothing has changed");
-        rig.registers("w1", 1, 50);
-        assert_eq!(rig.told(), [], "nobody reminded");
-        rig.ring_manager.remind();
-        assert_eq!(rig.told(), [row("w2", "w1")]);
-        rig.registers("w2", 2, 0);
-        rig.settle();
-        rig.ring_manager.remind();
-        assert_eq!(
-            rig.told(),
-            [row("w1", "w2"), row("w2", "w1")],
-            "another start, and one that knows nothing"
-        );
-    }
-
-    #[test]
-    fn what_a_member_was_not_told_comes_with_the_next_reminder() {
-        let mut rig = Rig::formed(&["w1", "w2"]);
-        rig.ring_manager.remind();
-        let due = rig.due(CALLS_MAX);
-        let told: Vec<_> =
-            due.iter().filter(|worker_call| worker_call.call.kind() == Kind::Remember).collect();
-        assert_eq!(told.len(), 2);
-        told.iter().for_each(|worker_call| _ = rig.ring_manager.answered(worker_call, None, rig.now));
-        rig.settle();
-        assert!(rig.due(CALLS_MAX).is_empty());
-        rig.now += ms(500);
-        rig.ring_manager.remind();
-        assert_eq!(rig.told().len(), 2);
-    }
-
-    #[test]
-    fn members_that_hang_on_reminders_leave_room_for_other_calls() {
-        let names: Vec<String> = (0..CALLS_MAX).map(|n| format!("w{n}")).collect();
-        let mut rig = Rig::formed(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        rig.ring_manager.remind();
-        let hang = rig.due(CALLS_MAX);
-        let reminders = hang.iter().filter(|worker_call| worker_call.call.kind() == Kind::Remember);
-        assert_eq!(reminders.count(), REMINDERS_MAX);
-        rig.ring_manager.remind();
-        let more = rig.due(CALLS_MAX - hang.len());
-        assert!(more.iter().all(|worker_call| worker_call.call.kind() != Kind::Remember));
-        assert!(
-            rig.ring_manager.wakes_at(true).is_none_or(|at| at > rig.now),
-            "nothing is due that is not made"
-        );
-    }
-
-    #[test]
-    fn who_has_lost_something_is_told_to_become_another_one_and_nothing_else() {
-        let mut rig = Rig::formed(&["w1", "w2", "w3"]);
-        rig.registers("w1", 1, 50);
-        rig.settle();
-        rig.registers("w1", 2, 40);
-        let due = rig.due(CALLS_MAX);
-        let to_w1: Vec<_> = due.iter().filter(|worker_call| *worker_call.to.id() == id("w1")).collect();
-        assert_eq!(to_w1.iter().map(|e| e.call.clone()).collect::<Vec<_>>(), [Call::Renew]);
-        assert!(!rig.ring_manager.is_at_rest());
-        assert_eq!(rig.answer(to_w1[0]), Taken::Renewed("another".to_owned()));
-    }
-
-    #[test]
-    fn two_of_three_serve_after_a_power_cut_once_they_have_waited_for_the_third() {
-        let mut rig = Rig::formed(&["w1", "w2", "w3"]);
-        rig.power_cut(&["w1", "w2"]);
-        assert_eq!(rig.trusted().0, Vec::<String>::new(), "the third one has a moment");
-        rig.now = ms(5_999);
-        rig.ring_manager.remind();
-        rig.settle();
-        assert_eq!(rig.trusted().0, Vec::<String>::new());
-        rig.now = ms(6_000);
-        rig.ring_manager.remind();
-        rig.due(0);
-        assert_eq!(rig.trusted().1, ["w1", "w2"], "which is told");
-        rig.settle();
-        let members = rig.workers.iter().filter(|worker| worker.standing == Standing::Member);
-        assert_eq!(members.count(), 2);
-        // The third one is back.
-        rig.registers("w3", 2, 50);
-        rig.settle();
-        assert_eq!(rig.trusted(), (["w1", "w2", "w3"].map(str::to_owned).to_vec(), vec![]));
-    }
-
-    #[test]
-    fn nobody_waits_where_enough_are_there_and_one_alone_waits_for_good() {
-        let mut rig = Rig::formed(&["w1", "w2", "w3", "w4"]);
-        rig.power_cut(&["w1", "w2", "w4"]);
-        assert_eq!(rig.trusted(), (["w1", "w2", "w4"].map(str::to_owned).to_vec(), vec![]));
-        rig.power_cut(&["w3"]);
-        rig.now = ms(600_000);
-        rig.ring_manager.remind();
-        rig.settle();
-        assert_eq!(rig.trusted().0, Vec::<String>::new());
-    }
-
-    #[test]
-    fn a_member_that_came_late_is_named_once_the_cluster_is_idle() {
-        let mut rig = Rig::new(&["w1", "w2", "w3"]);
-        rig.registers("w1", 1, 0);
-        rig.registers("w2", 1, 0);
-        rig.settle();
-        assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(500)), "the third one has a moment");
-        rig.now = ms(500);
-        rig.settle();
-        let uuids = |rig: &Rig| {
-            let ring = rig.ring_manager.in_force().unwrap();
-            (ring.epoch, ring.members.iter().map(|member| member.uuid.clone()).collect::<Vec<_>>())
-        };
-        assert_eq!(uuids(&rig), (Epoch(1), vec!["u-w1".to_owned(), "u-w2".to_owned(), String::new()]));
-        rig.registers("w3", 1, 0);
-        rig.settle();
-        assert_eq!(uuids(&rig).0, Epoch(2));
-        assert_eq!(uuids(&rig).1[2], "u-w3");
-        assert!(rig.ring_manager.is_at_rest());
-    }
-}
+mod tests;

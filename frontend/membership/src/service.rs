@@ -5,6 +5,7 @@
 //! secret before the stream, the message size in the decoder, every field in [`Beat::from_wire`], a
 //! deadline on every wait.
 
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,14 +13,16 @@ use std::sync::atomic::Ordering;
 use futures_util::Stream;
 use tercet_common::WorkerId;
 use tercet_config::Secret;
-use tercet_proto::v1;
 use tercet_proto::v1::controller_server::Controller;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tercet_proto::{life, v1};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::beat::{Beat, BeatError, Identity};
-use super::members::{RegisterError, Session, Standing, WORKERS_MAX};
+use super::members::{ANSWER_TIMEOUT, RegisterError, Session, Standing, WORKERS_MAX};
+use super::ring_manager::Foreign;
 use super::shared::Shared;
 
 /// Heartbeat streams at a time: two per worker, so that a reconnect does not wait for the end of
@@ -66,7 +69,10 @@ impl Controller for ControllerService {
         let permit = permit.map_err(|_| Status::resource_exhausted("too many heartbeat streams"))?;
         let beats = Beats {
             shared: self.shared.clone(),
+            source: request.remote_addr().map(|remote| remote.ip().to_canonical()),
             inbound: request.into_inner(),
+            challenges: self.shared.challenges.subscribe(),
+            heard_at: Instant::now(),
             worker: None,
             _permit: permit,
         };
@@ -86,38 +92,77 @@ impl Controller for ControllerService {
 /// One stream.
 struct Beats {
     shared: Arc<Shared>,
+    source: Option<IpAddr>,
     inbound: Streaming<v1::HeartbeatRequest>,
+    challenges: watch::Receiver<()>,
+    /// When the stream began, or its last heartbeat was taken.
+    heard_at: Instant,
     worker: Option<(WorkerId, Session)>,
     _permit: OwnedSemaphorePermit,
+}
+
+impl Drop for Beats {
+    fn drop(&mut self) {
+        if let Some((_, session)) = self.worker {
+            self.shared.change(|members, _, _| members.hung_up(session));
+        }
+    }
 }
 
 impl Beats {
     async fn next(&mut self) -> Result<Option<v1::HeartbeatReply>, Status> {
         let timing = &self.shared.timing;
-        let timeout = if self.worker.is_none() { timing.first_beat } else { timing.heartbeat_timeout };
-        let message = tokio::select! {
-            message = tokio::time::timeout(timeout, self.inbound.message()) => message,
-            () = self.shared.stop.cancelled() => return Err(Status::unavailable("the frontend is stopping")),
+        let limit = if self.worker.is_none() { timing.first_beat } else { timing.heartbeat_timeout };
+        let message = loop {
+            tokio::select! {
+                message = tokio::time::timeout_at(self.heard_at + limit, self.inbound.message()) => break message,
+                Ok(()) = self.challenges.changed() => {}
+                () = self.shared.stop.cancelled() => return Err(Status::unavailable("the frontend is stopping")),
+            }
+            let Some((worker, session)) = &self.worker else { continue };
+            let rival_generation =
+                self.shared.change_unseen(|members, _| members.take_challenge(worker, *session));
+            if rival_generation.is_some() {
+                return Ok(Some(v1::HeartbeatReply { rival_generation, ..Default::default() }));
+            }
         };
         let message =
-            message.map_err(|_| Status::deadline_exceeded(format!("no heartbeat within {timeout:?}")))?;
+            message.map_err(|_| Status::deadline_exceeded(format!("no heartbeat within {limit:?}")))?;
         let Some(message) = message? else { return Ok(None) };
-        let identity =
-            Identity { uuid: message.worker_uuid.clone(), boot_generation: message.boot_generation };
-        self.take(message)?;
-        let is_behind = !self.shared.caught_up.lock().contains(&identity);
-        let epoch = self.shared.epoch().0;
-        let is_active =
-            self.shared.is_active.load(Ordering::Relaxed) && !self.shared.is_stuck.load(Ordering::Relaxed);
-        Ok(Some(v1::HeartbeatReply { incarnation: self.shared.incarnation.0, epoch, is_active, is_behind }))
-    }
-
-    fn take(&mut self, message: v1::HeartbeatRequest) -> Result<(), Status> {
         let beat = Beat::from_wire(message, &self.shared.cluster_id).map_err(|error| {
             tracing::warn!(%error, "refused a heartbeat");
             beat_status(&error)
         })?;
-        let Some((worker, session)) = &self.worker else { return self.register(beat) };
+        let (worker, identity) = (beat.worker.clone(), beat.identity.clone());
+        self.take(Beat { source: self.source, ..beat }).await?;
+        self.heard_at = Instant::now();
+        Ok(Some(self.reply(&worker, &identity)))
+    }
+
+    fn reply(&self, worker: &WorkerId, identity: &Identity) -> v1::HeartbeatReply {
+        let shared = &self.shared;
+        let caught_up = shared.caught_up.lock();
+        let mut reply = v1::HeartbeatReply {
+            incarnation: shared.incarnation.0,
+            epoch: shared.epoch().0,
+            is_active: shared.is_active.load(Ordering::Relaxed) && !shared.is_stuck.load(Ordering::Relaxed),
+            is_behind: !caught_up.contains(identity),
+            ..Default::default()
+        };
+        if reply.is_active {
+            let (number, confirmed) =
+                shared.read(|members, now| members.confirmed_partitions(worker, &caught_up, now));
+            reply.epoch = number.0;
+            reply.confirmed_partitions = confirmed.iter().map(|id| id.get().into()).collect();
+        }
+        reply
+    }
+
+    async fn take(&mut self, beat: Beat) -> Result<(), Status> {
+        let Some((worker, session)) = &self.worker else {
+            self.await_holder(&beat).await;
+            return self.register(beat);
+        };
         if beat.worker != *worker {
             return Err(register_status(&RegisterError::OtherWorker));
         }
@@ -125,8 +170,26 @@ impl Beats {
         result.map_err(|error| register_status(&error))
     }
 
+    /// Gives a process that may have the claimant's place the time to show that it still runs.
+    async fn await_holder(&self, claimant: &Beat) {
+        // A frontend that has just started does not know the holders yet.
+        if claimant.report.is_newcomer && self.shared.now() < ANSWER_TIMEOUT {
+            sleep_until(self.shared.instant(ANSWER_TIMEOUT)).await;
+        }
+        let mut views = self.shared.view.subscribe();
+        if !self.shared.change_unseen(|members, now| members.challenge(claimant, now)) {
+            return;
+        }
+        self.shared.challenges.send_replace(());
+        let is_contested = || self.shared.read(|members, now| members.is_contested(claimant, now));
+        // The registry decides what the holder's silence means.
+        let _ =
+            timeout(ANSWER_TIMEOUT, async { while is_contested() && views.changed().await.is_ok() {} }).await;
+    }
+
     fn register(&mut self, beat: Beat) -> Result<(), Status> {
-        let (id, address, identity) = (beat.worker.clone(), beat.address.clone(), beat.identity.clone());
+        let (id, address, identity) = (beat.worker.clone(), beat.whereabouts(), beat.identity.clone());
+        let last_refusal = self.shared.read(|members, now| members.refusal_of(&beat, now).cloned());
         match self.shared.change(|members, now, wall| members.register(beat, now, wall)) {
             Ok(session) => {
                 let (uuid, generation) = (identity.uuid, identity.boot_generation);
@@ -139,7 +202,9 @@ impl Beats {
                 Ok(())
             }
             Err(error) => {
-                tracing::warn!(worker = %id, address, %error, "refused a worker");
+                if last_refusal.as_ref() != Some(&error) {
+                    tracing::warn!(worker = %id, address, %error, "refused a worker");
+                }
                 Err(register_status(&error))
             }
         }
@@ -160,8 +225,16 @@ fn beat_status(error: &BeatError) -> Status {
 
 fn register_status(error: &RegisterError) -> Status {
     match error {
-        RegisterError::IdInUse { .. } => Status::already_exists(error.to_string()),
-        RegisterError::OutOfDate { .. } => Status::failed_precondition(error.to_string()),
+        // Another frontend may not be able to tell, so the worker itself has to remember these.
+        RegisterError::Clone { .. } | RegisterError::Foreign(Foreign::Diverged) => {
+            life::refuse_as_clone(error.to_string())
+        }
+        RegisterError::IdInUse { .. } | RegisterError::Contested { .. } => {
+            Status::already_exists(error.to_string())
+        }
+        RegisterError::OutOfDate { .. } | RegisterError::Foreign(_) => {
+            Status::failed_precondition(error.to_string())
+        }
         RegisterError::TooMany => Status::resource_exhausted(error.to_string()),
         RegisterError::Superseded(_) => Status::aborted(error.to_string()),
         RegisterError::OtherWorker => Status::invalid_argument(error.to_string()),

@@ -27,6 +27,8 @@ pub(super) struct Shared {
     pub(super) peers: Peers,
     pub(super) ring: watch::Sender<Option<Arc<RingConfig>>>,
     pub(super) view: watch::Sender<Arc<MembersView>>,
+    /// Changes when the holder of some place is to be asked whether it still runs.
+    pub(super) challenges: watch::Sender<()>,
     pub(super) is_active: AtomicBool,
     pub(super) is_stuck: AtomicBool,
     /// The starts of workers that vote and hold all their rows.
@@ -54,6 +56,7 @@ impl Shared {
             stop: CancellationToken::new(),
             ring: watch::Sender::new(None),
             view,
+            challenges: watch::Sender::new(()),
             is_active: AtomicBool::new(false),
             is_stuck: AtomicBool::new(false),
             caught_up: Mutex::default(),

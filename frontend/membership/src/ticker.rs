@@ -15,6 +15,7 @@ use super::shared::Shared;
 /// Runs until the frontend stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut gauges = Gauges::default();
+    let refused = m::WORKERS_REFUSED.gauge(&[]);
     let mut tick = tokio::time::interval(shared.timing.tick);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -28,6 +29,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             shared.publish();
         }
         gauges.set(&shared.read(|members, now| members.view(now)));
+        refused.set(shared.read(|members, now| members.refused(now)).len() as f64);
     }
 }
 

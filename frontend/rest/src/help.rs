@@ -255,6 +255,8 @@ mod tests {
             indexes: Vec::new(),
             archive: None,
             start_obstacles: Vec::new(),
+            identity: None,
+            refused_workers: Vec::new(),
             stalls: Vec::new(),
         };
         assert!(Readiness::of(&status).ready && Readiness::of(&status).reasons.is_empty());

@@ -175,8 +175,10 @@ impl Driver {
     }
 
     /// Takes the report of a frontend that polls this one. Returns whether it is news.
-    fn hear_call(&mut self, report: Report) -> bool {
-        let mut is_news = self.learn(report.claim.clone());
+    fn hear_call(&mut self, mut report: Report) -> bool {
+        let mut is_news = self.learn_from(&report);
+        // One that does not know this cluster's identity could not take it over.
+        report.has_workers &= self.is_of_cluster(&report);
         if let Some((release, _)) = self.release.as_mut().filter(|(_, name)| *name == report.name) {
             // A standby may have been chosen under its previous incarnation.
             release.successor = if report.is_stopping { ANYBODY } else { report.incarnation };
@@ -204,8 +206,20 @@ impl Driver {
                 self.handover_state.clone_from(&report.handover_state);
             }
         }
-        self.learn(polled.as_ref().and_then(|report| report.claim.clone()))
+        polled.as_ref().is_some_and(|report| self.learn_from(report))
             | self.peers.contacts.hear(id, status, polled, self.origin.elapsed())
+    }
+
+    /// False also while only one of the two frontends has learned the identity from the workers.
+    fn is_of_cluster(&self, report: &Report) -> bool {
+        self.ring
+            .as_ref()
+            .is_some_and(|ring| ring.identity.map(|identity| identity.0) == report.cluster_identity)
+    }
+
+    /// Returns whether the report has a claim that is news. That of another cluster would depose every leader of this one.
+    fn learn_from(&mut self, report: &Report) -> bool {
+        self.is_of_cluster(report) && self.learn(report.claim.clone())
     }
 
     /// Returns whether the claim is news.

@@ -40,7 +40,9 @@ impl Driver {
                 .iter()
                 .find(|known| known.incarnation == incarnation && known.resp_address == resp_address);
             known.cloned().or_else(|| {
-                let peer = Peer::new(&self.shared.config, &wire::active(report)?.address).ok()?;
+                let peer = Peer::new(&self.shared.config, &wire::active(report)?.address)
+                    .ok()?
+                    .in_cluster(ring.identity);
                 let shares_address = is_same_address(&resp_address, &self.resp_address());
                 // Otherwise it is an earlier incarnation of this frontend.
                 if shares_address && report.address != self.address() {

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_common::Incarnation;
+use tercet_common::{ClusterIdentity, Incarnation};
 use tercet_config::Config;
 use tercet_coordinator::shards::Shards;
 use tercet_proto::frontends::{Placement, Report};
@@ -131,6 +131,11 @@ impl Shared {
         {
             tokio::time::sleep(RETRY).await;
         }
+    }
+
+    /// The identity of the cluster that this frontend serves, once it knows one.
+    fn identity(&self) -> Option<ClusterIdentity> {
+        self.report.borrow().cluster_identity.map(ClusterIdentity)
     }
 
     /// `None` unless the cluster has several shards.

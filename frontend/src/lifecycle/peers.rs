@@ -9,7 +9,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use tercet_common::release::TooOld;
 use tercet_common::ring_config::Active;
-use tercet_common::{Epoch, Incarnation};
+use tercet_common::{ClusterIdentity, Epoch, Incarnation};
 use tercet_config::Config;
 use tercet_links::peer::{Peer, in_time};
 use tercet_proto::frontends::{Phase, PollRequest, Report};
@@ -95,7 +95,8 @@ impl Upstream {
         self.is_handing_over = report.incarnation != incarnation.0 || report.phase() != Phase::Active;
         self.uplink.iter().for_each(|uplink| uplink.set_keeps_receipts(keeps_receipts));
         if !self.is_handing_over && self.uplink.is_none() && self.connecting.is_none() {
-            let peer = Peer::new(config, address);
+            let peer = Peer::new(config, address)
+                .map(|peer| peer.in_cluster(report.cluster_identity.map(ClusterIdentity)));
             self.connecting = Some(async move { Uplink::connect(peer?, keeps_receipts).await }.boxed());
         }
     }
@@ -135,7 +136,7 @@ pub(super) fn polls(shared: Arc<Shared>, address: String) -> BoxStream<'static, 
             }
             let request = PollRequest { report: Some(shared.report.borrow().clone()), known_version };
             let polled = in_time(async {
-                let peer = peer?;
+                let peer = peer?.in_cluster(shared.identity());
                 within_window(peer.client().poll(peer.request(request)).await?.into_inner())
             });
             let polled = polled.await;

@@ -55,6 +55,8 @@ impl Driver {
             has_workers: hears.max().unwrap_or(self.workers.are_alive),
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),
+            knows_identity: true,
+            cluster_identity: self.ring.as_ref().and_then(|ring| Some(ring.identity?.0)),
             tenures: tenures.collect(),
             ..Report::default()
         }
@@ -62,6 +64,14 @@ impl Driver {
 
     pub(super) fn publish(&self) {
         self.membership.set_active(self.is_named());
+        if self.ring.as_ref().is_some_and(|ring| ring.identity.is_none()) {
+            // The other frontends have had the time to report.
+            let has_led = self.is_named()
+                && self.held.values().any(|held| held.stage() == Stage::Serving && !held.is_linking());
+            self.membership
+                .membership()
+                .allow_identity(has_led && self.peers.alive().all(|other| other.knows_identity));
+        }
         metrics::FRONTEND_ACTIVE.gauge(&[]).set(f64::from(!self.held.is_empty()));
         let serving = self.held.values().filter(|held| held.stage() == Stage::Serving);
         let slots: usize = serving.map(|held| held.shard.partitions.slots().len()).sum();

@@ -8,13 +8,13 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tercet_coordinator::shards::{overview, remote};
 use tercet_membership::check_secret;
-use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
 use tercet_proto::frontends::{
     Done, HttpPart, InputBatch, NameKeysReply, NameKeysRequest, OutputBatch, PollRequest, PublishRequest,
     ReadReply, ReadRequest, RefreshRequest, ReplaceReply, ReplaceRequest, Report, StatusReply, StatusRequest,
 };
 use tercet_proto::v1::{ScanReply, ScanRequest};
+use tercet_proto::{MESSAGE_BYTES_MAX, life};
 use tercet_session::freshness::Cached;
 use tercet_session::gateway::Gateway;
 use tercet_session::neighbours::documents;
@@ -29,10 +29,11 @@ use super::{Route, Shared};
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
     let accepted = shared.config.accepted_cluster_secrets();
-    let server = FrontendServer::new(Service(shared)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let server = FrontendServer::new(Service(shared.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
     // An interceptor runs before any message is read.
     Routes::new(InterceptedService::new(server, move |request: Request<()>| {
-        check_secret(&accepted, request.metadata()).map(|()| request)
+        check_secret(&accepted, request.metadata())?;
+        life::check_cluster(request.metadata(), shared.identity()).map(|()| request)
     }))
 }
 

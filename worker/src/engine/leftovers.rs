@@ -1,11 +1,13 @@
 //! Rows of partitions that the worker no longer holds.
 //!
 //! They are useful only if the worker regains the partition soon, as after a restart, because they
-//! need not be sent again. So they are hidden at once, and deleted after the configuration has been
-//! stable for a while.
+//! need not be sent again. So they are hidden at once. They are deleted after the configuration has been
+//! stable for a while, and only while the active frontend confirms that their present replicas hold them.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Epoch, PartitionId};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
@@ -19,7 +21,29 @@ const REST: Duration = Duration::from_secs(60);
 const ROWS_MAX: usize = 1_000;
 const PAUSE_FACTOR: u32 = 4;
 
-/// The partitions whose rows may be deleted. Empty before there is a ring, during a ring change,
+/// How long a confirmation counts. Each reply of the active frontend replaces it.
+const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The active frontend's word that all replicas of these partitions are up and hold them.
+pub(super) struct Confirmation {
+    /// The configuration that names those replicas.
+    number: Epoch,
+    partitions: BTreeSet<PartitionId>,
+    at: Instant,
+}
+
+/// The former partitions whose rows may be deleted at this moment.
+fn droppable(membership: &Membership, confirmation: Option<&Confirmation>, now: Instant) -> Vec<PartitionId> {
+    let confirmation = confirmation
+        .filter(|it| membership.number() == Some(it.number) && now < it.at + CONFIRMATION_AGE_MAX);
+    let mut former = partitions(membership);
+    former.retain(|id| {
+        confirmation.is_some_and(|it| it.partitions.contains(id)) || mutants::on(Mutant::DropUnconfirmed)
+    });
+    former
+}
+
+/// The partitions that other workers have taken over. Empty before there is a ring, during a ring change,
 /// and while the ring lists this worker with another uuid, since its rows may not have been copied
 /// yet.
 fn partitions(membership: &Membership) -> Vec<PartitionId> {
@@ -31,6 +55,11 @@ fn partitions(membership: &Membership) -> Vec<PartitionId> {
 }
 
 impl Engine {
+    /// Takes a [`Confirmation`] from a heartbeat's reply.
+    pub(crate) fn confirm_partitions(&self, number: Epoch, partitions: BTreeSet<PartitionId>) {
+        *self.confirmation.lock() = Some(Confirmation { number, partitions, at: Instant::now() });
+    }
+
     /// Deletes leftovers until `stop`.
     pub(super) async fn drop_leftovers_until(&self, stop: &CancellationToken) {
         let (mut seen, mut dropped) = (None, None);
@@ -49,37 +78,42 @@ impl Engine {
     /// Deletes the leftovers of configuration `number`. Returns whether all are gone.
     async fn drop_leftovers(&self, number: Epoch) -> bool {
         let mut rows = 0;
-        loop {
+        let is_done = loop {
             let began = Instant::now();
             match self.drop_some_leftovers(number).await {
-                Some(0) => break,
+                Some(0) => break true,
                 Some(more) => rows += more,
-                None => return false,
+                None => break false,
             }
             tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
-        }
+        };
         if rows > 0 {
             info!(rows, "deleted the rows of partitions that moved to other workers");
         }
-        true
+        is_done
     }
 
-    /// Deletes one batch and returns its size; `None` after an error or a new configuration.
+    /// Deletes one batch and returns its size; `None` after an error or a new configuration, and if all
+    /// that is left is unconfirmed.
     async fn drop_some_leftovers(&self, number: Epoch) -> Option<u64> {
         // Block new configurations, which might assign these partitions here again.
         let _register = self.register.lock().await;
-        let is_current = |membership: &Membership| membership.number() == Some(number);
-        let partitions =
-            self.with(|replica| is_current(replica.membership()).then(|| partitions(replica.membership())))?;
+        let membership = self.with(|replica| replica.membership().clone());
+        if membership.number() != Some(number) {
+            return None;
+        }
+        let former = partitions(&membership);
+        let partitions = droppable(&membership, self.confirmation.lock().as_ref(), Instant::now());
+        let is_all = partitions == former;
         if partitions.is_empty() {
-            return Some(0);
+            return is_all.then_some(0);
         }
         let _gate = self.pass().ok()?;
         let outcome = self.store.drop_leftovers(partitions.clone(), ROWS_MAX).await;
         // Even a failed statement may have deleted rows.
         self.with(|replica| replica.dropped(&partitions));
         match outcome {
-            Ok(rows) => Some(rows),
+            Ok(rows) => (rows > 0 || is_all).then_some(rows),
             Err(error) => {
                 debug!(%error, "leftovers could not be deleted; will try again");
                 None
@@ -93,6 +127,27 @@ mod tests {
     use tercet_common::{Member, REPLICAS, RingConfig, WorkerId};
 
     use super::*;
+
+    #[test]
+    fn a_partition_is_dropped_only_on_a_fresh_confirmation_of_the_same_configuration() {
+        let member = Member::named(WorkerId::new("w2").unwrap(), 1, "");
+        let config = RingConfig::new("c", Epoch(3), 1, vec![member]).unwrap();
+        let membership = Membership::from_config(&config, &WorkerId::new("w1").unwrap(), "");
+        let (id, at) = (PartitionId::new(7).unwrap(), Instant::now());
+        let of = |number| Confirmation { number: Epoch(number), partitions: [id].into(), at };
+        assert_eq!(droppable(&membership, Some(&of(3)), at), [id]);
+        assert_eq!(droppable(&membership, None, at), []);
+        assert_eq!(droppable(&membership, Some(&of(2)), at), []);
+        assert_eq!(droppable(&membership, Some(&of(3)), at + CONFIRMATION_AGE_MAX), []);
+    }
+
+    #[test]
+    fn mutants_are_noticed() {
+        assert!(mutants::fails_without(
+            Mutant::DropUnconfirmed,
+            a_partition_is_dropped_only_on_a_fresh_confirmation_of_the_same_configuration
+        ));
+    }
 
     #[test]
     fn leftovers_are_what_the_worker_is_no_replica_of_in_a_ring_at_rest() {

@@ -153,6 +153,7 @@ impl Engine {
     }
 
     fn be_member(&self, config: &RingConfig, uuid: &str) {
+        *self.cluster_identity.lock() = config.identity;
         let membership = Membership::from_config(config, &self.id, uuid);
         self.with(|replica| replica.set_membership(membership));
     }

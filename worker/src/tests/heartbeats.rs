@@ -25,7 +25,7 @@ impl Controller for Listening {
         let beats = self.0.clone();
         let replies = request.into_inner().map(move |beat| {
             let _ = beats.send((shown.clone(), beat?));
-            Ok(v1::HeartbeatReply { incarnation: 7, epoch: 1, is_active: true, is_behind: false })
+            Ok(v1::HeartbeatReply { incarnation: 7, epoch: 1, is_active: true, ..Default::default() })
         });
         // Dropping the server would leave its open connections running.
         Ok(Response::new(Box::pin(replies.take_until(self.1.clone().cancelled_owned()))))

@@ -1,7 +1,7 @@
 //! The register of ring configurations and the worker's identity, over gRPC.
 
 use tercet_common::ring_register::{Ask, RegisterState};
-use tercet_common::{Member, RingConfig};
+use tercet_common::{ClusterIdentity, Member, RingConfig};
 use tercet_proto::convert::ask_to_wire;
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
@@ -120,6 +120,36 @@ async fn other_clusters_other_data_and_broken_configurations_are_refused() {
     let broken = v1::RingConfiguration { cluster_id: "tercet".into(), ..Default::default() };
     let request = v1::DecideRequest { known: Some(broken), ..ask_to_wire("tercet", "one", &Ask::default()) };
     assert_eq!(client.decide(to_life(&worker, request)).await.unwrap_err().code(), Code::InvalidArgument);
+    worker.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_caller_of_another_identity_may_only_read_the_register() {
+    let (store, _) = ScriptedStore::new();
+    let worker = start(&store).await;
+    let ours = RingConfig { identity: Some(ClusterIdentity(1)), ..(*config(1, &[("w1", "one")])).clone() };
+    decide(&worker, "one", &known(&Arc::new(ours))).await.unwrap();
+    fn from<T>(worker: &Worker, identity: u64, message: T) -> tonic::Request<T> {
+        let mut request = to_life(worker, message);
+        life::name_cluster(request.metadata_mut(), Some(ClusterIdentity(identity)));
+        request
+    }
+    let mut client = client(&worker).await;
+    let step = |n| ask_to_wire("tercet", "one", &Ask { term: term(n), ..Ask::default() });
+    let renew = v1::RenewRequest { cluster_id: "tercet".into(), worker_uuid: "one".into() };
+    let remember = v1::RememberRequest { cluster_id: "tercet".into(), memory: None };
+    let errors = [
+        client.decide(from(&worker, 2, step(5))).await.err(),
+        client.renew(from(&worker, 2, renew)).await.err(),
+        client.remember(from(&worker, 2, remember)).await.err(),
+        client.keep_piece(from(&worker, 2, v1::KeepPieceRequest::default())).await.err(),
+        client.exchange(from(&worker, 2, futures_util::stream::empty())).await.err(),
+        // A frontend of release 0.4 names no cluster.
+        client.decide(to_life(&worker, step(5))).await.err(),
+    ];
+    assert_eq!(errors.map(|error| error.map(|it| it.code())), [Some(Code::FailedPrecondition); 6]);
+    client.decide(from(&worker, 2, ask_to_wire("tercet", "one", &Ask::default()))).await.unwrap();
+    client.decide(from(&worker, 1, step(5))).await.unwrap();
     worker.stop().await.unwrap();
 }
 

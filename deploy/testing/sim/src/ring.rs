@@ -114,7 +114,7 @@ pub(crate) fn first(
             resharding: None,
         })
     };
-    ring.expect("within every limit")
+    RingConfig { identity: Some(tercet_common::ClusterIdentity(1)), ..ring.expect("within every limit") }
 }
 
 /// The planned step for a partition.

@@ -87,6 +87,8 @@ impl RingManager {
             Some((_, session)) => self.members.beat(session, beat, at, wall).map(|()| session),
             None => self.members.register(beat, at, wall),
         };
+        // There are no clones here, so no worker is asked whether it still runs.
+        session.iter().for_each(|session| self.members.hung_up(*session));
         self.streams[slot] = session.ok().map(|session| (stream, session));
         if known.is_none() {
             // Links follow the registry at once.
@@ -112,7 +114,7 @@ impl RingManager {
                 self.refresh();
             }
             for (worker, findings) in self.rules.step(&self.workers, Duration::from_micros(now)) {
-                self.stale |= self.members.found(&worker.mark, findings);
+                self.stale |= self.members.found(&worker.mark, findings, Duration::from_micros(now));
             }
             if let Some(ring) = self.rules.in_force().filter(|ring| ring.epoch > self.number) {
                 self.number = ring.epoch;

@@ -184,6 +184,37 @@ async fn a_restored_disk_is_recognised_and_joins_under_a_new_identity() {
     machines.stop_all().await;
 }
 
+#[tokio::test]
+async fn a_clone_stays_out_even_while_its_original_and_the_frontend_restart() {
+    let frontend = frontend(&THREE).await;
+    let address = frontend.local_addr();
+    let (mut machines, mut clones) = (Machines::new(&THREE, address), Machines::new(&["w1"], address));
+    machines.start_all().await;
+    stands(&frontend, "w1", Standing::Member).await;
+    clones.disks["w1"].restore(&machines.disks["w1"].snapshot());
+    clones.start_all().await;
+    let original = format!("whose original runs at {}", machines.running["w1"].local_addr());
+    let refuses = async |frontend: &MembershipHandle, reason: &str| {
+        let mut views = frontend.subscribe();
+        while !frontend.refused_workers().iter().any(|it| it.reason.contains(reason)) {
+            views.changed().await.unwrap();
+        }
+    };
+    within(refuses(&frontend, &original)).await;
+    machines.stop("w1").await;
+    frontend.shutdown().await;
+
+    let frontend = quick_frontend(&THREE, address).await;
+    within(refuses(&frontend, "clone")).await;
+    machines.start("w1").await;
+    stands(&frontend, "w1", Standing::Member).await;
+    let seen = frontend.members_now().get(&id("w1")).unwrap().seen.clone().unwrap();
+    assert_eq!(seen.address, machines.running["w1"].local_addr().to_string());
+    frontend.shutdown().await;
+    machines.stop_all().await;
+    clones.stop_all().await;
+}
+
 fn sorted(mut members: Vec<Member>) -> Vec<Member> {
     members.sort_by(|a, b| (&a.id, &a.uuid).cmp(&(&b.id, &b.uuid)));
     members

@@ -121,8 +121,13 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
     if let Some(archive) = &status.archive {
         html!(out, "<p>Archive: {}.</p>", archive);
     }
-    for obstacle in
-        status.start_obstacles.iter().chain(&status.stalls).cloned().chain(status.damage_obstacles())
+    for obstacle in status
+        .start_obstacles
+        .iter()
+        .chain(&status.stalls)
+        .cloned()
+        .chain(status.damage_obstacles())
+        .chain(status.refused_workers.iter().map(ToString::to_string))
     {
         html!(out, "<p>At present {}.</p>", obstacle);
     }

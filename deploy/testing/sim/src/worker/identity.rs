@@ -57,13 +57,18 @@ impl Worker {
             worker: id.clone(),
             identity: Identity { uuid: uuid.clone(), boot_generation: self.generation },
             address,
+            source: None,
             journal_seq: self.disk.journal_seq(),
             opened_journal_seq: self.opened_seq,
             frontends,
             zone: String::new(),
             virtual_nodes,
             version: String::new(),
-            report: Report { database_commits: true, ..Report::default() },
+            report: Report {
+                database_commits: true,
+                features: tercet_common::message::KNOWS_IDENTITY,
+                ..Report::default()
+            },
         })
     }
 

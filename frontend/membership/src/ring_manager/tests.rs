@@ -1,0 +1,320 @@
+//! A ring manager and its registry, over workers that answer when the test says so.
+
+mod vetting;
+
+use tercet_common::detector::DetectorConfig;
+use tercet_common::{ClusterIdentity, Member, REPLICAS, UnixMillis};
+
+use super::super::beat::Beat;
+use super::super::members::Members;
+use super::*;
+
+const OURS: ClusterIdentity = ClusterIdentity(1);
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+fn id(id: &str) -> WorkerId {
+    WorkerId::new(id).unwrap()
+}
+
+/// A ring manager, its registry, and the ring registers of well-behaved workers.
+struct Rig {
+    ring_manager: RingManager,
+    members: Members,
+    workers: Vec<Registered>,
+    registers: BTreeMap<WorkerId, RegisterState>,
+    /// What each worker has on record about the others.
+    marks: BTreeMap<WorkerId, Vec<HighWaterMark>>,
+    now: Duration,
+}
+
+impl Rig {
+    /// `listed` members, none of which has registered.
+    fn new(listed: &[&str]) -> Self {
+        let members = listed.iter().map(|w| Member::named(id(w), 8, "")).collect();
+        let first = RingConfig::new("c", Epoch(1), REPLICAS, members).unwrap();
+        let first = Arc::new(RingConfig { identity: Some(OURS), ..first });
+        let retry = BackoffPolicy::new(ms(100), ms(400), 0.0).unwrap();
+        let waits = Waits { form: ms(500), witness: ms(6_000), retry };
+        Self {
+            ring_manager: RingManager::new(Incarnation(1), first.clone(), waits),
+            members: Members::new(DetectorConfig::default(), first),
+            workers: Vec::new(),
+            registers: BTreeMap::new(),
+            marks: BTreeMap::new(),
+            now: ms(0),
+        }
+    }
+
+    /// The cluster has formed.
+    fn formed(listed: &[&str]) -> Self {
+        let mut rig = Self::new(listed);
+        listed.iter().for_each(|worker| rig.registers(worker, 1, 0));
+        rig.settle();
+        assert!(rig.ring_manager.in_force().is_some());
+        rig
+    }
+
+    fn registers(&mut self, worker: &str, boot_generation: u64, journal_seq: u64) {
+        self.registers_at(worker, boot_generation, journal_seq, &format!("{worker}:1"));
+    }
+
+    fn registers_at(&mut self, worker: &str, boot_generation: u64, journal_seq: u64, address: &str) {
+        let beat = Beat {
+            address: address.to_owned(),
+            journal_seq,
+            opened_journal_seq: journal_seq,
+            ..Beat::plain(worker, &format!("u-{worker}"), boot_generation)
+        };
+        self.members.register(beat, self.now, UnixMillis(0)).unwrap();
+    }
+
+    /// Steps until nothing changes, and returns the calls that are due.
+    fn due(&mut self, capacity: usize) -> Vec<WorkerCall> {
+        loop {
+            self.workers = self.members.registered();
+            for (worker, findings) in self.ring_manager.step(&self.workers, self.now) {
+                self.members.found(&worker.mark, findings, self.now);
+            }
+            if let Some(ring) = self.ring_manager.in_force() {
+                self.members.set_ring(ring.clone());
+            }
+            if self.members.registered() == self.workers {
+                return self.ring_manager.due(&self.workers, capacity, self.now);
+            }
+        }
+    }
+
+    fn reply(&mut self, worker_call: &WorkerCall) -> Reply {
+        match &worker_call.call {
+            Call::Decide(ask) => {
+                let register = self.registers.entry(worker_call.to.id().clone()).or_default();
+                register.step(ask).into_iter().for_each(|next| *register = next);
+                Reply::State(register.clone())
+            }
+            Call::Recall => Reply::Marks(self.marks.get(worker_call.to.id()).cloned().unwrap_or_default()),
+            Call::Renew => Reply::NewUuid("another".to_owned()),
+            Call::Remember(_) => Reply::Remembered,
+        }
+    }
+
+    fn answer(&mut self, worker_call: &WorkerCall) -> Taken {
+        let reply = self.reply(worker_call);
+        self.ring_manager.answered(worker_call, Some(reply), self.now)
+    }
+
+    /// Answers calls until none are left.
+    fn settle(&mut self) {
+        for _ in 0..1_000 {
+            let due = self.due(CALLS_MAX);
+            if due.is_empty() {
+                return;
+            }
+            due.iter().for_each(|worker_call| _ = self.answer(worker_call));
+        }
+        panic!("the calls do not end");
+    }
+
+    /// Restarts the frontend and only the workers in `back`.
+    fn power_cut(&mut self, back: &[&str]) {
+        let listed: Vec<String> = self.registers.keys().map(WorkerId::to_string).collect();
+        let fresh = Self::new(&listed.iter().map(String::as_str).collect::<Vec<_>>());
+        *self = Self { registers: std::mem::take(&mut self.registers), ..fresh };
+        back.iter().for_each(|worker| self.registers(worker, 2, 50));
+        self.settle();
+    }
+
+    /// The workers that may vote, and those among them that do so despite a missing witness.
+    fn trusted(&self) -> (Vec<String>, Vec<String>) {
+        let named = |is_so: fn(&Findings) -> bool| {
+            let workers = self.workers.iter().filter(|worker| is_so(&worker.findings));
+            workers.map(|worker| worker.id().to_string()).collect()
+        };
+        (named(|found| found.soundness == Soundness::Sound), named(|found| found.is_trusted_early))
+    }
+
+    /// The reminders that are due: each recipient, and the workers whose marks it gets.
+    fn told(&mut self) -> Vec<(String, Vec<String>)> {
+        let due = self.due(CALLS_MAX).into_iter().filter_map(|worker_call| {
+            _ = self.answer(&worker_call);
+            let Call::Remember(news) = worker_call.call else { return None };
+            Some((worker_call.to.id().to_string(), news.iter().map(|w| w.worker.to_string()).collect()))
+        });
+        due.collect()
+    }
+}
+
+#[test]
+fn a_call_is_made_once_and_again_after_its_backoff() {
+    let mut rig = Rig::new(&["w1"]);
+    rig.registers("w1", 1, 0);
+    let first = rig.due(CALLS_MAX);
+    assert_eq!(first.iter().map(|e| e.call.kind()).collect::<Vec<_>>(), [Kind::Decide, Kind::Recall]);
+    assert!(rig.due(CALLS_MAX).is_empty(), "under way");
+    assert_eq!(rig.ring_manager.answered(&first[0], None, rig.now), Taken::Noted);
+    assert!(rig.due(CALLS_MAX).is_empty(), "it waits");
+    assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(100)));
+    assert_eq!(rig.ring_manager.wakes_at(false), None, "no room: when a call ends");
+    rig.now = ms(100);
+    let again = rig.due(CALLS_MAX);
+    assert_eq!(again.len(), 1);
+    assert_eq!(rig.ring_manager.answered(&first[0], None, rig.now), Taken::Void, "it was given up before");
+    assert!(rig.due(CALLS_MAX).is_empty(), "the second one is under way");
+    _ = rig.ring_manager.answered(&again[0], None, rig.now);
+    assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(300)), "twice as long");
+}
+
+#[test]
+fn no_more_calls_are_made_than_there_is_room_for() {
+    let mut rig = Rig::new(&["w1", "w2"]);
+    rig.registers("w1", 1, 0);
+    rig.registers("w2", 1, 0);
+    assert_eq!(rig.due(0).len(), 0);
+    assert_eq!([rig.due(3).len(), rig.due(3).len(), rig.due(3).len()], [3, 1, 0]);
+}
+
+#[test]
+fn an_answer_of_an_earlier_start_or_address_is_void() {
+    let mut rig = Rig::new(&["w1"]);
+    rig.registers("w1", 1, 0);
+    let before = rig.due(CALLS_MAX);
+    rig.registers_at("w1", 1, 0, "elsewhere:1");
+    let moved = rig.due(CALLS_MAX);
+    assert_eq!(moved.len(), 2, "it is asked at its new address");
+    assert!(before.iter().all(|worker_call| rig.answer(worker_call) == Taken::Void));
+    rig.registers("w1", 2, 0);
+    assert_eq!(rig.due(CALLS_MAX).len(), 2);
+    assert!(moved.iter().all(|worker_call| rig.answer(worker_call) == Taken::Void));
+}
+
+/// Otherwise a late reply to an earlier call would pass for the reply to the latest one.
+#[test]
+fn what_a_worker_remembers_counts_for_the_call_that_is_under_way() {
+    let mut rig = Rig::new(&["w1"]);
+    rig.registers("w1", 1, 0);
+    let before = rig.due(CALLS_MAX);
+    rig.registers_at("w1", 1, 0, "elsewhere:1");
+    rig.due(CALLS_MAX);
+    rig.registers("w1", 1, 0);
+    rig.due(CALLS_MAX);
+    assert_eq!(rig.answer(&before[1]), Taken::Void, "back where it was, and asked again");
+    assert_eq!(rig.answer(&before[0]), Taken::Noted, "a state of the register counts, early or late");
+}
+
+#[test]
+fn members_are_told_of_the_others_once_after_each_reminder() {
+    let mut rig = Rig::formed(&["w1", "w2"]);
+    let row = |to: &str, of: &str| (to.to_owned(), vec![of.to_owned()]);
+    assert_eq!(rig.told(), [], "nobody reminded");
+    rig.ring_manager.remind();
+    assert_eq!(rig.told(), [row("w1", "w2"), row("w2", "w1")]);
+    rig.ring_manager.remind();
+    assert_eq!(rig.told(), [], "nothing has changed");
+    rig.registers("w1", 1, 50);
+    assert_eq!(rig.told(), [], "nobody reminded");
+    rig.ring_manager.remind();
+    assert_eq!(rig.told(), [row("w2", "w1")]);
+    rig.registers("w2", 2, 0);
+    rig.settle();
+    rig.ring_manager.remind();
+    assert_eq!(rig.told(), [row("w1", "w2"), row("w2", "w1")], "another start, and one that knows nothing");
+}
+
+#[test]
+fn what_a_member_was_not_told_comes_with_the_next_reminder() {
+    let mut rig = Rig::formed(&["w1", "w2"]);
+    rig.ring_manager.remind();
+    let due = rig.due(CALLS_MAX);
+    let told: Vec<_> = due.iter().filter(|worker_call| worker_call.call.kind() == Kind::Remember).collect();
+    assert_eq!(told.len(), 2);
+    told.iter().for_each(|worker_call| _ = rig.ring_manager.answered(worker_call, None, rig.now));
+    rig.settle();
+    assert!(rig.due(CALLS_MAX).is_empty());
+    rig.now += ms(500);
+    rig.ring_manager.remind();
+    assert_eq!(rig.told().len(), 2);
+}
+
+#[test]
+fn members_that_hang_on_reminders_leave_room_for_other_calls() {
+    let names: Vec<String> = (0..CALLS_MAX).map(|n| format!("w{n}")).collect();
+    let mut rig = Rig::formed(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    rig.ring_manager.remind();
+    let hang = rig.due(CALLS_MAX);
+    let reminders = hang.iter().filter(|worker_call| worker_call.call.kind() == Kind::Remember);
+    assert_eq!(reminders.count(), REMINDERS_MAX);
+    rig.ring_manager.remind();
+    let more = rig.due(CALLS_MAX - hang.len());
+    assert!(more.iter().all(|worker_call| worker_call.call.kind() != Kind::Remember));
+    assert!(rig.ring_manager.wakes_at(true).is_none_or(|at| at > rig.now), "nothing is due that is not made");
+}
+
+#[test]
+fn who_has_lost_something_is_told_to_become_another_one_and_nothing_else() {
+    let mut rig = Rig::formed(&["w1", "w2", "w3"]);
+    rig.registers("w1", 1, 50);
+    rig.settle();
+    rig.registers("w1", 2, 40);
+    let due = rig.due(CALLS_MAX);
+    let to_w1: Vec<_> = due.iter().filter(|worker_call| *worker_call.to.id() == id("w1")).collect();
+    assert_eq!(to_w1.iter().map(|e| e.call.clone()).collect::<Vec<_>>(), [Call::Renew]);
+    assert!(!rig.ring_manager.is_at_rest());
+    assert_eq!(rig.answer(to_w1[0]), Taken::Renewed("another".to_owned()));
+}
+
+#[test]
+fn two_of_three_serve_after_a_power_cut_once_they_have_waited_for_the_third() {
+    let mut rig = Rig::formed(&["w1", "w2", "w3"]);
+    rig.power_cut(&["w1", "w2"]);
+    assert_eq!(rig.trusted().0, Vec::<String>::new(), "the third one has a moment");
+    rig.now = ms(5_999);
+    rig.ring_manager.remind();
+    rig.settle();
+    assert_eq!(rig.trusted().0, Vec::<String>::new());
+    rig.now = ms(6_000);
+    rig.ring_manager.remind();
+    rig.due(0);
+    assert_eq!(rig.trusted().1, ["w1", "w2"], "which is told");
+    rig.settle();
+    let members = rig.workers.iter().filter(|worker| worker.standing == Standing::Member);
+    assert_eq!(members.count(), 2);
+    // The third one is back.
+    rig.registers("w3", 2, 50);
+    rig.settle();
+    assert_eq!(rig.trusted(), (["w1", "w2", "w3"].map(str::to_owned).to_vec(), vec![]));
+}
+
+#[test]
+fn nobody_waits_where_enough_are_there_and_one_alone_waits_for_good() {
+    let mut rig = Rig::formed(&["w1", "w2", "w3", "w4"]);
+    rig.power_cut(&["w1", "w2", "w4"]);
+    assert_eq!(rig.trusted(), (["w1", "w2", "w4"].map(str::to_owned).to_vec(), vec![]));
+    rig.power_cut(&["w3"]);
+    rig.now = ms(600_000);
+    rig.ring_manager.remind();
+    rig.settle();
+    assert_eq!(rig.trusted().0, Vec::<String>::new());
+}
+
+#[test]
+fn a_member_that_came_late_is_named_once_the_cluster_is_idle() {
+    let mut rig = Rig::new(&["w1", "w2", "w3"]);
+    rig.registers("w1", 1, 0);
+    rig.registers("w2", 1, 0);
+    rig.settle();
+    assert_eq!(rig.ring_manager.wakes_at(true), Some(ms(500)), "the third one has a moment");
+    rig.now = ms(500);
+    rig.settle();
+    let uuids = |rig: &Rig| {
+        let ring = rig.ring_manager.in_force().unwrap();
+        (ring.epoch, ring.members.iter().map(|member| member.uuid.clone()).collect::<Vec<_>>())
+    };
+    assert_eq!(uuids(&rig), (Epoch(1), vec!["u-w1".to_owned(), "u-w2".to_owned(), String::new()]));
+    rig.registers("w3", 1, 0);
+    rig.settle();
+    assert_eq!(uuids(&rig).0, Epoch(2));
+    assert_eq!(uuids(&rig).1[2], "u-w3");
+    assert!(rig.ring_manager.is_at_rest());
+}

@@ -1,0 +1,193 @@
+//! Workers of other clusters, and clusters that get their identity.
+
+use tercet_common::mutants::{Mutant, fails_without};
+
+use super::*;
+
+const THREE: [&str; 3] = ["w1", "w2", "w3"];
+const THEIRS: Option<ClusterIdentity> = Some(ClusterIdentity(2));
+
+/// The register of a worker whose cluster has come much further than ours.
+fn foreign(identity: Option<ClusterIdentity>, workers: &[&str]) -> RegisterState {
+    let member = |w: &&str| Member { uuid: format!("old-{w}"), ..Member::named(id(w), 8, "") };
+    let config = RingConfig::new("c", Epoch(40), REPLICAS, workers.iter().map(member).collect()).unwrap();
+    RegisterState { decided: Some(Arc::new(RingConfig { identity, ..config })), ..RegisterState::default() }
+}
+
+impl Rig {
+    /// Registers workers of this release.
+    fn start(&mut self, workers: &[&str], boot_generation: u64) {
+        for worker in workers {
+            let beat = Beat::upgraded(worker, &format!("u-{worker}"), boot_generation);
+            let session = self.members.register(beat, self.now, UnixMillis(0)).unwrap();
+            self.members.hung_up(session);
+        }
+    }
+
+    fn founded() -> Self {
+        let mut rig = Self::new(&THREE);
+        rig.start(&THREE, 1);
+        rig.settle();
+        rig
+    }
+
+    fn restart_frontend(&mut self) {
+        *self = Self { registers: std::mem::take(&mut self.registers), ..Self::new(&THREE) };
+    }
+
+    fn switch_on(&mut self, worker: &str, register: RegisterState) {
+        self.registers.insert(id(worker), register);
+        self.members
+            .register(Beat::upgraded(worker, &format!("old-{worker}"), 5), self.now, UnixMillis(0))
+            .unwrap();
+    }
+
+    fn ring(&self) -> Option<(u64, Option<ClusterIdentity>)> {
+        self.ring_manager.decided().map(|ring| (ring.epoch.0, ring.identity))
+    }
+
+    #[track_caller]
+    fn refuses(&self, worker: &str, why: Foreign) {
+        let refused = self.members.refused(self.now).into_iter().map(|it| (it.id, it.reason));
+        assert_eq!(refused.collect::<Vec<_>>(), [(id(worker), why.to_string())]);
+        assert!(self.workers.iter().all(|it| it.standing == Standing::Member));
+    }
+}
+
+#[test]
+fn a_worker_of_another_cluster_is_refused_whenever_it_comes() {
+    let clusters: [&[&str]; 2] = [&["w1", "w2", "w3", "w4"], &["w4"]];
+    for (theirs, members) in [THEIRS, None].into_iter().flat_map(|it| clusters.map(|members| (it, members))) {
+        for moment in ["founded", "restarted", "not founded"] {
+            let mut rig = if moment == "not founded" { Rig::new(&THREE) } else { Rig::founded() };
+            if moment == "restarted" {
+                rig.restart_frontend();
+            }
+            rig.switch_on("w4", foreign(theirs, members));
+            rig.now += ms(1_000);
+            rig.settle();
+            rig.start(&THREE, 1);
+            rig.settle();
+            assert_eq!(rig.ring(), Some((1, Some(OURS))), "{moment}");
+            rig.refuses("w4", Foreign::OtherCluster { theirs, ours: Some(OURS) });
+            assert!(rig.registers[&id("w4")] == foreign(theirs, members), "it is left alone");
+        }
+    }
+}
+
+#[test]
+fn a_blank_spare_that_joins_another_cluster_is_refused() {
+    let mut rig = Rig::founded();
+    rig.switch_on("w4", RegisterState::default());
+    rig.settle();
+    rig.registers.insert(id("w4"), foreign(THEIRS, &["w4"]));
+    rig.ring_manager.reread();
+    rig.settle();
+    rig.refuses("w4", Foreign::OtherCluster { theirs: THEIRS, ours: Some(OURS) });
+}
+
+#[test]
+fn no_empty_cluster_is_founded_beside_the_last_disk_of_the_old_one() {
+    let mut rig = Rig::new(&THREE);
+    rig.start(&["w1", "w2"], 1);
+    rig.switch_on("w3", foreign(THEIRS, &THREE));
+    for _ in 0..3 {
+        rig.settle();
+        rig.now += ms(1_000);
+    }
+    assert_eq!(rig.ring(), None);
+    let obstacle = rig.ring_manager.obstacle().unwrap();
+    assert!(
+        obstacle.contains("w1 has lost data and w2 has lost data") && obstacle.contains("tercet recover")
+    );
+}
+
+/// The register of w1, as it would be after further decisions.
+fn ahead(rig: &Rig) -> RegisterState {
+    let config = RingConfig { epoch: Epoch(9), ..RingConfig::clone(rig.ring_manager.decided().unwrap()) };
+    RegisterState { decided: Some(Arc::new(config)), ..rig.registers[&id("w1")].clone() }
+}
+
+#[test]
+fn a_worker_from_a_copy_of_the_cluster_moves_no_partition_and_accuses_nobody() {
+    for is_ahead in [true, false] {
+        let mut rig = Rig::founded();
+        if is_ahead {
+            rig.switch_on("w4", ahead(&rig));
+        } else {
+            let later = rig.workers.iter().map(|it| HighWaterMark { boot_generation: 77, ..it.mark.clone() });
+            rig.marks.insert(id("w4"), later.collect());
+            rig.switch_on("w4", rig.registers[&id("w1")].clone());
+        }
+        rig.settle();
+        assert_eq!(rig.ring(), Some((1, Some(OURS))));
+        rig.refuses("w4", Foreign::Diverged);
+    }
+}
+
+#[test]
+fn a_decision_that_this_frontend_has_missed_is_no_divergence() {
+    let mut rig = Rig::founded();
+    for worker in ["w1", "w2"] {
+        rig.registers.insert(id(worker), ahead(&rig));
+    }
+    rig.start(&["w1"], 2);
+    rig.settle();
+    assert_eq!((rig.ring(), rig.members.refused(rig.now)), (Some((9, Some(OURS))), vec![]));
+}
+
+#[test]
+fn voters_that_do_not_answer_keep_a_worker_waiting_only_for_a_while() {
+    let mut rig = Rig::founded();
+    rig.switch_on("w4", ahead(&rig));
+    for (now, number) in [(0, 1), (0, 1), (5_999, 1), (6_000, 9)] {
+        rig.now = ms(now);
+        let due = rig.due(CALLS_MAX);
+        due.iter().filter(|call| *call.to.id() == id("w4")).for_each(|call| _ = rig.answer(call));
+        assert_eq!(rig.ring(), Some((number, Some(OURS))), "after {now} ms");
+    }
+}
+
+#[test]
+fn a_cluster_gets_its_identity_once_all_its_parts_are_upgraded() {
+    let mut rig = Rig::formed(&THREE);
+    let before = rig.registers[&id("w1")].clone();
+    for (upgraded, is_allowed, ring) in
+        [(&THREE[..2], true, (1, None)), (&THREE[2..], false, (1, None)), (&[], true, (2, Some(OURS)))]
+    {
+        rig.ring_manager.allow_identity(is_allowed);
+        rig.start(upgraded, 2);
+        rig.settle();
+        assert_eq!(rig.ring(), Some(ring));
+    }
+    // A former member has missed all that. It is welcome once it is upgraded too.
+    rig.registers.insert(id("w4"), before);
+    rig.registers("w4", 2, 0);
+    rig.settle();
+    rig.refuses("w4", Foreign::TooOld);
+    rig.start(&["w4"], 3);
+    rig.settle();
+    assert_eq!(rig.registers[&id("w4")].number(), Epoch(2));
+}
+
+#[test]
+fn a_register_takes_nothing_from_another_cluster() {
+    let ours = Rig::founded().registers.remove(&id("w1")).unwrap();
+    for identity in [THEIRS, None] {
+        let known = foreign(identity, &THREE).decided;
+        assert!(ours.step(&Ask { known, ..Ask::default() }).is_none());
+    }
+}
+
+#[test]
+fn mutants_are_noticed() {
+    assert!(fails_without(Mutant::ForeignRingStored, a_register_takes_nothing_from_another_cluster));
+    assert!(fails_without(
+        Mutant::ForeignWorkerBelieved,
+        a_blank_spare_that_joins_another_cluster_is_refused
+    ));
+    assert!(fails_without(
+        Mutant::DivergedWorkerBelieved,
+        a_worker_from_a_copy_of_the_cluster_moves_no_partition_and_accuses_nobody
+    ));
+}

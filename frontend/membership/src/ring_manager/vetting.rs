@@ -1,0 +1,230 @@
+//! Which cluster this frontend serves, and which workers belong to it. Pure.
+//!
+//! A worker's ring register and high-water marks can move every partition, and make every other worker count
+//! as lost. So neither reaches the proposer or the witnesses until the worker is *vetted*. See
+//! `docs/protocol.md#cluster-identity`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::quorum::majority;
+use tercet_common::sync::HighWaterMark;
+use tercet_common::{ClusterIdentity, Epoch, Member, RingConfig};
+
+use super::{Known, RingManager};
+use crate::members::{Registered, Standing};
+
+/// Why a worker cannot be part of this frontend's cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Foreign {
+    #[error("its data belongs to another cluster ({}), not to this one ({})", named(*theirs), named(*ours))]
+    OtherCluster { theirs: Option<ClusterIdentity>, ours: Option<ClusterIdentity> },
+    #[error(
+        "its data tells of changes that most workers never made: it has run in a copy of this cluster, or \
+         they were restored from snapshots"
+    )]
+    Diverged,
+    #[error("its release cannot store this cluster's identity, and has to be upgraded")]
+    TooOld,
+}
+
+fn named(identity: Option<ClusterIdentity>) -> String {
+    identity.map_or_else(|| "no identity".to_owned(), |identity| format!("identity {identity}"))
+}
+
+/// What is held back of a worker that is not vetted yet, beside its [`Known::state`].
+#[derive(Debug, Default)]
+pub(super) struct Vetting {
+    pub(super) marks: Option<Vec<HighWaterMark>>,
+    /// Its register is to be read again.
+    pub(super) is_stale: bool,
+    /// When most voters were first seen to contradict it, and the last call that had been made by then.
+    doubted: Option<(Duration, u64)>,
+}
+
+impl Known {
+    pub(super) fn decided(&self) -> Option<&Arc<RingConfig>> {
+        self.state.as_ref()?.decided.as_ref()
+    }
+
+    fn is_blank(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| state.decided.is_none())
+    }
+}
+
+impl RingManager {
+    /// Chooses the cluster if that is still open, and vets the workers that have answered.
+    pub(super) fn vet(&mut self, workers: &[Registered], now: Duration) {
+        if self.proposer.decided().is_none() {
+            self.choose_cluster(workers, now);
+        }
+        for worker in workers {
+            let foreign = self.check_cluster(worker).and_then(|()| self.check_history(worker, workers, now));
+            let Some(known) = self.known.get_mut(worker.id()) else { continue };
+            known.foreign = foreign.err();
+            if let (Ok(true), Some(state)) = (foreign, &known.state)
+                && let Some(Vetting { marks: Some(marks), .. }) = known.vetting.take()
+            {
+                self.proposer.answered(&known.voter, state.clone(), now);
+                self.witnesses.recalled(&known.voter, marks);
+                self.unjudged = true;
+            }
+        }
+    }
+
+    /// A frontend stores nothing, so it serves the first cluster that has a majority of its voters here.
+    fn choose_cluster(&mut self, workers: &[Registered], now: Duration) {
+        self.proposer
+            .found_with(self.first.identity.filter(|_| workers.iter().all(|worker| worker.knows_identity)));
+        let may_serve = |config: &&Arc<RingConfig>| match config.voting_members().collect::<Vec<_>>()[..] {
+            // One machine is a majority of itself, so it has to be asked for, and must not just be the first to call.
+            [only] => {
+                self.first.index_of(&only.id).is_some()
+                    && (self.first.members.len() == 1 || now >= self.waits.form)
+            }
+            ref voters => self.present(config).count() >= majority(voters.len()),
+        };
+        let candidates = self.candidates().into_iter().filter(may_serve);
+        let chosen = candidates.max_by_key(|config| (self.present(config).count(), config.epoch)).cloned();
+        // A cluster that has lost most of its disks must not be replaced by an empty one behind its operator's back.
+        let is_blank = |member: &Member| self.known.get(&member.id).is_some_and(Known::is_blank);
+        let may_found = self.candidates().is_empty() || self.first.members.iter().all(is_blank);
+        self.unjudged |= std::mem::replace(&mut self.may_found, may_found) != may_found;
+        if let Some(chosen) = chosen {
+            // Whoever was trusted to found a cluster has to be judged against this one.
+            self.proposer.adopt(&chosen);
+            self.known.values().for_each(|known| self.proposer.trust(&known.voter, false, now));
+            self.unjudged = true;
+        }
+    }
+
+    /// The configurations that the workers hold.
+    fn candidates(&self) -> Vec<&Arc<RingConfig>> {
+        let mut configs: Vec<_> = self.known.values().filter_map(Known::decided).collect();
+        configs.dedup_by(|a, b| a.epoch == b.epoch && a.is_same_cluster(b));
+        configs
+    }
+
+    /// The voters of a configuration that have answered, and belong to no other cluster.
+    pub(super) fn present<'a>(&'a self, config: &'a RingConfig) -> impl Iterator<Item = &'a Member> {
+        config.voting_members().filter(|member| {
+            let known =
+                self.known.get(&member.id).filter(|known| member.is(&known.voter.id, &known.voter.uuid));
+            known.is_some_and(|known| {
+                known.is_blank() || known.decided().is_some_and(|own| own.is_same_cluster(config))
+            })
+        })
+    }
+
+    /// The configuration that is closest to a majority, while no cluster is chosen.
+    pub(super) fn awaited(&self) -> Option<&Arc<RingConfig>> {
+        let candidates = self.proposer.decided().is_none().then(|| self.candidates())?;
+        candidates.into_iter().max_by_key(|config| (self.present(config).count(), config.epoch))
+    }
+
+    fn check_cluster(&self, worker: &Registered) -> Result<(), Foreign> {
+        let Some(ours) = self.proposer.decided() else { return Ok(()) };
+        let known = self.known.get(worker.id()).filter(|known| known.vetting.is_some());
+        match known.and_then(Known::decided) {
+            _ if mutants::on(Mutant::ForeignWorkerBelieved) => Ok(()),
+            Some(theirs)
+                if !theirs.is_same_cluster(ours)
+                    && (worker.knows_identity || !worker.voter().is_member(ours)) =>
+            {
+                Err(Foreign::OtherCluster { theirs: theirs.identity, ours: ours.identity })
+            }
+            _ if ours.identity.is_some() && !worker.knows_identity => Err(Foreign::TooOld),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the worker is ready to be believed.
+    ///
+    /// Clones that have run as a cluster of their own have this one's identity, but know of starts and decisions
+    /// that never happened here. This frontend may only have missed those, so the voters are read again first.
+    fn check_history(
+        &mut self,
+        worker: &Registered,
+        workers: &[Registered],
+        now: Duration,
+    ) -> Result<bool, Foreign> {
+        let Some(Known {
+            state: Some(state),
+            vetting: Some(Vetting { marks: Some(marks), doubted, .. }),
+            ..
+        }) = self.known.get(worker.id())
+        else {
+            return Ok(false);
+        };
+        let Some(ours) = self.proposer.decided() else { return Ok(state.decided.is_none()) };
+        let objects = |member: &Member| {
+            let voter = workers
+                .iter()
+                .find(|it| it.standing == Standing::Member && member.is(it.id(), &it.mark.uuid))?;
+            let known = self.known.get(voter.id())?;
+            let own = known.state.as_ref()?;
+            // No configuration can follow ours without the votes of a majority.
+            let has_not_voted = own.number() <= ours.epoch && own.vote_for(Epoch(ours.epoch.0 + 1)).is_none();
+            (state.number() > ours.epoch && has_not_voted
+                || marks.iter().any(|mark| contradicts(mark, voter)))
+            .then_some(known.last_read)
+        };
+        let objections: Vec<u64> = ours.voting_members().filter_map(objects).collect();
+        let needed = majority(ours.voting_members().count());
+        match *doubted {
+            _ if objections.len() < needed || mutants::on(Mutant::DivergedWorkerBelieved) => Ok(true),
+            Some((_, call)) if objections.iter().filter(|read| **read > call).count() >= needed => {
+                Err(Foreign::Diverged)
+            }
+            // A voter that does not answer may have voted or restarted since.
+            Some((since, _)) if now >= since + self.waits.witness => Ok(true),
+            _ => {
+                let (since, call) = doubted.unwrap_or((now, self.last_call));
+                let unread = self.known.values().filter(|known| known.last_read <= call);
+                unread.for_each(|known| self.proposer.revisit(&known.voter));
+                if let Some(vetting) =
+                    self.known.get_mut(worker.id()).and_then(|known| known.vetting.as_mut())
+                {
+                    vetting.doubted = Some((since, call));
+                }
+                Ok(false)
+            }
+        }
+    }
+
+    /// Why the workers that are here cannot serve, if missing ones have to return or the cluster has to be recovered.
+    pub fn obstacle(&self) -> Option<String> {
+        let awaited = self.awaited();
+        let config = awaited.or(self.proposer.decided())?;
+        let is_usable = |member: &&Member| match self.known.get(&member.id) {
+            Some(known) => member.is(&known.voter.id, &known.voter.uuid) && !known.is_lost(),
+            None => awaited.is_none(),
+        };
+        let (usable, gone): (Vec<_>, Vec<_>) = config.voting_members().partition(is_usable);
+        let needed = majority(usable.len() + gone.len());
+        let gone: Vec<_> = gone
+            .iter()
+            .map(|member| match self.known.contains_key(&member.id) {
+                true => format!("{} has lost data", member.id),
+                false => format!("{} is missing", member.id),
+            })
+            .collect();
+        (usable.len() < needed).then(|| {
+            format!(
+                "the stored cluster ({}) needs {needed} of its workers, but {}; if their disks will not come \
+                 back, `tercet recover` is the way out",
+                named(config.identity),
+                gone.join(" and ")
+            )
+        })
+    }
+}
+
+/// Whether the mark cannot come from this worker's past.
+fn contradicts(mark: &HighWaterMark, worker: &Registered) -> bool {
+    let running = worker.mark.boot_generation;
+    mark.uuid == worker.mark.uuid
+        && (mark.boot_generation > running
+            || mark.boot_generation < running && mark.journal_seq > worker.opened_journal_seq)
+}
