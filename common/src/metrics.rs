@@ -147,6 +147,7 @@ metrics! {
     STANDBYS = Gauge "tercet_frontend_standbys" [] "Standbys that are ready to take over from this frontend.";
 
     // Frontend: shards.
+    CLOCK_SKEW = Gauge "tercet_clock_skew_seconds" [] "How far this frontend's clock is ahead of the workers' majority; 0 while it is within 5 s.";
     SLOTS_SERVED = Gauge "tercet_slots_served" [] "Hash slots that this frontend serves; 0 on a standby. A cluster has 16384.";
     SHARD_OPERATIONS = Counter "tercet_shard_operations_total" ["slots"]
         "Transactions and operations on single keys, by the hash slots of their shard.";

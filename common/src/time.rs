@@ -1,4 +1,62 @@
 //! Wall-clock time as data. Used for expiry only: never to order versions.
+//!
+//! A frontend does not trust its machine's clock alone. Its membership sets a [`Reference`] from the workers'
+//! clocks, and the whole process goes by that while the machine's clock is far from it. See
+//! `docs/protocol.md#clocks`.
+
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+/// Clocks that differ by more than this many milliseconds are far apart.
+pub const SKEW_MAX_MS: u64 = 5_000;
+
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+static REFERENCE: AtomicI64 = AtomicI64::new(Reference::NONE.0);
+
+/// A time of day that runs with the monotonic clock, so that no step of the machine's clock moves it. It holds
+/// the microseconds from the Unix epoch to [`ORIGIN`].
+#[derive(Clone, Copy, Debug)]
+pub struct Reference(i64);
+
+impl Reference {
+    /// The machine's clock counts, whatever it says.
+    pub const NONE: Self = Self(i64::MIN);
+
+    /// The reference that shows `time` at this moment.
+    pub fn showing(time: UnixMillis) -> Self {
+        Self(time.0.saturating_mul(1_000).saturating_sub(ORIGIN.elapsed().as_micros() as i64))
+    }
+
+    /// Makes it the reference of this process, and returns the previous one.
+    pub fn install(self) -> Self {
+        Self(REFERENCE.swap(self.0, Ordering::Relaxed))
+    }
+}
+
+fn machine_micros() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(0, |since| i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
+}
+
+/// The reference's time, if the machine's is far from it.
+fn corrected(machine_micros: i64) -> Option<i64> {
+    let at_origin = Some(REFERENCE.load(Ordering::Relaxed)).filter(|it| *it != Reference::NONE.0)?;
+    let reference = at_origin.saturating_add(ORIGIN.elapsed().as_micros() as i64);
+    (reference.abs_diff(machine_micros) > SKEW_MAX_MS * 1_000).then_some(reference)
+}
+
+/// Like [`UnixMillis::now`], in microseconds.
+pub fn unix_micros() -> i64 {
+    let machine = machine_micros();
+    corrected(machine).unwrap_or(machine)
+}
+
+/// Whether the machine's clock is far from the reference. Either may be the wrong one, so nothing is to be
+/// deleted for its age meanwhile, unless a command needs that.
+pub fn is_disputed() -> bool {
+    corrected(machine_micros()).is_some()
+}
 
 /// Milliseconds since the Unix epoch. Always fits a PostgreSQL `bigint`.
 #[derive(
@@ -7,10 +65,15 @@
 pub struct UnixMillis(pub i64);
 
 impl UnixMillis {
-    /// The machine's clock. Shells call this; rules take the result as an argument.
+    /// The machine's clock, or the [`Reference`] while that is far from it. Shells call this; rules take the
+    /// result as an argument.
     pub fn now() -> Self {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        Self(since.map_or(0, |d| i64::try_from(d.as_millis()).unwrap_or(i64::MAX)))
+        Self(unix_micros() / 1_000)
+    }
+
+    /// The machine's clock, right or wrong.
+    pub fn of_machine() -> Self {
+        Self(machine_micros() / 1_000)
     }
 
     /// Whether a key with this expiry time has expired. As in Redis, it lives through that

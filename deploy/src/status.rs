@@ -111,6 +111,8 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     let obstacles = obstacles.chain(status.stalls.iter().map(|stall| ("stalled", stall.clone())));
     let obstacles =
         obstacles.chain(status.refused_workers.iter().map(|worker| ("refused", worker.to_string())));
+    let obstacles =
+        obstacles.chain(status.wrong_clocks().map(|(part, finding)| ("clock", format!("{part}: {finding}"))));
     for (name, value) in
         head.into_iter().chain(shards(status)).chain(archive).chain(indexes).chain(damage).chain(obstacles)
     {

@@ -572,7 +572,7 @@ fn vote_from_wire(
 impl From<&RegisterState> for v1::DecideReply {
     fn from(state: &RegisterState) -> Self {
         let v1::RegisterRecord { voted, vote, decided } = state.into();
-        Self { promised: Some(state.promised.into()), voted, vote, decided }
+        Self { promised: Some(state.promised.into()), voted, vote, decided, clock: None }
     }
 }
 

@@ -118,7 +118,11 @@ impl ReplicaService for Service {
             false => self.check_caller(&metadata)?,
         }
         let state = self.engine.decide(&worker_uuid, &ask).await.map_err(refused_status)?;
-        Ok(Response::new((&state).into()))
+        let clock = v1::WorkerClock {
+            time_ms: UnixMillis::of_machine().0,
+            uptime_ms: (self.engine.now_us() / 1_000).cast_signed(),
+        };
+        Ok(Response::new(v1::DecideReply { clock: Some(clock), ..(&state).into() }))
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {

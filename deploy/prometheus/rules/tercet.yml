@@ -186,6 +186,16 @@ groups:
           description: "They are clones, belong to another cluster, or use an id that is taken. `tercet status` names them."
           runbook: deploy/prometheus/RUNBOOK.md#workerrefused
 
+      - alert: ClockSkew
+        expr: abs(max by (cluster, instance) (tercet_clock_skew_seconds)) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the workers' majority by {{ $value | humanizeDuration }}"
+          description: "This frontend deletes nothing by a clock that the others dispute, and comes last in a failover."
+          runbook: deploy/prometheus/RUNBOOK.md#clockskew
+
       - alert: ShardStalled
         expr: max by (cluster, slots) (tercet_shard_stalled) > 0
         labels:

@@ -463,3 +463,19 @@ tests:
               summary: 2 running workers are kept out of the cluster
               description: They are clones, belong to another cluster, or use an id that is taken. `tercet status` names them.
               runbook: deploy/prometheus/RUNBOOK.md#workerrefused
+
+  - name: a standby whose clock is behind
+    interval: 1m
+    input_series:
+      - { series: 'tercet_clock_skew_seconds{cluster="t",instance="f1"}', values: '0x4' }
+      - { series: 'tercet_clock_skew_seconds{cluster="t",instance="f2"}', values: '0 0 -90 -90 -90' }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: ClockSkew }
+      - eval_time: 4m
+        alertname: ClockSkew
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t, instance: f2 }
+            exp_annotations:
+              summary: The clock of f2 differs from the workers' majority by 1m 30s
+              description: This frontend deletes nothing by a clock that the others dispute, and comes last in a failover.
+              runbook: deploy/prometheus/RUNBOOK.md#clockskew

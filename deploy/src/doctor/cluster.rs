@@ -18,12 +18,16 @@ pub(super) async fn check(report: &mut Report, at: &FrontendAt) {
     match async { Frontend::find(at)?.cluster_status().await? }.await {
         Ok((status, _)) => {
             judge(report, &status);
-            // The time of a heartbeat plus its age is the frontend's present.
+            // The time of a heartbeat plus its age is the present of the active frontend, to which a standby relays.
             let clock = |w: &WorkerStatus| w.last_heartbeat_ms?.checked_add_unsigned(w.heartbeat_age_ms?);
             if let Some(clock) = status.workers.iter().find_map(clock) {
                 machine::clock(
                     report,
-                    "frontend",
+                    if status.frontends.len() > 1 && !status.is_sharded() {
+                        "active frontend"
+                    } else {
+                        "frontend"
+                    },
                     clock.saturating_sub(clock.max(asked).min(UnixMillis::now().0)),
                 );
             }
@@ -67,6 +71,9 @@ fn judge(report: &mut Report, status: &ClusterStatus) {
     }
     for worker in &status.refused_workers {
         report.problem("cluster", worker, "stop that process, and see the runbook under WorkerRefused");
+    }
+    for (part, finding) in status.wrong_clocks() {
+        report.problem(&part, finding, "run NTP on every machine, and see the runbook under ClockSkew");
     }
     for stall in &status.stalls {
         report.problem(

@@ -21,7 +21,11 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
     let formed = cluster.formed();
     let ring = formed.map(Formed::ring);
     let members = cluster.membership.members_now();
-    let mut workers: Vec<WorkerStatus> = members.workers.iter().cloned().map(worker).collect();
+    let mut workers: Vec<WorkerStatus> = members
+        .workers
+        .iter()
+        .map(|it| worker(it.clone(), cluster.membership.clock_skew_of(&it.id)))
+        .collect();
     let mut survey = Survey::default();
     if let (Some(formed), Some(ring)) = (formed, &ring) {
         survey = Survey::of(formed, ring);
@@ -209,7 +213,7 @@ impl Survey {
 }
 
 /// A worker's status from membership. The caller adds placement and breaker state.
-fn worker(worker: WorkerView) -> WorkerStatus {
+fn worker(worker: WorkerView, clock_skew_seconds: i64) -> WorkerStatus {
     let seen = worker.seen.as_ref();
     WorkerStatus {
         address: seen.map(|s| s.address.clone()),
@@ -234,6 +238,7 @@ fn worker(worker: WorkerView) -> WorkerStatus {
             rebuilds: damage.rebuilds,
             last_found_seconds: damage.last_found_seconds,
         }),
+        clock_skew_seconds,
         id: worker.id,
     }
 }

@@ -104,6 +104,19 @@ impl ClusterStatus {
         impaired.into_iter().chain(self.ring.change.as_ref().and_then(ChangeStatus::obstacle))
     }
 
+    /// The parts whose clocks are far from the workers' majority: each one's name, and a sentence about it.
+    pub fn wrong_clocks(&self) -> impl Iterator<Item = (String, String)> {
+        let frontends = self.frontends.iter().map(|it| ("frontend", it.name.as_str(), it.clock_skew_seconds));
+        let workers = self.workers.iter().filter(|worker| worker.health != Health::Dead);
+        let parts = frontends.chain(workers.map(|it| ("worker", it.id.as_str(), it.clock_skew_seconds)));
+        parts.filter(|(.., seconds)| *seconds != 0).map(|(role, name, seconds)| {
+            (
+                format!("{role} {name}"),
+                format!("its clock differs from the workers' majority by {seconds:+} s"),
+            )
+        })
+    }
+
     pub fn versions(&self) -> Versions<'_> {
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for frontend in &self.frontends {
@@ -226,6 +239,9 @@ pub struct FrontendStatus {
     pub active: bool,
     /// It is in touch with most workers, and is not stopping.
     pub ready: bool,
+    /// How far its clock is ahead of the workers' majority; 0 unless it is far from it.
+    #[serde(default)]
+    pub clock_skew_seconds: i64,
     /// `None` from 0.1.0, whose frontends do not report it.
     pub version: Option<String>,
     /// Empty unless the cluster has several.
@@ -359,6 +375,9 @@ pub struct WorkerStatus {
     /// Partitions of which it is a replica, and of those the ones where it comes first.
     pub partitions: usize,
     pub primary_partitions: usize,
+    /// How far its clock is ahead of the workers' majority; 0 unless it is far from it.
+    #[serde(default)]
+    pub clock_skew_seconds: i64,
     /// `None` also before release 0.4.
     pub damage: Option<DamageStatus>,
 }

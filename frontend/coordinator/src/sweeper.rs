@@ -22,7 +22,7 @@ pub async fn run(coordinator: Coordinator, interval: Duration) {
     let mut from = None;
     loop {
         tokio::time::sleep(interval).await;
-        if coordinator.status().ready {
+        if coordinator.status().ready && !tercet_common::time::is_disputed() {
             from = sweep(&coordinator, from).await;
         }
     }

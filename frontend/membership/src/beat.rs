@@ -24,6 +24,8 @@ pub struct Beat {
     pub address: String,
     /// Where its heartbeats come from, which tells two machines with the same `address` apart.
     pub source: Option<IpAddr>,
+    /// They come from this frontend's own machine.
+    pub is_local: bool,
     /// The last durable journal seq: now, and when the worker started.
     pub journal_seq: u64,
     pub opened_journal_seq: u64,
@@ -154,6 +156,7 @@ impl Beat {
             identity: Identity { uuid: message.worker_uuid, boot_generation: message.boot_generation },
             address: message.address,
             source: None,
+            is_local: false,
             journal_seq: message.journal_seq,
             opened_journal_seq: message.opened_journal_seq,
             frontends: message.frontends,
@@ -209,6 +212,7 @@ impl Beat {
             identity: Identity { uuid: uuid.to_owned(), boot_generation },
             address: format!("{worker}:7380"),
             source: None,
+            is_local: false,
             journal_seq: 0,
             opened_journal_seq: 0,
             frontends: 1,

@@ -9,12 +9,14 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::sync::HighWaterMark;
+use tercet_common::time::{self, Reference};
 use tercet_common::{Epoch, RingConfig, metrics};
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status};
 
 use super::beat::described;
+use super::members::Registered;
 use super::ring_manager::{CALLS_MAX, Call, Kind, Reply, RingManager, Taken, Waits, WorkerCall};
 use super::shared::Shared;
 use super::{Formation, MembershipError, Timing};
@@ -124,7 +126,7 @@ impl Embedded {
                 Some((worker_call, reply)) = calls.next() => self.take(&worker_call, reply),
                 changed = members.changed() => if changed.is_err() { return },
                 () = self.proposed.notified() => {}
-                _ = reminders.tick() => self.ring_manager.lock().remind(),
+                _ = reminders.tick() => self.remind(),
                 () = async { tokio::time::sleep_until(wake.unwrap_or_else(tokio::time::Instant::now)).await },
                     if wake.is_some() => {}
                 () = self.shared.stop.cancelled() => return,
@@ -153,8 +155,28 @@ impl Embedded {
                 .filter(|(worker, found)| members.found(&worker.mark, *found, self.shared.now()));
             news.count() > 0
         });
+        // No ring is published before the time is known.
+        self.settle_time(&workers);
         self.publish();
         self.ring_manager.lock().due(&workers, capacity, self.shared.now())
+    }
+
+    /// Gives the process the time of the workers' majority.
+    fn settle_time(&self, workers: &[Registered]) {
+        let ring = self.ring_manager.lock().in_force().cloned();
+        let mut clocks = self.shared.clocks.lock();
+        clocks.keep(|id| workers.binary_search_by(|worker| worker.id().cmp(id)).is_ok());
+        if let Some(time) = ring.and_then(|ring| clocks.settle(&ring, self.shared.moment())) {
+            Reference::showing(time).install();
+        }
+    }
+
+    fn remind(&self) {
+        self.ring_manager.lock().remind();
+        // The workers' clocks may have made the same step, as when a machine with all of them wakes up.
+        if time::is_disputed() {
+            self.reread();
+        }
     }
 
     fn call(
@@ -165,7 +187,12 @@ impl Embedded {
         async move {
             let (peers, to) = (&shared.peers, &worker_call.to);
             let reply = match &worker_call.call {
-                Call::Decide(ask) => peers.decide(to, ask).await.map(Reply::State),
+                Call::Decide(ask) => peers.decide(to, ask).await.map(|(state, reading)| {
+                    reading
+                        .into_iter()
+                        .for_each(|reading| shared.clocks.lock().read(&to.mark, reading, shared.moment()));
+                    Reply::State(state)
+                }),
                 Call::Recall => peers.recall(to).await.map(Reply::Marks),
                 Call::Renew => peers.renew(to).await.map(Reply::NewUuid),
                 Call::Remember(witnesses) => {

@@ -8,7 +8,7 @@
 //!                                                        (proposer, witnesses)
 //! ```
 //!
-//! `members`, `ring_manager`, `witnesses`, `beat`, `sightings` and the proposer
+//! `members`, `ring_manager`, `witnesses`, `beat`, `clocks`, `sightings` and the proposer
 //! (`tercet_common::ring_proposer`) are pure, and the simulation (`deploy/testing/sim`) runs them
 //! unchanged. Configuration number 1 comes from the frontend's settings. From then on the workers'
 //! copy is authoritative. The frontend stores nothing: after a restart it asks each worker once.
@@ -20,6 +20,7 @@
 //! worker of another cluster, or from a clone of one that runs.
 
 pub mod beat;
+mod clocks;
 mod embedded;
 pub mod members;
 mod peers;
@@ -50,7 +51,7 @@ use shared::Shared;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::detector::{DetectorConfig, DetectorError};
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{ClusterIdentity, Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError};
+use tercet_common::{ClusterIdentity, Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError, WorkerId};
 use tercet_config::Config;
 use tercet_os::net::TcpListener;
 use tercet_proto::v1::controller_server::ControllerServer;
@@ -245,6 +246,16 @@ impl MembershipHandle {
     /// All workers as of now.
     pub fn members_now(&self) -> MembersView {
         self.shared.read(|members, now| members.view(now))
+    }
+
+    /// How many seconds this frontend's clock is ahead of the workers' majority; 0 unless it is far from it.
+    pub fn clock_skew(&self) -> i64 {
+        self.shared.clock_skew()
+    }
+
+    /// Like [`Self::clock_skew`], for a worker.
+    pub fn clock_skew_of(&self, worker: &WorkerId) -> i64 {
+        self.shared.clocks.lock().skew_of(worker)
     }
 
     /// The workers that keep calling, and are kept out.

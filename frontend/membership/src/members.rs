@@ -208,6 +208,8 @@ pub struct Registered {
     pub is_ours_alone: bool,
     /// It can store a cluster's identity.
     pub knows_identity: bool,
+    /// It runs on this frontend's machine.
+    pub is_local: bool,
     pub address: String,
     pub standing: Standing,
     pub findings: Findings,
@@ -430,7 +432,7 @@ impl Members {
         before.map_or(0, |last| last.journal_seq)
     }
 
-    /// The workers that can be called.
+    /// The workers that can be called, sorted by id.
     pub fn registered(&self) -> Vec<Registered> {
         let registered = |entry: &Entry| Registered {
             opened_journal_seq: entry.beat.opened_journal_seq,
@@ -438,6 +440,7 @@ impl Members {
             beats: entry.beats,
             is_ours_alone: entry.beat.frontends == 1,
             knows_identity: entry.beat.report.knows_identity(),
+            is_local: entry.beat.is_local,
             mark: entry.mark(),
             address: entry.beat.address.clone(),
             standing: self.standing(entry),

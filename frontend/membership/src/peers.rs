@@ -5,18 +5,20 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_common::ClusterIdentity;
 use tercet_common::ring_register::{Ask, RegisterState};
 use tercet_common::sync::{HighWaterMark, PeerProgress};
+use tercet_common::{ClusterIdentity, UnixMillis};
 use tercet_config::Secret;
 use tercet_proto::convert::{WireError, ask_to_wire};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::{life, v1};
 use tercet_tls::{Tls, grpc};
+use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
+use super::clocks::Reading;
 use super::members::Registered;
 
 /// The largest answer, in bytes: two configurations of [`tercet_common::ring::MEMBERS_MAX`]
@@ -62,11 +64,24 @@ impl Peers {
         self.channels.lock().retain(|known, _| addresses.contains(known.as_str()));
     }
 
-    /// One step of the ring register.
-    pub(super) async fn decide(&self, to: &Registered, ask: &Ask) -> Result<RegisterState, Status> {
+    /// One step of the ring register. The worker's clock comes with it.
+    pub(super) async fn decide(
+        &self,
+        to: &Registered,
+        ask: &Ask,
+    ) -> Result<(RegisterState, Option<Reading>), Status> {
+        let began = Instant::now();
         let request = ask_to_wire(&self.cluster_id, &to.mark.uuid, ask);
         let reply = self.call(to, request, |mut client, r| async move { client.decide(r).await }).await?;
-        reply.try_into().map_err(unusable)
+        if began.elapsed() > self.timeout {
+            return Err(Status::deadline_exceeded("the answer has waited while this frontend was paused"));
+        }
+        let reading = reply.clock.map(|clock| Reading {
+            time: UnixMillis(clock.time_ms),
+            uptime_ms: clock.uptime_ms,
+            is_local: to.is_local,
+        });
+        Ok((reply.try_into().map_err(unusable)?, reading))
     }
 
     /// Makes the worker take a new identity, and returns its uuid.

@@ -18,6 +18,8 @@ pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// seldom outbid each other.
 const CLAIM_STAGGER: Duration = Duration::from_millis(100);
 const CLAIM_DELAY_MAX: Duration = Duration::from_millis(400);
+/// A frontend whose clock is far from the workers' waits this long, so that any other comes first.
+const SKEWED_CLAIM_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
@@ -37,6 +39,8 @@ pub struct Report {
     /// How many it would use.
     pub workers: u32,
     pub is_stopping: bool,
+    /// Its clock is far from the workers' majority.
+    pub is_skewed: bool,
     pub stages: BTreeMap<Tenure, Stage>,
     /// From the leader: see [`Reconciler::endings`] and [`Reconciler::ordered_count`].
     pub endings: BTreeMap<Tenure, Ending>,
@@ -215,7 +219,11 @@ impl Reconciler {
         let rank =
             |of: &Active| (it.ring.shards.iter().filter(|shard| shard.active == *of).count(), of.incarnation);
         let ahead = others.clone().filter(|other| rank(other) < rank(&it.me)).count() as u32;
-        let is_due = it.now >= since + CLAIM_DELAY_MAX.min(CLAIM_STAGGER * ahead);
+        let delay = match it.own.is_skewed && it.leader.is_some() {
+            true => SKEWED_CLAIM_DELAY,
+            false => CLAIM_DELAY_MAX.min(CLAIM_STAGGER * ahead),
+        };
+        let is_due = it.now >= since + delay;
         // If none of the others answers either, the fault is probably here. As the leader it would take all their shards.
         let answers =
             |other| it.peer(other).is_some_and(|peer| peer.failure.is_none() && peer.report.is_some());
@@ -294,12 +302,21 @@ impl Reconciler {
             .take_if(|name| !others.iter().any(|(_, report, _)| report.name == *name && can_take(report)));
         let successor = self.successor.as_ref();
         others.push((&it.me, &it.own, it.own.has_workers));
+        // One with a wrong clock gets a shard only if an operator has chosen it, or nobody else can take it.
+        let stays = |active: &Active, report: &Report| {
+            !(report.is_stopping || it.is_me(active) && successor.is_some())
+        };
+        if others.iter().any(|(active, report, takes)| *takes && stays(active, report) && !report.is_skewed) {
+            others.iter_mut().for_each(|(_, report, takes)| {
+                *takes &= !report.is_skewed || Some(&report.name) == successor
+            });
+        }
         others.sort_by_key(|(active, report, _)| {
             (Some(&report.name) != successor, !it.is_me(active), &report.name)
         });
         let host = |(active, report, takes): (&Active, &Report, bool)| {
             let offer = match takes {
-                _ if report.is_stopping || it.is_me(active) && successor.is_some() => Offer::Leaves,
+                _ if !stays(active, report) => Offer::Leaves,
                 true => Offer::Takes,
                 false => Offer::Keeps,
             };

@@ -67,9 +67,12 @@ impl Controller for ControllerService {
         }
         let permit = self.streams.clone().try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many heartbeat streams"))?;
+        let [local, source] =
+            [request.local_addr(), request.remote_addr()].map(|end| end.map(|end| end.ip().to_canonical()));
         let beats = Beats {
             shared: self.shared.clone(),
-            source: request.remote_addr().map(|remote| remote.ip().to_canonical()),
+            source,
+            is_local: source == local || source.is_some_and(|source| source.is_loopback()),
             inbound: request.into_inner(),
             challenges: self.shared.challenges.subscribe(),
             heard_at: Instant::now(),
@@ -93,6 +96,7 @@ impl Controller for ControllerService {
 struct Beats {
     shared: Arc<Shared>,
     source: Option<IpAddr>,
+    is_local: bool,
     inbound: Streaming<v1::HeartbeatRequest>,
     challenges: watch::Receiver<()>,
     /// When the stream began, or its last heartbeat was taken.
@@ -134,7 +138,7 @@ impl Beats {
             beat_status(&error)
         })?;
         let (worker, identity) = (beat.worker.clone(), beat.identity.clone());
-        self.take(Beat { source: self.source, ..beat }).await?;
+        self.take(Beat { source: self.source, is_local: self.is_local, ..beat }).await?;
         self.heard_at = Instant::now();
         Ok(Some(self.reply(&worker, &identity)))
     }

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Timing;
 use super::beat::Identity;
+use super::clocks::{Clocks, Moment};
 use super::members::{Members, MembersView};
 use super::peers::Peers;
 
@@ -35,6 +36,7 @@ pub(super) struct Shared {
     pub(super) caught_up: Mutex<Vec<Identity>>,
     /// The local address of the first heartbeat stream that is not on loopback.
     pub(super) reached_at: OnceLock<SocketAddr>,
+    pub(super) clocks: Mutex<Clocks>,
     members: Mutex<Members>,
     origin: Instant,
 }
@@ -61,6 +63,7 @@ impl Shared {
             is_stuck: AtomicBool::new(false),
             caught_up: Mutex::default(),
             reached_at: OnceLock::new(),
+            clocks: Mutex::default(),
             members: Mutex::new(members),
             origin: Instant::now(),
         }
@@ -69,6 +72,15 @@ impl Shared {
     /// The current time, as the pure code takes it.
     pub(super) fn now(&self) -> Duration {
         self.origin.elapsed()
+    }
+
+    pub(super) fn moment(&self) -> Moment {
+        Moment { now: self.now(), machine: UnixMillis::of_machine() }
+    }
+
+    /// See [`Clocks::own_skew`].
+    pub(super) fn clock_skew(&self) -> i64 {
+        self.clocks.lock().own_skew(self.moment())
     }
 
     /// The inverse of [`Self::now`].
@@ -80,7 +92,7 @@ impl Shared {
     pub(super) fn change<T>(&self, f: impl FnOnce(&mut Members, Duration, UnixMillis) -> T) -> T {
         let mut members = self.members.lock();
         let now = self.now();
-        let result = f(&mut members, now, UnixMillis::now());
+        let result = f(&mut members, now, UnixMillis::of_machine());
         // Under the lock, so that views come in the order of changes.
         self.view.send_replace(Arc::new(members.view(now)));
         result

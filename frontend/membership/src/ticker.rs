@@ -16,6 +16,7 @@ use super::shared::Shared;
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut gauges = Gauges::default();
     let refused = m::WORKERS_REFUSED.gauge(&[]);
+    let (clock_skew, mut was_skewed) = (m::CLOCK_SKEW.gauge(&[]), false);
     let mut tick = tokio::time::interval(shared.timing.tick);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -30,6 +31,15 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         gauges.set(&shared.read(|members, now| members.view(now)));
         refused.set(shared.read(|members, now| members.refused(now)).len() as f64);
+        let seconds_ahead = shared.clock_skew();
+        clock_skew.set(seconds_ahead as f64);
+        match (std::mem::replace(&mut was_skewed, seconds_ahead != 0), seconds_ahead) {
+            (true, 0) => tracing::info!("this machine's clock agrees with the workers' majority again"),
+            (false, 0) | (true, _) => {}
+            (false, _) => {
+                tracing::warn!(seconds_ahead, "this machine's clock is far from the workers' majority")
+            }
+        }
     }
 }
 

@@ -189,8 +189,13 @@ pub(super) fn render_metrics(app: &App) -> Result<Response, Problem> {
 /// A standby's gauges about the cluster would repeat those of the active frontend, or be left over
 /// from when it was active itself.
 fn without_cluster_gauges(text: &str) -> String {
-    const OWN: [&str; 4] =
-        ["tercet_build_info", "tercet_clients", "tercet_frontend_active", "tercet_slots_served"];
+    const OWN: [&str; 5] = [
+        "tercet_build_info",
+        "tercet_clients",
+        "tercet_clock_skew",
+        "tercet_frontend_active",
+        "tercet_slots_served",
+    ];
     let is_about_cluster = |line: &str| {
         let gauge = line.strip_prefix("# TYPE ").and_then(|rest| rest.strip_suffix(" gauge"));
         gauge.is_some_and(|name| name.starts_with("tercet_") && !OWN.iter().any(|own| name.starts_with(own)))

@@ -38,7 +38,9 @@ async fn keep_reaping(coordinator: &Coordinator) {
         if !is_marked && !coordinator.hub().ending_hashes().is_empty() {
             is_marked = coordinator.set(marker(), Content::string("", None)).await.is_ok();
         }
-        reap(coordinator, UnixMillis::now()).await;
+        if !tercet_common::time::is_disputed() {
+            reap(coordinator, UnixMillis::now()).await;
+        }
     }
 }
 

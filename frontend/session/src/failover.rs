@@ -173,8 +173,9 @@ impl Failover {
     /// Asks for a hand-over to the standby of this name, or to any. Returns the successor's name,
     /// or `None` if no such standby is ready.
     pub fn order(&self, name: Option<&str>) -> Option<String> {
-        let mut ready = self.frontends().into_iter().filter(|frontend| frontend.ready && !frontend.active);
-        let successor = ready.find(|standby| name.is_none_or(|name| name == standby.name))?.name;
+        let ready = self.frontends().into_iter().filter(|frontend| frontend.ready && !frontend.active);
+        let wanted = ready.filter(|standby| name.is_none_or(|name| name == standby.name));
+        let successor = wanted.min_by_key(|standby| standby.clock_skew_seconds != 0)?.name;
         self.successor.lock().clone_from(&successor);
         self.ordered.notify_one();
         Some(successor)

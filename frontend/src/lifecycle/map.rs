@@ -130,6 +130,7 @@ impl Driver {
                 incarnation: format!("{:016x}", report.incarnation),
                 active: ring.shards.iter().any(is_its),
                 ready: wire::is_ready(report),
+                clock_skew_seconds: report.clock_skew_seconds,
                 version: Some(report.program_version.clone()).filter(|version| !version.is_empty()),
                 shards: shards.collect(),
             }

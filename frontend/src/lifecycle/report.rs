@@ -56,6 +56,7 @@ impl Driver {
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),
             knows_identity: true,
+            clock_skew_seconds: self.membership.clock_skew(),
             cluster_identity: self.ring.as_ref().and_then(|ring| Some(ring.identity?.0)),
             tenures: tenures.collect(),
             ..Report::default()

@@ -64,6 +64,7 @@ pub(super) fn decode(report: &Report, epoch: Epoch) -> reconciler::Report {
         has_workers: report.has_workers,
         workers: report.workers,
         is_stopping: report.is_stopping,
+        is_skewed: report.clock_skew_seconds != 0,
         stages: stages(report, epoch),
         endings: lists
             .flat_map(|(list, ending)| {
@@ -101,6 +102,7 @@ pub(super) fn summary(report: &Report, is_sharded: bool) -> Report {
         sentinel_port: report.sentinel_port,
         program_version: report.program_version.clone(),
         incarnation: report.incarnation,
+        clock_skew_seconds: report.clock_skew_seconds,
         has_workers: report.has_workers && !(is_sharded && report.address.is_empty()),
         is_stopping: report.is_stopping,
         ..Report::default()

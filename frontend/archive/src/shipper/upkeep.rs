@@ -96,7 +96,8 @@ impl Shipper {
         // The time of a closed run stands still. Each run's newest base stays until the run is superseded.
         let now = if index.is_open { index.until } else { UnixMillis::now() };
         // A full archive needs the deletions first, and one that forbids them still needs bases.
-        let cutoff = UnixMillis(now.0.saturating_sub(retention));
+        let cutoff =
+            UnixMillis(if tercet_common::time::is_disputed() { 0 } else { now.0.saturating_sub(retention) });
         let mut trimmed = track.trim(run, cutoff, false).await;
         if track.id.nth == 0 && track.id.period > 0 {
             trimmed = trimmed.and(trim_periods_before(archive, track.id.period, cutoff).await);

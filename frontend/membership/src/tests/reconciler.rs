@@ -175,3 +175,22 @@ fn a_stuck_tenure_is_released_without_the_leader() {
         Reconciler::default().next(&seen).contains(&Action::End(ring.shards[1].tenure(), Ending::Release))
     );
 }
+
+#[test]
+fn a_frontend_with_a_wrong_clock_comes_last_in_a_failover() {
+    let only = ring(&[1]);
+    for (millis, is_skewed, claim) in
+        [(500, false, Some(vec![2])), (500, true, None), (1_000, true, Some(vec![2]))]
+    {
+        let mut it = Situation { now: Duration::from_millis(millis), ..seen_by(2, &only, Stage::Serving) };
+        (it.peers[0].failure, it.own.is_skewed) = (FAILED, is_skewed);
+        assert_eq!(proposed(Reconciler::default().next(&it)), claim);
+    }
+    let sharded = ring(&[1, 2]);
+    for (is_leader_skewed, shards) in [(false, [1, 1]), (true, [1, 3])] {
+        let mut it = seen_by(1, &sharded, Stage::Serving);
+        (it.peers[0].failure, it.own.is_skewed) = (FAILED, is_leader_skewed);
+        it.peers[1].report.as_mut().unwrap().is_skewed = true;
+        assert_eq!(proposed(Reconciler::default().next(&it)), Some(shards.into()));
+    }
+}

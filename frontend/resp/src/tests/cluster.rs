@@ -7,6 +7,7 @@ use super::support::TestServer;
 pub(super) fn frontend(name: &str, address: &str, active: bool, ready: bool) -> FrontendStatus {
     let (name, address) = (name.to_owned(), address.to_owned());
     FrontendStatus {
+        clock_skew_seconds: 0,
         name,
         address,
         peer_address: "127.0.0.7:7000".to_owned(),

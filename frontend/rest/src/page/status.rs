@@ -131,6 +131,9 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
     {
         html!(out, "<p>At present {}.</p>", obstacle);
     }
+    for (part, finding) in status.wrong_clocks() {
+        html!(out, "<p>Look at {}: {}.</p>", part, finding);
+    }
     if let Some(change) = &status.ring.change {
         html!(
             out,

@@ -114,6 +114,7 @@ pub(crate) fn worker(
     last_heartbeat_ms: Option<i64>,
 ) -> WorkerStatus {
     WorkerStatus {
+        clock_skew_seconds: 0,
         id: WorkerId::new(id).unwrap(),
         address: address.map(str::to_owned),
         zone: String::new(),

@@ -69,6 +69,7 @@ impl Host {
             has_workers: true,
             workers: 0,
             is_stopping: self.stops_at.is_some(),
+            is_skewed: false,
             stages: self.held.iter().map(|(tenure, (_, stage))| (*tenure, *stage)).collect(),
             endings: Some(self.reconciler.endings()).filter(|_| leads).cloned().unwrap_or_default(),
             ordered_count: self.reconciler.ordered_count(),

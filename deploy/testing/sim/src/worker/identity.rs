@@ -58,6 +58,7 @@ impl Worker {
             identity: Identity { uuid: uuid.clone(), boot_generation: self.generation },
             address,
             source: None,
+            is_local: false,
             journal_seq: self.disk.journal_seq(),
             opened_journal_seq: self.opened_seq,
             frontends,

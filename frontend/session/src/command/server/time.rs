@@ -1,8 +1,7 @@
 //! TIME.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_common::time::unix_micros;
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -18,7 +17,7 @@ pub(super) const TIME: Spec = Spec {
 };
 
 fn run(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let parts = [now.as_secs().to_string(), now.subsec_micros().to_string()];
+    let now = unix_micros();
+    let parts = [now / 1_000_000, now % 1_000_000].map(|part| part.to_string());
     Ok(Pending::Ready(Reply::Array(parts.map(Reply::bulk).into())))
 }

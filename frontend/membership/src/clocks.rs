@@ -1,0 +1,218 @@
+//! What time it is, according to the workers' majority. Pure: readings of clocks go in, a time comes out. See
+//! `docs/protocol.md#clocks`.
+//!
+//! Each clock is kept as its *offset*: the milliseconds that it shows, less this frontend's monotonic time.
+//! An offset stays the same until the clock is stepped, so old readings can be compared with new ones.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tercet_common::quorum::majority;
+use tercet_common::sync::HighWaterMark;
+use tercet_common::time::SKEW_MAX_MS;
+use tercet_common::{Member, RingConfig, UnixMillis, WorkerId};
+
+/// The reference is not moved by less than this. It would go back and forth with the network's delay.
+const JITTER_MS: u64 = 500;
+
+/// This frontend's clocks at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) now: Duration,
+    pub(crate) machine: UnixMillis,
+}
+
+impl Moment {
+    fn offset_of(self, time: UnixMillis) -> i64 {
+        time.0.saturating_sub(self.now.as_millis() as i64)
+    }
+
+    fn own_offset(self) -> i64 {
+        self.offset_of(self.machine)
+    }
+}
+
+/// A worker's clocks, as it has just reported them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reading {
+    pub(crate) time: UnixMillis,
+    pub(crate) uptime_ms: i64,
+    /// The worker runs on this frontend's machine, so the two have one clock.
+    pub(crate) is_local: bool,
+}
+
+#[derive(Debug)]
+struct Clock {
+    start: HighWaterMark,
+    /// The last reading that was believed.
+    believed: Reading,
+    /// The offset of what it shows, and of what it would show without the steps that were not believed.
+    shown: i64,
+    steady: i64,
+}
+
+/// The clocks of the workers.
+#[derive(Debug, Default)]
+pub(crate) struct Clocks {
+    workers: BTreeMap<WorkerId, Clock>,
+    /// The medians of [`Clock::shown`] and [`Clock::steady`] among the voters. `None` until a majority was read.
+    shown: Option<i64>,
+    reference: Option<i64>,
+}
+
+fn is_near(one: i64, other: i64) -> bool {
+    one.abs_diff(other) <= SKEW_MAX_MS
+}
+
+impl Clocks {
+    /// Records a reading. A step is believed only if it ends near this frontend's clock, because several workers may
+    /// share one machine or one bad source of time.
+    pub(crate) fn read(&mut self, start: &HighWaterMark, reading: Reading, at: Moment) {
+        let is_same_process =
+            |it: &&Clock| it.start.uuid == start.uuid && it.start.boot_generation == start.boot_generation;
+        let run_on =
+            |from: Reading| from.time.0.saturating_add(reading.uptime_ms.saturating_sub(from.uptime_ms));
+        let last = self.workers.get(&start.worker).filter(is_same_process).map(|clock| clock.believed);
+        let is_stepped = |last: &Reading| {
+            !is_near(reading.time.0, run_on(*last)) && !is_near(reading.time.0, at.machine.0)
+        };
+        let believed = last.filter(is_stepped).unwrap_or(reading);
+        let (shown, steady) = (at.offset_of(reading.time), at.offset_of(UnixMillis(run_on(believed))));
+        self.workers.insert(start.worker.clone(), Clock { start: start.clone(), believed, shown, steady });
+    }
+
+    /// Forgets the workers that are not registered.
+    pub(crate) fn keep(&mut self, is_registered: impl Fn(&WorkerId) -> bool) {
+        self.workers.retain(|id, _| is_registered(id));
+    }
+
+    /// Takes the medians of the voters' clocks. Returns the time of the reference, if that has moved.
+    pub(crate) fn settle(&mut self, ring: &RingConfig, at: Moment) -> Option<UnixMillis> {
+        let clock = |member: &Member| {
+            self.workers.get(&member.id).filter(|it| member.is(&it.start.worker, &it.start.uuid))
+        };
+        let voters: Vec<_> = ring.voting_members().map(clock).collect();
+        let clocks: Vec<_> = voters.iter().flatten().collect();
+        if clocks.len() < majority(voters.len()) {
+            return None;
+        }
+        // A tie goes to the time that has held so far, then to this machine unless it has voted already, and then to
+        // the earlier time, which deletes less.
+        let own = clocks.iter().all(|clock| !clock.believed.is_local).then(|| at.own_offset());
+        let casting_vote = self.reference.or(own).filter(|_| clocks.len().is_multiple_of(2));
+        let median = |offset: fn(&Clock) -> i64| {
+            let mut offsets: Vec<_> = clocks.iter().map(|clock| offset(clock)).chain(casting_vote).collect();
+            offsets.sort_unstable();
+            offsets[(offsets.len() - 1) / 2]
+        };
+        let (shown, steady) = (median(|clock| clock.shown), median(|clock| clock.steady));
+        self.shown = self.shown.filter(|last| last.abs_diff(shown) < JITTER_MS).or(Some(shown));
+        if self.reference.is_some_and(|last| last.abs_diff(steady) < JITTER_MS) {
+            return None;
+        }
+        self.reference = Some(steady);
+        Some(UnixMillis(steady.saturating_add(at.now.as_millis() as i64)))
+    }
+
+    /// How many seconds this frontend's clock is ahead of the majority; 0 unless it is far from it.
+    pub(crate) fn own_skew(&self, at: Moment) -> i64 {
+        self.skew(at.own_offset())
+    }
+
+    /// The same for a worker.
+    pub(crate) fn skew_of(&self, worker: &WorkerId) -> i64 {
+        self.workers.get(worker).map_or(0, |clock| self.skew(clock.shown))
+    }
+
+    fn skew(&self, offset: i64) -> i64 {
+        let far = self.shown.filter(|majority| !is_near(*majority, offset));
+        far.map_or(0, |majority| offset.saturating_sub(majority).saturating_add(500).div_euclid(1_000))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::Epoch;
+
+    use super::*;
+
+    const NOON: i64 = 1_800_000_000_000;
+    const DAY: i64 = 86_400;
+
+    /// Three workers. Clocks are given as the seconds by which they are ahead of the true time.
+    #[derive(Default)]
+    struct Rig {
+        clocks: Clocks,
+        seconds: i64,
+        /// For how long the frontend's monotonic clock has stood still.
+        frozen: i64,
+        shares_first_machine: bool,
+        reference: Option<i64>,
+    }
+
+    impl Rig {
+        /// Reads the first workers a second later. Returns the error of the reference, and the frontend's skew.
+        fn read(&mut self, own: i64, workers: &[i64]) -> (Option<i64>, i64) {
+            self.seconds += 1;
+            let time = |ahead| UnixMillis(NOON + (self.seconds + ahead) * 1_000);
+            let at =
+                Moment { now: Duration::from_secs((self.seconds - self.frozen) as u64), machine: time(own) };
+            let members = ["w1", "w2", "w3"].map(|id| Member::named(WorkerId::new(id).unwrap(), 1, ""));
+            for (nth, ahead) in workers.iter().enumerate() {
+                let start = HighWaterMark {
+                    worker: members[nth].id.clone(),
+                    uuid: "u".to_owned(),
+                    boot_generation: 1,
+                    journal_seq: 0,
+                };
+                let is_local = nth == 0 && self.shares_first_machine;
+                self.clocks.read(
+                    &start,
+                    Reading { time: time(*ahead), uptime_ms: self.seconds * 1_000, is_local },
+                    at,
+                );
+            }
+            let moved = self.clocks.settle(&RingConfig::new("c", Epoch(1), 3, members.into()).unwrap(), at);
+            self.reference = moved.map(|moved| (moved.0 - time(0).0) / 1_000).or(self.reference);
+            (self.reference, self.clocks.own_skew(at))
+        }
+    }
+
+    #[test]
+    fn one_wrong_machine_is_outvoted_from_its_start_and_after_a_step() {
+        for wrong in [400 * DAY, -400 * DAY, 6] {
+            for (own, first) in [(wrong, 0), (0, wrong), (wrong, wrong)] {
+                let mut rig = Rig::default();
+                for (own, first) in [(own, first), (0, 0), (own, first)] {
+                    assert_eq!(rig.read(own, &[first, 0, 0]), (Some(0), own));
+                    assert_eq!(rig.clocks.skew_of(&WorkerId::new("w1").unwrap()), first);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_step_of_all_workers_is_believed_only_once_the_frontend_makes_it_too() {
+        let mut rig = Rig::default();
+        rig.read(0, &[0, 0, 0]);
+        assert_eq!(rig.read(0, &[DAY; 3]), (Some(0), -DAY));
+        assert_eq!(rig.read(0, &[DAY; 3]), (Some(0), -DAY));
+        assert_eq!(rig.read(DAY, &[DAY; 3]), (Some(DAY), 0));
+    }
+
+    #[test]
+    fn a_frontend_that_was_frozen_with_its_clocks_catches_up() {
+        let mut rig = Rig::default();
+        rig.read(0, &[0, 0, 0]);
+        (rig.seconds, rig.frozen, rig.reference) = (rig.seconds + DAY, DAY, None);
+        assert_eq!(rig.read(-DAY, &[0, 0, 0]), (Some(0), -DAY));
+    }
+
+    #[test]
+    fn a_machine_has_one_vote_in_a_tie() {
+        assert_eq!(Rig::default().read(0, &[DAY]), (None, 0), "one of three decides nothing");
+        assert_eq!(Rig::default().read(0, &[-DAY, 0]), (Some(0), 0));
+        assert_eq!(Rig::default().read(0, &[DAY, 0]), (Some(0), 0));
+        assert_eq!(Rig { shares_first_machine: true, ..Rig::default() }.read(DAY, &[DAY, 0]), (Some(0), DAY));
+    }
+}
