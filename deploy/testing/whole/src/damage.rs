@@ -1,12 +1,10 @@
 //! Damage to the rows of one worker, and whether they are repaired in the end.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 use tercet_common::ring::REPLICAS;
 use tercet_common::{Content, PartitionId, UnixMillis};
-use tercet_worker::store::MemoryDisk;
 
 use crate::clients::http;
 use crate::os::random::{chance, pick, within};
@@ -17,19 +15,12 @@ use crate::world::Action;
 /// The first worker.
 #[derive(Default)]
 pub(crate) struct Victim {
-    pub(crate) disk: OnceLock<MemoryDisk>,
     /// Those that were damaged, and whether a scrub has to be ordered. Holes need none: heartbeats name them.
     partitions: Mutex<BTreeMap<PartitionId, bool>>,
 }
 
-impl Victim {
-    fn disk(&self) -> &MemoryDisk {
-        self.disk.get().expect("the world is made first")
-    }
-}
-
 pub(crate) fn inflict(run: &Run) {
-    let (disk, machine) = (run.victim.disk(), run.scenario.worker_machines().start);
+    let (disk, machine) = (&run.disks[0].memory, run.scenario.worker_machines().start);
     let (places, is_lost) = (disk.places(), chance(0.3));
     for _ in 0..places.len().min(within(1..=12)) {
         let place = pick(&places);
@@ -61,7 +52,7 @@ pub(crate) async fn is_repaired(run: &Run) -> Result<(), String> {
             };
         }
         // With more workers, the victim may have handed the partition over.
-        if run.scenario.workers == REPLICAS && !run.victim.disk().is_whole(id) {
+        if run.scenario.workers == REPLICAS && !run.disks[0].memory.is_whole(id) {
             return Err(format!("partition {} is still damaged", id.get()));
         }
     }

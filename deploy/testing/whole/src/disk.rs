@@ -4,9 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
-use tercet_common::{Body, BodyId, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
+use prost::Message;
+use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress};
+use tercet_common::{
+    Body, BodyId, Content, Key, KeyHash, PartitionId, Piece, Promise, RingConfig, Row, UnixMillis,
+};
+use tercet_proto::v1::{RegisterRecord, RingConfiguration};
 use tercet_worker::store::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, MemoryDisk, MemoryStore,
     Page, PartitionChange, PieceOf, Place, RingRegister, RowId, ScanOptions, Share, Store, StoreError,
@@ -18,7 +23,8 @@ use tokio::time::{sleep, timeout};
 use crate::os::random;
 use crate::scenario::Scenario;
 
-/// Outlives its worker's processes.
+/// Outlives its worker's processes. Its clones are handles to the same disk.
+#[derive(Clone)]
 pub(crate) struct Disk {
     pub(crate) memory: MemoryDisk,
     /// How many faults stall it.
@@ -26,33 +32,106 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
+    /// The uuids that are drawn on it begin with `name`, so no two disks may have the same one.
     pub(crate) fn new(name: &str) -> Self {
-        Self { memory: MemoryDisk::new(format!("disk-of-{name}")), stalls: watch::Sender::new(0) }
+        Self { memory: MemoryDisk::new(format!("{name}-disk")), stalls: watch::Sender::new(0) }
+    }
+
+    /// Another disk with the same contents.
+    pub(crate) fn copy(&self, name: &str) -> Self {
+        let copy = Self::new(name);
+        copy.memory.restore(&self.memory.snapshot());
+        copy
+    }
+
+    pub(crate) fn rows(&self) -> Vec<Row> {
+        let places = self.memory.places().into_iter();
+        places.filter_map(|(partition, hash)| self.memory.peek(partition, hash).row).collect()
+    }
+
+    /// Whether it has a value for the key.
+    pub(crate) fn holds(&self, key: &Key) -> bool {
+        self.memory.peek(key.partition(), key.hash()).row.is_some_and(|row| row.content != Content::Tombstone)
+    }
+
+    /// Reads a copy, since only one store can have a disk open.
+    pub(crate) fn records(&self) -> Records {
+        let store = self.copy("inspected").memory.store();
+        let identity = at_once(store.open()).identity;
+        Records {
+            uuid: identity.worker_uuid,
+            journal_seq: identity.journal_seq,
+            marks: at_once(store.recall()).witnesses,
+            ring: identity.register.ring.and_then(|(_, bytes)| decode(&bytes).decided).unwrap_or_default(),
+        }
+    }
+
+    /// Makes it a disk of release 0.4. No worker may have it open.
+    pub(crate) fn strip_cluster_identity(&self) {
+        let store = self.memory.store();
+        let mut register = at_once(store.open()).identity.register;
+        if let Some((_, bytes)) = &mut register.ring {
+            let mut record = decode(bytes);
+            record.decided.iter_mut().chain(&mut record.vote).for_each(|ring| ring.identity = None);
+            *bytes = record.encode_to_vec();
+        }
+        at_once(store.keep_register(register));
     }
 
     pub(crate) fn store(&self, scenario: &Scenario) -> Arc<dyn Store> {
         Arc::new(SlowStore {
             memory: self.memory.store(),
-            stalls: self.stalls.clone(),
+            disk: self.clone(),
             commit_millis_max: scenario.commit_millis_max,
             statement_timeout: scenario.statement_timeout,
         })
     }
 }
 
+fn at_once<T>(call: BoxFuture<'_, Result<T, StoreError>>) -> T {
+    call.now_or_never().expect("the store in memory does not wait").expect("nobody else uses the disk")
+}
+
+fn decode(register: &[u8]) -> RegisterRecord {
+    RegisterRecord::decode(register).expect("a worker has written it")
+}
+
+/// What a worker has stored about itself and its cluster.
+pub(crate) struct Records {
+    pub(crate) uuid: String,
+    pub(crate) journal_seq: u64,
+    /// Those of the other workers.
+    pub(crate) marks: Vec<HighWaterMark>,
+    /// The newest that it knows to be decided, or an empty one.
+    ring: RingConfiguration,
+}
+
+impl Records {
+    /// The number of its configuration.
+    pub(crate) fn number(&self) -> u64 {
+        self.ring.epoch
+    }
+
+    /// Those that its configuration knows.
+    pub(crate) fn member_uuids(&self) -> impl Iterator<Item = String> {
+        let members = RingConfig::try_from(self.ring.clone()).map(|ring| ring.members).unwrap_or_default();
+        members.into_iter().map(|member| member.uuid).filter(|uuid| !uuid.is_empty())
+    }
+}
+
 struct SlowStore {
     memory: MemoryStore,
-    stalls: watch::Sender<usize>,
+    disk: Disk,
     commit_millis_max: u64,
     statement_timeout: Duration,
 }
 
 impl SlowStore {
     async fn await_disk(&self) -> Result<(), StoreError> {
-        if *self.stalls.borrow() == 0 {
+        if *self.disk.stalls.borrow() == 0 {
             return Ok(());
         }
-        let mut stalls = self.stalls.subscribe();
+        let mut stalls = self.disk.stalls.subscribe();
         let waited = timeout(self.statement_timeout, stalls.wait_for(|stalls| *stalls == 0)).await;
         waited.map(drop).map_err(|_| StoreError::Unreachable("the database does not answer".to_owned()))
     }
@@ -94,7 +173,6 @@ macro_rules! after_stalls {
 
 impl Store for SlowStore {
     after_stalls! {
-        fn open() -> Loaded;
         fn read(keys: Vec<(PartitionId, KeyHash)>) -> Vec<Option<Row>>;
         fn scan(from: RowId, options: ScanOptions) -> Page;
         fn list(from: RowId, options: ListOptions) -> Listing;
@@ -117,6 +195,17 @@ impl Store for SlowStore {
         fn keep_conflict(conflict: Conflict) -> bool;
         fn probe_commit() -> ();
         fn keep_promises(promises: Vec<(PartitionId, Promise)>) -> ();
+    }
+
+    /// As in PostgreSQL, each boot generation but the first is a random step above the last one.
+    fn open(&self) -> BoxFuture<'_, Result<Loaded, StoreError>> {
+        Box::pin(async {
+            self.await_disk().await?;
+            if self.disk.memory.journal_seq() > 0 {
+                self.disk.memory.skip_generations(random::within(0..1 << 32));
+            }
+            self.memory.open().await
+        })
     }
 
     fn commit(&self, batch: CommitBatch) -> BoxFuture<'_, CommitOutcome> {

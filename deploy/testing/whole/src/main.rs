@@ -20,12 +20,14 @@ use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use nix::sys::resource::{Resource, setrlimit};
 use parking_lot::Mutex;
 
+use crate::faults::Fault;
+
 /// A seed that takes more seconds of processor time is in a loop.
-const PROCESSOR_SECONDS_MAX: u64 = 120;
+const PROCESSOR_SECONDS_MAX: u64 = if cfg!(debug_assertions) { 480 } else { 120 };
 const STACK_BYTES: usize = 16 << 20;
 /// Begins the lines with which a seed's process reports violations.
 const VIOLATION: &str = "violation ";
@@ -49,6 +51,9 @@ struct Arguments {
     /// Leave the faults and the operators' orders out
     #[arg(long)]
     without_faults: bool,
+    /// Give every seed these kinds of faults, and no others
+    #[arg(long, value_name = "FAULT,...", value_delimiter = ',', conflicts_with = "without_faults")]
+    only: Vec<Fault>,
     /// Show the logs, the faults and the clients' traffic of this seed
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,
@@ -58,6 +63,14 @@ struct Arguments {
     /// Run only this seed, in this process
     #[arg(long, conflicts_with = "trace")]
     seed: Option<u64>,
+}
+
+impl Arguments {
+    /// The faults, unless the seed is to draw them. Their order on the command line does not matter.
+    fn faults(&self) -> Option<Vec<Fault>> {
+        let chosen = Fault::value_variants().iter().copied().filter(|fault| self.only.contains(fault));
+        (self.without_faults || !self.only.is_empty()).then(|| chosen.collect())
+    }
 }
 
 #[global_allocator]
@@ -72,13 +85,13 @@ fn main() -> ExitCode {
         trace::switch_on(&arguments.log);
     }
     let has_passed = match arguments.trace.or(arguments.seed) {
-        Some(seed) => run_here(seed, arguments.without_faults),
+        Some(seed) => run_here(seed, arguments.faults()),
         None => run_many(&arguments),
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn run_here(seed: u64, without_faults: bool) -> bool {
+fn run_here(seed: u64, only: Option<Vec<Fault>>) -> bool {
     // A lower limit that is in force already serves as well.
     _ = setrlimit(Resource::RLIMIT_CPU, PROCESSOR_SECONDS_MAX, PROCESSOR_SECONDS_MAX);
     // tokio would catch the panic of a task, and go on.
@@ -90,7 +103,7 @@ fn run_here(seed: u64, without_faults: bool) -> bool {
     }));
     // A new thread has drawn no keys for hash maps yet, and its stack does not depend on the arguments.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-    let thread = thread.spawn(move || run::simulate(seed, without_faults)).expect("a thread");
+    let thread = thread.spawn(move || run::simulate(seed, only)).expect("a thread");
     let outcome = thread.join().expect("a panic ends the process");
     for (violation, text) in &outcome.violations {
         println!("{VIOLATION}{violation:?}: {text}");
@@ -100,10 +113,13 @@ fn run_here(seed: u64, without_faults: bool) -> bool {
 }
 
 /// The seed's violations, each as its kind, a colon and a text.
-fn run_in_child(seed: u64, without_faults: bool) -> Vec<String> {
+fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     // Unlike the program's path, this stays valid when it is built again meanwhile.
     let mut child = Command::new("/proc/self/exe");
-    child.args(["--seed", &seed.to_string()]).args(without_faults.then_some("--without-faults"));
+    child.args(["--seed", &seed.to_string()]).args(arguments.without_faults.then_some("--without-faults"));
+    for fault in arguments.only.iter().filter_map(Fault::to_possible_value) {
+        child.args(["--only", fault.get_name()]);
+    }
     let output = child.output().expect("this program can be started");
     let report = String::from_utf8_lossy(&output.stdout);
     let mut violations: Vec<_> =
@@ -127,7 +143,7 @@ fn run_many(arguments: &Arguments) -> bool {
             && number < arguments.seeds
         {
             let seed = arguments.from + number;
-            for violation in run_in_child(seed, arguments.without_faults) {
+            for violation in run_in_child(seed, arguments) {
                 println!("seed {seed}: {violation}");
                 *counts
                     .lock()

@@ -1,25 +1,35 @@
 //! One seed from beginning to end, and what its clients and faults share.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::clients::lifetimes::Lifetimes;
 use crate::clients::{self, recovery};
 use crate::damage::Victim;
+use crate::disk::Disk;
+use crate::faults::foreign::{self, Foreigner};
+use crate::faults::shelter::Shelters;
+use crate::faults::{Fault, clocks};
 use crate::history::Histories;
 use crate::os::random::{chance, millis, within};
 use crate::os::{self, clock};
 use crate::scenario::Scenario;
 use crate::trace::note;
-use crate::world::{Action, World};
+use crate::world::{Action, Program, World};
+
+/// A worker drops leftovers when two looks, a minute apart, have found the same configuration.
+const LONG_REST: Duration = Duration::from_secs(135);
+/// When a new cluster is ready, each worker reaches the remaining frontends within this time.
+const REGISTRATION_TIME: Duration = Duration::from_secs(1);
 
 /// A kind of violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,12 +58,33 @@ pub(crate) enum Violation {
     Readiness,
     /// A damaged copy stayed.
     Unrepaired,
+    /// The disks have lost rows that no client deleted.
+    Deleted,
+    /// A key or a field went early, stayed too long, or was to expire at the wrong time.
+    Lifetime,
+    /// Something foreign, cloned or rolled back was taken for a part of the cluster.
+    Adopted,
+}
+
+/// When faults are drawn.
+#[derive(Default)]
+struct Rounds {
+    /// The end of the latest round.
+    until: Duration,
+    /// How many [staged](Fault::is_staged) faults may still start another one.
+    staging: usize,
 }
 
 pub(crate) struct Run {
     pub(crate) scenario: Scenario,
     pub(crate) histories: Histories,
     pub(crate) victim: Victim,
+    /// Those of the cluster's own workers.
+    pub(crate) disks: Vec<Disk>,
+    pub(crate) foreigner: OnceLock<Foreigner>,
+    pub(crate) lifetimes: Lifetimes,
+    pub(crate) shelters: Shelters,
+    rounds: watch::Sender<Rounds>,
     /// The commands that wait for a reply, by connection.
     pub(crate) open: Mutex<BTreeMap<u64, String>>,
     /// When a client last got MOVED, by frontend and slot.
@@ -72,6 +103,34 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn act(&self, machine: usize, action: Action) {
         self.actions.send((machine, action)).expect("the world outlives its clients");
+    }
+
+    pub(crate) fn disk(&self, machine: usize) -> &Disk {
+        &self.disks[machine - self.scenario.frontends]
+    }
+
+    /// Says that a staged fault begins, which starts another round of the others, or that it is left out.
+    pub(crate) fn end_staging(&self, begins: bool) {
+        self.rounds.send_modify(|rounds| {
+            rounds.staging -= 1;
+            if begins {
+                rounds.until = clock::now() + self.scenario.length;
+            }
+        });
+        self.announce();
+    }
+
+    /// Waits for a moment within a round of faults. False if there will be none.
+    pub(crate) async fn await_round(&self) -> bool {
+        let mut rounds = self.rounds.subscribe();
+        while rounds.borrow_and_update().until <= clock::now() {
+            if rounds.borrow().staging == 0 {
+                return false;
+            }
+            rounds.changed().await.expect("the run has the sender");
+            self.dawdle(self.scenario.length).await;
+        }
+        true
     }
 
     /// Notes that a frontend may not hear its clients for so long.
@@ -111,22 +170,72 @@ impl Run {
         }
     }
 
+    async fn found_cluster(self: &Arc<Self>) -> Result<(), String> {
+        let (scenario, parts) = (&self.scenario, 0..self.scenario.client_machine());
+        if scenario.has_foreigners() {
+            let foreigner = foreign::run_earlier_cluster(self).await?;
+            self.foreigner.get_or_init(|| foreigner);
+        }
+        if scenario.has(Fault::ClockStep) && scenario.wrong_clock.is_wrong_at_founding {
+            clocks::set_wrong(self);
+        }
+        for part in parts.clone() {
+            let program = match part < scenario.frontends {
+                true => Program::frontend(scenario.frontend_config(part)),
+                false => Program::worker(scenario.worker_config(part), self.disk(part)),
+            };
+            self.act(part, Action::Install(program));
+            self.act(part, Action::Start);
+        }
+        recovery::await_start(self, &self.disks).await?;
+        self.shelters.allow_recovery(&parts.collect(), REGISTRATION_TIME);
+        if scenario.clients.watch_lifetimes {
+            self.lifetimes.lay_down(self, &self.disks).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the workers the time to drop what they take for leftovers.
+    async fn rest(&self) {
+        // New frontends know only what the workers tell them, and a foreigner may still be among those.
+        for frontend in (0..self.scenario.frontends).filter(|_| self.scenario.has_foreigners()) {
+            self.act(frontend, Action::Kill);
+            self.act(frontend, Action::Start);
+        }
+        eventually(LONG_REST, || self.lifetimes.are_on(&self.disks).is_err()).await;
+    }
+
     async fn direct(self: Arc<Self>) {
-        (0..self.scenario.client_machine()).for_each(|part| self.act(part, Action::Start));
-        if !recovery::await_start(&self).await {
-            return;
+        if let Err(why) = self.found_cluster().await {
+            return self.report(Violation::NoRecovery, format!("the cluster did not start: {why}"));
         }
-        let (mut faults, until) = (JoinSet::new(), clock::now() + self.scenario.length);
+        let scenario = &self.scenario;
+        let staging = scenario.faults.iter().filter(|fault| fault.is_staged()).count();
+        self.rounds.send_replace(Rounds { until: clock::now() + scenario.length, staging });
         let subscribers = clients::start(&self);
-        for fault in &self.scenario.faults {
-            faults.spawn(fault.repeat(self.clone(), until));
-        }
-        sleep(self.scenario.length).await;
+        let faults: JoinSet<_> = scenario.faults.iter().map(|fault| fault.repeat(self.clone())).collect();
+        sleep(scenario.length).await;
         faults.join_all().await;
+        // The clock may have been wrong from the founding, with no step since.
+        self.act(scenario.wrong_clock.machine, Action::SetClock { error_millis: 0 });
         note!("the faults have ended");
         self.calm.cancel();
+        if scenario.has_long_rest {
+            self.rest().await;
+        }
+        // The check of the recovery ends with a flush.
+        if let Err(why) = self.lifetimes.are_on(&self.disks) {
+            self.report(Violation::Deleted, why);
+        }
         recovery::check(&self, &subscribers).await;
+        foreign::check_disks(&self);
     }
+}
+
+/// Whether the condition comes true within `time`. It is tried at growing intervals.
+pub(crate) async fn eventually(time: Duration, condition: impl Fn() -> bool) -> bool {
+    let attempt = || std::future::ready(condition().then_some(()).ok_or_else(String::new));
+    recovery::retry(Instant::now() + time, attempt).await.is_ok()
 }
 
 pub(crate) struct Outcome {
@@ -138,15 +247,17 @@ pub(crate) struct Outcome {
 }
 
 /// Only once in a process, since the product's statics and threads stay behind.
-pub(crate) fn simulate(seed: u64, without_faults: bool) -> Outcome {
+pub(crate) fn simulate(seed: u64, only: Option<Vec<Fault>>) -> Outcome {
     os::simulate(seed);
-    let mut scenario = Scenario::draw();
-    if without_faults {
-        scenario.faults.clear();
-    }
+    let scenario = Scenario::draw(only);
     note!("{scenario:?}");
     let (actions, inbox) = mpsc::channel();
     let run = Arc::new(Run {
+        disks: scenario.worker_machines().map(|machine| Disk::new(&scenario.name(machine))).collect(),
+        foreigner: OnceLock::new(),
+        lifetimes: Lifetimes::default(),
+        shelters: Shelters::new(scenario.client_machine()),
+        rounds: watch::Sender::default(),
         scenario,
         histories: Histories::default(),
         victim: Victim::default(),

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use tercet_common::{PARTITIONS, WorkerId};
 use tercet_config::{Config, RingWorker, Secret};
 use tercet_worker::Config as WorkerConfig;
@@ -17,7 +18,8 @@ use crate::os::random::{chance, millis, pick, within};
 const CLUSTER_SECRET: &str = "simulated";
 const VIRTUAL_NODES: u32 = 8;
 
-/// Machines are numbered: the frontends, then the workers, then the one of all clients.
+/// Machines are numbered: the frontends, then the workers, then the one of all clients. Those of the foreign
+/// frontend, the foreign worker and the clones follow, if the seed needs them.
 #[derive(Debug)]
 pub(crate) struct Scenario {
     pub(crate) frontends: usize,
@@ -26,6 +28,11 @@ pub(crate) struct Scenario {
     pub(crate) faults: Vec<Fault>,
     /// For how long faults begin.
     pub(crate) length: Duration,
+    /// After the faults, the workers get the time to drop their leftovers.
+    pub(crate) has_long_rest: bool,
+    pub(crate) wrong_clock: WrongClock,
+    /// The workers' settings still have the address of the foreign frontend.
+    lists_foreign_frontend: bool,
     pub(crate) latency_units_max: u32,
     pub(crate) commit_millis_max: u64,
     pub(crate) statement_timeout: Duration,
@@ -35,9 +42,17 @@ pub(crate) struct Scenario {
     heartbeat_interval: Duration,
     scrub_interval: Duration,
     has_owner_cache: bool,
-    /// By frontend.
+    /// By frontend. The foreign one shares an entry.
     read_leases: Vec<Duration>,
     pub(crate) clients: Clients,
+}
+
+/// How [`Fault::ClockStep`] goes, if the seed has it.
+#[derive(Debug)]
+pub(crate) struct WrongClock {
+    pub(crate) machine: usize,
+    pub(crate) is_wrong_at_founding: bool,
+    pub(crate) comes_with_restart: bool,
 }
 
 #[derive(Debug)]
@@ -57,23 +72,37 @@ pub(crate) struct Clients {
     pub(crate) change_users: bool,
     pub(crate) change_functions: bool,
     pub(crate) publish: bool,
+    /// One checks how long its keys live. Never with flushes or swaps.
+    pub(crate) watch_lifetimes: bool,
 }
 
 impl Scenario {
-    pub(crate) fn draw() -> Self {
+    /// `only` takes the place of the faults that are drawn.
+    pub(crate) fn draw(only: Option<Vec<Fault>>) -> Self {
         let (frontends, workers, shards) =
             (pick(&[1, 2, 2, 3, 3]), pick(&[3, 3, 4]), pick(&[1, 1, 1, 2, 2, 3]));
-        let mut faults = Fault::ALL.to_vec();
+        let mut faults = Fault::value_variants().to_vec();
         let share = pick(&[0.15, 0.25, 0.4]);
         faults.retain(|fault| chance(share * fault.weight()));
+        let faults = only.unwrap_or(faults);
+        let has_mistakes = faults.iter().any(|fault| fault.is_mistake());
+        let watch_lifetimes = chance(if has_mistakes { 0.75 } else { 0.05 });
+        let has_foreigners = faults.iter().any(|fault| fault.is_foreign());
         let request_timeout = pick(&[500, 500, 1_000, 2_500].map(Duration::from_millis));
-        let flush = chance(0.5);
+        let flush = !watch_lifetimes && chance(0.6);
         let lease_millis: &[u64] = if chance(0.5) { &[0] } else { &[0, 100, 1_000, 3_000] };
         Self {
             frontends,
             workers,
             shards,
             length: millis(600.0, 4_000.0),
+            has_long_rest: watch_lifetimes && chance(if has_foreigners { 0.1 } else { 0.015 }),
+            wrong_clock: WrongClock {
+                machine: if chance(0.7) { within(0..frontends) } else { frontends + within(0..workers) },
+                is_wrong_at_founding: chance(0.2),
+                comes_with_restart: chance(0.3),
+            },
+            lists_foreign_frontend: faults.contains(&Fault::ForeignFrontend) && chance(0.7),
             latency_units_max: pick(&[1, 2, 8]),
             commit_millis_max: pick(&[2, 6, 20]),
             statement_timeout: pick(&[3, 30, 30].map(Duration::from_secs)),
@@ -90,14 +119,31 @@ impl Scenario {
                 hand_jobs_over: chance(0.4),
                 flush,
                 fill: flush && chance(0.3),
-                swap: shards == 1 && !faults.contains(&Fault::Resharding) && chance(0.4),
+                swap: !watch_lifetimes && shards == 1 && !faults.contains(&Fault::Resharding) && chance(0.4),
                 change_users: chance(0.35),
                 change_functions: chance(0.25),
                 publish: chance(0.25),
                 of_documents: pick(&[0, 0, 2, 3]),
+                watch_lifetimes,
             },
             faults,
         }
+    }
+
+    pub(crate) fn has(&self, fault: Fault) -> bool {
+        self.faults.contains(&fault)
+    }
+
+    pub(crate) fn has_foreigners(&self) -> bool {
+        self.faults.iter().any(|fault| fault.is_foreign())
+    }
+
+    /// Whether the faults leave the cluster's own parts running and in touch, so that clients may get no error.
+    pub(crate) fn is_harmless(&self) -> bool {
+        self.faults.iter().all(|fault| match fault {
+            Fault::ClockStep => !self.wrong_clock.comes_with_restart,
+            _ => fault.is_foreign() || *fault == Fault::Clones,
+        })
     }
 
     pub(crate) fn worker_machines(&self) -> Range<usize> {
@@ -108,11 +154,43 @@ impl Scenario {
         self.frontends + self.workers
     }
 
+    pub(crate) fn foreign_frontend_machine(&self) -> usize {
+        self.client_machine() + 1
+    }
+
+    pub(crate) fn foreign_worker_machine(&self) -> usize {
+        self.client_machine() + 2
+    }
+
+    pub(crate) fn clone_machine(&self, original: usize) -> usize {
+        self.client_machine() + 3 + (original - self.frontends)
+    }
+
+    pub(crate) fn machines(&self) -> usize {
+        match self.has_foreigners() || self.has(Fault::Clones) {
+            true => self.clone_machine(self.worker_machines().end),
+            false => self.client_machine() + 1,
+        }
+    }
+
+    /// How many addresses the network has: one for each machine, and a second for each worker that may move.
+    pub(crate) fn hosts(&self) -> usize {
+        self.machines() + if self.has(Fault::Move) { self.workers } else { 0 }
+    }
+
+    pub(crate) fn hosts_of(&self, machine: usize) -> impl Iterator<Item = usize> {
+        let may_move = self.has(Fault::Move) && self.worker_machines().contains(&machine);
+        std::iter::once(machine).chain(may_move.then(|| self.machines() + (machine - self.frontends)))
+    }
+
     pub(crate) fn name(&self, machine: usize) -> String {
         match machine.checked_sub(self.frontends) {
             None => frontend_name(machine),
             Some(worker) if worker < self.workers => format!("w{}", worker + 1),
-            Some(_) => "clients".to_owned(),
+            _ if machine == self.client_machine() => "clients".to_owned(),
+            _ if machine == self.foreign_frontend_machine() => "old-f".to_owned(),
+            _ if machine == self.foreign_worker_machine() => "old-w".to_owned(),
+            _ => format!("clone{}", machine - self.foreign_worker_machine()),
         }
     }
 
@@ -141,18 +219,22 @@ impl Scenario {
             heartbeat_timeout: 3 * self.heartbeat_interval,
             scrub_interval: self.scrub_interval,
             owner_cache_bytes: if self.has_owner_cache { defaults.owner_cache_bytes } else { 0 },
-            read_lease: self.read_leases[machine],
+            read_lease: self.read_leases[machine % self.frontends],
             ..defaults
         }
     }
 
+    pub(crate) fn frontend_addresses(&self, with_foreign: bool) -> Vec<String> {
+        let machines = (0..self.frontends).chain(with_foreign.then(|| self.foreign_frontend_machine()));
+        machines.map(|machine| SocketAddr::new(ip(machine), Config::GRPC_PORT).to_string()).collect()
+    }
+
     pub(crate) fn worker_config(&self, machine: usize) -> WorkerConfig {
-        let frontend = |machine| SocketAddr::new(ip(machine), Config::GRPC_PORT).to_string();
         WorkerConfig {
             cluster_secret: Some(CLUSTER_SECRET.to_owned()),
             grpc_listen: SocketAddr::new(ip(machine), WorkerConfig::GRPC_PORT),
             metrics_listen: None,
-            frontends: (0..self.frontends).map(frontend).collect(),
+            frontends: self.frontend_addresses(self.lists_foreign_frontend),
             heartbeat_interval: self.heartbeat_interval,
             statement_timeout: self.statement_timeout,
             virtual_nodes: VIRTUAL_NODES,

@@ -4,21 +4,53 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use futures_util::{FutureExt, TryFutureExt};
+use tercet_config::Config;
+use tercet_worker::Config as WorkerConfig;
 use tokio_util::sync::CancellationToken;
 
 use crate::disk::Disk;
-use crate::os::network::Network;
+use crate::os::network::{Network, ip};
 use crate::os::process::Process;
 use crate::os::{clock, random};
 use crate::run::Run;
 use crate::trace::{self, note};
 
+/// What a machine runs when it is started.
+#[derive(Clone)]
+pub(crate) enum Program {
+    Frontend(Box<Config>),
+    /// It listens at its machine's address, whatever the settings say.
+    Worker(Box<WorkerConfig>, Disk),
+}
+
+impl Program {
+    pub(crate) fn frontend(config: Config) -> Self {
+        Self::Frontend(Box::new(config))
+    }
+
+    pub(crate) fn worker(config: WorkerConfig, disk: &Disk) -> Self {
+        Self::Worker(Box::new(config), disk.clone())
+    }
+}
+
 /// What a fault does to a machine, or to the wire from it to another one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone)]
 pub(crate) enum Action {
+    Install(Program),
     /// Starts the process as soon as the last one has exited.
     Start,
     Kill,
+    /// Kills the process, and forgets a start that waits for its exit.
+    SwitchOff,
+    /// Switches a worker off, and gives it its other address. The one that it leaves refuses connections,
+    /// or falls silent without a goodbye.
+    Move {
+        is_silent: bool,
+    },
+    SetClock {
+        error_millis: i64,
+    },
     Terminate,
     Pause,
     Resume,
@@ -36,8 +68,12 @@ struct Machine {
     shutdown: CancellationToken,
     is_paused: bool,
     should_start: bool,
-    /// Only those of workers are used.
-    disk: Disk,
+    program: Option<Program>,
+    /// The number under which the network knows it at present.
+    host: usize,
+    /// The host that it has left in silence.
+    silent_host: Option<usize>,
+    clock_error_millis: i64,
 }
 
 impl Machine {
@@ -67,11 +103,13 @@ impl World {
             shutdown: CancellationToken::new(),
             is_paused: false,
             should_start: false,
-            disk: Disk::new(&scenario.name(machine)),
+            program: None,
+            host: machine,
+            silent_host: None,
+            clock_error_millis: 0,
         };
-        let machines: Vec<_> = (0..=scenario.client_machine()).map(machine).collect();
-        run.victim.disk.get_or_init(|| machines[scenario.worker_machines().start].disk.memory.clone());
-        Self { network: Network::new(machines.len(), scenario.latency_units_max), machines, run }
+        let machines = (0..scenario.machines()).map(machine).collect();
+        Self { network: Network::new(scenario.hosts(), scenario.latency_units_max), machines, run }
     }
 
     /// Runs until `clients` has ended.
@@ -85,7 +123,9 @@ impl World {
         while !self.machines[client_machine].process.as_ref().is_some_and(Process::has_exited) {
             let next = self.machines.iter().filter_map(Machine::due).chain(self.network.next_arrival()).min();
             clock::advance_to(next.expect("the clients have a timer"));
-            self.network.deliver(|machine| self.machines[machine].wake());
+            self.network.deliver(|host| {
+                self.machines.iter_mut().filter(|it| it.host == host).for_each(Machine::wake)
+            });
             for machine in 0..self.machines.len() {
                 if self.machines[machine].due().is_some_and(|due| due <= clock::now()) {
                     self.step(machine);
@@ -99,9 +139,11 @@ impl World {
     }
 
     fn enter(&mut self, machine: usize) -> &mut Machine {
-        self.network.enter(machine);
-        trace::enter(&self.machines[machine].name);
-        &mut self.machines[machine]
+        let machine = &mut self.machines[machine];
+        self.network.enter(machine.host);
+        trace::enter(&machine.name);
+        clock::set_wall_error(machine.clock_error_millis);
+        machine
     }
 
     fn step(&mut self, machine: usize) {
@@ -117,8 +159,10 @@ impl World {
         let machine = self.enter(number);
         (machine.process, machine.is_paused) = (None, false);
         // Tasks that refer to each other may have kept the store.
-        machine.disk.memory.lose();
-        self.network.forget_sockets(number);
+        if let Some(Program::Worker(_, disk)) = &machine.program {
+            disk.memory.lose();
+        }
+        self.network.forget_sockets(self.machines[number].host);
         self.start_if_wanted(number);
     }
 
@@ -131,43 +175,72 @@ impl World {
         let shutdown = machine.shutdown.clone();
         // Processes do not start in the same millisecond, or their timers would stay in step.
         let delay = random::millis(1.0, 50.0);
-        machine.process = Some(if number < scenario.frontends {
-            let frontend = tercet_frontend::run(scenario.frontend_config(number), None, shutdown);
-            Process::start(async move {
-                tokio::time::sleep(delay).await;
-                frontend.await.expect("the frontend runs");
-            })
-        } else {
-            let worker = tercet_worker::run(
-                scenario.worker_config(number),
-                machine.disk.store(scenario),
-                None,
-                shutdown,
-            );
-            Process::start(async move {
-                tokio::time::sleep(delay).await;
-                worker.await.expect("the worker runs");
-            })
-        });
+        let part = match machine.program.clone().expect("a program is installed first") {
+            Program::Frontend(config) => {
+                tercet_frontend::run(*config, None, shutdown).map_err(|error| format!("{error:?}")).boxed()
+            }
+            Program::Worker(mut config, disk) => {
+                config.grpc_listen.set_ip(ip(machine.host));
+                let worker = tercet_worker::run(*config, disk.store(scenario), None, shutdown);
+                worker.map_err(|error| format!("{error:?}")).boxed()
+            }
+        };
+        // Clones and foreigners may give up when they are refused.
+        let may_fail = number > scenario.client_machine();
+        machine.process = Some(Process::start(async move {
+            tokio::time::sleep(delay).await;
+            if let Err(error) = part.await {
+                assert!(may_fail, "a part has failed: {error}");
+                note!("the process fails: {error}");
+            }
+        }));
+    }
+
+    fn relocate(&mut self, number: usize, is_silent: bool) {
+        let left = self.machines[number].host;
+        let silenced = is_silent.then_some(left);
+        let revived = std::mem::replace(&mut self.machines[number].silent_host, silenced);
+        for other in 0..self.run.scenario.hosts() {
+            let wires = |host| [(host, other), (other, host)];
+            silenced.into_iter().flat_map(wires).for_each(|(from, to)| self.network.cut(from, to));
+            revived.into_iter().flat_map(wires).for_each(|(from, to)| self.network.mend(from, to));
+        }
+        self.act(number, Action::SwitchOff);
+        let other = self.run.scenario.hosts_of(number).find(|host| *host != left);
+        self.machines[number].host = other.expect("a worker has two hosts");
+    }
+
+    /// A cut follows a worker that moves.
+    fn change_wires(&mut self, from: usize, to: usize, change: fn(&mut Network, usize, usize)) {
+        for from in self.run.scenario.hosts_of(from) {
+            self.run.scenario.hosts_of(to).for_each(|to| change(&mut self.network, from, to));
+        }
     }
 
     fn act(&mut self, number: usize, action: Action) {
         let machine = self.enter(number);
         machine.wake();
         match action {
+            Action::Install(program) => machine.program = Some(program),
             Action::Start => {
                 machine.should_start = true;
                 self.start_if_wanted(number);
             }
             Action::Kill => self.end_process(number),
+            Action::SwitchOff => {
+                machine.should_start = false;
+                self.end_process(number);
+            }
+            Action::Move { is_silent } => self.relocate(number, is_silent),
+            Action::SetClock { error_millis } => machine.clock_error_millis = error_millis,
             Action::Terminate => machine.shutdown.cancel(),
             Action::Pause => machine.is_paused = machine.process.is_some(),
             Action::Resume => machine.is_paused = false,
-            Action::StallDisk => machine.disk.stalls.send_modify(|stalls| *stalls += 1),
-            Action::ResumeDisk => machine.disk.stalls.send_modify(|stalls| *stalls -= 1),
-            Action::RestartDatabase => machine.disk.memory.lose(),
-            Action::CutWireTo(other) => self.network.cut(number, other),
-            Action::MendWireTo(other) => self.network.mend(number, other),
+            Action::StallDisk => self.run.disk(number).stalls.send_modify(|stalls| *stalls += 1),
+            Action::ResumeDisk => self.run.disk(number).stalls.send_modify(|stalls| *stalls -= 1),
+            Action::RestartDatabase => self.run.disk(number).memory.lose(),
+            Action::CutWireTo(other) => self.change_wires(number, other, Network::cut),
+            Action::MendWireTo(other) => self.change_wires(number, other, Network::mend),
         }
     }
 }

@@ -11,7 +11,7 @@ fn simulate(arguments: &[&str]) -> (String, bool) {
 
 #[test]
 fn a_seed_repeats_exactly_with_and_without_a_trace() {
-    for seed in ["2", "6"] {
+    for seed in ["2", "5"] {
         let [(first, _), (second, _), (report, has_passed)] =
             ["--trace", "--trace", "--seed"].map(|flag| simulate(&[flag, seed]));
         assert!(first.contains("the faults have ended"), "{first}");
@@ -22,6 +22,6 @@ fn a_seed_repeats_exactly_with_and_without_a_trace() {
 
 #[test]
 fn pipelines_are_squashed() {
-    let (trace, _) = simulate(&["--trace", "2", "--without-faults", "--log", "tercet_runner=trace"]);
+    let (trace, _) = simulate(&["--trace", "5", "--without-faults", "--log", "tercet_runner=trace"]);
     assert!(trace.contains("commands share a transaction") && trace.contains("commands share a read"));
 }

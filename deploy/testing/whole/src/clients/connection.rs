@@ -12,6 +12,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use crate::model::Numbers;
+use crate::os::random::within;
 use crate::os::{clock, network};
 use crate::run::{Run, Violation};
 use crate::scenario::frontend_name;
@@ -191,6 +192,15 @@ pub(super) async fn with_patience<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     timeout(patience, tokio::spawn(work)).await.ok()?.ok()
+}
+
+/// Sends one command to any frontend, and follows one MOVED.
+pub(super) async fn call_owner(run: Arc<Run>, command: String) -> Reply {
+    let reply = call_once(run.clone(), within(0..run.scenario.frontends), command.clone()).await;
+    match reply.moved_to() {
+        Some(frontend) => call_once(run, frontend, command).await,
+        None => reply,
+    }
 }
 
 /// Sends one command on a new connection.

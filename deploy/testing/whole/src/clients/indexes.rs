@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connection::{Reply, call_once, with_patience};
+use super::connection::{Reply, call_owner, with_patience};
 use crate::history::{DOCUMENTS, TAGS};
-use crate::os::random::{chance, millis, within};
+use crate::os::random::{chance, millis};
 use crate::run::Run;
 
 pub(super) async fn administer(run: Arc<Run>) {
@@ -14,7 +14,7 @@ pub(super) async fn administer(run: Arc<Run>) {
             if chance(0.1) {
                 with_patience(
                     millis(100.0, 1_000.0),
-                    call(run.clone(), format!("FT.DROPINDEX {}", TAGS[group])),
+                    call_owner(run.clone(), format!("FT.DROPINDEX {}", TAGS[group])),
                 )
                 .await;
             }
@@ -27,18 +27,9 @@ pub(super) async fn administer(run: Arc<Run>) {
 /// Succeeds if the index exists afterwards. It has the name of the group's tag.
 pub(super) async fn create(run: Arc<Run>, group: usize) -> Result<(), String> {
     let tag = TAGS[group];
-    match call(run, format!("FT.CREATE {tag} PREFIX 1 {{{tag}}} SCHEMA n NUMERIC SORTABLE")).await {
+    match call_owner(run, format!("FT.CREATE {tag} PREFIX 1 {{{tag}}} SCHEMA n NUMERIC SORTABLE")).await {
         reply if reply.is("OK") || reply.is_error("Index already exists") => Ok(()),
         reply => Err(format!("FT.CREATE gave {reply:?}")),
-    }
-}
-
-/// Follows one MOVED.
-async fn call(run: Arc<Run>, command: String) -> Reply {
-    let reply = call_once(run.clone(), within(0..run.scenario.frontends), command.clone()).await;
-    match reply.moved_to() {
-        Some(frontend) => call_once(run, frontend, command).await,
-        None => reply,
     }
 }
 

@@ -1,4 +1,4 @@
-//! The clients. They know the cluster only through its sockets.
+//! The clients. They reach the cluster through its sockets, and only their checks look at its disks.
 
 mod connection;
 mod data;
@@ -6,6 +6,7 @@ mod databases;
 mod functions;
 pub(crate) mod http;
 mod indexes;
+pub(crate) mod lifetimes;
 mod messages;
 pub(crate) mod recovery;
 mod users;
@@ -42,6 +43,9 @@ pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
     }
     if clients.swap {
         tokio::spawn(databases::keep_swapping(run.clone()));
+    }
+    if clients.watch_lifetimes {
+        tokio::spawn(lifetimes::work(run.clone()));
     }
     if clients.change_users {
         users::start(run);

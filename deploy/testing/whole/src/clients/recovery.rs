@@ -10,22 +10,26 @@ use super::data::{Form, Request, Session};
 use super::messages::Subscribers;
 use super::{databases, http, indexes};
 use crate::damage;
+use crate::disk::Disk;
 use crate::history::{DOCUMENTS, FIRST_QUEUE, TAGS};
 use crate::model::Step;
 use crate::os::random::within;
-use crate::run::{Run, Violation};
+use crate::run::{Run, Violation, eventually};
 use crate::scenario::frontend_name;
 
 /// How long the cluster may take, beyond `slow-timeout`. A flush waits for 30 s at most.
-const RECOVERY_TIME: Duration = Duration::from_secs(45);
+pub(super) const RECOVERY_TIME: Duration = Duration::from_secs(45);
 /// How long `/readyz` may say that all is well while commands fail, beyond `slow-timeout`.
 const READINESS_LAG: Duration = Duration::from_secs(5);
 
-pub(crate) async fn await_start(run: &Arc<Run>) -> bool {
-    let started = retry(Instant::now() + RECOVERY_TIME, || all_are_ready(run)).await;
-    started
-        .map_err(|why| run.report(Violation::NoRecovery, format!("the cluster did not start: {why}")))
-        .is_ok()
+pub(crate) async fn await_start(run: &Arc<Run>, disks: &[Disk]) -> Result<(), String> {
+    retry(Instant::now() + RECOVERY_TIME, || all_are_ready(run)).await?;
+    // A worker that has stored no configuration cannot know which cluster is its own.
+    let is_founded = || disks.iter().all(|disk| disk.records().member_uuids().count() == disks.len());
+    if run.scenario.has_foreigners() && !eventually(RECOVERY_TIME, is_founded).await {
+        return Err("a worker does not know all members".to_owned());
+    }
+    Ok(())
 }
 
 /// Waits for repairs, reads every key for the histories, and then tries every kind of command at every frontend.
@@ -78,6 +82,7 @@ async fn try_everything(run: &Arc<Run>, subscribers: &Subscribers, deadline: Ins
         })
         .await?;
     }
+    run.lifetimes.check(run, deadline).await?;
     for frontend in frontends {
         for group in 0..FIRST_QUEUE {
             let request = Request { group, form: Form::Plain, steps: vec![Step::Incr(0)] };
@@ -91,7 +96,7 @@ async fn try_everything(run: &Arc<Run>, subscribers: &Subscribers, deadline: Ins
 }
 
 /// Tries at growing intervals, and gives the last error at the deadline.
-async fn retry<F: Future<Output = Result<(), String>>>(
+pub(crate) async fn retry<F: Future<Output = Result<(), String>>>(
     deadline: Instant,
     mut attempt: impl FnMut() -> F,
 ) -> Result<(), String> {

@@ -1,13 +1,27 @@
 //! The one clock of all simulated machines. It stands still while a process runs.
+//! Only their wall clocks can differ.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 static NANOS: AtomicU64 = AtomicU64::new(0);
+static WALL_ERROR_MILLIS: AtomicI64 = AtomicI64::new(0);
 
 /// The time since the simulation began.
 pub(crate) fn now() -> Duration {
     Duration::from_nanos(NANOS.load(Ordering::Relaxed))
+}
+
+/// The wall clock is ahead by so much until the next call.
+pub(crate) fn set_wall_error(millis: i64) {
+    WALL_ERROR_MILLIS.store(millis, Ordering::Relaxed);
+}
+
+/// What the running machine's wall clock shows at this Unix time.
+pub(super) fn with_wall_error(time: Duration) -> Duration {
+    let millis = WALL_ERROR_MILLIS.load(Ordering::Relaxed);
+    let error = Duration::from_millis(millis.unsigned_abs());
+    if millis < 0 { time - error } else { time + error }
 }
 
 pub(crate) fn advance_to(time: Duration) {

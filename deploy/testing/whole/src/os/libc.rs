@@ -42,7 +42,8 @@ unsafe extern "C" fn clock_gettime(id: libc::clockid_t, time: *mut libc::timespe
         return unsafe { libc::syscall(libc::SYS_clock_gettime, id, time) } as c_int;
     }
     let is_wall_clock = matches!(id, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
-    let now = clock::now() + if is_wall_clock { WALL_CLOCK_START } else { UPTIME_START };
+    let now =
+        clock::now() + if is_wall_clock { clock::with_wall_error(WALL_CLOCK_START) } else { UPTIME_START };
     // SAFETY: the caller passes room for a `timespec`.
     unsafe { time.write(libc::timespec { tv_sec: now.as_secs() as _, tv_nsec: now.subsec_nanos() as _ }) };
     0

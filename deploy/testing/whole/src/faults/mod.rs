@@ -1,14 +1,20 @@
 //! What goes wrong, and what operators order meanwhile. Each kind comes again and again, whatever
-//! the other kinds do.
+//! the other kinds do, except where a [shelter] holds it back.
 
+pub(crate) mod clocks;
+pub(crate) mod foreign;
+pub(crate) mod shelter;
+mod snapshots;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use tokio::time::{sleep, timeout};
 
 use crate::clients::http;
 use crate::damage;
-use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::Run;
 use crate::scenario::frontend_name;
@@ -17,8 +23,12 @@ use crate::world::Action;
 
 /// How long an operator waits for the reply to an order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a fault, a part has opened its database and is in touch with all others within this time.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+/// How long a part may take to exit after SIGTERM.
+const EXIT_TIME: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Fault {
     Crash,
     /// A crash of which the others hear nothing until the machine is back.
@@ -37,24 +47,35 @@ pub(crate) enum Fault {
     Drain,
     /// To some rows, always of the same worker.
     Damage,
+    /// A worker of an earlier cluster is switched on.
+    ForeignWorker,
+    /// A paused frontend of an earlier cluster goes on.
+    ForeignFrontend,
+    /// Snapshots of some workers' disks are booted beside the originals.
+    Clones,
+    /// A worker restarts at another address.
+    Move,
+    /// One worker goes back to a snapshot.
+    RestoredDisk,
+    /// Of one machine's wall clock, which is put right later.
+    ClockStep,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 13] = [
-        Self::Crash,
-        Self::PowerLoss,
-        Self::Sigterm,
-        Self::Pause,
-        Self::CutOff,
-        Self::OneWayCut,
-        Self::StalledDisk,
-        Self::AllDisksStalled,
-        Self::DatabaseRestart,
-        Self::Failover,
-        Self::Resharding,
-        Self::Drain,
-        Self::Damage,
-    ];
+    pub(crate) fn is_foreign(self) -> bool {
+        matches!(self, Self::ForeignWorker | Self::ForeignFrontend)
+    }
+
+    /// Whether it is one of the mistakes that could lead the cluster to delete data.
+    pub(crate) fn is_mistake(self) -> bool {
+        self.is_foreign() || matches!(self, Self::Clones | Self::RestoredDisk | Self::ClockStep)
+    }
+
+    /// Whether it waits for its conditions, which may take longer than the other faults do. It comes once, and
+    /// those get another round beside it. A second restored disk could lose a second copy.
+    pub(crate) fn is_staged(self) -> bool {
+        matches!(self, Self::Clones | Self::RestoredDisk)
+    }
 
     /// How likely a seed is to have it, beside the others.
     pub(crate) fn weight(self) -> f64 {
@@ -63,18 +84,23 @@ impl Fault {
             Self::Crash | Self::Pause | Self::AllDisksStalled => 1.2,
             Self::Sigterm | Self::CutOff | Self::OneWayCut | Self::Damage => 0.8,
             Self::PowerLoss | Self::StalledDisk | Self::DatabaseRestart | Self::Drain => 0.5,
+            Self::ForeignWorker | Self::Clones | Self::ClockStep => 0.4,
+            Self::ForeignFrontend | Self::Move | Self::RestoredDisk => 0.25,
         }
     }
 
-    /// Begins none after `until`, and returns when the last one has ended.
-    pub(crate) async fn repeat(self, run: Arc<Run>, until: Duration) {
+    /// Returns when the last one has ended, and no staged fault can start another round.
+    pub(crate) async fn repeat(self, run: Arc<Run>) {
         loop {
             run.dawdle(run.scenario.length).await;
-            if clock::now() >= until {
+            if !self.is_staged() && !run.await_round().await {
                 return;
             }
             run.announce();
             self.happen(&run).await;
+            if self.is_staged() {
+                return;
+            }
         }
     }
 
@@ -94,19 +120,35 @@ impl Fault {
             Self::CutOff => (Some(part), cut_off(parts.end + usize::from(chance(0.3))).collect()),
             Self::OneWayCut => {
                 let (is_inward, share) = (chance(0.5), pick(&[0.4, 1.0]));
-                let others = parts.filter(|_| chance(share));
+                let others: Vec<_> = parts.filter(|_| chance(share)).collect();
+                note!("FAULT {self:?} will cut the wires with machines {others:?}, inward: {is_inward}");
                 (
                     Some(part),
-                    others.map(|other| if is_inward { cut(other, part) } else { cut(part, other) }).collect(),
+                    others
+                        .into_iter()
+                        .map(|other| if is_inward { cut(other, part) } else { cut(part, other) })
+                        .collect(),
                 )
             }
             Self::StalledDisk => (Some(worker), vec![stall(worker)]),
             Self::AllDisksStalled => (None, scenario.worker_machines().map(stall).collect()),
+            Self::Move => {
+                (Some(worker), vec![(worker, Action::Move { is_silent: chance(0.5) }, Action::Start)])
+            }
             Self::DatabaseRestart => {
+                run.shelters.strike(worker).await;
                 note!("FAULT {self:?} of {}", scenario.name(worker));
                 return run.act(worker, Action::RestartDatabase);
             }
-            Self::Damage => return damage::inflict(run),
+            Self::Damage => {
+                run.shelters.strike(scenario.worker_machines().start).await;
+                return damage::inflict(run);
+            }
+            Self::ForeignWorker => return foreign::switch_worker_on(run).await,
+            Self::ForeignFrontend => return foreign::resume_frontend(run).await,
+            Self::Clones => return snapshots::boot_clones(run).await,
+            Self::RestoredDisk => return snapshots::restore_disk(run).await,
+            Self::ClockStep => return clocks::step(run).await,
             Self::Failover if chance(0.5) => return order(run, "POST", "/admin/failover").await,
             Self::Failover => {
                 let successor = frontend_name(within(0..scenario.frontends));
@@ -122,20 +164,21 @@ impl Fault {
                 return order(run, "DELETE", &path).await;
             }
         };
+        let victims = victim.map_or_else(|| scenario.worker_machines().collect(), |it| BTreeSet::from([it]));
+        let _exposed = run.shelters.expose(&victims).await;
         let length = self.draw_length();
+        let absence = if self == Self::Sigterm { length.max(EXIT_TIME) } else { length };
+        run.shelters.allow_recovery(&victims, absence + RECONNECT_TIME);
         if matches!(self, Self::Pause | Self::CutOff | Self::PowerLoss) {
             run.put_out_of_reach(part, length);
         }
         let victim = victim.map(|victim| format!(" of {}", scenario.name(victim))).unwrap_or_default();
         note!("FAULT {self:?}{victim} begins, for {length:.3?}");
-        if self == Self::OneWayCut {
-            note!("FAULT cuts {:?}", steps.iter().map(|(from, cut, _)| (from, cut)).collect::<Vec<_>>());
-        }
-        steps.iter().for_each(|(machine, begin, _)| run.act(*machine, *begin));
+        steps.iter().for_each(|(machine, begin, _)| run.act(*machine, begin.clone()));
         sleep(length).await;
         note!("FAULT {self:?}{victim} ends");
         run.announce();
-        steps.iter().for_each(|(machine, _, end)| run.act(*machine, *end));
+        steps.iter().for_each(|(machine, _, end)| run.act(*machine, end.clone()));
     }
 
     /// Some outlast every timeout in the code.
@@ -144,6 +187,8 @@ impl Fault {
             ..0.02 => millis(15_000.0, 40_000.0),
             ..0.1 => millis(4_000.0, 15_000.0),
             ..0.5 if self == Self::AllDisksStalled => millis(4_000.0, 15_000.0),
+            // The others have to happen meanwhile.
+            _ if self == Self::Clones => millis(600.0, 8_000.0),
             ..0.7 => millis(600.0, 4_000.0),
             _ => millis(5.0, 600.0),
         }

@@ -1,0 +1,166 @@
+//! A client that writes each of its keys and hash fields once: for good, for an hour, or for a moment.
+//! Nobody deletes them, so each has to live as long as it was told to. The client's clock is right.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
+use tercet_common::quorum::majority;
+use tercet_common::{Database, Key, REPLICAS, UnixMillis};
+use tokio::time::{Instant, sleep};
+
+use super::connection::{Reply, call_owner, with_patience};
+use super::recovery::{RECOVERY_TIME, retry};
+use crate::disk::Disk;
+use crate::os::clock;
+use crate::os::random::{chance, millis, pick, within};
+use crate::run::{Run, Violation, eventually};
+
+const HOUR_MILLIS: i64 = 3_600_000;
+/// By how much a life may be too short or too long, since a clock that is slightly wrong is believed.
+const TOLERANCE_MILLIS: i64 = 10_000;
+/// The replies of PEXPIRETIME that are no times.
+const ABSENT: i64 = -2;
+const ENDLESS: i64 = -1;
+
+/// A key or a field whose write was acknowledged.
+#[derive(Clone)]
+struct Item {
+    key: String,
+    field: Option<u64>,
+    /// When it may expire, in Unix milliseconds.
+    end: Option<RangeInclusive<i64>>,
+    is_short_lived: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Lifetimes {
+    items: Mutex<Vec<Item>>,
+    /// The long-lived keys that were on a quorum of disks before the faults.
+    stored: Mutex<Vec<Key>>,
+}
+
+impl Lifetimes {
+    /// Writes the first items, and waits until they are on the disks.
+    pub(crate) async fn lay_down(&self, run: &Arc<Run>, disks: &[Disk]) -> Result<(), String> {
+        let deadline = Instant::now() + RECOVERY_TIME;
+        let kinds = [(false, None), (false, Some(HOUR_MILLIS)), (true, Some(HOUR_MILLIS))].repeat(3);
+        let write = |(is_field, life)| retry(deadline, move || self.write(run, is_field, life));
+        try_join_all(kinds.into_iter().map(write)).await?;
+        let key = |item: &Item| Key::new(Database::ZERO, item.key.clone()).expect("a short key");
+        *self.stored.lock() = self.items.lock().iter().map(key).collect();
+        eventually(RECOVERY_TIME, || self.are_on(disks).is_ok()).await;
+        self.are_on(disks)
+    }
+
+    /// Whether a quorum of the disks has each of the first items.
+    pub(crate) fn are_on(&self, disks: &[Disk]) -> Result<(), String> {
+        let count = |key: &Key| disks.iter().filter(|disk| disk.holds(key)).count();
+        let copies: Vec<_> = self.stored.lock().iter().map(count).collect();
+        match copies.iter().all(|copies| *copies >= majority(REPLICAS)) {
+            true => Ok(()),
+            false => Err(format!("the disks have {copies:?} copies of the keys that were written first")),
+        }
+    }
+
+    /// Reads every item, and waits for the short-lived ones to go.
+    pub(super) async fn check(&self, run: &Arc<Run>, deadline: Instant) -> Result<(), String> {
+        let (items, began) = (self.items.lock().clone(), UnixMillis::now().0);
+        for item in &items {
+            retry(deadline, || async {
+                let asked = UnixMillis::now().0;
+                if !item.exists(run).await? || !item.is_short_lived {
+                    return Ok(());
+                }
+                let text = format!("{item} is still there at {:.4?}", clock::now());
+                // A frontend whose clock has just been put right may not trust it yet.
+                if item.end.as_ref().is_some_and(|end| asked <= *end.end().max(&(began + TOLERANCE_MILLIS))) {
+                    return Err(text);
+                }
+                run.report(Violation::Lifetime, text);
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, run: &Arc<Run>, is_field: bool, life_millis: Option<i64>) -> Result<(), String> {
+        let (number, sent) = (run.unique(), UnixMillis::now().0);
+        let expiry = life_millis.map(|life| format!(" PX {life}")).unwrap_or_default();
+        let key = if is_field { format!("fields{}", number % 3) } else { format!("life{number}") };
+        let command = match is_field {
+            true => format!("HSETEX {key}{expiry} FIELDS 1 {number} 1"),
+            false => format!("SET {key} 1{expiry}"),
+        };
+        call(run, command).await?;
+        let end = |life| sent + life - TOLERANCE_MILLIS..=UnixMillis::now().0 + life + TOLERANCE_MILLIS;
+        self.items.lock().push(Item {
+            key,
+            field: is_field.then_some(number),
+            end: life_millis.map(end),
+            is_short_lived: life_millis.is_some_and(|life| life < HOUR_MILLIS),
+        });
+        Ok(())
+    }
+}
+
+impl Item {
+    /// Reports it if it has gone early, or is to expire at the wrong time.
+    async fn exists(&self, run: &Arc<Run>) -> Result<bool, String> {
+        let command = match self.field {
+            Some(field) => format!("HPEXPIRETIME {} FIELDS 1 {field}", self.key),
+            None => format!("PEXPIRETIME {}", self.key),
+        };
+        let time = *call(run, command).await?.first().ok_or("the reply has no time")?;
+        let expected = self.end.clone().unwrap_or(ENDLESS..=ENDLESS);
+        if time == ABSENT && !self.is_short_lived {
+            run.report(Violation::Lifetime, format!("{self} is gone at {:.4?}", clock::now()));
+        } else if time != ABSENT && !expected.contains(&time) {
+            run.report(Violation::Lifetime, format!("{self} expires at {time}, and not in {expected:?}"));
+        }
+        Ok(time != ABSENT)
+    }
+}
+
+impl std::fmt::Display for Item {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.field {
+            Some(field) => write!(f, "field {field} of `{}`", self.key),
+            None => write!(f, "`{}`", self.key),
+        }
+    }
+}
+
+/// The numbers in the reply. Reports an error for which the faults give no reason.
+async fn call(run: &Arc<Run>, command: String) -> Result<Vec<i64>, String> {
+    let reply = call_owner(run.clone(), command.clone()).await;
+    reply.numbers().ok_or_else(|| {
+        let text = format!("`{command}` got {reply:?} at {:.4?}", clock::now());
+        let is_needless =
+            run.scenario.is_harmless() && !run.calm.is_cancelled() && reply.moved_to().is_none();
+        if is_needless || matches!(reply, Reply::Error(_)) {
+            run.report(Violation::WrongReply, text.clone());
+        }
+        text
+    })
+}
+
+pub(super) async fn work(run: Arc<Run>) {
+    let began = clock::now();
+    while !run.calm.is_cancelled() {
+        let shared = run.clone();
+        let write_and_read = async move {
+            let life = pick(&[None, Some(HOUR_MILLIS), Some(HOUR_MILLIS), Some(within(50..500))]);
+            shared.lifetimes.write(&shared, chance(0.5), life).await?;
+            let item = pick(&shared.lifetimes.items.lock());
+            item.exists(&shared).await
+        };
+        with_patience(millis(500.0, 5_000.0), write_and_read).await;
+        run.dawdle(Duration::from_millis(400)).await;
+        // Long faults would otherwise leave hundreds of items to check.
+        sleep((clock::now() - began).saturating_sub(run.scenario.length) / 4).await;
+    }
+}

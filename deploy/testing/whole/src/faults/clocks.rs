@@ -1,0 +1,35 @@
+//! Steps of a wall clock. They all hit the same machine, because a part that is out of touch could
+//! otherwise know of two wrong clocks at once.
+
+use tokio::time::sleep;
+
+use super::Fault;
+use crate::os::random::{chance, millis};
+use crate::run::Run;
+use crate::trace::note;
+use crate::world::Action;
+
+const HOUR_MILLIS: f64 = 3_600_000.0;
+const STEP_MILLIS_MAX: f64 = 400.0 * 24.0 * HOUR_MILLIS;
+
+pub(crate) fn set_wrong(run: &Run) {
+    let size = millis(if chance(0.5) { 2_000.0 } else { HOUR_MILLIS }, STEP_MILLIS_MAX).as_millis() as i64;
+    let (machine, error_millis) = (run.scenario.wrong_clock.machine, if chance(0.6) { size } else { -size });
+    note!("FAULT ClockStep of {} begins, by {:+} s", run.scenario.name(machine), error_millis / 1_000);
+    run.act(machine, Action::SetClock { error_millis });
+}
+
+pub(super) async fn step(run: &Run) {
+    let machine = run.scenario.wrong_clock.machine;
+    set_wrong(run);
+    if run.scenario.wrong_clock.comes_with_restart {
+        run.shelters.strike(machine).await;
+        note!("FAULT ClockStep restarts {}", run.scenario.name(machine));
+        run.act(machine, Action::Kill);
+        run.act(machine, Action::Start);
+    }
+    sleep(Fault::ClockStep.draw_length()).await;
+    run.announce();
+    note!("FAULT ClockStep ends");
+    run.act(machine, Action::SetClock { error_millis: 0 });
+}
