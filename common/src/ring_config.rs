@@ -22,6 +22,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use crate::quorum::majority;
 use crate::ring::{
     ADDRESS_BYTES_MAX, MEMBERS_MAX, REPLICAS_MAX, Ring, VIRTUAL_NODES_MAX, check_members, check_name,
     check_word,
@@ -267,6 +268,12 @@ impl RingConfig {
     /// The members that [vote](Self::voters).
     pub fn voting_members(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().zip(self.voters()).filter_map(|(member, votes)| votes.then_some(member))
+    }
+
+    /// Whether most of the [voters](Self::voters) are so.
+    pub fn has_majority(&self, is_so: impl Fn(&Member) -> bool) -> bool {
+        let votes: Vec<bool> = self.voting_members().map(is_so).collect();
+        votes.iter().filter(|vote| **vote).count() >= majority(votes.len())
     }
 
     /// Each member's share, in the order of [`RingConfig::members`]. Joining replicas hold what they

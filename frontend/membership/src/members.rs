@@ -210,6 +210,8 @@ pub struct Registered {
     pub knows_identity: bool,
     /// It runs on this frontend's machine.
     pub is_local: bool,
+    /// Its heartbeat stream has not ended.
+    pub is_connected: bool,
     pub address: String,
     pub standing: Standing,
     pub findings: Findings,
@@ -441,6 +443,7 @@ impl Members {
             is_ours_alone: entry.beat.frontends == 1,
             knows_identity: entry.beat.report.knows_identity(),
             is_local: entry.beat.is_local,
+            is_connected: entry.is_connected,
             mark: entry.mark(),
             address: entry.beat.address.clone(),
             standing: self.standing(entry),

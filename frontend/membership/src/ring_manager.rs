@@ -426,6 +426,7 @@ impl RingManager {
     pub fn due(&mut self, workers: &[Registered], capacity: usize, now: Duration) -> Vec<WorkerCall> {
         let mut due = Vec::new();
         let mut reminders = self.known.values().filter(|known| known.has_under_way(Kind::Remember)).count();
+        let may_renew = self.known.values().any(Known::is_lost) && self.has_serving_majority(workers);
         for worker in workers {
             let Some(known) = self.known.get_mut(worker.id()) else { continue };
             for kind in Kind::ALL {
@@ -438,13 +439,17 @@ impl RingManager {
                 }
                 let call = match kind {
                     _ if known.foreign.is_some() => None,
-                    Kind::Renew => known.is_lost().then_some(Call::Renew),
+                    Kind::Renew => (known.is_lost() && may_renew).then_some(Call::Renew),
                     Kind::Remember if reminders >= REMINDERS_MAX => None,
                     Kind::Remember => known.reminder(worker.standing, workers).map(Call::Remember),
                     _ if known.is_lost() => None,
                     Kind::Decide => match &known.vetting {
                         Some(vetting) => (known.state.is_none() || vetting.is_stale).then(Ask::default),
-                        None => self.proposer.ask_of(&known.voter),
+                        // Nothing is written to a worker that may turn out to be of another history.
+                        None => self
+                            .proposer
+                            .ask_of(&known.voter)
+                            .filter(|ask| known.soundness != Soundness::Open || *ask == Ask::default()),
                     }
                     .map(Call::Decide),
                     Kind::Recall => match &known.vetting {
@@ -470,6 +475,17 @@ impl RingManager {
             }
         }
         due
+    }
+
+    /// Whether the others could copy its share to a worker that takes a new identity. If most voters seem to have
+    /// lost data, the fault may be that of one witness or of this frontend, and new identities would end the cluster.
+    fn has_serving_majority(&self, workers: &[Registered]) -> bool {
+        let serves = |member: &Member| {
+            workers.iter().any(|it| {
+                it.standing == Standing::Member && it.is_connected && member.is(it.id(), &it.mark.uuid)
+            })
+        };
+        self.proposer.in_force().is_some_and(|ring| ring.has_majority(serves))
     }
 
     /// When the next timer is due. Without room for another call (`has_capacity`), retries are left

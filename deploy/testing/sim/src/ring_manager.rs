@@ -85,10 +85,12 @@ impl RingManager {
         let known = self.streams[slot].filter(|(known, _)| *known == stream);
         let session = match known {
             Some((_, session)) => self.members.beat(session, beat, at, wall).map(|()| session),
-            None => self.members.register(beat, at, wall),
+            None => {
+                self.streams[slot].iter().for_each(|(_, last)| self.members.hung_up(*last));
+                self.members.register(beat, at, wall)
+            }
         };
-        // There are no clones here, so no worker is asked whether it still runs.
-        session.iter().for_each(|session| self.members.hung_up(*session));
+        known.iter().filter(|_| session.is_err()).for_each(|(_, last)| self.members.hung_up(*last));
         self.streams[slot] = session.ok().map(|session| (stream, session));
         if known.is_none() {
             // Links follow the registry at once.

@@ -4,16 +4,21 @@
 //! as lost. So neither reaches the proposer or the witnesses until the worker is *vetted*. See
 //! `docs/protocol.md#cluster-identity`.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
+use tercet_common::ring_change::UNHEARD_AFTER;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{ClusterIdentity, Epoch, Member, RingConfig};
 
 use super::{Known, RingManager};
 use crate::members::{Registered, Standing};
+
+/// A doubted worker waits for this fraction of the time for a missing witness. It may be that witness itself.
+const DOUBT_SHARE: u32 = 3;
 
 /// Why a worker cannot be part of this frontend's cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -39,13 +44,28 @@ pub(super) struct Vetting {
     pub(super) marks: Option<Vec<HighWaterMark>>,
     /// Its register is to be read again.
     pub(super) is_stale: bool,
-    /// When most voters were first seen to contradict it, and the last call that had been made by then.
+    /// When its history was first doubted, and the last call that had been made by then.
     doubted: Option<(Duration, u64)>,
 }
 
 impl Known {
     pub(super) fn decided(&self) -> Option<&Arc<RingConfig>> {
         self.state.as_ref()?.decided.as_ref()
+    }
+
+    /// Whether it has answered, and belongs to no other cluster than this one.
+    fn fits(&self, config: &RingConfig) -> bool {
+        self.is_blank() || self.decided().is_some_and(|own| own.is_same_cluster(config))
+    }
+
+    /// Whether it has voted for a successor of this configuration, or knows of one.
+    fn has_gone_past(&self, config: &RingConfig) -> bool {
+        let next = Epoch(config.epoch.0 + 1);
+        self.fits(config)
+            && self
+                .state
+                .as_ref()
+                .is_some_and(|state| state.number() >= next || state.vote_for(next).is_some())
     }
 
     fn is_blank(&self) -> bool {
@@ -78,15 +98,19 @@ impl RingManager {
         self.proposer
             .found_with(self.first.identity.filter(|_| workers.iter().all(|worker| worker.knows_identity)));
         let may_serve = |config: &&Arc<RingConfig>| match config.voting_members().collect::<Vec<_>>()[..] {
-            // One machine is a majority of itself, so it has to be asked for, and must not just be the first to call.
+            // One machine is a majority of itself, so the workers in the settings have to agree, or stay away for long.
             [only] => {
+                let agrees =
+                    |member: &Member| self.known.get(&member.id).is_some_and(|known| known.fits(config));
                 self.first.index_of(&only.id).is_some()
-                    && (self.first.members.len() == 1 || now >= self.waits.form)
+                    && (self.first.has_majority(agrees) || now >= UNHEARD_AFTER)
             }
             ref voters => self.present(config).count() >= majority(voters.len()),
         };
+        // The oldest will do. A worker that is ahead of it has to be vetted.
         let candidates = self.candidates().into_iter().filter(may_serve);
-        let chosen = candidates.max_by_key(|config| (self.present(config).count(), config.epoch)).cloned();
+        let chosen =
+            candidates.max_by_key(|config| (self.present(config).count(), Reverse(config.epoch))).cloned();
         // A cluster that has lost most of its disks must not be replaced by an empty one behind its operator's back.
         let is_blank = |member: &Member| self.known.get(&member.id).is_some_and(Known::is_blank);
         let may_found = self.candidates().is_empty() || self.first.members.iter().all(is_blank);
@@ -106,14 +130,12 @@ impl RingManager {
         configs
     }
 
-    /// The voters of a configuration that have answered, and belong to no other cluster.
+    /// The voters of a configuration that are here, and [fit](Known::fits) it.
     pub(super) fn present<'a>(&'a self, config: &'a RingConfig) -> impl Iterator<Item = &'a Member> {
         config.voting_members().filter(|member| {
             let known =
                 self.known.get(&member.id).filter(|known| member.is(&known.voter.id, &known.voter.uuid));
-            known.is_some_and(|known| {
-                known.is_blank() || known.decided().is_some_and(|own| own.is_same_cluster(config))
-            })
+            known.is_some_and(|known| known.fits(config))
         })
     }
 
@@ -158,27 +180,35 @@ impl RingManager {
             return Ok(false);
         };
         let Some(ours) = self.proposer.decided() else { return Ok(state.decided.is_none()) };
+        let voter = |member: &Member| workers.iter().find(|it| member.is(it.id(), &it.mark.uuid));
+        let is_accused = |voter: &Registered| marks.iter().any(|mark| contradicts(mark, voter));
+        // No configuration can follow ours without the votes of a majority.
+        let is_alone_ahead = state.number() > ours.epoch
+            && !ours.has_majority(|member| member.id == *worker.id())
+            && !self.known.iter().any(|(id, other)| id != worker.id() && other.has_gone_past(ours));
+        // An accused voter that does not serve yet may have been restored, and this may be its only witness.
         let objects = |member: &Member| {
-            let voter = workers
-                .iter()
-                .find(|it| it.standing == Standing::Member && member.is(it.id(), &it.mark.uuid))?;
-            let known = self.known.get(voter.id())?;
-            let own = known.state.as_ref()?;
-            // No configuration can follow ours without the votes of a majority.
-            let has_not_voted = own.number() <= ours.epoch && own.vote_for(Epoch(ours.epoch.0 + 1)).is_none();
-            (state.number() > ours.epoch && has_not_voted
-                || marks.iter().any(|mark| contradicts(mark, voter)))
-            .then_some(known.last_read)
+            voter(member).is_some_and(|it| {
+                if is_accused(it) {
+                    it.standing == Standing::Member
+                } else {
+                    is_alone_ahead && it.id() != worker.id()
+                }
+            })
         };
-        let objections: Vec<u64> = ours.voting_members().filter_map(objects).collect();
-        let needed = majority(ours.voting_members().count());
         match *doubted {
-            _ if objections.len() < needed || mutants::on(Mutant::DivergedWorkerBelieved) => Ok(true),
-            Some((_, call)) if objections.iter().filter(|read| **read > call).count() >= needed => {
+            _ if !(is_alone_ahead || ours.has_majority(objects))
+                || mutants::on(Mutant::DivergedWorkerBelieved) =>
+            {
+                Ok(true)
+            }
+            Some((_, call))
+                if ours.has_majority(|member| objects(member) && self.was_read_since(member, call)) =>
+            {
                 Err(Foreign::Diverged)
             }
-            // A voter that does not answer may have voted or restarted since.
-            Some((since, _)) if now >= since + self.waits.witness => Ok(true),
+            // A voter that does not answer may have voted or restarted.
+            Some((since, _)) if now >= since + self.waits.witness / DOUBT_SHARE => Ok(true),
             _ => {
                 let (since, call) = doubted.unwrap_or((now, self.last_call));
                 let unread = self.known.values().filter(|known| known.last_read <= call);
@@ -191,6 +221,13 @@ impl RingManager {
                 Ok(false)
             }
         }
+    }
+
+    /// Whether the member has answered a read of its register that began after this call.
+    pub(super) fn was_read_since(&self, member: &Member, call: u64) -> bool {
+        self.known
+            .get(&member.id)
+            .is_some_and(|known| member.is(&known.voter.id, &known.voter.uuid) && known.last_read > call)
     }
 
     /// Why the workers that are here cannot serve, if missing ones have to return or the cluster has to be recovered.

@@ -12,12 +12,19 @@ struct Machines {
     disks: BTreeMap<&'static str, MemoryDisk>,
     running: BTreeMap<&'static str, RealWorker>,
     frontend: String,
+    /// A worker also drops a connection that is silent for this long.
+    heartbeat_interval: Duration,
 }
 
 impl Machines {
     fn new(ids: &[&'static str], frontend: SocketAddr) -> Self {
         let disks = ids.iter().map(|id| (*id, MemoryDisk::new(format!("disk-of-{id}")))).collect();
-        Self { disks, running: BTreeMap::new(), frontend: frontend.to_string() }
+        Self {
+            disks,
+            running: BTreeMap::new(),
+            frontend: frontend.to_string(),
+            heartbeat_interval: Duration::from_millis(20),
+        }
     }
 
     async fn start(&mut self, worker: &'static str) {
@@ -25,7 +32,7 @@ impl Machines {
             grpc_listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             metrics_listen: None,
             frontends: vec![self.frontend.clone()],
-            heartbeat_interval: Duration::from_millis(20),
+            heartbeat_interval: self.heartbeat_interval,
             ..WorkerConfig::new(id(worker), "")
         };
         let store = Arc::new(self.disks[worker].store());
@@ -188,7 +195,9 @@ async fn a_restored_disk_is_recognised_and_joins_under_a_new_identity() {
 async fn a_clone_stays_out_even_while_its_original_and_the_frontend_restart() {
     let frontend = frontend(&THREE).await;
     let address = frontend.local_addr();
-    let (mut machines, mut clones) = (Machines::new(&THREE, address), Machines::new(&["w1"], address));
+    let patient =
+        |ids| Machines { heartbeat_interval: Duration::from_secs(2), ..Machines::new(ids, address) };
+    let (mut machines, mut clones) = (patient(&THREE[..]), patient(&THREE[..1]));
     machines.start_all().await;
     stands(&frontend, "w1", Standing::Member).await;
     clones.disks["w1"].restore(&machines.disks["w1"].snapshot());

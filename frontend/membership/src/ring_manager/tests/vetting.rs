@@ -126,6 +126,49 @@ fn a_worker_from_a_copy_of_the_cluster_moves_no_partition_and_accuses_nobody() {
 }
 
 #[test]
+fn a_frontend_that_starts_waits_for_a_second_word_before_it_follows_one_worker() {
+    let mut rig = Rig::founded();
+    rig.registers.insert(id("w3"), ahead(&rig));
+    rig.restart_frontend();
+    for worker in ["w3", "w1", "w2"] {
+        rig.start(&[worker], 1);
+        rig.settle();
+    }
+    assert_eq!(rig.ring(), Some((1, Some(OURS))));
+    rig.refuses("w3", Foreign::Diverged);
+}
+
+#[test]
+fn one_witness_stops_two_restored_workers_but_changes_nothing_of_them() {
+    let mut rig = Rig::founded();
+    let later =
+        rig.workers[..2].iter().map(|it| HighWaterMark { journal_seq: 77, ..it.mark.clone() }).collect();
+    rig.registers.insert(id("w3"), ahead(&rig));
+    rig.restart_frontend();
+    rig.marks.insert(id("w3"), later);
+    rig.start(&THREE, 2);
+    for _ in 0..5 {
+        rig.ring_manager.remind();
+        // A call for a new identity would be repeated for ever here.
+        rig.settle();
+        rig.now += ms(2_000);
+    }
+    assert_eq!((rig.ring_manager.in_force(), rig.registers[&id("w1")].number()), (None, Epoch(1)));
+    assert!(rig.ring_manager.obstacle().unwrap().contains("w1 has lost data and w2 has lost data"));
+}
+
+#[test]
+fn a_cluster_of_one_worker_waits_for_the_others_in_the_settings() {
+    let mut rig = Rig::new(&THREE);
+    rig.switch_on("w1", foreign(THEIRS, &["w1"]));
+    for (now, ring) in [(29_000, None), (30_000, Some((40, THEIRS)))] {
+        rig.now = ms(now);
+        rig.settle();
+        assert_eq!(rig.ring(), ring);
+    }
+}
+
+#[test]
 fn a_decision_that_this_frontend_has_missed_is_no_divergence() {
     let mut rig = Rig::founded();
     for worker in ["w1", "w2"] {
@@ -140,7 +183,7 @@ fn a_decision_that_this_frontend_has_missed_is_no_divergence() {
 fn voters_that_do_not_answer_keep_a_worker_waiting_only_for_a_while() {
     let mut rig = Rig::founded();
     rig.switch_on("w4", ahead(&rig));
-    for (now, number) in [(0, 1), (0, 1), (5_999, 1), (6_000, 9)] {
+    for (now, number) in [(0, 1), (0, 1), (1_999, 1), (2_000, 9)] {
         rig.now = ms(now);
         let due = rig.due(CALLS_MAX);
         due.iter().filter(|call| *call.to.id() == id("w4")).for_each(|call| _ = rig.answer(call));
