@@ -92,6 +92,9 @@ pub struct Engine {
     register: tokio::sync::Mutex<RegisterState>,
     /// That of the register's decided configuration, for callers that cannot wait for its lock.
     cluster_identity: Mutex<Option<ClusterIdentity>>,
+    /// The register holds an identity, if only in its vote. A frontend of release 0.4 would propose that vote
+    /// again without it.
+    pub(crate) stores_identity: AtomicBool,
     /// A frontend has found that this worker runs on a clone of a disk.
     pub(crate) is_clone: AtomicBool,
     confirmation: Mutex<Option<leftovers::Confirmation>>,
@@ -134,6 +137,7 @@ impl Engine {
             open: watch::Sender::new(false),
             register: tokio::sync::Mutex::new(RegisterState::default()),
             cluster_identity: Mutex::new(None),
+            stores_identity: AtomicBool::new(false),
             is_clone: AtomicBool::new(false),
             confirmation: Mutex::new(None),
             metrics: EngineMetrics::new(),
@@ -205,7 +209,7 @@ impl Engine {
         let member =
             |config: &Arc<RingConfig>| Membership::from_config(config, &self.id, &identity.worker_uuid);
         let membership = register.decided.as_ref().map(member);
-        *self.cluster_identity.lock() = register.decided.as_ref().and_then(|config| config.identity);
+        self.note_identity(&register);
         *self.register.lock().await = register;
         self.journal_seq.fetch_max(identity.journal_seq, Ordering::Relaxed);
         info!(

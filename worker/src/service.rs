@@ -57,7 +57,7 @@ impl Service {
         if self.engine.is_clone.load(Ordering::Relaxed) {
             return Err(Status::aborted("this worker runs on a clone of a disk"));
         }
-        if self.engine.cluster_identity().is_some() && !life::names_cluster(metadata) {
+        if self.engine.stores_identity.load(Ordering::Relaxed) && !life::names_cluster(metadata) {
             return Err(Status::failed_precondition(
                 "this cluster has an identity, which needs a frontend of a release after 0.4",
             ));

@@ -109,6 +109,7 @@ impl Engine {
             info!(number = config.epoch.0, members = config.member_list(), "ring configuration");
             self.be_member(config, &uuid);
         }
+        self.note_identity(&next);
         *register = next;
         Ok(register.clone())
     }
@@ -152,8 +153,14 @@ impl Engine {
         Ok(self.store.recall().await?)
     }
 
+    pub(super) fn note_identity(&self, register: &RegisterState) {
+        let decided = register.decided.as_ref().and_then(|config| config.identity);
+        let voted = register.vote.as_ref().and_then(|vote| vote.config.identity);
+        *self.cluster_identity.lock() = decided;
+        self.stores_identity.store(decided.or(voted).is_some(), Ordering::Relaxed);
+    }
+
     fn be_member(&self, config: &RingConfig, uuid: &str) {
-        *self.cluster_identity.lock() = config.identity;
         let membership = Membership::from_config(config, &self.id, uuid);
         self.with(|replica| replica.set_membership(membership));
     }

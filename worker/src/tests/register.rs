@@ -128,13 +128,18 @@ async fn a_caller_of_another_identity_may_only_read_the_register() {
     let (store, _) = ScriptedStore::new();
     let worker = start(&store).await;
     let ours = RingConfig { identity: Some(ClusterIdentity(1)), ..(*config(1, &[("w1", "one")])).clone() };
-    decide(&worker, "one", &known(&Arc::new(ours))).await.unwrap();
+    let ours = Arc::new(ours);
+    decide(&worker, "one", &Ask { term: term(1), accept: Some(ours.clone()), known: None }).await.unwrap();
+    decide(&worker, "one", &Ask::default())
+        .await
+        .expect_err("release 0.4 would complete the vote without the identity");
     fn from<T>(worker: &Worker, identity: u64, message: T) -> tonic::Request<T> {
         let mut request = to_life(worker, message);
         life::name_cluster(request.metadata_mut(), Some(ClusterIdentity(identity)));
         request
     }
     let mut client = client(&worker).await;
+    client.decide(from(&worker, 1, ask_to_wire("tercet", "one", &known(&ours)))).await.unwrap();
     let step = |n| ask_to_wire("tercet", "one", &Ask { term: term(n), ..Ask::default() });
     let renew = v1::RenewRequest { cluster_id: "tercet".into(), worker_uuid: "one".into() };
     let remember = v1::RememberRequest { cluster_id: "tercet".into(), memory: None };
