@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 use super::beat::described;
 use super::members::Registered;
-use super::ring_manager::{CALLS_MAX, Call, Kind, Reply, RingManager, Taken, Waits, WorkerCall};
+use super::ring_manager::{CALLS_MAX, Call, Kind, Reply, Reread, RingManager, Taken, Waits, WorkerCall};
 use super::shared::Shared;
 use super::{Formation, MembershipError, Timing};
 
@@ -62,9 +62,15 @@ impl Embedded {
     }
 
     /// Asks the workers for the newest configuration now, rather than at the next reminder.
-    pub fn reread(&self) {
-        self.ring_manager.lock().reread();
+    pub fn reread(&self) -> Reread {
+        let reread = self.ring_manager.lock().reread();
         self.proposed.notify_one();
+        reread
+    }
+
+    /// See [`RingManager::refutes`].
+    pub fn refutes(&self, number: Epoch, reread: Reread) -> bool {
+        self.ring_manager.lock().refutes(number, reread)
     }
 
     /// See [`RingManager::allow_identity`].

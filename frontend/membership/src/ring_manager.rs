@@ -126,6 +126,10 @@ pub enum Taken {
     Renewed(String),
 }
 
+/// The moment of a [`RingManager::reread`].
+#[derive(Clone, Copy, Debug)]
+pub struct Reread(u64);
+
 /// Retry state for one kind of call to one worker.
 #[derive(Debug)]
 struct Attempt {
@@ -417,8 +421,17 @@ impl RingManager {
     }
 
     /// Reads every worker's register again, because another frontend may have decided something.
-    pub fn reread(&mut self) {
+    pub fn reread(&mut self) -> Reread {
         self.known.values().for_each(|known| self.proposer.revisit(&known.voter));
+        Reread(self.last_call)
+    }
+
+    /// Whether a majority has answered since, and so shown that this configuration was not in force then.
+    pub fn refutes(&self, number: Epoch, Reread(call): Reread) -> bool {
+        let Some(ours) = self.proposer.decided().filter(|ours| ours.epoch < number) else { return false };
+        ours.has_majority(|member| {
+            self.was_read_since(member, call) && !self.known[&member.id].has_gone_past(ours)
+        })
     }
 
     /// Returns up to `room` calls to make now. `workers` must be those of the last

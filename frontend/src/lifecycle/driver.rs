@@ -24,6 +24,7 @@ use super::clients::{Clients, Facts, Way};
 use super::contacts::{self, ANYBODY};
 use super::election::{PeerStatus, SILENCE, Workers};
 use super::gateways::Instance;
+use super::hearsay::Hearsay;
 use super::peers::{Peers, Upstream, polls};
 use super::tenure::Held;
 use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, or_never, wire};
@@ -45,6 +46,7 @@ pub(crate) struct Driver {
     pub(super) ring: Option<Arc<RingConfig>>,
     /// The newest leader that the workers or another frontend have told of.
     pub(super) claim: Option<Claim>,
+    pub(super) hearsay: Hearsay,
     pub(super) workers: Workers,
     pub(super) peers: Peers,
     upstream: Option<Upstream>,
@@ -82,6 +84,7 @@ impl Driver {
             is_stopping: false,
             ring: None,
             claim: None,
+            hearsay: Hearsay::default(),
             workers: Workers::default(),
             peers: Peers::default(),
             upstream: None,
@@ -176,7 +179,11 @@ impl Driver {
 
     /// Takes the report of a frontend that polls this one. Returns whether it is news.
     fn hear_call(&mut self, mut report: Report) -> bool {
-        let mut is_news = self.learn_from(&report);
+        if self.is_refuted(&report) {
+            return false;
+        }
+        self.hear_claim(&report);
+        let mut is_news = false;
         // One that does not know this cluster's identity could not take it over.
         report.has_workers &= self.is_of_cluster(&report);
         if let Some((release, _)) = self.release.as_mut().filter(|(_, name)| *name == report.name) {
@@ -206,33 +213,21 @@ impl Driver {
                 self.handover_state.clone_from(&report.handover_state);
             }
         }
-        polled.as_ref().is_some_and(|report| self.learn_from(report))
-            | self.peers.contacts.hear(id, status, polled, self.origin.elapsed())
+        polled.iter().for_each(|report| self.hear_claim(report));
+        self.peers.contacts.hear(id, status, polled, self.origin.elapsed())
     }
 
-    /// False also while only one of the two frontends has learned the identity from the workers.
-    fn is_of_cluster(&self, report: &Report) -> bool {
-        self.ring
-            .as_ref()
-            .is_some_and(|ring| ring.identity.map(|identity| identity.0) == report.cluster_identity)
-    }
-
-    /// Returns whether the report has a claim that is news. That of another cluster would depose every leader of this one.
-    fn learn_from(&mut self, report: &Report) -> bool {
-        self.is_of_cluster(report) && self.learn(report.claim.clone())
-    }
-
-    /// Returns whether the claim is news.
-    fn learn(&mut self, claim: Option<Claim>) -> bool {
+    /// Follows a claim, if it is the newest.
+    pub(super) fn learn(&mut self, claim: Option<Claim>) {
         let Some(claim) =
             claim.filter(|claim| self.claim.as_ref().is_none_or(|known| known.epoch < claim.epoch))
         else {
-            return false;
+            return;
         };
         let incarnation = claim.incarnation;
         let Some(previous) = self.claim.replace(claim).filter(|known| known.incarnation != incarnation)
         else {
-            return true;
+            return;
         };
         self.clients.wait_longer();
         if previous.incarnation == self.me.0 {
@@ -247,7 +242,6 @@ impl Driver {
                 self.shared.closing.clone().run_until_cancelled_owned(timeout(NOTIFY_TIMEOUT, told)),
             );
         }
-        true
     }
 
     fn step(&mut self) {
@@ -255,12 +249,7 @@ impl Driver {
         self.held.values_mut().for_each(Held::refresh);
         self.workers = self.survey_workers();
         if let Some(ring) = self.ring.clone() {
-            let claim = |leader: &Active| Claim {
-                epoch: ring.epoch.0,
-                incarnation: leader.incarnation.0,
-                address: leader.address.clone(),
-            };
-            self.learn(ring.leader().map(claim));
+            self.learn_leader(&ring, now);
             // Only the leader moves shards, so it need not fear taking turns with another frontend.
             let hear_active = self.workers.hear_active && !self.is_named();
             self.peers.contacts.judge(Workers { hear_active, ..self.workers }, now);
@@ -351,7 +340,7 @@ impl Driver {
                         .take_if(|(open, _)| *open == next)
                         .or_else(|| Some((next.clone(), self.propose(*next, reason))))
                 }
-                Action::Reread => self.membership.membership().reread(),
+                Action::Reread => _ = self.membership.membership().reread(),
                 Action::GiveUp => tracing::warn!(
                     "the number of shards stays as it is, because not all logs were closed in time"
                 ),

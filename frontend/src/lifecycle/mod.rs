@@ -18,6 +18,7 @@ mod contacts;
 mod driver;
 mod election;
 mod gateways;
+mod hearsay;
 pub(crate) mod listeners;
 mod liveness;
 mod map;

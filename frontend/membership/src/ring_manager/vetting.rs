@@ -59,7 +59,7 @@ impl Known {
     }
 
     /// Whether it has voted for a successor of this configuration, or knows of one.
-    fn has_gone_past(&self, config: &RingConfig) -> bool {
+    pub(super) fn has_gone_past(&self, config: &RingConfig) -> bool {
         let next = Epoch(config.epoch.0 + 1);
         self.fits(config)
             && self
