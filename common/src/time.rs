@@ -4,18 +4,25 @@
 //! clocks, and the whole process goes by that while the machine's clock is far from it. See
 //! `docs/protocol.md#clocks`.
 
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use nix::time::ClockId;
 
 /// Clocks that differ by more than this many milliseconds are far apart.
 pub const SKEW_MAX_MS: u64 = 5_000;
 
-static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+/// Unlike the clock of `Instant`, it runs while the machine is suspended.
+#[cfg(target_os = "linux")]
+const UPTIME: ClockId = ClockId::CLOCK_BOOTTIME;
+/// On macOS, this one does.
+#[cfg(not(target_os = "linux"))]
+const UPTIME: ClockId = ClockId::CLOCK_MONOTONIC;
+
 static REFERENCE: AtomicI64 = AtomicI64::new(Reference::NONE.0);
 
-/// A time of day that runs with the monotonic clock, so that no step of the machine's clock moves it. It holds
-/// the microseconds from the Unix epoch to [`ORIGIN`].
+/// A time of day that runs with the [`uptime`], so that no step of the machine's clock moves it. It holds
+/// the microseconds from the Unix epoch to the machine's start.
 #[derive(Clone, Copy, Debug)]
 pub struct Reference(i64);
 
@@ -25,13 +32,18 @@ impl Reference {
 
     /// The reference that shows `time` at this moment.
     pub fn showing(time: UnixMillis) -> Self {
-        Self(time.0.saturating_mul(1_000).saturating_sub(ORIGIN.elapsed().as_micros() as i64))
+        Self(time.0.saturating_mul(1_000).saturating_sub(uptime().as_micros() as i64))
     }
 
     /// Makes it the reference of this process, and returns the previous one.
     pub fn install(self) -> Self {
         Self(REFERENCE.swap(self.0, Ordering::Relaxed))
     }
+}
+
+/// A monotonic clock that also counts the time for which the machine was suspended.
+pub fn uptime() -> Duration {
+    UPTIME.now().expect("every supported kernel has this clock").into()
 }
 
 fn machine_micros() -> i64 {
@@ -41,8 +53,8 @@ fn machine_micros() -> i64 {
 
 /// The reference's time, if the machine's is far from it.
 fn corrected(machine_micros: i64) -> Option<i64> {
-    let at_origin = Some(REFERENCE.load(Ordering::Relaxed)).filter(|it| *it != Reference::NONE.0)?;
-    let reference = at_origin.saturating_add(ORIGIN.elapsed().as_micros() as i64);
+    let at_start = Some(REFERENCE.load(Ordering::Relaxed)).filter(|it| *it != Reference::NONE.0)?;
+    let reference = at_start.saturating_add(uptime().as_micros() as i64);
     (reference.abs_diff(machine_micros) > SKEW_MAX_MS * 1_000).then_some(reference)
 }
 

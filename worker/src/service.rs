@@ -120,7 +120,7 @@ impl ReplicaService for Service {
         let state = self.engine.decide(&worker_uuid, &ask).await.map_err(refused_status)?;
         let clock = v1::WorkerClock {
             time_ms: UnixMillis::of_machine().0,
-            uptime_ms: (self.engine.now_us() / 1_000).cast_signed(),
+            uptime_ms: tercet_common::time::uptime().as_millis() as i64,
         };
         Ok(Response::new(v1::DecideReply { clock: Some(clock), ..(&state).into() }))
     }

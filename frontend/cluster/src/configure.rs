@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tercet_common::body::INLINE_BYTES_MAX;
-use tercet_common::{Member, RingConfig};
+use tercet_common::{Member, RingConfig, time};
 use tercet_core::{Core, FilterBudget, Tuning};
 use tercet_links::link::Link;
 
 use super::gather::Survey;
 use super::repair::RepairQueue;
 use super::roster::{Peer, RingState, Roster};
-use super::{Cluster, CoreCell, Formed, OPENED_SHARE, gather, lease};
+use super::{Cluster, CoreCell, Formed, OPENED_SHARE, gather};
 
 /// Bloom filters may take this fraction of `owner-cache-bytes`, in addition to the owner cache.
 const FILTER_SHARE: usize = 2;
@@ -121,7 +121,7 @@ impl Cluster {
             core.keep_filters(filters.clone());
         }
         let log = self.names().partition();
-        core.use_leases(self.config.read_lease, Box::new(lease::now), Some((log, ring.group(log))));
+        core.use_leases(self.config.read_lease, Box::new(time::uptime), Some((log, ring.group(log))));
         CoreCell {
             core: Mutex::new(Some(core)),
             next_timer: AtomicU64::new(u64::MAX),

@@ -1,26 +1,13 @@
-//! The clock of read leases, and giving them back.
+//! Giving read leases back.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nix::time::ClockId;
 
 use super::Cluster;
 
-/// Unlike the clock of `Instant`, it runs while the machine is suspended.
-#[cfg(target_os = "linux")]
-const CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
-/// On macOS, this one does.
-#[cfg(not(target_os = "linux"))]
-const CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
-
 /// How long a worker that hangs may hold up the exit of a frontend.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// See [`tercet_core::LeaseClock`].
-pub(super) fn now() -> Duration {
-    CLOCK.now().expect("every supported kernel has this clock").into()
-}
 
 impl Cluster {
     /// Stops using read leases for good, and tells the workers, so that a successor need not wait. At a worker

@@ -14,6 +14,8 @@ use tercet_common::{Member, RingConfig, UnixMillis, WorkerId};
 
 /// The reference is not moved by less than this. It would go back and forth with the network's delay.
 const JITTER_MS: u64 = 500;
+/// How long a frontend that starts waits for a further worker, if those that it has read are evenly divided.
+const TIE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// This frontend's clocks at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +60,8 @@ pub(crate) struct Clocks {
     /// The medians of [`Clock::shown`] and [`Clock::steady`] among the voters. `None` until a majority was read.
     shown: Option<i64>,
     reference: Option<i64>,
+    /// When a tie first kept the reference from being set.
+    tied_since: Option<Duration>,
 }
 
 fn is_near(one: i64, other: i64) -> bool {
@@ -96,6 +100,13 @@ impl Clocks {
         if clocks.len() < majority(voters.len()) {
             return None;
         }
+        let agreeing = |one: &Clock| clocks.iter().filter(|other| is_near(one.steady, other.steady)).count();
+        let is_tie =
+            clocks.len() < voters.len() && clocks.iter().all(|one| agreeing(one) < majority(clocks.len()));
+        if is_tie && self.reference.is_none() && at.now < *self.tied_since.get_or_insert(at.now) + TIE_TIMEOUT
+        {
+            return None;
+        }
         // A tie goes to the time that has held so far, then to this machine unless it has voted already, and then to
         // the earlier time, which deletes less.
         let own = clocks.iter().all(|clock| !clock.believed.is_local).then(|| at.own_offset());
@@ -112,6 +123,11 @@ impl Clocks {
         }
         self.reference = Some(steady);
         Some(UnixMillis(steady.saturating_add(at.now.as_millis() as i64)))
+    }
+
+    /// Whether the frontend has to wait before it serves.
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.reference.is_none() && self.tied_since.is_some()
     }
 
     /// How many seconds this frontend's clock is ahead of the majority; 0 unless it is far from it.
@@ -209,10 +225,13 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_has_one_vote_in_a_tie() {
+    fn a_tie_waits_for_the_third_worker_and_then_gives_each_machine_one_vote() {
         assert_eq!(Rig::default().read(0, &[DAY]), (None, 0), "one of three decides nothing");
-        assert_eq!(Rig::default().read(0, &[-DAY, 0]), (Some(0), 0));
-        assert_eq!(Rig::default().read(0, &[DAY, 0]), (Some(0), 0));
-        assert_eq!(Rig { shares_first_machine: true, ..Rig::default() }.read(DAY, &[DAY, 0]), (Some(0), DAY));
+        for (own, first) in [(0, -DAY), (0, DAY), (DAY, DAY)] {
+            let mut rig = Rig { shares_first_machine: own == first, ..Rig::default() };
+            assert_eq!((rig.read(own, &[first, 0]), rig.clocks.is_undecided()), ((None, 0), true));
+            rig.seconds += TIE_TIMEOUT.as_secs().cast_signed();
+            assert_eq!((rig.read(own, &[first, 0]), rig.clocks.is_undecided()), ((Some(0), own), false));
+        }
     }
 }

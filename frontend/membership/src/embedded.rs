@@ -161,9 +161,11 @@ impl Embedded {
                 .filter(|(worker, found)| members.found(&worker.mark, *found, self.shared.now()));
             news.count() > 0
         });
-        // No ring is published before the time is known.
         self.settle_time(&workers);
-        self.publish();
+        // A frontend begins to serve only once it knows the time.
+        if self.shared.epoch() > Epoch(0) || !self.shared.clocks.lock().is_undecided() {
+            self.publish();
+        }
         self.ring_manager.lock().due(&workers, capacity, self.shared.now())
     }
 
@@ -179,7 +181,7 @@ impl Embedded {
 
     fn remind(&self) {
         self.ring_manager.lock().remind();
-        // The workers' clocks may have made the same step, as when a machine with all of them wakes up.
+        // The workers' clocks may have made the same step, as when they all run on this machine.
         if time::is_disputed() {
             self.reread();
         }

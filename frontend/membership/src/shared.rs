@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis};
+use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis, time};
 use tercet_config::{Config, Secret};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -75,7 +75,7 @@ impl Shared {
     }
 
     pub(super) fn moment(&self) -> Moment {
-        Moment { now: self.now(), machine: UnixMillis::of_machine() }
+        Moment { now: time::uptime(), machine: UnixMillis::of_machine() }
     }
 
     /// See [`Clocks::own_skew`].

@@ -5,6 +5,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
+use tercet_common::time::Reference;
 use tercet_config::Config;
 use tercet_worker::Config as WorkerConfig;
 use tokio_util::sync::CancellationToken;
@@ -74,6 +75,8 @@ struct Machine {
     /// The host that it has left in silence.
     silent_host: Option<usize>,
     clock_error_millis: i64,
+    /// The product keeps it in a static, which all simulated processes would share.
+    reference_time: Reference,
 }
 
 impl Machine {
@@ -107,6 +110,7 @@ impl World {
             host: machine,
             silent_host: None,
             clock_error_millis: 0,
+            reference_time: Reference::NONE,
         };
         let machines = (0..scenario.machines()).map(machine).collect();
         Self { network: Network::new(scenario.hosts(), scenario.latency_units_max), machines, run }
@@ -147,8 +151,10 @@ impl World {
     }
 
     fn step(&mut self, machine: usize) {
-        let Some(process) = &mut self.enter(machine).process else { return };
+        let Machine { process: Some(process), reference_time, .. } = self.enter(machine) else { return };
+        reference_time.install();
         process.step();
+        *reference_time = Reference::NONE.install();
         if process.has_exited() && machine != self.run.scenario.client_machine() {
             note!("the process exits");
             self.end_process(machine);
@@ -157,7 +163,7 @@ impl World {
 
     fn end_process(&mut self, number: usize) {
         let machine = self.enter(number);
-        (machine.process, machine.is_paused) = (None, false);
+        (machine.process, machine.is_paused, machine.reference_time) = (None, false, Reference::NONE);
         // Tasks that refer to each other may have kept the store.
         if let Some(Program::Worker(_, disk)) = &machine.program {
             disk.memory.lose();
