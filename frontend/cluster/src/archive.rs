@@ -26,6 +26,8 @@ pub(super) struct Archive {
     settings: Settings,
     /// Set when the tenure begins, whose configuration names the track.
     shipper: OnceLock<Shipper>,
+    /// See [`Source::longest_retention`].
+    longest_retention: parking_lot::Mutex<Duration>,
 }
 
 impl Archive {
@@ -37,7 +39,7 @@ impl Archive {
             backlog_bytes_max: config.archive_backlog_bytes as u64,
         };
         tercet_common::value::record_long_edits();
-        Some(Self { settings, shipper: OnceLock::new() })
+        Some(Self { settings, shipper: OnceLock::new(), longest_retention: Duration::MAX.into() })
     }
 
     /// See [`Shipper::hurry`].
@@ -56,9 +58,14 @@ impl Cluster {
         self.archive.as_ref()?.shipper.get()
     }
 
+    /// Sets [`Source::longest_retention`]. Until then the archive is not trimmed.
+    pub fn keep_archive_for(&self, longest: Duration) {
+        self.archive.iter().for_each(|archive| *archive.longest_retention.lock() = longest);
+    }
+
     /// `ring` is a configuration of this tenure. The future works for as long as it is polled.
     pub fn run_archive(self: Arc<Self>, ring: &RingConfig) -> impl Future<Output = ()> + use<> {
-        if let Some(Archive { settings, shipper }) = &self.archive {
+        if let Some(Archive { settings, shipper, .. }) = &self.archive {
             let tenure = ring.resharding.map_or_else(Tenure::default, |resharding| {
                 let nth = ring.shards.partition_point(|shard| shard.partitions < self.partitions);
                 Tenure {
@@ -118,6 +125,11 @@ fn content(found: Option<Found>) -> Option<Content> {
 impl Source for ClusterSource {
     fn take(&self) -> Option<Taken> {
         self.cluster.upgrade()?.take_tapped()
+    }
+
+    fn longest_retention(&self) -> Duration {
+        let longest = || Some(*self.cluster.upgrade()?.archive.as_ref()?.longest_retention.lock());
+        longest().unwrap_or(Duration::MAX)
     }
 
     fn release(&self, upto: Position) {

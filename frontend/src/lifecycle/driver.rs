@@ -25,6 +25,7 @@ use super::contacts::{self, ANYBODY};
 use super::election::{PeerStatus, SILENCE, Workers};
 use super::gateways::Instance;
 use super::hearsay::Hearsay;
+use super::keeping::OthersKeeping;
 use super::peers::{Peers, Upstream, polls};
 use super::tenure::Held;
 use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, or_never, wire};
@@ -47,6 +48,7 @@ pub(crate) struct Driver {
     /// The newest leader that the workers or another frontend have told of.
     pub(super) claim: Option<Claim>,
     pub(super) hearsay: Hearsay,
+    pub(super) others_keeping: OthersKeeping,
     pub(super) workers: Workers,
     pub(super) peers: Peers,
     upstream: Option<Upstream>,
@@ -85,6 +87,7 @@ impl Driver {
             ring: None,
             claim: None,
             hearsay: Hearsay::default(),
+            others_keeping: OthersKeeping::default(),
             workers: Workers::default(),
             peers: Peers::default(),
             upstream: None,
@@ -255,6 +258,7 @@ impl Driver {
             self.peers.contacts.judge(Workers { hear_active, ..self.workers }, now);
             while self.reconcile(&ring, now) {}
             self.place(&ring);
+            self.agree_on_keeping(now);
         }
         self.serve_clients(now);
         self.publish();

@@ -19,6 +19,7 @@ mod driver;
 mod election;
 mod gateways;
 mod hearsay;
+mod keeping;
 pub(crate) mod listeners;
 mod liveness;
 mod map;

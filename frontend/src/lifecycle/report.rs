@@ -14,7 +14,7 @@ use tercet_proto::frontends::{HandoverState, Phase, Placement, Release, Report};
 
 use super::election::Workers;
 use super::tenure::Held;
-use super::{Driver, wire};
+use super::{Driver, keeping, wire};
 
 /// While most workers have been at one commit for this long, no frontend can claim or recover.
 const SLOW_COMMIT: Duration = Duration::from_millis(500);
@@ -56,6 +56,7 @@ impl Driver {
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),
             knows_identity: true,
+            keeping: Some(keeping::of(config)),
             clock_skew_seconds: self.membership.clock_skew(),
             cluster_identity: self.ring.as_ref().and_then(|ring| Some(ring.identity?.0)),
             tenures: tenures.collect(),

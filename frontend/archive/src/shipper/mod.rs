@@ -53,6 +53,11 @@ pub trait Source: Send + Sync {
     /// See `Transactions::release_tapped`.
     fn release(&self, upto: Position);
 
+    /// The longest retention of any frontend. Nothing younger is deleted, whatever [`Settings::retention`] says.
+    fn longest_retention(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Reads a key of the spool or an overflow row, however busy clients keep the frontend. Success
     /// proves that the frontend was still active.
     fn get(&self, key: Key) -> Answer<'_, Option<Content>>;

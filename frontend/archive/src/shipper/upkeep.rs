@@ -96,8 +96,9 @@ impl Shipper {
         // The time of a closed run stands still. Each run's newest base stays until the run is superseded.
         let now = if index.is_open { index.until } else { UnixMillis::now() };
         // A full archive needs the deletions first, and one that forbids them still needs bases.
-        let cutoff =
-            UnixMillis(if tercet_common::time::is_disputed() { 0 } else { now.0.saturating_sub(retention) });
+        let longest = i64::try_from(self.source.longest_retention().as_millis()).unwrap_or(i64::MAX);
+        let kept = if tercet_common::time::is_disputed() { i64::MAX } else { retention.max(longest) };
+        let cutoff = UnixMillis(now.0.saturating_sub(kept));
         let mut trimmed = track.trim(run, cutoff, false).await;
         if track.id.nth == 0 && track.id.period > 0 {
             trimmed = trimmed.and(trim_periods_before(archive, track.id.period, cutoff).await);

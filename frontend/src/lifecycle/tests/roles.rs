@@ -18,7 +18,8 @@ use crate::Frontend;
 
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-async fn start(frontends: usize, configure: impl FnOnce(&mut Config)) -> (Vec<Frontend>, Vec<Worker>) {
+/// `configure` is called before each frontend starts.
+async fn start(frontends: usize, mut configure: impl FnMut(&mut Config)) -> (Vec<Frontend>, Vec<Worker>) {
     let ids = ["w1", "w2", "w3"].map(|id| WorkerId::new(id).unwrap());
     let ring = ids.clone().map(|id| RingWorker { id, virtual_nodes: 8, zone: String::new() });
     let mut config = Config {
@@ -28,9 +29,9 @@ async fn start(frontends: usize, configure: impl FnOnce(&mut Config)) -> (Vec<Fr
         request_timeout: HANG,
         ..Config::new(ring.into())
     };
-    configure(&mut config);
     let (mut started, mut workers) = (Vec::new(), Vec::new());
     for _ in 0..frontends {
+        configure(&mut config);
         started.push(Frontend::start(config.clone(), None, CancellationToken::new()).await.unwrap());
     }
     for id in ids {
@@ -289,4 +290,52 @@ async fn the_status_shows_the_zones_of_the_ring_and_not_those_that_workers_repor
     until(async || http(&frontends[0], "GET /readyz").await.starts_with("HTTP/1.1 200")).await;
     let status = http(&frontends[0], "GET /admin/status").await;
     assert_eq!(status.matches(r#""zone":"north""#).count(), 1, "{status}");
+}
+
+#[tokio::test]
+async fn a_leader_that_the_workers_never_chose_does_not_stop_the_cluster() {
+    use tercet_proto::frontends::{Claim, PollRequest, Report};
+
+    let (frontends, _workers) = start(1, |_| {}).await;
+    active(&frontends).await;
+    let config = Config::new(Vec::new());
+    let peer = tercet_links::peer::Peer::new(&config, &frontends[0].addresses.grpc.to_string()).unwrap();
+    let mut copy = Report {
+        cluster_id: config.cluster_id.clone(),
+        program_version: config.version.to_owned(),
+        claim: Some(Claim { epoch: 99, incarnation: 7, address: ANY_PORT.to_string() }),
+        ..Report::default()
+    };
+    // It calls as a frontend of another cluster at first, and then as one of a copy of this cluster. A poll
+    // without news takes a tenth of a second.
+    let mut known_version = 0;
+    for _ in 0..10 {
+        let theirs = peer
+            .client()
+            .poll(PollRequest { report: Some(copy.clone()), known_version })
+            .await
+            .unwrap()
+            .into_inner();
+        (known_version, copy.cluster_identity) = (theirs.version, theirs.cluster_identity);
+    }
+    assert!(copy.cluster_identity.is_some());
+    until(async || connect(&frontends[0]).await.answer("SET k v").await == "OK").await;
+}
+
+#[tokio::test]
+async fn a_frontend_with_a_lower_maxmemory_than_the_others_does_not_evict_by_it() {
+    let mut limits = [1, 1 << 30].into_iter();
+    let (mut frontends, _workers) = start(2, |config| {
+        (config.dataset_bytes_max, config.eviction_policy) =
+            (limits.next().unwrap(), "allkeys-lru".parse().unwrap());
+    })
+    .await;
+    let mut client = connect(&frontends[0]).await;
+    until(async || client.answer("SENTINEL CKQUORUM x").await.starts_with("OK 2")).await;
+    client.ok("SET k v").await;
+    frontends.remove(1).stop().await;
+    client
+        .play("CONFIG GET maxmemory => [maxmemory 1073741824]\nGET k => v\nCONFIG SET maxmemory 1 => OK")
+        .await;
+    until(async || client.answer("EXISTS k").await == "0").await;
 }

@@ -56,6 +56,8 @@ impl Parameter {
     }
 
     pub(super) fn apply(&self, gateway: &Gateway, value: String) {
+        // From here on, the frontends' settings no longer overwrite it.
+        gateway.parameters.lock().insert(self.name, value.clone());
         if let Set::Accepted(_, apply) = self.set {
             apply(gateway, &value);
         }

@@ -1,0 +1,100 @@
+//! The settings by which a frontend deletes data: `maxmemory` with a policy that evicts, and `archive-retention`.
+//!
+//! One frontend with a wrong value would apply it at the next failover, and nobody could undo that. So each frontend
+//! goes by the most generous values among those that it has heard.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tercet_config::Config;
+use tercet_proto::frontends::Keeping;
+
+use super::{Driver, REPORTS_MAX};
+
+/// For how long the settings of a frontend count after it has failed or was retired.
+const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+const EVERYTHING: Keeping = Keeping { dataset_bytes: u64::MAX, archive_seconds: u64::MAX };
+
+pub(super) fn of(config: &Config) -> Keeping {
+    let evicts = config.dataset_bytes_max > 0 && config.eviction_policy.order().is_some();
+    Keeping {
+        dataset_bytes: if evicts { config.dataset_bytes_max as u64 } else { u64::MAX },
+        archive_seconds: config.archive.as_ref().map_or(0, |_| config.archive_retention.as_secs()),
+    }
+}
+
+/// The settings of the other frontends by their names, and when each was heard last. Pure.
+#[derive(Default)]
+pub(super) struct OthersKeeping(BTreeMap<String, (Keeping, Duration)>);
+
+impl OthersKeeping {
+    /// Returns whether the settings are news.
+    fn hear(&mut self, name: &str, keeping: Keeping, now: Duration) -> bool {
+        (self.0.len() < REPORTS_MAX || self.0.contains_key(name))
+            && self.0.insert(name.to_owned(), (keeping, now)).is_none_or(|(last, _)| last != keeping)
+    }
+
+    fn most(&mut self, own: Keeping, now: Duration) -> Keeping {
+        self.0.retain(|_, (_, heard_at)| now < *heard_at + LIFETIME);
+        self.0.values().fold(own, |most, (other, _)| Keeping {
+            dataset_bytes: most.dataset_bytes.max(other.dataset_bytes),
+            archive_seconds: most.archive_seconds.max(other.archive_seconds),
+        })
+    }
+}
+
+impl Driver {
+    /// Notes the settings in the others' reports, and gives the most generous ones to eviction and the archive.
+    pub(super) fn agree_on_keeping(&mut self, now: Duration) {
+        let own = of(&self.shared.config);
+        // The leader of several shards lists the frontends that this one does not poll.
+        let listed = self.placement.frontends.iter().filter(|it| it.incarnation != self.me.0);
+        for report in listed.chain(self.peers.alive()) {
+            if report
+                .keeping
+                .is_some_and(|theirs| self.others_keeping.hear(&report.name, theirs, now) && theirs != own)
+            {
+                tracing::warn!(
+                    frontend = report.name,
+                    "another frontend has a different `maxmemory`, policy or `archive-retention`; the one that deletes less counts"
+                );
+            }
+        }
+        // After a start of all frontends, the others report only once one leads.
+        let is_early = self.workers.know_another
+            && self.others_keeping.0.is_empty()
+            && self.held.values().all(|held| held.is_linking());
+        let most = if is_early { EVERYTHING } else { self.others_keeping.most(own, now) };
+        self.held
+            .values()
+            .for_each(|held| held.cluster.keep_archive_for(Duration::from_secs(most.archive_seconds)));
+
+        let gateway = &self.instance.gateways.resp;
+        let bytes_max = i64::try_from(most.dataset_bytes).unwrap_or(0);
+        // CONFIG SET is an order for the cluster, and not a setting of one machine.
+        let ordered = gateway.parameters.lock();
+        if own.dataset_bytes < u64::MAX
+            && !ordered.contains_key("maxmemory")
+            && gateway.hub().size_limit().settings().bytes_max != bytes_max
+        {
+            gateway.hub().change_size_limit(|limit| limit.bytes_max = bytes_max);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_generous_settings_count_until_their_frontend_changes_them_or_is_long_gone() {
+        let keeping = |dataset_bytes, archive_seconds| Keeping { dataset_bytes, archive_seconds };
+        let (mut others, own, now) = (OthersKeeping::default(), keeping(10, 10), Duration::ZERO);
+        others.hear("a", keeping(u64::MAX, 0), now);
+        others.hear("b", keeping(20, 30), now);
+        assert_eq!(others.most(own, now), keeping(u64::MAX, 30));
+        others.hear("a", own, now);
+        assert_eq!(others.most(own, now), keeping(20, 30));
+        assert_eq!(others.most(own, LIFETIME), own);
+    }
+}
