@@ -22,7 +22,10 @@ impl From<PatternError> for Raise {
 pub(crate) fn register(lua: &Lua, string: &Table) -> mlua::Result<()> {
     string.raw_set("find", function(lua, |args| find(args, true))?)?;
     string.raw_set("match", function(lua, |args| find(args, false))?)?;
-    string.raw_set("gmatch", function(lua, gmatch)?)?;
+    let gmatch = function(lua, gmatch)?;
+    string.raw_set("gmatch", &gmatch)?;
+    // This is its name from Lua 5.0, which would still lead to Lua's own matcher.
+    string.raw_set("gfind", gmatch)?;
     string.raw_set("gsub", function(lua, gsub)?)?;
     string.raw_set("rep", function(lua, rep)?)
 }
