@@ -39,6 +39,27 @@ lua_State *tercet_newthread(lua_State *L) {
   return thread;
 }
 
+/* Whether it is one of the read-only tables of sandbox.lua, which all runs share. */
+static int is_proxy(lua_State *L, int table) {
+  if (!luaL_getmetafield(L, table, "__metatable")) return 0;
+  int is_hidden = lua_type(L, -1) == LUA_TSTRING && strcmp(lua_tostring(L, -1), "hidden") == 0;
+  lua_pop(L, 1);
+  return is_hidden;
+}
+
+/*
+ * A proxy is empty, so this replaces that argument by the table with its contents. It is only for
+ * functions that neither change their argument nor hand it to the script.
+ */
+static void look_behind_proxy(lua_State *L, int arg) {
+  if (!is_proxy(L, arg) || !luaL_getmetafield(L, arg, "__index")) return;
+  if (lua_istable(L, -1)) {
+    lua_replace(L, arg);
+  } else {
+    lua_pop(L, 1);
+  }
+}
+
 /*
  * Every loop of the table library calls one of these two, and so can be interrupted. The memory
  * limit does not bound those loops: a table with 30 elements can have a length of a billion.
@@ -50,17 +71,19 @@ void tercet_rawgeti(lua_State *L, int table, int index) {
 
 int tercet_next(lua_State *L, int table) {
   tercet_step(L);
+  look_behind_proxy(L, table);
   return lua_next(L, table);
 }
 
-/* Refuses the read-only tables of sandbox.lua, which all runs share. */
+void tercet_rawget(lua_State *L, int table) {
+  look_behind_proxy(L, table);
+  lua_rawget(L, table);
+}
+
 void tercet_rawseti(lua_State *L, int table, int index) {
-  if (luaL_getmetafield(L, table, "__metatable")) {
-    if (lua_type(L, -1) == LUA_TSTRING && strcmp(lua_tostring(L, -1), "hidden") == 0) {
-      lua_pushliteral(L, "Attempt to modify a readonly table");
-      lua_error(L);
-    }
-    lua_pop(L, 1);
+  if (is_proxy(L, table)) {
+    lua_pushliteral(L, "Attempt to modify a readonly table");
+    lua_error(L);
   }
   lua_rawseti(L, table, index);
 }

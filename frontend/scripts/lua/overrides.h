@@ -24,6 +24,8 @@ void tercet_step(lua_State *L);
 #define luaL_optinteger tercet_optint
 #define lua_checkstack tercet_checkstack
 #define lua_newthread tercet_newthread
+#define lua_next tercet_next
+#define lua_rawget tercet_rawget
 #endif
 
 #ifdef ltablib_c

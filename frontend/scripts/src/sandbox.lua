@@ -3,6 +3,7 @@
 -- Nothing of one run is visible to the next. All runs share the globals and the libraries, but reach them only through empty,
 -- read-only proxies. The metatables of those are hidden; rawset, setmetatable and the table library (lua/checks.c) refuse them;
 -- and Lua's functions for looking behind them (debug, getfenv, newproxy) do not exist here.
+-- next, pairs and rawget read the contents of a proxy, so every table among those must be a proxy too, or belong to one run.
 
 local native, libraries, loading_redis = ...
 local error, next, pairs, setfenv, setmetatable, type = error, next, pairs, setfenv, setmetatable, type

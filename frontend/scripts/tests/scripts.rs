@@ -29,6 +29,13 @@ fn nothing_lasts() {
         ("table.insert(getmetatable(''), 1, 7)", "-ERR Attempt to modify a readonly table @1"),
         ("setmetatable(cjson, nil)", "-ERR Attempt to modify a readonly table @1"),
         ("return redis[1]", "nil"),
+        ("rawset(rawget(_G, 'redis'), 'x', 1)", "-ERR Attempt to modify a readonly table @1"),
+        ("local _, t = pairs(redis) rawset(t, 'x', 1)", "-ERR Attempt to modify a readonly table @1"),
+        ("for _, t in pairs(_G) do pcall(rawset, t, 'x', 1) end", "nil"),
+        (
+            "for name, t in pairs(_G) do if type(t) == 'table' and rawget(t, 'x') then return name end end",
+            "nil",
+        ),
         ("table.insert(_G, 7) return _G[1]", "-ERR Attempt to modify a readonly table @1"),
         ("return _G[1]", "-ERR user_script:1: Script attempted to access nonexistent global variable '1' @1"),
         ("getmetatable('').x = 1", "-ERR user_script:1: Attempt to modify a readonly table @1"),

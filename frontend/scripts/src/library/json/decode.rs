@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table, Value};
 
-use super::{DEPTH_MAX, JsonOptions, options};
+use super::{ARRAY_MARK, DEPTH_MAX, JsonOptions};
 use crate::raise::{Args, Raise};
 use crate::run::check;
 
@@ -50,7 +50,7 @@ enum Open {
     Object { table: Table, key: Vec<u8> },
 }
 
-pub(super) fn decode(args: &Args<'_>) -> Result<Value, Raise> {
+pub(super) fn decode(args: &Args<'_>, options: &JsonOptions) -> Result<Value, Raise> {
     if args.len() != 1 {
         return Err(Raise::Argument(1, "expected 1 argument".to_owned()));
     }
@@ -59,9 +59,8 @@ pub(super) fn decode(args: &Args<'_>) -> Result<Value, Raise> {
     if text.len() >= 2 && text[..2].contains(&0) {
         return Err(Raise::text("JSON parser does not support UTF-16 or UTF-32"));
     }
-    let options = options(args)?;
     let mut reader = Reader { text: &text, at: 0, token_at: 0, allows_invalid: options.decode_invalid };
-    let value = value(args.lua, &mut reader, &options)?;
+    let value = value(args.lua, &mut reader, options)?;
     match reader.next() {
         Token::End => Ok(value),
         token => Err(reader.expected("the end", &token)),
@@ -69,6 +68,7 @@ pub(super) fn decode(args: &Args<'_>) -> Result<Value, Raise> {
 }
 
 fn value(lua: &Lua, reader: &mut Reader<'_>, options: &JsonOptions) -> Result<Value, Raise> {
+    let of_arrays = options.marks_arrays.then(|| lua.create_table_from([(ARRAY_MARK, true)])).transpose()?;
     let mut open: Vec<Open> = Vec::new();
     let mut token = reader.next();
     let mut count = 0;
@@ -93,6 +93,9 @@ fn value(lua: &Lua, reader: &mut Reader<'_>, options: &JsonOptions) -> Result<Va
                 }
                 let table = lua.create_table()?;
                 let is_array = token == Token::ArrayBegin;
+                if is_array && of_arrays.is_some() {
+                    table.set_metatable(of_arrays.clone())?;
+                }
                 token = reader.next();
                 match token {
                     Token::ArrayEnd if is_array => Value::Table(table),

@@ -2,7 +2,7 @@
 
 use mlua::{Function, Lua, LuaString, Table, Value};
 
-use super::{DEPTH_MAX, InvalidNumbers, JsonOptions, number, options};
+use super::{ARRAY_MARK, DEPTH_MAX, InvalidNumbers, JsonOptions, number};
 use crate::raise::{self, Args, Raise, type_name};
 use crate::run::{check, check_text};
 
@@ -14,18 +14,19 @@ enum Open {
     Object { table: Table, key: Value },
 }
 
-pub(super) fn encode(args: &Args<'_>) -> Result<Value, Raise> {
+pub(super) fn encode(args: &Args<'_>, options: JsonOptions) -> Result<Value, Raise> {
     if args.len() != 1 {
         return Err(Raise::Argument(1, "expected 1 argument".to_owned()));
     }
     let next: Function = args.lua.named_registry_value("next")?;
-    let mut writer = Writer { lua: args.lua, options: options(args)?, out: Vec::new(), open: Vec::new() };
+    let mut writer = Writer { lua: args.lua, options, out: Vec::new(), open: Vec::new() };
     writer.value(args.get(1).clone())?;
     let mut count = 0;
     while let Some(open) = writer.open.last_mut() {
         count += 1;
         if count % VALUES_PER_CHECK == 0 {
             check(args.lua)?;
+            check_text(args.lua, writer.out.len())?;
         }
         let value = match open {
             Open::Array { written, len, .. } if written == len => {
@@ -94,11 +95,11 @@ impl Writer<'_> {
             return Err(Raise::text(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         match self.array_len(&table)? {
-            Some(len) if len > 0 => {
+            Some(len) => {
                 self.out.push(b'[');
                 self.open.push(Open::Array { table, written: 0, len });
             }
-            _ => {
+            None => {
                 self.out.push(b'{');
                 self.open.push(Open::Object { table, key: Value::Nil });
             }
@@ -106,8 +107,13 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// The highest index of a table whose keys are all positive whole numbers.
+    /// The length of a marked table, or the highest index of one whose keys are all positive whole numbers.
     fn array_len(&self, table: &Table) -> Result<Option<i64>, Raise> {
+        if let Some(metatable) = table.metatable()
+            && metatable.raw_get::<bool>(ARRAY_MARK)?
+        {
+            return Ok(Some(table.raw_len() as i64));
+        }
         let (mut highest, mut count) = (0, 0_i64);
         for pair in table.pairs::<Value, Value>() {
             match pair?.0 {
@@ -122,7 +128,7 @@ impl Writer<'_> {
         if sparse_ratio > 0 && highest > count.saturating_mul(sparse_ratio) && highest > sparse_safe {
             return if sparse_convert { Ok(None) } else { Err(cannot("table", "excessively sparse array")) };
         }
-        Ok(Some(highest))
+        Ok((highest > 0).then_some(highest))
     }
 
     fn key(&mut self, key: &Value) -> Result<(), Raise> {

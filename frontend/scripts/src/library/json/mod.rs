@@ -4,7 +4,10 @@ mod decode;
 mod encode;
 mod number;
 
-use mlua::{Lua, Table, Value};
+use std::sync::Arc;
+
+use mlua::{Function, IntoLuaMulti, Lua, Table, Value};
+use parking_lot::Mutex;
 
 use crate::raise::{Args, Raise, function};
 use crate::run::with_run;
@@ -25,6 +28,8 @@ pub(crate) struct JsonOptions {
     keep_buffer: bool,
     encode_invalid: InvalidNumbers,
     decode_invalid: bool,
+    /// Decoded arrays get the [`ARRAY_MARK`].
+    marks_arrays: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,6 +51,7 @@ impl Default for JsonOptions {
             keep_buffer: true,
             encode_invalid: InvalidNumbers::Refuse,
             decode_invalid: true,
+            marks_arrays: false,
         }
     }
 }
@@ -53,32 +59,87 @@ impl Default for JsonOptions {
 /// Nesting beyond this needs more room than Lua has, whatever a script sets.
 const DEPTH_MAX: i64 = 2_000;
 
+/// A table whose metatable has this field is written as an array, even if it is empty.
+const ARRAY_MARK: &str = "__is_cjson_array";
+
+/// Where a copy of the library keeps its options.
+#[derive(Clone)]
+enum Instance {
+    /// All runs share the table `cjson`, so its options are in the run.
+    Global,
+    /// A table from `cjson.new`.
+    Private(Arc<Mutex<JsonOptions>>),
+}
+
+impl Instance {
+    fn options(&self, lua: &Lua) -> Result<JsonOptions, Raise> {
+        match self {
+            Self::Global => with_run(lua, |run| run.json.clone()),
+            Self::Private(own) => Ok(own.lock().clone()),
+        }
+    }
+
+    fn keep(&self, lua: &Lua, options: JsonOptions) -> Result<(), Raise> {
+        match self {
+            Self::Global => with_run(lua, |run| run.json = options)?,
+            Self::Private(own) => *own.lock() = options,
+        }
+        Ok(())
+    }
+
+    /// A function that reads or changes up to `count` options, and answers with their values.
+    fn setting<R: IntoLuaMulti>(
+        &self,
+        lua: &Lua,
+        count: usize,
+        change: impl Fn(&Args<'_>, &mut JsonOptions) -> Result<R, Raise> + Send + 'static,
+    ) -> mlua::Result<Function> {
+        let instance = self.clone();
+        function(lua, move |args| {
+            at_most(args, count)?;
+            let mut options = instance.options(args.lua)?;
+            let values = change(args, &mut options)?;
+            instance.keep(args.lua, options).map(|()| values)
+        })
+    }
+}
+
 pub(crate) fn table(lua: &Lua) -> mlua::Result<Table> {
+    table_of(lua, &Instance::Global)
+}
+
+fn table_of(lua: &Lua, instance: &Instance) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    table.raw_set("encode", function(lua, encode::encode)?)?;
-    table.raw_set("decode", function(lua, decode::decode)?)?;
+    let (encoder, decoder) = (instance.clone(), instance.clone());
+    table.raw_set("encode", function(lua, move |args| encode::encode(args, encoder.options(args.lua)?))?)?;
+    table.raw_set("decode", function(lua, move |args| decode::decode(args, &decoder.options(args.lua)?))?)?;
+    table
+        .raw_set("new", function(lua, |args| Ok(table_of(args.lua, &Instance::Private(Arc::default()))?))?)?;
     table.raw_set("null", Value::NULL)?;
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
     table.raw_set(
         "encode_sparse_array",
-        function(lua, |args| {
-            at_most(args, 3)?;
-            let mut options = options(args)?;
+        instance.setting(lua, 3, |args, options| {
             switch(args, 1, &mut options.sparse_convert)?;
             integer(args, 2, 0, &mut options.sparse_ratio)?;
             integer(args, 3, 0, &mut options.sparse_safe)?;
-            let set = (options.sparse_convert, options.sparse_ratio, options.sparse_safe);
-            keep(args, options).map(|()| set)
+            Ok((options.sparse_convert, options.sparse_ratio, options.sparse_safe))
         })?,
     )?;
-    setting(lua, &table, "encode_max_depth", |args, options| {
+    let setting = |name: &str, change: fn(&Args<'_>, &mut JsonOptions) -> Result<Value, Raise>| {
+        table.raw_set(name, instance.setting(lua, 1, change)?)
+    };
+    setting("decode_array_with_array_mt", |args, options| {
+        switch(args, 1, &mut options.marks_arrays).map(Value::Boolean)
+    })?;
+    setting("encode_max_depth", |args, options| {
         integer(args, 1, 1, &mut options.encode_max_depth).map(Value::Integer)
     })?;
-    setting(lua, &table, "decode_max_depth", |args, options| {
+    setting("decode_max_depth", |args, options| {
         integer(args, 1, 1, &mut options.decode_max_depth).map(Value::Integer)
     })?;
-    setting(lua, &table, "encode_number_precision", |args, options| {
+    setting("encode_number_precision", |args, options| {
         let mut precision = options.precision;
         integer(args, 1, 1, &mut precision)?;
         if precision > 14 {
@@ -87,13 +148,13 @@ pub(crate) fn table(lua: &Lua) -> mlua::Result<Table> {
         options.precision = precision;
         Ok(Value::Integer(precision))
     })?;
-    setting(lua, &table, "encode_keep_buffer", |args, options| {
+    setting("encode_keep_buffer", |args, options| {
         switch(args, 1, &mut options.keep_buffer).map(Value::Boolean)
     })?;
-    setting(lua, &table, "decode_invalid_numbers", |args, options| {
+    setting("decode_invalid_numbers", |args, options| {
         switch(args, 1, &mut options.decode_invalid).map(Value::Boolean)
     })?;
-    setting(lua, &table, "encode_invalid_numbers", |args, options| {
+    setting("encode_invalid_numbers", |args, options| {
         if let Value::String(word) = args.get(1)
             && *word.as_bytes() == *b"null"
         {
@@ -109,30 +170,6 @@ pub(crate) fn table(lua: &Lua) -> mlua::Result<Table> {
         }
     })?;
     Ok(table)
-}
-
-/// A function that reads or changes one option, and answers with its value.
-fn setting(
-    lua: &Lua,
-    table: &Table,
-    name: &str,
-    change: impl Fn(&Args<'_>, &mut JsonOptions) -> Result<Value, Raise> + Send + 'static,
-) -> mlua::Result<()> {
-    let function = function(lua, move |args| {
-        at_most(args, 1)?;
-        let mut options = options(args)?;
-        let value = change(args, &mut options)?;
-        keep(args, options).map(|()| value)
-    })?;
-    table.raw_set(name, function)
-}
-
-fn options(args: &Args<'_>) -> Result<JsonOptions, Raise> {
-    with_run(args.lua, |run| run.json.clone())
-}
-
-fn keep(args: &Args<'_>, options: JsonOptions) -> Result<(), Raise> {
-    with_run(args.lua, |run| run.json = options)
 }
 
 fn at_most(args: &Args<'_>, count: usize) -> Result<(), Raise> {
