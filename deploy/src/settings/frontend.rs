@@ -41,6 +41,12 @@ impl Role for FrontendRole {
         ),
         Setting::new("sentinel-names", "NAME,…", "tercet,mymaster", "The master names that Sentinel lists"),
         Setting::new(
+            "sentinel-open",
+            "YES|NO",
+            "no",
+            "Let clients without a password find the frontends at `sentinel`, and do nothing else",
+        ),
+        Setting::new(
             "rest",
             "HOST:PORT",
             "127.0.0.1:8080",
@@ -207,6 +213,7 @@ pub(crate) fn read(
     r.apply("resp", &mut c.resp_listen, address::listen);
     c.sentinel_listen = r.get("sentinel", address::listen);
     r.apply("sentinel-names", &mut c.sentinel_names, |text| list(text, name));
+    r.apply("sentinel-open", &mut c.sentinel_open, yes_no);
     r.apply("rest", &mut c.rest_listen, address::listen);
     r.apply("listen", &mut c.grpc_listen, address::listen);
     c.advertise = r.get("advertise", |text| advertised(text, c.grpc_listen));
@@ -288,6 +295,9 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
              TERCET_CLUSTER_SECRET_FILE) to the same text on every part",
             c.grpc_listen
         ));
+    }
+    if c.sentinel_open && c.sentinel_listen.is_none() {
+        r.problem("`sentinel-open` needs a separate port: set `sentinel` too");
     }
     if c.read_lease > LEASE_MAX {
         r.problem(format!("`read-lease` must be at most {LEASE_MAX:?}, since a failover waits for it"));
@@ -421,6 +431,7 @@ mod tests {
             ("rest", "[::1]:2"),
             ("sentinel", "[::1]:5"),
             ("sentinel-names", "orders,jobs"),
+            ("sentinel-open", "yes"),
             ("listen", "[::1]:3"),
             ("advertise", "f1"),
             ("resp-advertise", "kv:4"),
@@ -504,10 +515,12 @@ mod tests {
             ("value-bytes-max", "2GiB"),
             ("rest", "127.0.0.1:6379"),
             ("clients-max", "0"),
+            ("sentinel-open", "yes"),
         ])
         .unwrap_err();
         for part in [
-            "7 problems",
+            "8 problems",
+            "separate port",
             "`workers` is missing",
             "cluster-secret",
             "third replica",

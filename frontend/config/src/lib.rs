@@ -35,6 +35,8 @@ pub struct Config {
     pub sentinel_listen: Option<SocketAddr>,
     /// The names under which SENTINEL MASTERS lists the active frontend.
     pub sentinel_names: Vec<String>,
+    /// Whether `sentinel_listen` tells clients that have not logged in where the frontends are.
+    pub sentinel_open: bool,
     pub rest_listen: SocketAddr,
     /// Where workers send heartbeats.
     pub grpc_listen: SocketAddr,
@@ -160,6 +162,7 @@ impl Config {
             resp_listen: SocketAddr::from(([127, 0, 0, 1], Self::RESP_PORT)),
             sentinel_listen: None,
             sentinel_names: vec!["tercet".to_owned(), "mymaster".to_owned()],
+            sentinel_open: false,
             rest_listen: SocketAddr::from(([127, 0, 0, 1], Self::REST_PORT)),
             grpc_listen: SocketAddr::from(([127, 0, 0, 1], Self::GRPC_PORT)),
             advertise: None,

@@ -11,13 +11,13 @@ use tercet_coordinator::hub::channels::Kind;
 use tercet_coordinator::{Loading, OpError};
 use tercet_runner::Failure;
 
-use super::Session;
 use super::clients::Client;
 use super::command::connection::describe_client;
 use super::command::table::Entry;
 use super::freshness::{Cached, Confirmation, Demand, uses_functions};
 use super::gateway::Gateway;
 use super::routing::commands_of;
+use super::{Session, discovery};
 use crate::acl::{Account, Denial, log};
 
 pub const PROTECTED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and \
@@ -93,7 +93,10 @@ impl Session {
             self.authenticated = false;
         }
         let needs_login = !self.authenticated && !entry.has(Flag::NoAuth);
-        let is_allowed = !needs_login && self.account.check(entry, words).is_ok();
+        let is_allowed = match needs_login {
+            true => discovery::allows_command(gateway, &self.client, entry, words),
+            false => self.account.check(entry, words).is_ok(),
+        };
         if gateway.freshness.is_shared() && gateway.users.is_loaded() {
             match is_allowed {
                 true => ready!(self.poll_demands(cx, gateway, (entry, words), confirmation)),
@@ -194,6 +197,18 @@ pub(super) fn guard(account: Arc<Account>, entry: &'static Entry, words: Vec<Byt
     guarded
 }
 
+/// Whether a subscription outlasts a change of the users, or a move to another frontend.
+pub fn may_stay_subscribed(
+    gateway: &Gateway,
+    client: &Client,
+    account: &Account,
+    kind: Kind,
+    name: &[u8],
+) -> bool {
+    account.user().allows_channel(name, kind == Kind::Pattern)
+        || discovery::allows_subscription(gateway, client, kind, name)
+}
+
 /// Disconnects the clients of deleted users, and those subscribed to a channel they have lost.
 pub(super) fn disconnect_revoked(gateway: &Gateway) {
     for client in gateway.clients.all() {
@@ -201,7 +216,7 @@ pub(super) fn disconnect_revoked(gateway: &Gateway) {
         let may_stay = gateway.users.get(&name).is_some_and(|account| {
             Kind::ALL.into_iter().all(|kind| {
                 let names = client.inbox.subscriptions.names(kind);
-                names.iter().all(|name| account.user().allows_channel(name, kind == Kind::Pattern))
+                names.iter().all(|name| may_stay_subscribed(gateway, &client, &account, kind, name))
             })
         });
         if !may_stay {

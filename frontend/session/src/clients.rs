@@ -329,6 +329,10 @@ impl Clients {
         self.by_id.lock().values().filter(|client| client.is_paused()).count()
     }
 
+    pub fn subscribed(&self) -> usize {
+        self.by_id.lock().values().filter(|client| client.is_subscribed()).count()
+    }
+
     pub fn wake_all(&self) {
         for client in self.all() {
             client.wake();

@@ -14,6 +14,7 @@ pub mod blocked;
 pub mod budget;
 pub mod clients;
 pub mod command;
+mod discovery;
 pub mod dispatch;
 mod document;
 pub mod encode;

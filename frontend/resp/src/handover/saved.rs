@@ -10,6 +10,7 @@ use tercet_common::Database;
 use tercet_coordinator::hub::channels::Kind;
 use tercet_coordinator::hub::inbox::{Inbox, Push};
 use tercet_coordinator::hub::tracking::{Mode, Prefixes, Tracker};
+use tercet_session::access::may_stay_subscribed;
 use tercet_session::blocked::Interrupted;
 use tercet_session::gateway::Gateway;
 use tercet_session::multi::Queue;
@@ -160,7 +161,7 @@ impl SavedSession {
             let mut names = Vec::new();
             for (name, kinds) in &subscriptions {
                 for kind in Kind::ALL.into_iter().filter(|kind| kinds & bit(*kind) != 0) {
-                    session.account.user().allows_channel(name, kind == Kind::Pattern).then_some(())?;
+                    may_stay_subscribed(gateway, &client, &session.account, kind, name).then_some(())?;
                     names.push((kind, name));
                 }
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tercet_config::{Config, Secret};
 use tercet_coordinator::gated::{GatedEngine, engine_over};
 use tercet_coordinator::memory::MemoryEngine;
-use tercet_session::clients::Peer;
+use tercet_session::clients::{Peer, Port};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
 use tokio::io::DuplexStream;
@@ -62,8 +62,16 @@ impl TestServer {
 
     /// Over a pipe like all others, but labelled with this address.
     pub(super) fn connect_from(&self, remote: &str) -> TestClient {
+        self.connect_as(Peer { remote: remote.into(), ..Peer::default() })
+    }
+
+    pub(super) fn connect_to(&self, port: Port) -> TestClient {
+        self.connect_as(Peer { port, ..Peer::default() })
+    }
+
+    fn connect_as(&self, peer: Peer) -> TestClient {
         let (stream, theirs) = tokio::io::duplex(64 * 1024);
-        let registration = self.gateway.clients.enter(Peer { remote: remote.into(), ..Peer::default() });
+        let registration = self.gateway.clients.enter(peer);
         TestClient {
             stream,
             task: tokio::spawn(Connection::new(theirs, self.gateway.clone(), registration).run()),

@@ -1,6 +1,6 @@
 //! ACL LOG: recent denials and failed logins at this frontend.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -45,13 +45,20 @@ pub struct Log {
     /// Latest first.
     records: Mutex<VecDeque<Record>>,
     next_id: AtomicUsize,
+    /// The number of events by reason, for INFO. ACL LOG RESET leaves them alone.
+    totals: Mutex<BTreeMap<&'static str, u64>>,
     /// `acllog-max-len`.
     pub(crate) len_max: AtomicUsize,
 }
 
 impl Default for Log {
     fn default() -> Self {
-        Self { records: Mutex::default(), next_id: 0.into(), len_max: LEN_DEFAULT.into() }
+        Self {
+            records: Mutex::default(),
+            next_id: 0.into(),
+            totals: Mutex::default(),
+            len_max: LEN_DEFAULT.into(),
+        }
     }
 }
 
@@ -74,6 +81,7 @@ impl Log {
     }
 
     fn add(&self, event: Event, client: String) {
+        *self.totals.lock().entry(event.reason).or_default() += 1;
         let (now, mut records) = (UnixMillis::now(), self.records.lock());
         let is_same = |record: &Record| record.event == event && now.0 - record.last_at.0 <= GROUPING_MS;
         let same = records.iter().take(GROUPING_ENTRIES).position(is_same);
@@ -83,6 +91,14 @@ impl Log {
         };
         records.push_front(Record { id, event, count, client, first_at, last_at: now });
         records.truncate(self.len_max.load(Ordering::Relaxed));
+    }
+
+    pub(crate) fn total(&self, reason: &str) -> u64 {
+        self.totals.lock().get(reason).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn clear_totals(&self) {
+        self.totals.lock().clear();
     }
 
     pub(crate) fn clear(&self) {

@@ -71,6 +71,11 @@ impl Scripts {
         }
     }
 
+    pub(crate) fn cached_len_and_bytes(&self) -> (usize, usize) {
+        let cache = self.cache.lock();
+        (cache.len(), cache.bytes())
+    }
+
     /// Compiles and stores a script, unless that has been done.
     pub(crate) async fn add(
         self: &Arc<Self>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::WorkerId;
-use tercet_config::{Config, RingWorker};
+use tercet_config::{Config, RingWorker, Secret};
 use tercet_coordinator::gated::HANG;
 use tercet_resp::testing::TestClient;
 use tercet_worker::store::memory::MemoryDisk;
@@ -214,6 +214,35 @@ async fn a_sentinel_port_is_only_a_sentinel_on_the_active_frontend_and_on_a_stan
         let port = format!("port {} ", other.addresses.sentinel.unwrap().port());
         assert!(sentinel.answer("SENTINEL SENTINELS x").await.contains(&port));
         connect(frontend).await.play("ROLE => [master … \n SENTINEL MASTERS => -ERR unknown command …").await;
+    }
+}
+
+#[tokio::test]
+async fn an_open_sentinel_port_allows_only_discovery_on_both_frontends_and_after_a_failover() {
+    const REFUSED: &str =
+        "SENTINEL FAILOVER x => -NOAUTH… \n SUBSCRIBE news => -NOAUTH… \n CLIENT LIST => -NOAUTH…";
+    let (frontends, _workers) = start(2, |config| {
+        (config.sentinel_listen, config.sentinel_open) = (Some(ANY_PORT), true);
+        (config.password, config.sentinel_names) = (Some(Secret::new("secret")), vec!["x".into()]);
+    })
+    .await;
+    let mut clients = Vec::new();
+    for frontend in &frontends {
+        let mut client = connect_to(frontend.addresses.sentinel.unwrap()).await;
+        until(async || client.answer("SENTINEL CKQUORUM x").await.starts_with("OK 2")).await;
+        client.play(REFUSED).await;
+        assert_eq!(client.answer("INFO stats keyspace").await, "");
+        client.play("SUBSCRIBE +switch-master => [subscribe…").await;
+        connect(frontend).await.play("PING => -NOAUTH…").await;
+        clients.push(client);
+    }
+    connect(&frontends[0]).await.play("AUTH secret => OK \n ACL SETUSER default resetchannels => OK").await;
+    let mut admin = connect_to(frontends[0].addresses.sentinel.unwrap()).await;
+    admin.play("AUTH secret => OK \n SENTINEL FAILOVER x => OK").await;
+    for client in &mut clients {
+        let message = tokio::time::timeout(HANG, client.next_answer()).await.unwrap();
+        assert!(message.starts_with("[message +switch-master x "), "{message}");
+        client.play(REFUSED).await;
     }
 }
 

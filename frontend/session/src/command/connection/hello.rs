@@ -5,8 +5,8 @@ use tercet_runner::Pending;
 
 use super::ROW;
 use super::client::labels::checked_name;
-use crate::Version;
 use crate::command::{Handler, SessionContext, Spec};
+use crate::{Version, discovery};
 
 pub(super) const HELLO: Spec = Spec {
     name: "hello",
@@ -41,7 +41,7 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     if let Some((user, password)) = credentials {
         context.session.log_in(context.gateway, &user, password)?;
     }
-    if !context.session.authenticated {
+    if !context.session.authenticated && !discovery::is_open(context.gateway, &context.session.client) {
         return Err(CommandError::text(NOT_AUTHENTICATED));
     }
     if let Some(name) = name {

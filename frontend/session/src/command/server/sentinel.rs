@@ -80,6 +80,14 @@ pub(super) fn frontends(
     Ok((active.ok_or(CommandError::text("LOADING no frontend is active yet"))?, all))
 }
 
+/// The masters as INFO describes them. There is none with several shards, or before a frontend is active.
+pub(super) fn master_summaries(context: &SessionContext<'_>) -> Vec<String> {
+    let Ok((active, standbys)) = frontends(context) else { return Vec::new() };
+    let ((host, port), standbys) = (split(&active.address), standbys.len());
+    let state = format!("status=ok,address={host}:{port},slaves={standbys},sentinels={}", standbys + 1);
+    context.gateway.config.sentinel_names.iter().map(|name| format!("name={name},{state}")).collect()
+}
+
 fn describe(frontend: &FrontendStatus, name: Bytes, flags: &str, more: &[(&'static str, &str)]) -> Reply {
     let (host, port) = split(&frontend.address);
     let run_id = format!("{:0>40}", frontend.incarnation);
@@ -101,10 +109,13 @@ fn describe_master(context: &SessionContext<'_>, name: Bytes) -> Result<Reply, C
     Ok(describe(&active, name, "master", &more))
 }
 
-/// Takes the client's name for the master, and remembers it for [`announce_switch`].
+/// Takes the client's name for the master, and remembers it for [`announce_switch`]. A client that has
+/// not logged in must not push the names of others out.
 fn master_name(context: &SessionContext<'_>, mut args: Args) -> Result<Bytes, CommandError> {
     let name = args.next_bytes()?;
-    context.gateway.failover.remember_master_name(str::from_utf8(&name).unwrap_or_default());
+    if context.session.authenticated {
+        context.gateway.failover.remember_master_name(str::from_utf8(&name).unwrap_or_default());
+    }
     Ok(name)
 }
 

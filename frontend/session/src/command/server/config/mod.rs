@@ -189,6 +189,7 @@ fn failed(parameter: &Parameter, reason: &str) -> CommandError {
 
 fn reset_stat(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     context.gateway.stats.clear();
+    context.gateway.users.log.clear_totals();
     context.gateway.hub().size_limit().evicted_keys.store(0, Ordering::Relaxed);
     Ok(Pending::Ready(Reply::OK))
 }

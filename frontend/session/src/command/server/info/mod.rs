@@ -6,12 +6,13 @@ mod sections;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use sections::{Facts, SECTIONS, Section};
+use sections::{DISCOVERY_SECTIONS, Facts, SECTIONS, SENTINEL_SECTIONS, Section};
 use tercet_commands::{Args, CommandError, Flag, Reply};
 use tercet_coordinator::Accuracy;
 use tercet_runner::Pending;
 
 use super::ROW;
+use super::sentinel::master_summaries;
 use crate::clients::Port;
 use crate::command::{Handler, SessionContext, Spec};
 
@@ -31,16 +32,19 @@ pub(super) const INFO: Spec = Spec {
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    let mut wanted = choose(&args.rest().iter().map(|name| name.to_ascii_lowercase()).collect::<Vec<_>>());
     let (gateway, port) = (context.gateway.clone(), context.session.client.peer.port);
-    let mode = port.mode(gateway.is_cluster());
-    wanted.retain(|section| {
-        port != Port::Sentinel || matches!(section.name, "server" | "clients" | "stats" | "cpu")
-    });
+    let offered = match port {
+        _ if !context.session.authenticated => DISCOVERY_SECTIONS,
+        Port::Sentinel => SENTINEL_SECTIONS,
+        Port::Combined | Port::Data => SECTIONS,
+    };
+    let wanted =
+        choose(offered, &args.rest().iter().map(|name| name.to_ascii_lowercase()).collect::<Vec<_>>());
+    let masters = if port == Port::Sentinel { master_summaries(context) } else { Vec::new() };
     let shows_keys = wanted.iter().any(|section| matches!(section.name, "keyspace" | "memory"));
     let reply = move |keys| {
         let status = gateway.recent_status(Instant::now());
-        Reply::Verbatim(render(&wanted, &Facts { gateway: &gateway, mode, status, keys }).into())
+        Reply::Verbatim(render(&wanted, &Facts { gateway: &gateway, port, status, keys, masters }).into())
     };
     if !shows_keys {
         return Ok(Pending::Ready(reply(None)));
@@ -56,14 +60,14 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
 }
 
 /// Sections in the order of the table, whatever the order of the names.
-fn choose(names: &[Vec<u8>]) -> Vec<&'static Section> {
+fn choose(offered: &'static [Section], names: &[Vec<u8>]) -> Vec<&'static Section> {
     let named = |name: &str| names.iter().any(|n| n == name.as_bytes());
     let (all, everything) = (named("all"), named("everything"));
     let default = names.is_empty() || named("default");
     let wanted = |section: &&Section| {
         everything || all && section.name != "modules" || default && section.by_default || named(section.name)
     };
-    SECTIONS.iter().filter(wanted).collect()
+    offered.iter().filter(wanted).collect()
 }
 
 fn render(wanted: &[&Section], facts: &Facts<'_>) -> String {
@@ -84,7 +88,7 @@ mod tests {
 
     fn chosen(names: &[&str]) -> Vec<&'static str> {
         let names: Vec<_> = names.iter().map(|name| name.as_bytes().to_vec()).collect();
-        choose(&names).iter().map(|section| section.name).collect()
+        choose(SECTIONS, &names).iter().map(|section| section.name).collect()
     }
 
     #[test]

@@ -1,19 +1,26 @@
 //! Process statistics from the operating system. Zeros where it is not Linux.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// Resident memory in bytes.
 pub(crate) fn resident_bytes() -> u64 {
-    status_bytes("VmRSS:")
+    read_bytes("/proc/self/status", "VmRSS:")
 }
 
 /// The most resident memory so far, in bytes.
 pub(crate) fn peak_bytes() -> u64 {
-    status_bytes("VmHWM:")
+    read_bytes("/proc/self/status", "VmHWM:")
 }
 
-fn status_bytes(field: &str) -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+/// The machine's memory in bytes. As in Redis, a container's limit does not count.
+pub(super) fn system_bytes() -> u64 {
+    static TOTAL: LazyLock<u64> = LazyLock::new(|| read_bytes("/proc/meminfo", "MemTotal:"));
+    *TOTAL
+}
+
+fn read_bytes(path: &str, field: &str) -> u64 {
+    let status = std::fs::read_to_string(path).unwrap_or_default();
     kib(&status, field).unwrap_or(0) * 1024
 }
 

@@ -1,5 +1,5 @@
 //! The sections and their fields. Fields are what monitoring tools and client libraries look for,
-//! where there is a true answer; `tercet_*` fields are our own.
+//! where there is a true answer; `tercet_*` fields are our own. `docs/introspection.md` lists the missing ones.
 
 use std::fmt::{Display, Write};
 use std::sync::Arc;
@@ -12,15 +12,18 @@ use tercet_coordinator::status::ClusterStatus;
 
 use super::super::config;
 use super::process;
+use crate::clients::Port;
 use crate::command::server::module::{MODULES, Module};
 use crate::gateway::Gateway;
 
 /// The inputs of the sections.
 pub(super) struct Facts<'a> {
     pub gateway: &'a Gateway,
-    pub mode: &'static str,
+    pub port: Port,
     pub status: Arc<ClusterStatus>,
     pub keys: Option<KeyCounts>,
+    /// The lines about masters, at the Sentinel port.
+    pub masters: Vec<String>,
 }
 
 pub(super) struct Section {
@@ -40,14 +43,26 @@ const fn section(
     Section { name, title, by_default, write }
 }
 
+const SERVER: Section = section("server", "Server", true, server);
+const CLIENTS: Section = section("clients", "Clients", true, clients);
+const STATS: Section = section("stats", "Stats", true, stats);
+const CPU: Section = section("cpu", "CPU", true, cpu);
+const SENTINEL: Section = section("sentinel", "Sentinel", true, sentinel);
+
+pub(super) const SENTINEL_SECTIONS: &[Section] = &[SERVER, CLIENTS, STATS, CPU, SENTINEL];
+
+/// For a client that has not logged in: see [`crate::discovery`].
+pub(super) const DISCOVERY_SECTIONS: &[Section] = &[Section { write: identity, ..SERVER }, SENTINEL];
+
+/// Programs take a server with the section `sentinel` for one that has no keys, so it is not among these.
 pub(super) const SECTIONS: &[Section] = &[
-    section("server", "Server", true, server),
-    section("clients", "Clients", true, clients),
+    SERVER,
+    CLIENTS,
     section("memory", "Memory", true, memory),
     section("persistence", "Persistence", true, persistence),
-    section("stats", "Stats", true, stats),
+    STATS,
     section("replication", "Replication", true, replication),
-    section("cpu", "CPU", true, cpu),
+    CPU,
     section("modules", "Modules", true, modules),
     section("commandstats", "Commandstats", false, command_stats),
     section("errorstats", "Errorstats", true, error_stats),
@@ -71,25 +86,42 @@ fn field(out: &mut String, name: &str, value: impl Display) {
     let _ = write!(out, "{name}:{value}\r\n");
 }
 
+/// Measures of what a frontend never does, such as to fork, defragment, or keep a backlog for replicas.
+fn zeros(out: &mut String, names: &[&str]) {
+    for name in names {
+        field(out, name, 0);
+    }
+}
+
+fn size(out: &mut String, name: &str, bytes: u64) {
+    field(out, name, bytes);
+    field(out, &format!("{name}_human"), human_bytes(bytes));
+}
+
 fn load(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
+}
+
+fn identity(facts: &Facts<'_>, out: &mut String) {
+    field(out, "redis_version", &facts.gateway.config.redis_version);
+    field(out, "redis_mode", facts.port.mode(facts.gateway.is_cluster()));
 }
 
 fn server(facts: &Facts<'_>, out: &mut String) {
     let gateway = facts.gateway;
     let uptime = gateway.started_at.elapsed().as_secs();
-    field(out, "redis_version", &gateway.config.redis_version);
+    identity(facts, out);
     field(out, "tercet_version", env!("CARGO_PKG_VERSION"));
     if let Some(shards) = gateway.coordinator.shards() {
         field(out, "tercet_shards", shards.map().places.len());
     }
-    field(out, "redis_mode", facts.mode);
     field(out, "os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     field(out, "arch_bits", usize::BITS);
     field(out, "multiplexing_api", "tokio");
     field(out, "process_id", std::process::id());
     field(out, "run_id", &gateway.run_id);
-    field(out, "tcp_port", gateway.port);
+    let sentinel = gateway.config.sentinel_listen.filter(|_| facts.port == Port::Sentinel);
+    field(out, "tcp_port", sentinel.map_or(gateway.port, |address| address.port()));
     field(out, "server_time_usec", tercet_common::UnixMillis::now().0 * 1000);
     field(out, "uptime_in_seconds", uptime);
     field(out, "uptime_in_days", uptime / 86_400);
@@ -102,6 +134,7 @@ fn clients(facts: &Facts<'_>, out: &mut String) {
     field(out, "maxclients", facts.gateway.clients_max.load(Ordering::Relaxed));
     field(out, "blocked_clients", facts.gateway.coordinator.waiters().len() + facts.gateway.clients.paused());
     field(out, "tracking_clients", facts.gateway.hub().tracking().totals().clients);
+    field(out, "pubsub_clients", facts.gateway.clients.subscribed());
 }
 
 fn memory(facts: &Facts<'_>, out: &mut String) {
@@ -110,20 +143,39 @@ fn memory(facts: &Facts<'_>, out: &mut String) {
     let (limited, settings) = (limit.size().map(i64::cast_unsigned), limit.settings());
     // Tools compare this with `maxmemory`. Without a limit they get the frontend's own memory.
     let used = limited.unwrap_or(resident);
-    field(out, "used_memory", used);
-    field(out, "used_memory_human", human_bytes(used));
-    field(out, "used_memory_rss", resident);
-    field(out, "used_memory_rss_human", human_bytes(resident));
+    size(out, "used_memory", used);
+    size(out, "used_memory_rss", resident);
     let peak = process::peak_bytes();
-    field(out, "used_memory_peak", peak);
-    field(out, "used_memory_peak_human", human_bytes(peak));
+    size(out, "used_memory_peak", peak);
+    field(out, "used_memory_peak_perc", format_args!("{:.2}%", 100.0 * ratio(resident, peak)));
     let counted = facts.keys.as_ref().map(|keys| keys.values().map(|count| count.bytes).sum());
     if let Some(bytes) = limited.or(counted) {
         field(out, "used_memory_dataset", bytes);
     }
-    field(out, "maxmemory", settings.bytes_max);
-    field(out, "maxmemory_human", human_bytes(settings.bytes_max.cast_unsigned()));
+    size(out, "total_system_memory", process::system_bytes());
+    let (scripts, script_bytes) = facts.gateway.scripting.scripts.cached_len_and_bytes();
+    field(out, "used_memory_scripts_eval", script_bytes);
+    field(out, "number_of_cached_scripts", scripts);
+    size(out, "maxmemory", settings.bytes_max.cast_unsigned());
     field(out, "maxmemory_policy", settings.policy);
+    field(out, "mem_fragmentation_ratio", format_args!("{:.2}", ratio(resident, used)));
+    field(out, "mem_fragmentation_bytes", i128::from(resident) - i128::from(used));
+    zeros(
+        out,
+        &[
+            "mem_replication_backlog",
+            "mem_total_replication_buffers",
+            "mem_clients_slaves",
+            "mem_cluster_links",
+            "mem_aof_buffer",
+            "active_defrag_running",
+        ],
+    );
+}
+
+/// 1 if there is nothing to compare with, since tools cannot parse an infinity.
+fn ratio(part: u64, whole: u64) -> f64 {
+    if whole == 0 { 1.0 } else { part as f64 / whole as f64 }
 }
 
 fn human_bytes(bytes: u64) -> String {
@@ -162,6 +214,21 @@ fn persistence(facts: &Facts<'_>, out: &mut String) {
     field(out, "aof_last_bgrewrite_status", "ok");
     field(out, "aof_rewrites", saves.rewrites);
     field(out, "aof_last_write_status", "ok");
+    zeros(
+        out,
+        &[
+            "aof_rewrites_consecutive_failures",
+            "aof_pending_rewrite",
+            "aof_delayed_fsync",
+            "current_cow_peak",
+            "current_cow_size",
+            "current_cow_size_age",
+            "rdb_last_cow_size",
+            "aof_last_cow_size",
+            "module_fork_in_progress",
+            "module_fork_last_cow_size",
+        ],
+    );
 }
 
 fn stats(facts: &Facts<'_>, out: &mut String) {
@@ -187,6 +254,26 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
     field(out, "tracking_total_items", tracking.items);
     field(out, "tracking_total_prefixes", tracking.prefixes);
     field(out, "total_error_replies", load(&stats.errors));
+    for (name, reason) in [("auth", "auth"), ("cmd", "command"), ("key", "key"), ("channel", "channel")] {
+        field(out, &format!("acl_access_denied_{name}"), facts.gateway.users.log.total(reason));
+    }
+    zeros(
+        out,
+        &[
+            "sync_partial_ok",
+            "total_net_repl_input_bytes",
+            "latest_fork_usec",
+            "total_forks",
+            "migrate_cached_sockets",
+            "slave_expires_tracked_keys",
+            "active_defrag_hits",
+            "active_defrag_misses",
+            "active_defrag_key_hits",
+            "active_defrag_key_misses",
+            "total_active_defrag_time",
+            "current_active_defrag_time",
+        ],
+    );
 }
 
 fn replication(facts: &Facts<'_>, out: &mut String) {
@@ -194,9 +281,18 @@ fn replication(facts: &Facts<'_>, out: &mut String) {
     field(out, "connected_slaves", 0);
     field(out, "master_failover_state", "no-failover");
     field(out, "master_replid", &facts.gateway.run_id);
+    field(out, "master_replid2", format_args!("{:040}", 0));
     field(out, "master_repl_offset", 0);
     field(out, "second_repl_offset", -1);
-    field(out, "repl_backlog_active", 0);
+    zeros(
+        out,
+        &[
+            "repl_backlog_active",
+            "repl_backlog_size",
+            "repl_backlog_first_byte_offset",
+            "repl_backlog_histlen",
+        ],
+    );
     field(out, "tercet_replicas_per_key", facts.status.replicas);
 }
 
@@ -204,6 +300,26 @@ fn cpu(_: &Facts<'_>, out: &mut String) {
     let (system, user) = process::cpu_times();
     field(out, "used_cpu_sys", format_args!("{:.6}", system.as_secs_f64()));
     field(out, "used_cpu_user", format_args!("{:.6}", user.as_secs_f64()));
+    field(out, "used_cpu_sys_children", "0.000000");
+    field(out, "used_cpu_user_children", "0.000000");
+}
+
+fn sentinel(facts: &Facts<'_>, out: &mut String) {
+    field(out, "sentinel_masters", facts.masters.len());
+    field(out, "sentinel_tilt", 0);
+    field(out, "sentinel_tilt_since_seconds", -1);
+    zeros(
+        out,
+        &[
+            "sentinel_total_tilt",
+            "sentinel_running_scripts",
+            "sentinel_scripts_queue_length",
+            "sentinel_simulate_failure_flags",
+        ],
+    );
+    for (index, master) in facts.masters.iter().enumerate() {
+        field(out, &format!("master{index}"), master);
+    }
 }
 
 fn cluster(facts: &Facts<'_>, out: &mut String) {
