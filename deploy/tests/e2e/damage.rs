@@ -20,7 +20,7 @@ async fn wait_for_damaged(cluster: &Cluster, count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_key_is_named_and_harms_no_other() {
-    let (cluster, dir) = (Cluster::start(&["--workers=3"]).await, directory());
+    let (cluster, dir) = (Cluster::start_single_threaded(&["--workers=3"]).await, directory());
     let mut client = cluster.client().await;
     let fields: String = (0..1_000).map(|n| format!(" {n:040} v")).collect();
     for key in DAMAGED.iter().chain(&["intact"]) {

@@ -85,7 +85,7 @@ async fn a_count_is_exact_after_each_logged_creation_and_deletion() {
 /// w1 has missed the value, an uncertain deletion has reached only w2, and w3 misses the flush.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_deletes_a_value_that_only_an_absent_worker_shows() {
-    let cluster = Cluster::start(&["--workers=3"]).await;
+    let cluster = Cluster::start_single_threaded(&["--workers=3"]).await;
     assert_eq!(cluster.client().await.command("SET k v").await, Reply::ok());
     for (worker, change) in [
         ("w3", ""),

@@ -40,7 +40,7 @@ async fn scrub(cluster: &Cluster, frontend: &str, wait: &str) -> (Option<i32>, V
 #[ignore = "slow: scrubs all partitions twice"]
 async fn damage_on_two_workers_is_hidden_repaired_and_named() {
     let _turn = turn().await;
-    let cluster = Cluster::start(&["--workers=3", "--frontends=2"]).await;
+    let cluster = Cluster::start_single_threaded(&["--workers=3", "--frontends=2"]).await;
     cluster.wait_until_whole().await;
     let large = "x".repeat(2_000_000);
     let strings =

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
+use tercet_harness::binary::{Binary, TEST_THREADS};
 
 use crate::faults::{Kind, kinds};
 use crate::{archive, pressure};
@@ -57,7 +58,11 @@ pub(crate) struct Args {
     pub(crate) evidence: Option<PathBuf>,
     /// The program under test [default: the one of this workspace, built first if cargo runs this]
     #[arg(long, value_name = "FILE", env = "TERCET_BIN", global = true)]
-    pub(crate) tercet: Option<PathBuf>,
+    tercet: Option<PathBuf>,
+    /// Threads of each frontend and worker. With 1, a worker also has one writer instead of two
+    #[arg(long, value_name = "N", default_value_t = TEST_THREADS, global = true,
+          value_parser = clap::value_parser!(u16).range(1..=64))]
+    threads: u16,
     /// Show the kinds of fault
     #[arg(long)]
     pub(crate) list: bool,
@@ -74,6 +79,10 @@ pub(crate) enum Command {
 }
 
 impl Args {
+    pub(crate) async fn binary(&self) -> anyhow::Result<Binary> {
+        Ok(Binary::locate(self.tercet.clone()).await?.with_threads(self.threads))
+    }
+
     /// The kinds that are wanted, in the order of the table.
     pub(crate) fn kinds(&self) -> anyhow::Result<Vec<&'static Kind>> {
         for name in &self.only {
@@ -132,6 +141,7 @@ mod tests {
             "--minutes-per-fault NaN",
             "--minutes-per-fault 1e9",
             "--clients 0",
+            "--threads 0",
             "--workers 2",
             "pressure --only pair",
             "pressure --kills 0",

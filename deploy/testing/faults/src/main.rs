@@ -37,7 +37,6 @@ use tercet_harness::exit;
 use tercet_harness::progress::Progress;
 
 use self::cli::{Args, Command};
-use self::cluster::binary::Binary;
 use self::faults::Kind;
 use self::report::Report;
 use self::run::Settings;
@@ -55,7 +54,7 @@ async fn main() -> ExitCode {
 async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
     let mut interruption = exit::interruption()?;
     if let Some(command) = &args.command {
-        let binary = Binary::locate(args.tercet.clone()).await?;
+        let binary = args.binary().await?;
         let run = match command {
             Command::Pressure(wanted) => pressure::run(wanted, &binary).boxed_local(),
             Command::Archive(wanted) => archive::run(wanted, &binary).boxed_local(),
@@ -81,7 +80,7 @@ async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
         rate: args.rate,
         evidence: args.evidence.clone().unwrap_or_else(|| std::env::temp_dir().join("tercet-faults")),
     };
-    let binary = Binary::locate(args.tercet.clone()).await?;
+    let binary = args.binary().await?;
     let seconds = (settings.each.as_secs() + OVERHEAD_SECONDS) * kinds.len() as u64;
     let progress = Progress::new(seconds);
     progress.say(&format!(

@@ -10,15 +10,31 @@ use tokio::process::Command;
 /// Long enough for a backup of ten million keys.
 const CALL_DEADLINE: Duration = Duration::from_secs(900);
 
+/// The threads of each part in tests. On a machine with two cores the default is one, which hides races.
+pub const TEST_THREADS: u16 = 4;
+
 #[derive(Clone, Debug)]
-pub struct Binary(pub PathBuf);
+pub struct Binary {
+    path: PathBuf,
+    /// `None` leaves threads and writers at their defaults, which depend on the machine.
+    threads: Option<u16>,
+}
 
 impl Binary {
+    pub fn new(path: PathBuf) -> Self {
+        Self { path, threads: None }
+    }
+
+    /// Gives every part so many threads. A worker gets two writers, or one if it has one thread.
+    pub fn with_threads(self, threads: u16) -> Self {
+        Self { threads: Some(threads), ..self }
+    }
+
     /// The given binary, or else this workspace's, which is built first if we run under cargo.
     pub async fn locate(explicit: Option<PathBuf>) -> anyhow::Result<Self> {
         if let Some(path) = explicit {
             let path = path.canonicalize().with_context(|| format!("--tercet {}", path.display()))?;
-            return Ok(Self(path));
+            return Ok(Self::new(path));
         }
         if let Some(cargo) = std::env::var_os("CARGO") {
             let mut build = Command::new(cargo);
@@ -36,16 +52,16 @@ impl Binary {
             "{} does not exist: build it with `cargo build --release`, or name it with --tercet",
             beside.display()
         );
-        Ok(Self(beside))
+        Ok(Self::new(beside))
     }
 
     pub fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     /// A command with these arguments, ignoring settings and S3 credentials in the caller's environment.
     pub fn command<A: AsRef<std::ffi::OsStr>>(&self, args: &[A]) -> Command {
-        let mut command = Command::new(&self.0);
+        let mut command = Command::new(&self.path);
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
         for (name, _) in std::env::vars_os() {
             // Keep the one setting that says where PostgreSQL is installed.
@@ -53,6 +69,10 @@ impl Binary {
             if (name.starts_with("TERCET_") || name.starts_with("AWS_")) && name != "TERCET_POSTGRES_BIN" {
                 command.env_remove(name);
             }
+        }
+        if let Some(threads) = self.threads {
+            command.env("TERCET_THREADS", threads.to_string());
+            command.env("TERCET_WRITERS", threads.min(2).to_string());
         }
         command
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role};
-use tercet_harness::binary::Binary;
+use tercet_harness::binary::{Binary, TEST_THREADS};
 use tercet_harness::up::{self, Part, Up};
 use tercet_harness::{client, sql};
 
@@ -25,7 +25,7 @@ const STATUS_POLL: Duration = Duration::from_millis(500);
 pub(crate) const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
 
 fn binary() -> Binary {
-    Binary(env!("CARGO_BIN_EXE_tercet").into())
+    Binary::new(env!("CARGO_BIN_EXE_tercet").into()).with_threads(TEST_THREADS)
 }
 
 /// A `tercet` command with these arguments, ignoring settings in the caller's environment.
@@ -62,6 +62,11 @@ impl Cluster {
     /// A fresh cluster on free ports, in a directory of its own.
     pub(crate) async fn start(args: &[&str]) -> Self {
         Self::start_with_env(args, &[]).await
+    }
+
+    /// The same with one thread and one writer, as on a small machine. That is another kind of runtime.
+    pub(crate) async fn start_single_threaded(args: &[&str]) -> Self {
+        Self::start_with_env(args, &[("TERCET_THREADS", "1"), ("TERCET_WRITERS", "1")]).await
     }
 
     pub(crate) async fn start_with_env(args: &[&str], env: &[(&str, &str)]) -> Self {
