@@ -59,6 +59,7 @@ macro_rules! tests {
             a_flush_hides_what_is_below_it
             pages_follow_the_order_and_miss_nothing
             a_page_is_bounded_in_bytes
+            a_scan_goes_on_wherever_a_short_page_ends
             a_page_may_leave_out_data_and_tombstones
             a_listing_shows_what_is_live_and_nothing_else
             a_listing_is_bounded_and_misses_nothing
@@ -389,6 +390,17 @@ pub(crate) async fn pages_follow_the_order_and_miss_nothing(fixture: &dyn Fixtur
         rows[30..],
         "from a row, that row first"
     );
+}
+
+/// A page looks at a limited number of rows, of which the last may or may not be one that it wants.
+pub(crate) async fn a_scan_goes_on_wherever_a_short_page_ends(fixture: &dyn Fixture) {
+    let (store, _) = opened(fixture).await;
+    let mut rows: Vec<_> = (0..1_020).map(|i| tombstone(&format!("{{t}}{i}"), 1)).collect();
+    rows.sort_by_key(place_of);
+    rows[990..].iter_mut().for_each(|row| row.content = Content::string("v", None));
+    put(&*store, rows.clone()).await;
+    let live = ScanOptions { with_tombstones: false, limit: 100, ..everything() };
+    assert_eq!(all_pages(&*store, live).await.len(), 30);
 }
 
 pub(crate) async fn a_page_is_bounded_in_bytes(fixture: &dyn Fixture) {

@@ -93,7 +93,8 @@ fn scan_statement(stretch: &str) -> String {
         "(e.kind <> 0 OR $9::boolean) AND e.database BETWEEN $10::smallint AND $11::smallint";
     // As `Row::weight`.
     const WEIGHT: &str = "160 + octet_length(e.key) + coalesce(octet_length(e.value), 0)";
-    const FITS: &str = "wanted AND nth <= $5 AND (total <= $6 OR nth = 1)";
+    // The last row that may be examined begins the next page, or the scan would seem to be at its end.
+    const FITS: &str = "wanted AND nth <= $5 AND (total <= $6 OR nth = 1) AND examined < $4";
     let (columns, damaged) = (row_columns(), has_damaged_header());
     format!(
         "SELECT {FITS}, e.partition, e.key_hash, \
