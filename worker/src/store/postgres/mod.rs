@@ -27,6 +27,7 @@ mod count;
 mod digest;
 mod disk;
 mod error;
+pub(super) mod examine;
 mod excerpts;
 mod flight;
 mod history;
@@ -131,6 +132,13 @@ impl Breakage {
     }
 }
 
+/// A new control connection, whose end loses the store.
+struct Control {
+    client: Client,
+    driver: JoinHandle<()>,
+    lost: Lost,
+}
+
 /// The tasks of a session end with it.
 struct Opened {
     session: Arc<Session>,
@@ -226,11 +234,8 @@ impl PostgresStore {
         })
     }
 
-    async fn connect_and_load(&self) -> Result<(Opened, Loaded), StoreError> {
-        let target = &self.target;
-        let timeout = target.timeout();
+    async fn connect(&self) -> Result<Control, StoreError> {
         let lost = Lost::new(self.metrics.connected.clone());
-
         let on_end = {
             let lost = lost.clone();
             move |reason: Option<tokio_postgres::Error>| match reason {
@@ -238,9 +243,15 @@ impl PostgresStore {
                 None => drop(lost.close()),
             }
         };
-        let (mut control, control_driver) = connect_within(target, on_end).await?;
+        let (client, driver) = connect_within(&self.target, on_end).await?;
+        checks::own_backend(&client, &self.target).await?;
+        Ok(Control { client, driver, lost })
+    }
 
-        checks::own_backend(&control, target).await?;
+    async fn connect_and_load(&self) -> Result<(Opened, Loaded), StoreError> {
+        let target = &self.target;
+        let timeout = target.timeout();
+        let Control { client: mut control, driver: control_driver, lost } = self.connect().await?;
         let is_broken = self.breakage.is_found.load(Ordering::SeqCst);
         if self.breakage.has_io_error.swap(false, Ordering::SeqCst) && !is_broken {
             within(timeout, control.batch_execute(rebuild::WRITE_TO_DISK)).await?;
@@ -271,13 +282,30 @@ impl PostgresStore {
         if is_broken {
             Box::pin(rebuild::rebuild(&control, target)).await?;
         }
-        let generation = open::start_generation(&control, &self.owner, timeout).await?;
+        open::start_generation(&control, &self.owner, timeout).await?;
         open::end_other_backends(&control, timeout).await?;
-        let (loaded, ledger) = open::load(&control, timeout).await?;
+        let (loaded, ledger, applied) = open::load(&control, timeout).await?;
+        redo::replay(&control, &applied, timeout).await?;
+        let session = self.begin_session(control, lost, &loaded, ledger).await?;
+        self.metrics.journal_seq.set(loaded.identity.journal_seq as f64);
+        let loaded = Loaded { was_rebuilt: self.breakage.is_found.swap(false, Ordering::SeqCst), ..loaded };
+        let maintenance = tokio::spawn(maintain::run(session.clone()));
+        Ok((Opened { session, control_driver, maintenance }, loaded))
+    }
+
+    async fn begin_session(
+        &self,
+        control: Client,
+        lost: Lost,
+        loaded: &Loaded,
+        ledger: Ledger,
+    ) -> Result<Arc<Session>, StoreError> {
+        let (target, timeout) = (&self.target, self.target.timeout());
+        let generation = columns::signed(loaded.identity.boot_generation)?;
         let data_directory = disk::data_directory(&control, target, timeout).await?;
 
         let [writers, readers] = Connections::pair(target, generation, &lost, &self.metrics)?;
-        let session = Arc::new(Session {
+        Ok(Arc::new(Session {
             statements: within(timeout, ControlStatements::prepare(&control)).await?,
             control,
             writers,
@@ -303,11 +331,7 @@ impl PostgresStore {
             timeout,
             data_directory,
             metrics: self.metrics.clone(),
-        });
-        self.metrics.journal_seq.set(loaded.identity.journal_seq as f64);
-        let loaded = Loaded { was_rebuilt: self.breakage.is_found.swap(false, Ordering::SeqCst), ..loaded };
-        let maintenance = tokio::spawn(maintain::run(session.clone()));
-        Ok((Opened { session, control_driver, maintenance }, loaded))
+        }))
     }
 }
 

@@ -23,7 +23,6 @@ use super::columns::{HashColumn, ballot_at, place_at, promise_at, unsigned};
 use super::connect::{APPLICATION, Role, Target, set_up, within};
 use super::error::statement_error;
 use super::records;
-use super::redo;
 
 /// `pg_advisory_lock` key: "tercet" in ASCII.
 const LOCK_KEY: i64 = 0x7465_7263_6574;
@@ -130,8 +129,12 @@ pub(super) async fn start_generation(
         .ok_or_else(|| StoreError::Refused("another worker has just claimed this database".to_owned()))
 }
 
-/// Loads the last journal checkpoint, replays the journal after it, and applies the redo log.
-pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, Ledger), StoreError> {
+/// Loads the last journal checkpoint and the journal after it. Also returns, for each partition, the seq up to
+/// which the redo log is obsolete. Changes nothing.
+pub(super) async fn load(
+    client: &Client,
+    timeout: Duration,
+) -> Result<(Loaded, Ledger, Vec<u64>), StoreError> {
     const IDENTITY: &str = "SELECT worker_uuid::text, boot_generation, checkpoint_seq, \
          coalesce((SELECT max(seq) FROM tercet.journal), 0), \
          (register_promised).n, (register_promised).incarnation, \
@@ -165,7 +168,6 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
         holes.generation = unsigned(identity.get(1))?;
     }
     let applied = rows.iter().map(|row| unsigned(row.get(19))).collect::<Result<Vec<_>, _>>()?;
-    redo::replay(client, &applied, timeout).await?;
 
     let mut replayed = BTreeSet::new();
     let replay = async {
@@ -193,7 +195,7 @@ pub(super) async fn load(client: &Client, timeout: Duration) -> Result<(Loaded, 
         journal_seq: last_seq,
         register: register(&identity)?,
     };
-    Ok((Loaded { identity, partitions, lease, was_rebuilt: false }, ledger))
+    Ok((Loaded { identity, partitions, lease, was_rebuilt: false }, ledger, applied))
 }
 
 /// From the columns 4 to 9 of the identity.

@@ -277,9 +277,12 @@ pub(super) fn check(stored: &tokio_postgres::Row) -> Result<Vec<Row>, StoreError
     decode_rows(stored.get(1))
 }
 
-/// Applies the whole log. Must run before any table read. `applied` gives, per partition, the seq
-/// up to which the log is obsolete.
-pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) -> Result<(), StoreError> {
+/// The log's newest row of each key. `applied` gives, per partition, the seq up to which the log is obsolete.
+pub(super) async fn read(
+    client: &Client,
+    applied: &[u64],
+    timeout: Duration,
+) -> Result<Memtable, StoreError> {
     debug_assert_eq!(applied.len(), usize::from(PARTITIONS));
     const LOG: &str = "SELECT seq, rows, checksum FROM tercet.redo ORDER BY seq";
     let (mut memtable, now) = (Memtable::new(), Instant::now());
@@ -292,6 +295,13 @@ pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) 
         let rows = rows.filter(|(place, _)| seq > applied[place.0.index()]);
         memtable.insert(seq, rows, bytes.len(), now);
     }
+    Ok(memtable)
+}
+
+/// Applies all that [`read`] finds. Must run before any table read.
+pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) -> Result<(), StoreError> {
+    let now = Instant::now();
+    let memtable = read(client, applied, timeout).await?;
     let rows = memtable.len();
     if rows == 0 {
         return Ok(());

@@ -29,6 +29,7 @@ use crate::Config;
 use crate::testing::TestPostgres;
 
 mod damage;
+mod examine;
 mod formats;
 mod limits;
 mod memo;

@@ -1,0 +1,88 @@
+//! Opens the database of a stopped worker for reading alone, so that `tercet recover` can say what it would do.
+//!
+//! [`Store::open`] would migrate it, begin a boot generation and apply the redo log. Here the log's rows go to
+//! the memtable instead, and no connection may write.
+
+use std::time::{Duration, Instant};
+
+use tercet_common::{PartitionId, UnixMillis, WorkerId};
+use tokio_postgres::Client;
+
+use super::super::{Loaded, Store, StoreError};
+use super::checks::{self, Owner};
+use super::connect::{Role, set_up, within};
+use super::{Control, Opened, PostgresStore, Session, digest, open, redo};
+use crate::Config;
+
+/// The migration of release 0.4, which has every column that is read.
+const SCHEMA_VERSION_MIN: i32 = 16;
+
+pub struct Examined {
+    /// It keeps workers out of the database, and refuses writes until [`Store::open`].
+    pub store: Box<dyn Store>,
+    pub worker: WorkerId,
+    pub cluster_id: String,
+    pub loaded: Loaded,
+    /// The worker's last test commit, by its database's clock.
+    pub last_ran: Option<UnixMillis>,
+}
+
+/// Fails while a worker uses the database. The ids in `config` do not count: the database says whose it is.
+/// `None` if no worker has ever used it.
+pub async fn examine(config: &Config) -> Result<Option<Examined>, StoreError> {
+    const LAST_RAN: &str = "SELECT (extract(epoch FROM max(proved_at)) * 1000)::bigint FROM tercet.proof";
+    let mut store = PostgresStore::new(config)?;
+    let timeout = store.target.timeout();
+    let Control { client, driver, lost } = store.connect().await?;
+    open::lock(&client, &store.target, store.lock_timeout).await?;
+    let Some(owner) = owner(&client, timeout).await? else { return Ok(None) };
+    checks::database(&client, &owner, timeout).await?;
+    let worker = WorkerId::new(&owner.worker_id).map_err(|error| StoreError::Broken(error.to_string()))?;
+    let cluster_id = owner.cluster_id.clone();
+    store.owner = owner;
+
+    within(timeout, set_up(&client, Role::Reader, &store.target)).await?;
+    let last_ran =
+        within(timeout, client.query_one(LAST_RAN, &[])).await?.get::<_, Option<_>>(0).map(UnixMillis);
+    let (loaded, ledger, applied) = open::load(&client, timeout).await?;
+    let session = store.begin_session(client, lost, &loaded, ledger).await?;
+    session.writers.close();
+    fill_memtable(&session, &applied).await?;
+    *store.opened.write() =
+        Some(Opened { session, control_driver: driver, maintenance: tokio::spawn(async {}) });
+    Ok(Some(Examined { store: Box::new(store), worker, cluster_id, loaded, last_ran }))
+}
+
+async fn owner(client: &Client, timeout: Duration) -> Result<Option<Owner>, StoreError> {
+    const HAS_TABLES: &str = "SELECT to_regclass('tercet.identity') IS NOT NULL";
+    const OWNER: &str = "SELECT worker_id, cluster_id, (SELECT coalesce(max(version), 0) FROM tercet.schema_history) \
+         FROM tercet.identity";
+    if !within(timeout, client.query_one(HAS_TABLES, &[])).await?.get::<_, bool>(0) {
+        return Ok(None);
+    }
+    let row = within(timeout, client.query_opt(OWNER, &[])).await?;
+    let row = row.ok_or_else(|| StoreError::Broken("it does not say whose it is".to_owned()))?;
+    if row.get::<_, i32>(2) < SCHEMA_VERSION_MIN {
+        return Err(StoreError::Refused(
+            "the database is from before release 0.4: start its worker once without frontends, which migrates it".to_owned(),
+        ));
+    }
+    Ok(Some(Owner { worker_id: row.get(0), cluster_id: row.get(1) }))
+}
+
+/// Reads prefer the memtable, so it gets only the rows that no direct write to the table has overtaken.
+async fn fill_memtable(session: &Session, applied: &[u64]) -> Result<(), StoreError> {
+    let log = redo::read(&session.control, applied, session.timeout).await?;
+    let mut newer = Vec::new();
+    for partition in PartitionId::all() {
+        let rows = log.all_of(&[partition]);
+        let hashes = Vec::from_iter(rows.iter().map(|(place, _)| place.1));
+        let stored = digest::look(session, partition, &hashes).await?;
+        newer.extend(rows.into_iter().filter(|(place, row)| {
+            let found = stored.binary_search_by_key(&place.1, |entry| entry.hash);
+            !found.is_ok_and(|at| stored[at].ballot >= row.ballot)
+        }));
+    }
+    session.memtable.lock().insert(0, newer, 0, Instant::now());
+    Ok(())
+}
