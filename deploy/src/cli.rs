@@ -105,6 +105,7 @@ Examples:
     Top(top::TopArgs),
     Backup(transfer::backup::BackupArgs),
     Restore(transfer::restore::RestoreArgs),
+    Recover(crate::recover::RecoverArgs),
     #[command(subcommand)]
     Archive(transfer::archive::ArchiveCommand),
     Import(transfer::import::ImportArgs),
@@ -165,6 +166,11 @@ Examples:
     Man(manual::ManArgs),
     #[command(hide = true)]
     Rollout(crate::rollout::RolloutArgs),
+    /// The far end of `tercet recover --ssh`
+    #[command(hide = true)]
+    RelaySocket {
+        path: std::path::PathBuf,
+    },
 }
 
 /// Parses the command line and its environment variables. On an error, prints it and exits.

@@ -13,6 +13,7 @@
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
 //! | `tercet rollout` | replaces outdated pods, for the Helm chart |
 //! | `tercet backup`, `restore`, `import`, `export` | move data in and out |
+//! | `tercet recover` | founds a new cluster on the disks of one that has no quorum |
 //! | `tercet archive status\|verify\|history` | looks into a continuous archive |
 //! | `tercet doctor`, `tercet top` | checks with advice; a live view |
 //! | `tercet completions SHELL`, `tercet man DIR` | completions, man pages |
@@ -58,6 +59,7 @@ mod manual;
 mod node;
 mod output;
 mod progress;
+mod recover;
 mod role;
 mod rollout;
 mod scrub;
@@ -99,6 +101,8 @@ pub fn run() -> ExitCode {
         Command::Top(args) => top::run(&args).map(done),
         Command::Backup(args) => transfer::backup::run(&args).map(output::report),
         Command::Restore(args) => transfer::restore::run(&args),
+        Command::Recover(args) => recover::run(&args).map(done),
+        Command::RelaySocket { path } => recover::ssh::relay(&path).map(done),
         Command::Archive(command) => transfer::archive::run(&command),
         Command::Import(args) => transfer::import::run(args),
         Command::Export(args) => transfer::export::run(&args),

@@ -102,7 +102,8 @@ impl PartFactory {
         server.configure(&self.plan.dir, &self.plan.account)?;
         let metrics = self.plan.ports.internal()?;
         let spec = worker(&self.plan, &self.exe, id, &server, &self.grpc, metrics, self.client.clone());
-        Ok((self.part(database(&self.plan, id, server)), self.part(spec)))
+        let Plan { dir, installation, account, .. } = &self.plan;
+        Ok((self.part(database(dir, installation, account, id, server)), self.part(spec)))
     }
 }
 
@@ -432,13 +433,19 @@ impl Supervised for ControlHandler {
     }
 }
 
-fn database(plan: &Plan, id: &str, server: Server) -> Spec {
-    let (installation, account) = (plan.installation.clone(), plan.account.clone());
+pub(super) fn database(
+    dir: &DataDir,
+    installation: &Installation,
+    account: &Account,
+    id: &str,
+    server: Server,
+) -> Spec {
+    let (installation, account) = (installation.clone(), account.clone());
     Spec {
         id: format!("{id}-db"),
         kind: Kind::Database,
         address: server.socket_dir.display().to_string(),
-        log: plan.dir.logs().join(format!("{id}-db.log")),
+        log: dir.logs().join(format!("{id}-db.log")),
         probe: Probe::Database(server.place()),
         command: Box::new(move || server.command(&installation, &account)),
         start_deadline: DATABASE_START,

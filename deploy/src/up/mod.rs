@@ -17,6 +17,7 @@ mod account;
 pub(crate) mod args;
 mod cluster;
 pub(crate) mod control;
+pub(crate) mod databases;
 mod death;
 mod logs;
 pub(crate) mod part;

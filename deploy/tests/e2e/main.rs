@@ -29,6 +29,7 @@ mod messaging;
 mod metrics;
 mod operating;
 mod pages;
+mod recovery;
 mod rest;
 mod scripts;
 mod scrub;

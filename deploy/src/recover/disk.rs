@@ -1,0 +1,191 @@
+//! One worker's database, as it was before any recovery began on it.
+
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use prost::Message;
+use tercet_common::ring_register::RegisterState;
+use tercet_common::sync::HighWaterMark;
+use tercet_common::{Ballot, ClusterIdentity, Epoch, PartitionId, RingConfig, Term, UnixMillis, WorkerId};
+use tercet_proto::convert::register_from_record;
+use tercet_proto::v1;
+use tercet_worker::store::{
+    CommitOutcome, Examined, Loaded, PartitionChange, PartitionRecord, RingRegister, RowOutcome, Store,
+    StoreError,
+};
+
+const NOTICE: &str = "this database is half recovered: run tercet recover again";
+
+/// Takes the place of the ring register during a recovery. Merging makes old disks look new, so it keeps what a
+/// second run needs in order to decide like the first.
+#[derive(Clone, Message)]
+struct Mark {
+    /// A worker reads this as its vote, in which a member's id is invalid. So workers of every release refuse to
+    /// start, and quote [`NOTICE`].
+    #[prost(message, optional, tag = "12")]
+    notice: Option<v1::RingConfiguration>,
+    #[prost(fixed64, optional, tag = "100")]
+    recovery: Option<u64>,
+    #[prost(message, optional, tag = "101")]
+    config: Option<v1::RingConfiguration>,
+    #[prost(string, tag = "102")]
+    uuid: String,
+    #[prost(uint64, tag = "103")]
+    journal_seq: u64,
+    /// Those of each partition's [`Reached`].
+    #[prost(message, repeated, tag = "104")]
+    ballots: Vec<v1::Ballot>,
+}
+
+/// How far a disk had come in one partition.
+#[derive(Clone, Copy)]
+pub(super) struct Reached {
+    pub(super) highest: Ballot,
+    pub(super) gc_threshold: Ballot,
+}
+
+pub(super) struct Disk {
+    pub(super) store: Box<dyn Store>,
+    pub(super) worker: WorkerId,
+    pub(super) cluster_id: String,
+    pub(super) last_ran: Option<UnixMillis>,
+    /// What it knows of the other workers.
+    pub(super) witnesses: Vec<HighWaterMark>,
+    /// The identity of an unfinished recovery.
+    pub(super) recovery: Option<ClusterIdentity>,
+    /// What this run has found. The fields below are from before the first run.
+    pub(super) loaded: Loaded,
+    pub(super) config: Option<Arc<RingConfig>>,
+    pub(super) uuid: String,
+    pub(super) journal_seq: u64,
+    reached: Vec<Reached>,
+}
+
+impl Disk {
+    pub(super) async fn new(examined: Examined) -> anyhow::Result<Self> {
+        let Examined { store, worker, cluster_id, loaded, last_ran } = examined;
+        let register = loaded.identity.register.ring.as_ref().map_or(&[][..], |(_, bytes)| bytes);
+        let mark = Mark::decode(register)?;
+        let (config, uuid, journal_seq, ballots) = if mark.recovery.is_some() {
+            let ballots = mark.ballots.into_iter().map(Ballot::try_from).collect::<Result<Vec<_>, _>>()?;
+            (
+                mark.config.map(RingConfig::try_from).transpose()?.map(Arc::new),
+                mark.uuid,
+                mark.journal_seq,
+                ballots,
+            )
+        } else {
+            let config =
+                register_from_record(Term::default(), v1::RegisterRecord::decode(register)?)?.decided;
+            let ballots = loaded.partitions.iter().flat_map(|record| [record.highest, record.gc_threshold]);
+            (config, loaded.identity.worker_uuid.clone(), loaded.identity.journal_seq, ballots.collect())
+        };
+        let reached = Vec::from_iter(
+            ballots.as_chunks().0.iter().map(|&[highest, gc_threshold]| Reached { highest, gc_threshold }),
+        );
+        ensure!(reached.len() == loaded.partitions.len(), "the record of an earlier recovery is malformed");
+        let (witnesses, recovery) = (store.recall().await?.witnesses, mark.recovery.map(ClusterIdentity));
+        Ok(Self {
+            store,
+            worker,
+            cluster_id,
+            last_ran,
+            witnesses,
+            recovery,
+            loaded,
+            config,
+            uuid,
+            journal_seq,
+            reached,
+        })
+    }
+
+    pub(super) fn reached(&self, partition: PartitionId) -> Reached {
+        self.reached[partition.index()]
+    }
+
+    pub(super) fn record(&self, partition: PartitionId) -> &PartitionRecord {
+        &self.loaded.partitions[partition.index()]
+    }
+
+    /// Whether it had all of a partition at its own moment, but for missed writes and holes.
+    ///
+    /// A restored worker that has given up its uuid still has the rows. An empty one under the same name has
+    /// never served, or is still copying.
+    pub(super) fn is_replica(&self, partition: PartitionId) -> bool {
+        let Some(config) = &self.config else { return false };
+        let (row, record) = (config.assignment(partition), self.record(partition));
+        let me = config.index_of_identity(&self.worker, &self.uuid).map(|index| index as u16);
+        if me.is_some_and(|me| row.joining_replicas().contains(&me)) {
+            return record.copied == row.epoch;
+        }
+        let has_served = record.promise.epoch > Epoch(0) || self.reached(partition).highest > Ballot::ZERO;
+        row.replicas.iter().any(|&index| {
+            Some(index) == me || has_served && config.members[usize::from(index)].id == self.worker
+        })
+    }
+
+    /// The highest epoch that it has heard of.
+    pub(super) fn last_epoch(&self) -> Epoch {
+        let stored =
+            self.loaded.partitions.iter().map(|record| record.promise.epoch.max(record.highest.epoch));
+        stored.chain(self.loaded.identity.register.ring.as_ref().map(|ring| ring.0)).max().unwrap_or_default()
+    }
+
+    /// Lets the store write.
+    pub(super) async fn open(&self) -> anyhow::Result<()> {
+        let (now, then) = (self.named(self.store.open().await)?.identity, &self.loaded.identity);
+        ensure!(
+            (&now.worker_uuid, now.journal_seq) == (&then.worker_uuid, then.journal_seq),
+            "the database of {} has changed since it was read",
+            self.worker
+        );
+        Ok(())
+    }
+
+    /// Keeps its worker from starting until [`Self::join`].
+    pub(super) async fn mark(&self, new: &RingConfig) -> anyhow::Result<()> {
+        let members = vec![v1::RingMember { id: NOTICE.to_owned(), ..Default::default() }];
+        let mark = Mark {
+            notice: Some(v1::RingConfiguration { members, ..Default::default() }),
+            recovery: new.identity.map(|identity| identity.0),
+            config: self.config.as_deref().map(Into::into),
+            uuid: self.uuid.clone(),
+            journal_seq: self.journal_seq,
+            ballots: self.reached.iter().flat_map(|it| [it.highest.into(), it.gc_threshold.into()]).collect(),
+        };
+        self.keep_register(new.epoch, mark.encode_to_vec()).await
+    }
+
+    pub(super) async fn join(&self, config: &RingConfig) -> anyhow::Result<()> {
+        let state = RegisterState { decided: Some(Arc::new(config.clone())), ..RegisterState::default() };
+        self.keep_register(config.epoch, v1::RegisterRecord::from(&state).encode_to_vec()).await
+    }
+
+    async fn keep_register(&self, epoch: Epoch, bytes: Vec<u8>) -> anyhow::Result<()> {
+        self.named(
+            self.store
+                .keep_register(RingRegister { ring: Some((epoch, bytes)), ..RingRegister::default() })
+                .await,
+        )
+    }
+
+    pub(super) async fn change(&self, change: PartitionChange) -> anyhow::Result<()> {
+        if change == PartitionChange::none(change.partition) {
+            return Ok(());
+        }
+        match self.store.change(change).await {
+            CommitOutcome::Committed { rows, .. } => {
+                let refused = rows.iter().find(|outcome| **outcome != RowOutcome::Stored);
+                ensure!(refused.is_none(), "{} has refused a row: {refused:?}", self.worker);
+                Ok(())
+            }
+            CommitOutcome::Aborted(error) | CommitOutcome::Unknown(error) => self.named(Err(error)),
+        }
+    }
+
+    /// Says whose error it is.
+    pub(super) fn named<T>(&self, result: Result<T, StoreError>) -> anyhow::Result<T> {
+        result.with_context(|| format!("worker {}", self.worker))
+    }
+}

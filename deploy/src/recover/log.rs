@@ -1,0 +1,299 @@
+//! Makes a transaction log safe to replay. The replay itself is left to the next frontend, as after a crash.
+//!
+//! That frontend relies on a log without gaps, whose keys nobody has written since. So a new head ends the log
+//! before its first gap, and an exit marker voids the steps of each key that has moved on, or that they would damage.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+use tercet_common::{Ballot, Content, Database, Key, RingConfig, Row};
+use tercet_core::transactions::names::{Names, exit_marker};
+use tercet_core::transactions::record::{self, Head, Position, Record, Redo, Slot, Stored};
+use tercet_proto::v1;
+
+use super::report::Doubt;
+use super::survivors::Survivors;
+use super::values;
+use super::versions::{Copies, Held};
+
+/// Keys that are read together. So many empty slots in a row are the end of a log.
+const KEYS_AT_ONCE: usize = 128;
+
+/// The steps of each key from its last whole value on.
+type Steps = BTreeMap<Key, Vec<(Position, Redo)>>;
+
+/// What has to change in one log.
+#[derive(Default)]
+pub(super) struct Amendment {
+    pub(super) rows: Vec<Row>,
+    pub(super) doubts: Vec<(Doubt, Key)>,
+    pub(super) replayed_keys: usize,
+}
+
+/// The names of a configuration's logs.
+pub(super) fn all(config: &RingConfig) -> impl Iterator<Item = Names> {
+    config.shards.iter().map(|shard| Names { partitions: shard.partitions })
+}
+
+/// Whether a key begins like `model` does, whichever shard's hash tag it has.
+fn is_named_like(key: &Key, model: impl FnOnce(Names) -> Key) -> bool {
+    fn untagged(key: &Key) -> &[u8] {
+        key.as_bytes().splitn(2, |byte| *byte == b'}').last().unwrap_or_default()
+    }
+    key.database() == Database::TRANSACTIONS && untagged(key).starts_with(untagged(&model(Names::UNSHARDED)))
+}
+
+pub(super) fn is_part_of_log(key: &Key) -> bool {
+    key.database() == Database::OVERFLOW_ROWS || is_named_like(key, Names::head)
+}
+
+/// The spool holds the id that makes a cluster the owner of its archive. The log of a former shard was applied
+/// before the resharding, and a later shard would replay an old copy of it.
+pub(super) fn is_discarded(key: &Key, config: &RingConfig) -> bool {
+    is_named_like(key, |names| names.spool(""))
+        || is_named_like(key, Names::head)
+            && !all(config).any(|names| key.as_bytes().starts_with(names.head().as_bytes()))
+}
+
+/// A frontend does not start on a log that does not decode, so an unreadable row becomes a gap.
+pub(super) async fn choose(survivors: &Survivors, copies: &Copies) -> anyhow::Result<Option<Row>> {
+    let choice = survivors.choose(copies).await?;
+    Ok(choice.row.filter(|_| choice.doubt != Some(Doubt::Unreadable)))
+}
+
+pub(super) async fn amend(survivors: &Survivors, names: Names) -> anyhow::Result<Amendment> {
+    let mut log = Log { survivors, names, amendment: Amendment::default() };
+    let (steps, cut_off) = log.seal().await?;
+    let is_later = survivors.later_than(names.partition());
+    for keys in Vec::from_iter(steps.keys().cloned()).chunks(KEYS_AT_ONCE) {
+        let markers = Copies::read(&survivors.disks, &Vec::from_iter(keys.iter().map(exit_marker))).await?;
+        for ((key, copies), marker) in
+            keys.iter().zip(Copies::read(&survivors.disks, keys).await?).zip(markers)
+        {
+            // An interrupted run may have spread the version since it voided the steps.
+            let is_void = marker
+                .held
+                .iter()
+                .filter_map(Held::row)
+                .any(|row| row.content.inline_data() == voiding(&steps[key]));
+            let stored = survivors.choose(&copies).await?.row;
+            let has_cut_step = |row: &Row| {
+                let mut cut = cut_off.get(key).into_iter().flatten();
+                cut.any(|(_, redo)| matches!(redo, Redo::Put(content) if *content == row.content))
+            };
+            let has_moved_on = is_void
+                || stored.as_ref().is_some_and(has_cut_step)
+                || log.is_overtaken(&copies, stored.as_ref(), &is_later);
+            log.judge(key, &steps[key], stored.map_or(Content::Tombstone, |row| row.content), has_moved_on)
+                .await?;
+        }
+    }
+    log.amendment.doubts.extend(cut_off.into_keys().map(|key| (Doubt::BehindGap, key)));
+    Ok(log.amendment)
+}
+
+struct Log<'a> {
+    survivors: &'a Survivors,
+    names: Names,
+    amendment: Amendment,
+}
+
+impl Log<'_> {
+    /// Makes the new head. Returns the steps before the first gap, and those behind it.
+    async fn seal(&mut self) -> anyhow::Result<(Steps, Steps)> {
+        let (mut steps, mut cut_off) = (Steps::new(), Steps::new());
+        let (mut bytes, stored) =
+            self.decode(&[self.names.head()]).await?.pop().flatten().unwrap_or_default();
+        let head = if let Some(Record::Head(head)) = stored.records.last() { *head } else { Head::default() };
+        let (mut batches, slots_used) = self.batches().await?;
+        let last_tenure = batches.values().map(|batch| batch.position.tenure).fold(head.tenure, u64::max);
+        // Only two segments exist at a time, so the batches may show a trimming that the head has missed.
+        let last = batches.values().rfind(|batch| batch.position.tenure >= head.tenure);
+        let last_segment = last.map_or(0, |batch| batch.segment + u64::from(batch.ends_segment));
+        let first_segment = head.first_segment.max(last_segment.saturating_sub(1));
+        // A leftover, or a log from before the last resharding, was applied long ago.
+        let is_obsolete = self.survivors.replicas(self.names.partition()).next().is_none()
+            || self.survivors.old.resharding.is_some_and(|last| head.tenure < last.epoch.0);
+
+        // Format 2 kept steps in the head, and the last record is the head that counts.
+        add_steps(&mut steps, stored.records, Position::default());
+        if steps.is_empty() {
+            bytes.clear();
+        }
+        batches.retain(|slot, batch| {
+            slot.segment >= first_segment && (*slot < head.own_from || batch.position.tenure >= head.tenure)
+        });
+        let mut gap = Slot { segment: first_segment, index: 0 };
+        while let Some(batch) =
+            batches.get(&gap).filter(|batch| !is_obsolete && batch.position.tenure <= head.tenure)
+            && let Some(records) = self.with_parts(batch).await?
+        {
+            add_steps(&mut steps, records, batch.position);
+            gap = match batch.ends_segment {
+                true => Slot { segment: gap.segment + 1, index: 0 },
+                false => Slot { index: gap.index + 1, ..gap },
+            };
+        }
+        if gap < head.own_from {
+            self.amendment.doubts.push((Doubt::LogIncomplete, self.names.slot(gap.segment, gap.index)));
+        }
+        for (_, batch) in batches.range(gap..) {
+            add_steps(&mut cut_off, batch.records.clone(), batch.position);
+        }
+        let head = v1::LogHead {
+            tenure: self.survivors.new.epoch.0.max(last_tenure + 1),
+            first_segment,
+            own_segment: gap.segment,
+            own_index: gap.index,
+            slots_used,
+            complete_after: None,
+        };
+        let step = v1::RedoStep { action: Some(v1::redo_step::Action::Head(head)), ..Default::default() };
+        bytes.extend(v1::TransactionLog { steps: vec![step], ..Default::default() }.encode_to_vec());
+        self.put(self.names.head(), bytes);
+        Ok((steps, cut_off))
+    }
+
+    /// The batches in all slots, and the index behind the last slot in use.
+    async fn batches(&mut self) -> anyhow::Result<(BTreeMap<Slot, Stored>, u64)> {
+        let mut batches = BTreeMap::new();
+        for parity in 0..2 {
+            for first in (0..).step_by(KEYS_AT_ONCE) {
+                let keys =
+                    Vec::from_iter((first..).take(KEYS_AT_ONCE).map(|index| self.names.slot(parity, index)));
+                let known = batches.len();
+                for (index, found) in (first..).zip(self.decode(&keys).await?) {
+                    batches.extend(found.map(|(_, batch)| (Slot { segment: batch.segment, index }, batch)));
+                }
+                if batches.len() == known {
+                    break;
+                }
+            }
+        }
+        let slots_used = batches.keys().map(|slot| slot.index + 1).max().unwrap_or(0);
+        Ok((batches, slots_used))
+    }
+
+    /// The records of a batch with those of its overflow rows. `None` if one of these is lost.
+    async fn with_parts(&mut self, batch: &Stored) -> anyhow::Result<Option<Vec<Record>>> {
+        let mut records = Vec::new();
+        for record in &batch.records {
+            let Record::Part(name) = record else {
+                records.push(record.clone());
+                continue;
+            };
+            let Some((_, part)) = self.decode(std::slice::from_ref(name)).await?.pop().flatten() else {
+                self.amendment.doubts.push((Doubt::LogIncomplete, name.clone()));
+                return Ok(None);
+            };
+            records.extend(part.records);
+        }
+        Ok(Some(records))
+    }
+
+    /// The bytes and records of the log's own keys.
+    async fn decode(&mut self, keys: &[Key]) -> anyhow::Result<Vec<Option<(Vec<u8>, Stored)>>> {
+        let mut found = Vec::new();
+        for (key, copies) in keys.iter().zip(Copies::read(&self.survivors.disks, keys).await?) {
+            let choice = self.survivors.choose(&copies).await?;
+            if matches!(choice.doubt, Some(Doubt::Unreadable | Doubt::OlderVersion)) {
+                self.amendment.doubts.push((Doubt::LogIncomplete, key.clone()));
+            }
+            let bytes = match choice
+                .row
+                .filter(|row| row.content != Content::Tombstone && !row.content.is_quarantined())
+            {
+                Some(row) => values::bytes(&self.survivors.disks, &row).await?,
+                None => None,
+            };
+            let stored = bytes.as_deref().map(record::decode).transpose();
+            let stored = stored
+                .map_err(|_| anyhow::anyhow!("{key:?} of the transaction log is from a newer release"))?;
+            found.push(bytes.zip(stored));
+        }
+        Ok(found)
+    }
+
+    /// Whether a key's state is known only to disks of a later moment than the log's.
+    fn is_overtaken(&self, copies: &Copies, stored: Option<&Row>, is_later: &[bool]) -> bool {
+        if let Some(row) = stored {
+            let holders = copies.held.iter().zip(is_later).filter(|(held, _)| held.is(row));
+            return holders.map(|(_, is_later)| *is_later).min() == Some(true);
+        }
+        // It has not been put yet, unless a later disk has deleted keys without a trace since.
+        let partition = copies.id.partition;
+        let (later, others): (Vec<_>, Vec<_>) =
+            self.survivors.replicas(partition).partition(|(index, _)| is_later[*index]);
+        let then =
+            others.iter().map(|(_, disk)| disk.reached(partition).highest).fold(Ballot::ZERO, Ballot::max);
+        later
+            .iter()
+            .any(|(_, disk)| disk.reached(partition).gc_threshold.max(disk.record(partition).flush) > then)
+    }
+
+    /// Leaves a key's steps to be replayed, or voids them.
+    async fn judge(
+        &mut self,
+        key: &Key,
+        steps: &[(Position, Redo)],
+        stored: Content,
+        has_moved_on: bool,
+    ) -> anyhow::Result<()> {
+        let (mut base, mut edits) = (Some(stored.clone()), Vec::new());
+        for (_, redo) in steps {
+            match redo {
+                Redo::Put(content) => base = Some(content.clone()),
+                Redo::Overflow { name, .. } => base = self.overflow_row(name).await?,
+                Redo::Edit { edits: more, .. } => edits.extend_from_slice(more),
+            }
+        }
+        let doubt = match base {
+            _ if matches!(steps, [(_, Redo::Put(content))] if *content == stored) => None,
+            _ if has_moved_on => Some(Doubt::NewerThanLog),
+            Some(base) if self.survivors.is_readable(key, &base, &edits).await? => None,
+            _ => Some(Doubt::StepsUnusable),
+        };
+        if let Some(doubt) = doubt {
+            self.put(exit_marker(key), voiding(steps));
+            self.amendment.doubts.push((doubt, key.clone()));
+            return Ok(());
+        }
+        self.amendment.replayed_keys += 1;
+        let is_base_outdated =
+            || self.survivors.replicas(key.partition()).all(|(_, disk)| self.survivors.is_outdated(disk));
+        if matches!(steps, [(_, Redo::Edit { .. }), ..]) && is_base_outdated() {
+            self.amendment.doubts.push((Doubt::OlderThanLog, key.clone()));
+        }
+        Ok(())
+    }
+
+    async fn overflow_row(&self, name: &Key) -> anyhow::Result<Option<Content>> {
+        let copies = Copies::read(&self.survivors.disks, std::slice::from_ref(name)).await?;
+        let row = choose(self.survivors, &copies[0]).await?;
+        let Some(row) = row.filter(|row| row.content != Content::Tombstone) else { return Ok(None) };
+        Ok(values::bytes(&self.survivors.disks, &row)
+            .await?
+            .map(|bytes| row.content.with_bytes(bytes.into())))
+    }
+
+    fn put(&mut self, key: Key, bytes: Vec<u8>) {
+        self.amendment.rows.push(self.survivors.new_row(key, Content::string(bytes, None)));
+    }
+}
+
+/// The exit marker that voids all these steps.
+fn voiding(steps: &[(Position, Redo)]) -> Vec<u8> {
+    let applied = steps.last().map(|(position, _)| (*position).into());
+    v1::ExitMarker { applied, ..Default::default() }.encode_to_vec()
+}
+
+fn add_steps(all: &mut Steps, records: Vec<Record>, position: Position) {
+    for record in records {
+        let Record::Step { key, redo, origin } = record else { continue };
+        let (steps, position) = (all.entry(key).or_default(), origin.unwrap_or(position));
+        // A step that was carried over is followed by all later ones once more.
+        let is_edit = matches!(redo, Redo::Edit { .. });
+        steps.truncate(if is_edit { steps.partition_point(|step| step.0 <= position) } else { 0 });
+        steps.push((position, redo));
+    }
+}

@@ -1,0 +1,271 @@
+//! What a recovery has found, and what may be lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use comfy_table::{Table, presets};
+use serde::Serialize;
+use tercet_common::{Content, Database, Key, PARTITIONS, PartitionId, Row, WorkerId};
+
+use super::disk::Disk;
+use super::survivors::Survivors;
+use super::versions::{Choice, Copies, Held};
+use crate::output::timestamp;
+
+/// Why a key may not be what clients last made of it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Doubt {
+    TakenAsDeleted,
+    OlderVersion,
+    Unreadable,
+    NewerThanLog,
+    OlderThanLog,
+    StepsUnusable,
+    BehindGap,
+    LogIncomplete,
+}
+
+impl Doubt {
+    fn explanation(self) -> &'static str {
+        match self {
+            Self::TakenAsDeleted => {
+                "Keys that count as deleted, because one later disk lacks them and has collected tombstones"
+            }
+            Self::OlderVersion => {
+                "Keys that may go back to an older version, because another is damaged or incomplete"
+            }
+            Self::Unreadable => {
+                "Keys without a complete version, which answer with an error until they are replaced"
+            }
+            Self::NewerThanLog => {
+                "Keys that stay as a later disk has them, so that logged transactions skip them"
+            }
+            Self::OlderThanLog => "Keys that get their logged edits, but may lack earlier ones",
+            Self::StepsUnusable => {
+                "Keys whose logged changes are dropped, because they are incomplete or do not fit"
+            }
+            Self::BehindGap => "Keys of transactions behind a gap in the log, which are not replayed",
+            Self::LogIncomplete => "Parts of the transaction log that are lost, with changes to unknown keys",
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum Report {
+    Findings(Findings),
+    LastStep { unfinished: Vec<WorkerId> },
+}
+
+impl Report {
+    pub(super) fn of_last_step(disks: &[Disk]) -> Self {
+        let unfinished = disks.iter().filter(|disk| disk.recovery.is_some());
+        Self::LastStep { unfinished: unfinished.map(|disk| disk.worker.clone()).collect() }
+    }
+}
+
+#[derive(Serialize)]
+pub(super) struct Findings {
+    cluster: String,
+    workers: Vec<Worker>,
+    missing_workers: BTreeSet<WorkerId>,
+    /// Of each key in the new cluster, and as many as there should be.
+    copies: usize,
+    copies_wanted: usize,
+    /// Clients' keys that stay, without those that only a log has.
+    pub(super) keys: u64,
+    pub(super) replayed_keys: usize,
+    pub(super) partitions_lost: usize,
+    pub(super) partitions_without_quorum: usize,
+    partitions_outdated: usize,
+    pub(super) doubts: BTreeMap<Doubt, Doubted>,
+    #[serde(skip)]
+    named_keys_max: usize,
+}
+
+#[derive(Serialize)]
+struct Worker {
+    id: WorkerId,
+    last_ran: Option<String>,
+    configuration: Option<u64>,
+    state: &'static str,
+    partitions: usize,
+    keys: u64,
+    /// The keys of which it has the version that stays.
+    newest: u64,
+    damaged_rows: u64,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Doubted {
+    count: usize,
+    pub(super) keys: Vec<String>,
+}
+
+impl Findings {
+    pub(super) fn new(survivors: &Survivors, named_keys_max: usize) -> Self {
+        let Survivors { disks, old, new, .. } = survivors;
+        let worker = |disk: &Disk| Worker {
+            id: disk.worker.clone(),
+            last_ran: disk.last_ran.map(timestamp),
+            configuration: disk.config.as_ref().map(|config| config.epoch.0),
+            state: match disk.recovery {
+                Some(_) => "half recovered",
+                None if survivors.is_outdated(disk) => "outdated",
+                None => "latest",
+            },
+            partitions: PartitionId::all().filter(|id| disk.is_replica(*id)).count(),
+            keys: 0,
+            newest: 0,
+            damaged_rows: 0,
+        };
+        let held = Vec::from_iter(PartitionId::all().filter(|id| survivors.replicas(*id).next().is_some()));
+        let whole = |id| survivors.replicas(id).filter(|(_, disk)| disk.record(id).holes.is_empty()).count();
+        let is_outdated = |id| survivors.replicas(id).all(|(_, disk)| survivors.is_outdated(disk));
+        Self {
+            cluster: old.cluster_id.clone(),
+            workers: disks.iter().map(worker).collect(),
+            missing_workers: old
+                .members
+                .iter()
+                .map(|member| member.id.clone())
+                .filter(|id| new.index_of(id).is_none())
+                .collect(),
+            copies: new.replicas.min(disks.len()),
+            copies_wanted: new.replicas,
+            keys: 0,
+            replayed_keys: 0,
+            partitions_lost: usize::from(PARTITIONS) - held.len(),
+            partitions_without_quorum: held.iter().filter(|id| whole(**id) < survivors.quorum(**id)).count(),
+            partitions_outdated: held.iter().filter(|id| is_outdated(**id)).count(),
+            doubts: BTreeMap::new(),
+            named_keys_max,
+        }
+    }
+
+    pub(super) fn count(&mut self, copies: &Copies, choice: &Choice) {
+        let is_key = |row: &Row| !row.key.database().is_hidden() && row.content != Content::Tombstone;
+        let kept = choice.row.as_ref().filter(|row| is_key(row));
+        self.keys += u64::from(kept.is_some());
+        for (worker, held) in self.workers.iter_mut().zip(&copies.held) {
+            worker.keys += u64::from(held.row().is_some_and(is_key));
+            worker.newest += u64::from(kept.is_some_and(|row| held.is(row)));
+            worker.damaged_rows += u64::from(matches!(held, Held::Damaged(_)));
+        }
+        if let Some(doubt) = choice.doubt {
+            self.doubt(doubt, copies.key.as_ref());
+        }
+    }
+
+    pub(super) fn doubt(&mut self, doubt: Doubt, key: Option<&Key>) {
+        // The connections that these belong to are gone.
+        if key.is_some_and(|key| key.database() == Database::RECEIPTS) {
+            return;
+        }
+        let doubted = self.doubts.entry(doubt).or_default();
+        doubted.count += 1;
+        if let Some(key) = key.filter(|_| doubted.keys.len() < self.named_keys_max) {
+            let name = key.as_bytes().escape_ascii();
+            doubted.keys.push(match key.database() {
+                Database::ZERO => name.to_string(),
+                database => format!("{name} (stored database {database})"),
+            });
+        }
+    }
+
+    fn table(&self) -> Table {
+        let mut table = Table::new();
+        let header = ["worker", "last ran", "ring", "state", "partitions", "keys", "newest", "damaged"];
+        table.load_style(presets::UTF8_FULL_CONDENSED).set_header(header);
+        for worker in &self.workers {
+            table.add_row([
+                worker.id.to_string(),
+                worker.last_ran.clone().unwrap_or_default(),
+                worker.configuration.map(|number| number.to_string()).unwrap_or_default(),
+                worker.state.to_owned(),
+                worker.partitions.to_string(),
+                worker.keys.to_string(),
+                worker.newest.to_string(),
+                worker.damaged_rows.to_string(),
+            ]);
+        }
+        table
+    }
+}
+
+fn list<'a>(workers: impl IntoIterator<Item = &'a WorkerId>) -> String {
+    Vec::from_iter(workers.into_iter().map(WorkerId::as_str)).join(", ")
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Findings(findings) => findings.fmt(f),
+            Self::LastStep { unfinished } => {
+                write!(
+                    f,
+                    "An earlier run has merged all data. Only the new configuration is missing, on {}.",
+                    list(unfinished)
+                )
+            }
+        }
+    }
+}
+
+impl fmt::Display for Findings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "Found of cluster `{}`:\n{}", self.cluster, self.table())?;
+        writeln!(
+            f,
+            "Keys that stay: {}. Keys that the transaction log then writes: {}.",
+            self.keys, self.replayed_keys
+        )?;
+        writeln!(
+            f,
+            "\nWhat may be lost:\n- Every write after the moment of the latest disk, and earlier ones that only lost copies had."
+        )?;
+        for (count, what) in [
+            (
+                self.partitions_lost,
+                "have no replica here. THEIR KEYS ARE LOST, or go back to leftovers of any age",
+            ),
+            (self.partitions_without_quorum, "have no quorum here, and may lack earlier writes too"),
+            (
+                self.partitions_outdated,
+                "are only on outdated disks, and may lack their part of a transaction or a flush",
+            ),
+        ] {
+            if count > 0 {
+                writeln!(f, "- {count} of {PARTITIONS} partitions {what}.")?;
+            }
+        }
+        for (doubt, Doubted { count, keys }) in &self.doubts {
+            writeln!(f, "- {}: {count}", doubt.explanation())?;
+            keys.iter().try_for_each(|key| writeln!(f, "    {key}"))?;
+            if *count > self.named_keys_max {
+                writeln!(f, "    (--keys {count} names all)")?;
+            }
+        }
+        let members = list(self.workers.iter().map(|worker| &worker.id));
+        write!(
+            f,
+            "\nThe new cluster consists of {members}. It has a new identity, and an archive needs a new location."
+        )?;
+        if !self.missing_workers.is_empty() {
+            write!(
+                f,
+                "\nShut out for good, unless they come with empty databases: {}.",
+                list(&self.missing_workers)
+            )?;
+        }
+        if self.copies < self.copies_wanted {
+            write!(
+                f,
+                "\nEach key has only {} of {} copies until more workers have joined.",
+                self.copies, self.copies_wanted
+            )?;
+        }
+        Ok(())
+    }
+}

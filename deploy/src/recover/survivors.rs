@@ -1,0 +1,144 @@
+//! What the disks' own records say: whether they are of one cluster, which is the later one, and what the new
+//! configuration is. Pure.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+use tercet_common::quorum::majority;
+use tercet_common::ring_config::Active;
+use tercet_common::shards::Shard;
+use tercet_common::{
+    Ballot, ClusterIdentity, Content, Epoch, Incarnation, Key, Member, PartitionId, RingConfig, Row, Term,
+    VectorClock,
+};
+
+use super::disk::Disk;
+
+/// The shards stay, because their logs do. Their frontends must not: a staging copy would relay its clients to the
+/// original. Nothing can listen here, so the first frontend that starts takes over.
+const NOBODY: &str = "127.0.0.1:0";
+
+pub(super) struct Survivors {
+    /// Sorted by worker, so that their indexes are those of the members of `new`.
+    pub(super) disks: Arc<[Disk]>,
+    /// The newest configuration on any of them.
+    pub(super) old: Arc<RingConfig>,
+    /// Its members have no uuids yet.
+    pub(super) new: RingConfig,
+    /// Of the rows that the recovery makes up. It is above all others.
+    ballot: Ballot,
+}
+
+impl Survivors {
+    pub(super) fn new(disks: Arc<[Disk]>, identity: ClusterIdentity) -> anyhow::Result<Self> {
+        let old = newest_config(&disks)?;
+        let epoch = Epoch(disks.iter().map(Disk::last_epoch).fold(old.epoch, Epoch::max).0 + 1);
+        let members = disks.iter().map(|disk| {
+            let mut known = [&old].into_iter().chain(&disk.config).flat_map(|config| &config.members);
+            match known.find(|member| member.id == disk.worker) {
+                Some(member) => Member::named(disk.worker.clone(), member.virtual_nodes, &member.zone),
+                None => Member::named(disk.worker.clone(), old.members[0].virtual_nodes, ""),
+            }
+        });
+        let incarnation = Incarnation(identity.0 >> 1);
+        let nobody = Active::new(incarnation, NOBODY.to_owned())?;
+        let new = RingConfig {
+            identity: Some(identity),
+            shards: old.shards.iter().map(|shard| Shard { active: nobody.clone(), ..*shard }).collect(),
+            resharding: old.resharding,
+            ..RingConfig::new(&old.cluster_id, epoch, old.replicas, members.collect())?
+        };
+        Ok(Self { disks, old, new, ballot: Ballot { epoch, term: Term { n: 1, incarnation }, seq: 1 } })
+    }
+
+    pub(super) fn new_row(&self, key: Key, content: Content) -> Row {
+        Row { key, ballot: self.ballot, clock: VectorClock::new(), content, checksum: None }.with_checksum()
+    }
+
+    /// The disks that [have a partition](Disk::is_replica), with their indexes.
+    pub(super) fn replicas(&self, partition: PartitionId) -> impl Iterator<Item = (usize, &Disk)> + Clone {
+        self.disks.iter().enumerate().filter(move |(_, disk)| disk.is_replica(partition))
+    }
+
+    pub(super) fn quorum(&self, partition: PartitionId) -> usize {
+        majority(self.old.assignment(partition).replicas.len())
+    }
+
+    pub(super) fn flush(&self, partition: PartitionId) -> Ballot {
+        self.disks.iter().map(|disk| disk.record(partition).flush).max().unwrap_or_default()
+    }
+
+    /// Whether the disks prove that the cluster went on after this one's moment: another knows of a later commit of
+    /// it, or it has lost its place in the ring.
+    pub(super) fn is_outdated(&self, disk: &Disk) -> bool {
+        let mut marks = self.disks.iter().flat_map(|other| &other.witnesses);
+        self.old.index_of_identity(&disk.worker, &disk.uuid).is_none()
+            || marks.any(|mark| mark.uuid == disk.uuid && mark.journal_seq > disk.journal_seq)
+    }
+
+    /// Whether a quorum of the partition is here, and not known to be outdated.
+    pub(super) fn is_current(&self, partition: PartitionId) -> bool {
+        self.replicas(partition).filter(|(_, disk)| !self.is_outdated(disk)).count() >= self.quorum(partition)
+    }
+
+    /// For each disk, whether it is of a later moment than every replica of a partition that it can be compared with.
+    pub(super) fn later_than(&self, partition: PartitionId) -> Vec<bool> {
+        let is_current = self.is_current(partition);
+        let order = |disk| self.replicas(partition).filter_map(|(_, replica)| compare(disk, replica)).min();
+        self.disks.iter().map(|disk| !is_current && order(disk) == Some(Ordering::Greater)).collect()
+    }
+}
+
+/// Ballots of different partitions say nothing about each other. So the later disk is the one that is ahead in
+/// more of the partitions that both have. `None` if they share none.
+fn compare(one: &Disk, other: &Disk) -> Option<Ordering> {
+    let shared = PartitionId::all().filter(|id| one.is_replica(*id) && other.is_replica(*id));
+    let leads = shared.map(|id| one.reached(id).highest.cmp(&other.reached(id).highest) as i32);
+    leads.reduce(|sum, lead| sum + lead).map(|sum| sum.cmp(&0))
+}
+
+/// Fails unless all disks are of one cluster, and of different workers.
+fn newest_config(disks: &[Disk]) -> anyhow::Result<Arc<RingConfig>> {
+    let configured = || disks.iter().filter_map(|disk| Some((disk, disk.config.as_ref()?)));
+    let (newest, config) = configured()
+        .max_by_key(|(_, config)| config.epoch)
+        .context("none of these databases has a ring configuration, so there is no cluster to recover")?;
+    let known_writers: BTreeSet<_> = configured().flat_map(|(disk, _)| writers(disk)).collect();
+    let (same, others): (Vec<_>, Vec<_>) = disks.iter().partition(|disk| {
+        let is_related = match &disk.config {
+            Some(own) => own.is_same_cluster(config),
+            // It is empty, or has lost its configuration to damage. Incarnations are random too.
+            None => {
+                writers(disk).next().is_none() || writers(disk).any(|writer| known_writers.contains(&writer))
+            }
+        };
+        is_related && disk.cluster_id == newest.cluster_id
+    });
+    let describe = |disks: &[&Disk]| {
+        let each = disks.iter().map(|disk| {
+            let identity = disk.config.as_ref().and_then(|config| config.identity);
+            let identity =
+                identity.map_or_else(|| "no identity".to_owned(), |identity| format!("identity {identity}"));
+            format!("{} (`{}`, {identity})", disk.worker, disk.cluster_id)
+        });
+        Vec::from_iter(each).join(", ")
+    };
+    ensure!(
+        others.is_empty(),
+        "these databases are of different clusters: {} against {}. Name only those of the one to recover",
+        describe(&same),
+        describe(&others)
+    );
+    if let Some(pair) = disks.windows(2).find(|pair| pair[0].worker == pair[1].worker) {
+        bail!("two databases are of worker {}: name only the later one", pair[0].worker);
+    }
+    Ok(config.clone())
+}
+
+/// The frontends that have written last to a disk's partitions.
+fn writers(disk: &Disk) -> impl Iterator<Item = Incarnation> {
+    let ballots = PartitionId::all().map(|id| disk.reached(id).highest);
+    ballots.filter(|ballot| *ballot > Ballot::ZERO).map(|ballot| ballot.term.incarnation)
+}

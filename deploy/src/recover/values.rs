@@ -1,0 +1,122 @@
+//! The parts of a value that lie outside its row: pieces and pages. Each may come from another disk.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tercet_common::damage::PieceCopies;
+use tercet_common::pages::{self, Pager, Source};
+use tercet_common::value::Open;
+use tercet_common::{Body, Content, Incarnation, Key, Piece, Row};
+use tercet_worker::store::PieceOf;
+use tokio::runtime::Handle;
+
+use super::disk::Disk;
+use super::survivors::Survivors;
+use super::versions::Copies;
+
+/// The memory for the pages of one value while it is checked.
+const PAGE_CACHE_BYTES: usize = 8 * 1024 * 1024;
+
+fn pieces(key: &Key, body: Body) -> impl Iterator<Item = PieceOf> {
+    let place = (key.partition(), key.hash());
+    (0..body.pieces()).map(move |nth| PieceOf { place, body, nth })
+}
+
+/// An intact copy from any of these disks.
+async fn piece(disks: &[Disk], at: PieceOf) -> anyhow::Result<Option<Piece>> {
+    let mut copies = PieceCopies::new(at.place.1, at.body.id, at.nth);
+    for disk in disks {
+        let copy = disk.named(disk.store.read_piece(at).await)?.filter(|copy| at.fits(copy));
+        if let Some(piece) = copy.and_then(|copy| copies.add(copy)) {
+            return Ok(Some(piece));
+        }
+    }
+    Ok(copies.only())
+}
+
+/// Whether these disks have all pieces of a value between them.
+pub(super) async fn has_pieces(disks: &[Disk], key: &Key, content: &Content) -> anyhow::Result<bool> {
+    for at in content.body().into_iter().flat_map(|body| pieces(key, body)) {
+        if piece(disks, at).await?.is_none() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The bytes of a row, wherever they lie. `None` if some are lost.
+pub(super) async fn bytes(disks: &[Disk], row: &Row) -> anyhow::Result<Option<Vec<u8>>> {
+    let mut bytes = row.content.inline_data().to_vec();
+    for at in row.content.body().into_iter().flat_map(|body| pieces(&row.key, body)) {
+        let Some(piece) = piece(disks, at).await? else { return Ok(None) };
+        bytes.extend_from_slice(&piece.data);
+    }
+    Ok(Some(bytes))
+}
+
+/// Gives a disk the pieces of a row, and returns the row that names them there.
+pub(super) async fn bring_pieces(disks: &[Disk], mut row: Row, to: &Disk) -> anyhow::Result<Row> {
+    if let Content::Large { body, .. } = &mut row.content {
+        let copy = Body { root: if body.id.is_log() { body.id.copy() } else { body.id }, ..*body };
+        for at in pieces(&row.key, *body) {
+            let piece =
+                piece(disks, at).await?.with_context(|| format!("a piece of {:?} has vanished", row.key))?;
+            to.named(to.store.keep_piece(PieceOf { body: copy, ..at }, piece).await)?;
+        }
+        *body = copy;
+    }
+    Ok(row)
+}
+
+impl Survivors {
+    /// Whether all parts of a value are there, and these logged edits fit it.
+    pub(super) async fn is_readable(
+        &self,
+        key: &Key,
+        content: &Content,
+        edits: &[u8],
+    ) -> anyhow::Result<bool> {
+        let Some((root, data_type)) = content.root().cloned().zip(content.data_type()) else {
+            let fits =
+                edits.is_empty() || content.replayed(edits).is_none_or(|edited| !edited.is_quarantined());
+            return Ok(fits && has_pieces(&self.disks, key, content).await?);
+        };
+        let source = Arc::new(Pages {
+            disks: self.disks.clone(),
+            runtime: Handle::current(),
+            error: Mutex::default(),
+        });
+        let (pager, key, edits) =
+            (Pager::new(Incarnation(0), PAGE_CACHE_BYTES, source.clone()), key.clone(), edits.to_vec());
+        let read = move || {
+            Open::from_root(&pager, &key, data_type, &root)?.edited(&edits).map(|open| open.read_all_pages())
+        };
+        let outcome = tokio::task::spawn_blocking(|| pages::blocking(read)).await?;
+        source.error.lock().take().map_or(Ok(outcome == Ok(Ok(()))), Err)
+    }
+}
+
+struct Pages {
+    disks: Arc<[Disk]>,
+    runtime: Handle,
+    /// A page that cannot be read is not lost.
+    error: Mutex<Option<anyhow::Error>>,
+}
+
+impl Source for Pages {
+    fn read(&self, keys: Vec<Key>) -> Option<Vec<Bytes>> {
+        let read = async {
+            let mut pages = Vec::new();
+            for copies in Copies::read(&self.disks, &keys).await? {
+                pages.push(match copies.page() {
+                    Some(row) => bytes(&self.disks, row).await?.unwrap_or_default().into(),
+                    None => Bytes::new(),
+                });
+            }
+            Ok(pages)
+        };
+        self.runtime.block_on(read).map_err(|error| *self.error.lock() = Some(error)).ok()
+    }
+}

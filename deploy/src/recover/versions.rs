@@ -1,0 +1,176 @@
+//! Which version of a key stays.
+
+use std::cmp::Reverse;
+
+use tercet_common::{Ballot, Content, Database, Key, Row, RowId};
+use tercet_worker::store::{Damage, StoreError};
+
+use super::disk::Disk;
+use super::report::Doubt;
+use super::survivors::Survivors;
+
+/// What one disk has of a key.
+#[derive(Clone)]
+pub(super) enum Held {
+    Nothing,
+    Intact(Row),
+    /// With ballot zero if the header is damaged.
+    Damaged(Ballot),
+}
+
+impl Held {
+    pub(super) fn row(&self) -> Option<&Row> {
+        if let Self::Intact(row) = self { Some(row) } else { None }
+    }
+
+    pub(super) fn ballot(&self) -> Option<Ballot> {
+        match self {
+            Self::Nothing => None,
+            Self::Intact(Row { ballot, .. }) | Self::Damaged(ballot) => Some(*ballot),
+        }
+    }
+
+    /// Whether it is this version, with the same bytes.
+    pub(super) fn is(&self, version: &Row) -> bool {
+        let sum = |row: &Row| row.checksum.unwrap_or_else(|| row.sum());
+        self.row().is_some_and(|row| row.ballot == version.ballot && sum(row) == sum(version))
+    }
+}
+
+impl From<Damage> for Held {
+    fn from(damage: Damage) -> Self {
+        match damage {
+            Damage::Header => Self::Damaged(Ballot::ZERO),
+            Damage::Value(ballot) | Damage::Pieces(ballot) => Self::Damaged(ballot),
+        }
+    }
+}
+
+/// What all disks have of a key.
+pub(super) struct Copies {
+    pub(super) id: RowId,
+    /// `None` if it is damaged wherever it is stored.
+    pub(super) key: Option<Key>,
+    /// By disk.
+    pub(super) held: Vec<Held>,
+}
+
+/// The version that stays, if any, and why that may be wrong.
+#[derive(Default)]
+pub(super) struct Choice {
+    pub(super) row: Option<Row>,
+    pub(super) doubt: Option<Doubt>,
+}
+
+impl Copies {
+    /// Those of these keys, in order.
+    pub(super) async fn read(disks: &[Disk], keys: &[Key]) -> anyhow::Result<Vec<Self>> {
+        let none = |key: &Key| Self {
+            id: RowId::of(key),
+            key: Some(key.clone()),
+            held: vec![Held::Nothing; disks.len()],
+        };
+        let mut all = Vec::from_iter(keys.iter().map(none));
+        for (index, disk) in disks.iter().enumerate() {
+            let mut unread = Vec::from_iter(&mut all);
+            while !unread.is_empty() {
+                match disk.store.read(unread.iter().map(|it| (it.id.partition, it.id.hash)).collect()).await {
+                    Err(StoreError::Damaged(damaged)) => {
+                        for copies in unread.extract_if(.., |copies| damaged.contains_key(&copies.id)) {
+                            copies.held[index] = damaged[&copies.id].into();
+                        }
+                    }
+                    rows => {
+                        let rows = disk.named(rows)?;
+                        for (copies, row) in unread.drain(..rows.len()).zip(rows) {
+                            copies.held[index] = row.map_or(Held::Nothing, Held::Intact);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) fn database(&self) -> Option<Database> {
+        self.key.as_ref().map(Key::database)
+    }
+
+    /// The intact versions, newest first. Copies without checksums may differ, and then the majority's comes first.
+    fn versions(&self) -> Vec<&Row> {
+        let mut rows = Vec::from_iter(self.held.iter().filter_map(Held::row));
+        rows.sort_by_key(|row| Reverse((row.ballot, row.checksum.is_some(), self.holders(row))));
+        rows.dedup_by_key(|row| row.ballot);
+        rows
+    }
+
+    fn holders(&self, version: &Row) -> usize {
+        self.held.iter().filter(|held| held.is(version)).count()
+    }
+
+    /// A page never changes, so any copy is right, even if a later disk has deleted it. The root that stays may
+    /// need it; if not, a sweep deletes it again.
+    pub(super) fn page(&self) -> Option<&Row> {
+        self.versions().into_iter().find(|row| row.content != Content::Tombstone)
+    }
+}
+
+impl Survivors {
+    pub(super) async fn choose(&self, copies: &Copies) -> anyhow::Result<Choice> {
+        let (partition, database) = (copies.id.partition, copies.database());
+        if database == Some(Database::PAGES) {
+            let Some(page) = copies.page() else { return Ok(Choice::default()) };
+            let is_whole = self.is_readable(&page.key, &page.content, &[]).await?;
+            return Ok(Choice { row: is_whole.then(|| page.clone()), doubt: None });
+        }
+        let flush = if database == Some(Database::ZERO) { self.flush(partition) } else { Ballot::ZERO };
+        let has_unknown_ballot = copies.held.iter().any(|held| held.ballot() == Some(Ballot::ZERO));
+        let newest = copies.held.iter().filter_map(Held::ballot).max();
+        let Some(newest) = newest.filter(|newest| *newest >= flush || has_unknown_ballot) else {
+            return Ok(Choice::default());
+        };
+        let mut versions = copies.versions();
+        versions.retain(|row| row.ballot >= flush);
+
+        let witnesses = self.witnesses_of_deletion(copies, newest);
+        if witnesses > 0 {
+            let is_certain = witnesses >= self.quorum(partition)
+                || versions.first().is_some_and(|row| row.content == Content::Tombstone);
+            return Ok(Choice { row: None, doubt: (!is_certain).then_some(Doubt::TakenAsDeleted) });
+        }
+        for &row in &versions {
+            if self.is_readable(&row.key, &row.content, &[]).await? {
+                let is_older =
+                    row.ballot < newest || has_unknown_ballot && copies.holders(row) < self.quorum(partition);
+                return Ok(Choice { row: Some(row.clone()), doubt: is_older.then_some(Doubt::OlderVersion) });
+            }
+        }
+        // Clients must get an error, and not "no such key". A root still leads to the pages that are left.
+        let root = versions.into_iter().find(|row| row.content.root().is_some()).cloned();
+        let row = root.or_else(|| Some(self.new_row(copies.key.clone()?, Content::unreadable())));
+        Ok(Choice { row, doubt: Some(Doubt::Unreadable) })
+    }
+
+    /// The replicas that lack a key because they have collected its tombstone, as far as anybody can tell.
+    ///
+    /// A replica that has only missed the write may have a GC threshold above it too. But all replicas collect
+    /// together, so a disk that has the key and the same threshold proves that the key has outlived the collection.
+    fn witnesses_of_deletion(&self, copies: &Copies, newest: Ballot) -> usize {
+        let RowId { partition, hash } = copies.id;
+        let disks = || self.disks.iter().zip(&copies.held);
+        let is_witness = |disk: &Disk| {
+            let own = disk.reached(partition);
+            let is_earlier = |holder: &Disk| {
+                let other = holder.reached(partition);
+                // A joining replica has the latest writes beside its stale rows.
+                other.gc_threshold < own.gc_threshold
+                    && (other.highest <= own.highest || !holder.is_replica(partition))
+            };
+            newest <= own.gc_threshold
+                && disks().all(|(holder, held)| held.ballot().is_none() || is_earlier(holder))
+                && disk.is_replica(partition)
+                && !disk.record(partition).holes.contains(hash)
+        };
+        disks().filter(|(disk, held)| held.ballot().is_none() && is_witness(disk)).count()
+    }
+}
