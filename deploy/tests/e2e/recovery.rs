@@ -174,11 +174,8 @@ async fn the_walk_throughs_bring_the_keys_back() {
 
     machines.restore().await;
     cluster.node("start", "frontend").await;
-    let has_given_up = |worker| {
-        let log = std::fs::read_to_string(cluster.data_dir().join(format!("logs/{worker}.log")));
-        log.unwrap().contains("has taken a new identity")
-    };
-    eventually("an outdated worker gives up its identity", async || has_given_up("w1").then_some(())).await;
+    let names_way_out = |status: &_| format!("{status:?}").contains("`tercet recover` is the way out");
+    cluster.wait_for_status("it has noticed the outdated disks", names_way_out).await;
     machines.follow("All disks were restored from snapshots").await;
     machines.expect(&[&keys[..], &[("INCR counter", 4), ("WAIT 2 0", 2)]].concat()).await;
 

@@ -257,6 +257,8 @@ pub struct RingManager {
     /// configuration that was decided at that time.
     unjudged: bool,
     judged_by: Epoch,
+    /// The uuids that workers have given up at this frontend's request.
+    renewed: HashSet<String>,
     last_call: u64,
     /// Rotates through the workers to choose which one to read again.
     looked: usize,
@@ -276,6 +278,7 @@ impl RingManager {
             known: BTreeMap::new(),
             unjudged: true,
             judged_by: Epoch(0),
+            renewed: HashSet::new(),
             last_call: 0,
             looked: 0,
         }
@@ -439,7 +442,7 @@ impl RingManager {
     pub fn due(&mut self, workers: &[Registered], capacity: usize, now: Duration) -> Vec<WorkerCall> {
         let mut due = Vec::new();
         let mut reminders = self.known.values().filter(|known| known.has_under_way(Kind::Remember)).count();
-        let may_renew = self.known.values().any(Known::is_lost) && self.has_serving_majority(workers);
+        let may_renew = self.known.values().any(Known::is_lost) && self.are_losses_few(workers);
         for worker in workers {
             let Some(known) = self.known.get_mut(worker.id()) else { continue };
             for kind in Kind::ALL {
@@ -490,15 +493,23 @@ impl RingManager {
         due
     }
 
-    /// Whether the others could copy its share to a worker that takes a new identity. If most voters seem to have
-    /// lost data, the fault may be that of one witness or of this frontend, and new identities would end the cluster.
-    fn has_serving_majority(&self, workers: &[Registered]) -> bool {
-        let serves = |member: &Member| {
-            workers.iter().any(|it| {
-                it.standing == Standing::Member && it.is_connected && member.is(it.id(), &it.mark.uuid)
-            })
+    /// Whether the lost workers are a minority: most voters are sound or away, and not all of those are away.
+    /// Otherwise the fault may be that of one witness or of this frontend, and new identities would end the cluster.
+    fn are_losses_few(&self, workers: &[Registered]) -> bool {
+        let Some(ring) = self.proposer.decided() else { return false };
+        let find = |member: &Member| workers.iter().find(|it| *it.id() == member.id);
+        let is_sound = |member: &Member, it: &Registered| {
+            member.is(it.id(), &it.mark.uuid)
+                && self
+                    .known
+                    .get(it.id())
+                    .is_some_and(|known| matches!(known.soundness, Soundness::Sound | Soundness::Likely))
         };
-        self.proposer.in_force().is_some_and(|ring| ring.has_majority(serves))
+        ring.has_majority(|member| {
+            find(member).map_or(!self.renewed.contains(&member.uuid), |it| is_sound(member, it))
+        }) && ring
+            .voting_members()
+            .any(|member| find(member).is_some_and(|it| it.is_connected && is_sound(member, it)))
     }
 
     /// When the next timer is due. Without room for another call (`has_capacity`), retries are left
@@ -550,7 +561,10 @@ impl RingManager {
                     self.witnesses.recalled(&known.voter, marks);
                 }
             },
-            Some(Reply::NewUuid(uuid)) => return Taken::Renewed(uuid),
+            Some(Reply::NewUuid(uuid)) => {
+                self.renewed.insert(known.voter.uuid.clone());
+                return Taken::Renewed(uuid);
+            }
             Some(Reply::Remembered) => {
                 if let Call::Remember(news) = &worker_call.call {
                     known.told.extend(news.iter().map(|news| (news.worker.clone(), news.clone())));

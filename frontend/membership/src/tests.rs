@@ -540,10 +540,6 @@ async fn members_are_told_of_each_other_and_hold_each_other_to_it() {
     w2.journal_seq = 50;
     let _w2 = beat_to(&frontend, w2, None).await.unwrap();
     sees(&frontend, |view| view.get(&id("w1")).unwrap().standing == Standing::Lost).await;
-    assert_eq!(*first[0].replica.renewed.lock(), None);
-    assert!(frontend.ring().borrow().is_none(), "w2 alone is no majority");
-    let _w3 = first[2].register(&frontend).await;
-    formed(&frontend).await;
     // It returns with a new identity, without waiting for the old one to time out.
     let mut ticks = tokio::time::interval(Duration::from_millis(5));
     let _new = within(async {
@@ -558,6 +554,9 @@ async fn members_are_told_of_each_other_and_hold_each_other_to_it() {
         }
     })
     .await;
+    assert!(frontend.ring().borrow().is_none(), "w2 alone is no majority");
+    let _w3 = first[2].register(&frontend).await;
+    formed(&frontend).await;
     stands(&frontend, "w1", Standing::Replaced).await;
 }
 
