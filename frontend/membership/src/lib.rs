@@ -119,7 +119,8 @@ pub struct Timing {
     pub heartbeat_timeout: Duration,
     /// A stream that does not register is cut after this long.
     pub first_beat: Duration,
-    /// How long a majority of members waits for the others before the cluster forms.
+    /// How long a majority of members waits for the others before the cluster forms. One of
+    /// those may have the last disk of an earlier cluster.
     pub form_grace: Duration,
     /// How long a worker that is likely sound waits for a missing witness.
     pub witness_grace: Duration,
@@ -137,7 +138,7 @@ impl Timing {
         Self {
             heartbeat_timeout,
             first_beat: Duration::from_secs(5),
-            form_grace: Duration::from_secs(1),
+            form_grace: heartbeat_timeout,
             witness_grace: heartbeat_timeout,
             call_timeout: Duration::from_secs(3),
             remind_interval: Duration::from_secs(2),

@@ -1,4 +1,4 @@
-//! The exit markers that release 0.1 has left behind.
+//! The exit markers that release 0.1 or `tercet recover` has left behind.
 //!
 //! While the log had no quorum, that release took keys out of it, with a marker in the key's own
 //! partition. Recovery must not replay the steps that a marker voids. It writes one only to replace

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
-use tercet_common::ring_change::UNHEARD_AFTER;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{ClusterIdentity, Epoch, Member, RingConfig};
 
@@ -98,12 +97,12 @@ impl RingManager {
         self.proposer
             .found_with(self.first.identity.filter(|_| workers.iter().all(|worker| worker.knows_identity)));
         let may_serve = |config: &&Arc<RingConfig>| match config.voting_members().collect::<Vec<_>>()[..] {
-            // One machine is a majority of itself, so the workers in the settings have to agree, or stay away for long.
+            // One machine is a majority of itself, so the workers in the settings have to agree, or stay away.
             [only] => {
                 let agrees =
                     |member: &Member| self.known.get(&member.id).is_some_and(|known| known.fits(config));
                 self.first.index_of(&only.id).is_some()
-                    && (self.first.has_majority(agrees) || now >= UNHEARD_AFTER)
+                    && (self.first.has_majority(agrees) || now >= self.waits.witness)
             }
             ref voters => self.present(config).count() >= majority(voters.len()),
         };
@@ -234,6 +233,15 @@ impl RingManager {
     pub fn obstacle(&self) -> Option<String> {
         let awaited = self.awaited();
         let config = awaited.or(self.proposer.decided())?;
+        if let [only] = config.voting_members().collect::<Vec<_>>()[..]
+            && awaited.is_some()
+            && self.first.index_of(&only.id).is_none()
+        {
+            return Some(format!(
+                "the stored cluster consists of {} alone, which the setting `workers` has to name",
+                only.id
+            ));
+        }
         let is_usable = |member: &&Member| match self.known.get(&member.id) {
             Some(known) => member.is(&known.voter.id, &known.voter.uuid) && !known.is_lost(),
             None => awaited.is_none(),

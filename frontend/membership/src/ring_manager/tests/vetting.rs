@@ -161,7 +161,7 @@ fn one_witness_stops_two_restored_workers_but_changes_nothing_of_them() {
 fn a_cluster_of_one_worker_waits_for_the_others_in_the_settings() {
     let mut rig = Rig::new(&THREE);
     rig.switch_on("w1", foreign(THEIRS, &["w1"]));
-    for (now, ring) in [(29_000, None), (30_000, Some((40, THEIRS)))] {
+    for (now, ring) in [(5_999, None), (6_000, Some((40, THEIRS)))] {
         rig.now = ms(now);
         rig.settle();
         assert_eq!(rig.ring(), ring);
