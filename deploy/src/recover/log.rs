@@ -134,7 +134,11 @@ impl Log<'_> {
                 false => Slot { index: gap.index + 1, ..gap },
             };
         }
-        if gap < head.own_from {
+        // Without a quorum of the log, a batch that is missing between two others may have been acknowledged.
+        let may_be_missed = !is_obsolete
+            && batches.range(gap..).next().is_some()
+            && !self.survivors.is_current(self.names.partition());
+        if gap < head.own_from || may_be_missed {
             self.amendment.doubts.push((Doubt::LogIncomplete, self.names.slot(gap.segment, gap.index)));
         }
         for (_, batch) in batches.range(gap..) {

@@ -17,6 +17,7 @@ use crate::output::timestamp;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Doubt {
     TakenAsDeleted,
+    MayBeDeleted,
     OlderVersion,
     Unreadable,
     NewerThanLog,
@@ -31,6 +32,9 @@ impl Doubt {
         match self {
             Self::TakenAsDeleted => {
                 "Keys that count as deleted, because one later disk lacks them and has collected tombstones"
+            }
+            Self::MayBeDeleted => {
+                "Keys that stay, although most replicas lack them and may have deleted them"
             }
             Self::OlderVersion => {
                 "Keys that may go back to an older version, because another is damaged or incomplete"

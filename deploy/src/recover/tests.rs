@@ -510,3 +510,20 @@ async fn a_disk_of_another_cluster_is_refused() {
     rig.disks[&2].restore(&before);
     assert!(is_refused(&rig).await, "it is from before the recovery");
 }
+
+#[tokio::test]
+async fn a_key_that_a_quorum_may_have_deleted_is_named() {
+    let mut rig = Rig::new(3).await;
+    rig.put(&[0], key("k"), 1, text("v")).await;
+    rig.collect(ALL, "k", 5).await;
+    assert_eq!(doubts(&rig.recover().await), [(Doubt::MayBeDeleted, "k")]);
+}
+
+#[tokio::test]
+async fn a_batch_that_the_last_disk_has_missed_is_reported() {
+    let mut rig = Rig::new(3).await;
+    rig.put_head(ALL, 0).await;
+    rig.put_batch(ALL, 1, vec![set("a")]).await;
+    rig.disks.retain(|nth, _| *nth == 0);
+    assert!(rig.recover().await.doubts.contains_key(&Doubt::LogIncomplete));
+}

@@ -142,7 +142,12 @@ impl Survivors {
             if self.is_readable(&row.key, &row.content, &[]).await? {
                 let is_older =
                     row.ballot < newest || has_unknown_ballot && copies.holders(row) < self.quorum(partition);
-                return Ok(Choice { row: Some(row.clone()), doubt: is_older.then_some(Doubt::OlderVersion) });
+                // A collection skips a tombstone that one replica has missed, and takes it later at the same threshold.
+                let may_be_deleted = row.content != Content::Tombstone
+                    && self.lacking(copies, newest).count() >= self.quorum(partition);
+                let doubt =
+                    is_older.then_some(Doubt::OlderVersion).or(may_be_deleted.then_some(Doubt::MayBeDeleted));
+                return Ok(Choice { row: Some(row.clone()), doubt });
             }
         }
         // Clients must get an error, and not "no such key". A root still leads to the pages that are left.
@@ -154,9 +159,9 @@ impl Survivors {
     /// The replicas that lack a key because they have collected its tombstone, as far as anybody can tell.
     ///
     /// A replica that has only missed the write may have a GC threshold above it too. But all replicas collect
-    /// together, so a disk that has the key and the same threshold proves that the key has outlived the collection.
+    /// together, so a disk that has the key and the same threshold suggests that the key has outlived the collection.
     fn witnesses_of_deletion(&self, copies: &Copies, newest: Ballot) -> usize {
-        let RowId { partition, hash } = copies.id;
+        let partition = copies.id.partition;
         let disks = || self.disks.iter().zip(&copies.held);
         let is_witness = |disk: &Disk| {
             let own = disk.reached(partition);
@@ -166,11 +171,17 @@ impl Survivors {
                 other.gc_threshold < own.gc_threshold
                     && (other.highest <= own.highest || !holder.is_replica(partition))
             };
-            newest <= own.gc_threshold
-                && disks().all(|(holder, held)| held.ballot().is_none() || is_earlier(holder))
-                && disk.is_replica(partition)
-                && !disk.record(partition).holes.contains(hash)
+            disks().all(|(holder, held)| held.ballot().is_none() || is_earlier(holder))
         };
-        disks().filter(|(disk, held)| held.ballot().is_none() && is_witness(disk)).count()
+        self.lacking(copies, newest).filter(|disk| is_witness(disk)).count()
+    }
+
+    /// The replicas that have no row of a key, and have collected tombstones up to its version.
+    fn lacking(&self, copies: &Copies, newest: Ballot) -> impl Iterator<Item = &Disk> {
+        let RowId { partition, hash } = copies.id;
+        let without = self.replicas(partition).filter(|(index, _)| copies.held[*index].ballot().is_none());
+        without.map(|(_, disk)| disk).filter(move |disk| {
+            newest <= disk.reached(partition).gc_threshold && !disk.record(partition).holes.contains(hash)
+        })
     }
 }
