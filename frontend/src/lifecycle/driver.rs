@@ -187,8 +187,10 @@ impl Driver {
         }
         self.hear_claim(&report);
         let mut is_news = false;
-        // One that does not know this cluster's identity could not take it over.
-        report.has_workers &= self.is_of_cluster(&report);
+        // One that does not know this cluster's identity could not take it over, and has no say in its settings.
+        if !self.is_of_cluster(&report) {
+            (report.has_workers, report.keeping) = (false, None);
+        }
         if let Some((release, _)) = self.release.as_mut().filter(|(_, name)| *name == report.name) {
             // A standby may have been chosen under its previous incarnation.
             release.successor = if report.is_stopping { ANYBODY } else { report.incarnation };

@@ -1,4 +1,4 @@
-//! The settings by which a frontend deletes data: `maxmemory` with a policy that evicts, and `archive-retention`.
+//! The settings by which a frontend deletes data: `maxmemory`, its policy, and `archive-retention`.
 //!
 //! One frontend with a wrong value would apply it at the next failover, and nobody could undo that. So each frontend
 //! goes by the most generous values among those that it has heard.
@@ -6,19 +6,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tercet_config::Config;
+use tercet_config::{Config, EvictionPolicy};
 use tercet_proto::frontends::Keeping;
 
 use super::{Driver, REPORTS_MAX};
 
 /// For how long the settings of a frontend count after it has failed or was retired.
 const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
-const EVERYTHING: Keeping = Keeping { dataset_bytes: u64::MAX, archive_seconds: u64::MAX };
+/// Without a limit, the policy does not matter.
+const EVERYTHING: Keeping = Keeping { dataset_bytes: u64::MAX, archive_seconds: u64::MAX, evicts: true };
 
 pub(super) fn of(config: &Config) -> Keeping {
-    let evicts = config.dataset_bytes_max > 0 && config.eviction_policy.order().is_some();
     Keeping {
-        dataset_bytes: if evicts { config.dataset_bytes_max as u64 } else { u64::MAX },
+        evicts: config.eviction_policy.order().is_some(),
+        dataset_bytes: if config.dataset_bytes_max > 0 { config.dataset_bytes_max as u64 } else { u64::MAX },
         archive_seconds: config.archive.as_ref().map_or(0, |_| config.archive_retention.as_secs()),
     }
 }
@@ -37,6 +38,7 @@ impl OthersKeeping {
     fn most(&mut self, own: Keeping, now: Duration) -> Keeping {
         self.0.retain(|_, (_, heard_at)| now < *heard_at + LIFETIME);
         self.0.values().fold(own, |most, (other, _)| Keeping {
+            evicts: most.evicts && other.evicts,
             dataset_bytes: most.dataset_bytes.max(other.dataset_bytes),
             archive_seconds: most.archive_seconds.max(other.archive_seconds),
         })
@@ -70,14 +72,21 @@ impl Driver {
             .for_each(|held| held.cluster.keep_archive_for(Duration::from_secs(most.archive_seconds)));
 
         let gateway = &self.instance.gateways.resp;
-        let bytes_max = i64::try_from(most.dataset_bytes).unwrap_or(0);
         // CONFIG SET is an order for the cluster, and not a setting of one machine.
         let ordered = gateway.parameters.lock();
-        if own.dataset_bytes < u64::MAX
-            && !ordered.contains_key("maxmemory")
-            && gateway.hub().size_limit().settings().bytes_max != bytes_max
-        {
-            gateway.hub().change_size_limit(|limit| limit.bytes_max = bytes_max);
+        let present = gateway.hub().size_limit().settings();
+        let mut wanted = present;
+        if !ordered.contains_key("maxmemory-policy") {
+            wanted.policy =
+                if most.evicts { self.shared.config.eviction_policy } else { EvictionPolicy::default() };
+        }
+        if !ordered.contains_key("maxmemory") {
+            wanted.bytes_max = i64::try_from(most.dataset_bytes).unwrap_or(0);
+        }
+        if wanted != present {
+            gateway.hub().change_size_limit(|limit| {
+                (limit.bytes_max, limit.policy) = (wanted.bytes_max, wanted.policy)
+            });
         }
     }
 }
@@ -88,7 +97,11 @@ mod tests {
 
     #[test]
     fn the_most_generous_settings_count_until_their_frontend_changes_them_or_is_long_gone() {
-        let keeping = |dataset_bytes, archive_seconds| Keeping { dataset_bytes, archive_seconds };
+        let keeping = |dataset_bytes, archive_seconds| Keeping {
+            dataset_bytes,
+            archive_seconds,
+            evicts: dataset_bytes < u64::MAX,
+        };
         let (mut others, own, now) = (OthersKeeping::default(), keeping(10, 10), Duration::ZERO);
         others.hear("a", keeping(u64::MAX, 0), now);
         others.hear("b", keeping(20, 30), now);
