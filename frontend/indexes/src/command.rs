@@ -156,11 +156,12 @@ impl Command {
             }
             Request::Create(definition) => {
                 self.client.permit(definition.prefixes())?;
-                self.define(None, definition, definition.skips_initial_scan()).await?;
+                let origin = Origin::Created { skips_scan: definition.skips_initial_scan() };
+                self.define(None, definition, origin).await?;
             }
             Request::Alter { index, addition } => {
                 let old = self.find(&*indexes.confirm().await?, index)?;
-                self.define(Some(&old), &old.altered(addition)?, false).await?;
+                self.define(Some(&old), &old.altered(addition)?, Origin::Unproven).await?;
             }
             Request::Drop { index, deletes_documents } => {
                 self.drop_index(index, *deletes_documents, deadline).await?
@@ -174,9 +175,10 @@ impl Command {
         Ok(Reply::OK)
     }
 
-    /// It does not wait for a build.
+    /// Clients poll it for the progress of a new index. It waits for any later build, which they do not expect:
+    /// some number their new keys by its count, and would overwrite documents.
     async fn info(&self, live: Arc<LiveIndex>, deadline: Instant) -> Result<Reply, Failure> {
-        let (mut index, now, progress) = match live.unfinished().await {
+        let (mut index, now, progress) = match live.first_build().await {
             Some((index, progress)) => (index, UnixMillis::now(), Some(progress)),
             None => live.snapshot(deadline).await.map(|snapshot| (snapshot.index, snapshot.now, None))?,
         };
@@ -195,7 +197,7 @@ impl Command {
         &self,
         old: Option<&Definition>,
         new: &Definition,
-        skips_scan: bool,
+        origin: Origin,
     ) -> Result<(), Failure> {
         let shard = self.shard_of(new).await?;
         let edit = |catalog: &mut Catalog| {
@@ -205,7 +207,7 @@ impl Command {
             catalog.define(new.clone());
             Ok(())
         };
-        self.indexes.change(Some((new, &shard, Origin::Command { skips_scan })), edit).await?;
+        self.indexes.change(Some((new, &shard, origin)), edit).await?;
         // The index exists, however its build ends.
         if !shard.is_leaving()
             && let Ok(live) = self.indexes.live(new, shard.coordinator()).await

@@ -56,7 +56,7 @@ impl Command {
         let catalog = self.catalog_in(scope)?;
         let (live, mut index) = scope.wait(async {
             let (live, _) = self.open(&catalog, name).await?;
-            if live.unfinished().await.is_some() {
+            if live.is_building().await {
                 return Err(Failure::from(OpError::Loading(Loading::Index)));
             }
             let snapshot = live.snapshot(Instant::now() + self.indexes.config.request_timeout).await?;

@@ -31,7 +31,7 @@ impl LiveIndex {
     pub(super) async fn build(&self, origin: Origin) -> Result<(), OpError> {
         let began = Instant::now();
         let fence = retry(|| self.coordinator.fence()).await?;
-        if !matches!(origin, Origin::Command { skips_scan: true }) {
+        if !matches!(origin, Origin::Created { skips_scan: true }) {
             let ((listed, to_read), (read, to_insert)) = (mpsc::channel(1), mpsc::channel(1));
             let (list, read) = (self.list(fence.clone(), listed), self.read(fence, to_read, read));
             tokio::try_join!(list, read, self.insert(to_insert))?;

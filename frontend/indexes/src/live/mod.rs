@@ -41,8 +41,10 @@ pub(crate) const OUTDATED: Failure = Failure::Op(OpError::Busy(Busy::Indexing));
 pub(crate) enum Origin {
     /// It has been in use before, as after a failover.
     Catalog,
-    /// It is not known to fit into memory.
-    Command { skips_scan: bool },
+    /// It has been altered or given up, so it is not known to fit into memory.
+    Unproven,
+    /// As `Unproven`, but no client can have seen it complete.
+    Created { skips_scan: bool },
 }
 
 pub(crate) struct LiveIndex {
@@ -154,20 +156,22 @@ impl LiveIndex {
             return None;
         }
         match self.state.lock().await.stage {
-            Stage::GivenUp(at) => {
-                (at.elapsed() >= GIVEN_UP_FOR).then_some(Origin::Command { skips_scan: false })
-            }
+            Stage::GivenUp(at) => (at.elapsed() >= GIVEN_UP_FOR).then_some(Origin::Unproven),
             _ => Some(Origin::Catalog),
         }
     }
 
-    /// The index as far as it has come and its progress, while it is being built.
-    pub(crate) async fn unfinished(&self) -> Option<(Index, f64)> {
+    pub(crate) async fn is_building(&self) -> bool {
+        self.state.lock().await.progress().is_some() && !self.capture.closed.is_cancelled()
+    }
+
+    /// The index as far as it has come and its progress, during the build that FT.CREATE has begun.
+    pub(crate) async fn first_build(&self) -> Option<(Index, f64)> {
         let state = self.state.lock().await;
-        state
-            .progress()
-            .filter(|_| !self.capture.closed.is_cancelled())
-            .map(|progress| (state.index.clone(), progress))
+        let Stage::Building { origin: Origin::Created { .. }, progress, .. } = state.stage else {
+            return None;
+        };
+        (!self.capture.closed.is_cancelled()).then(|| (state.index.clone(), progress))
     }
 
     /// Waits until the index has every write that anybody has seen so far. It has only durable ones.

@@ -110,7 +110,9 @@ impl State {
         let extra = if let Stage::Building { written_bytes, .. } = self.stage { written_bytes } else { 0 };
         let has_grown = self.charge.set(self.index.memory() + extra);
         let is_over = match self.stage {
-            Stage::Building { origin: Origin::Command { .. }, .. } => self.charge.memory.is_full(),
+            Stage::Building { origin: Origin::Created { .. } | Origin::Unproven, .. } => {
+                self.charge.memory.is_full()
+            }
             _ => self.charge.memory.is_exhausted(),
         };
         let is_given_up = has_grown && is_over;

@@ -126,6 +126,25 @@ async fn a_build_waits_for_writes_in_flight_and_searches_wait_for_the_build() {
     assert_eq!(client.answer(ALL).await, BOTH);
 }
 
+#[tokio::test(start_paused = true)]
+async fn no_command_shows_a_part_of_an_index_that_is_built_again() {
+    for is_altered in [true, false] {
+        let server = TestServer::with(|config| config.slow_timeout = Duration::from_secs(2));
+        let (mut client, mut writer) = (indexed(&server).await, server.connect());
+        let go_on = hold(&server, &mut writer, "SET other 1").await;
+        if is_altered {
+            client.ok("FT.ALTER i SCHEMA ADD t TAG").await;
+        } else {
+            server.gateway.hub().captures().close(Partitions::ALL);
+        }
+        for command in ["FT.INFO i", ALL, "FT.AGGREGATE i *", "FT.TAGVALS i t", "FT.DROPINDEX i DD"] {
+            client.play(&format!("{command} => -LOADING…")).await;
+        }
+        go_on();
+        assert!(client.answer("FT.INFO i").await.contains(" num_docs 2 "));
+    }
+}
+
 #[tokio::test]
 async fn definitions_and_aliases_outlast_the_frontend() {
     let server = TestServer::new();
