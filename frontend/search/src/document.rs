@@ -44,6 +44,8 @@ pub(crate) struct FieldValue {
 pub(crate) enum Content {
     #[default]
     Missing,
+    /// JSON's null. The field is present, but has nothing to be found by.
+    Null,
     /// It does not fit the field's type or is too large, and hides the whole document.
     Invalid,
     Terms(Terms),
@@ -144,7 +146,7 @@ impl Extractor<'_> {
             }
         }
         if matches.iter().all(|found| *found == Text::NULL) {
-            return Some(Content::Missing);
+            return Some(if matches.is_empty() { Content::Missing } else { Content::Null });
         }
         values.retain(|value| *value != Text::NULL);
         Some(match self.field.kind {

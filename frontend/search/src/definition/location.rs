@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tercet_commands::json::ParsedPath;
 use tercet_common::DataType;
-use tercet_common::value::json::Text;
+use tercet_common::value::json::{Json, Text};
 
 use crate::Result;
 use crate::errors::about;
@@ -13,7 +13,22 @@ use crate::errors::about;
 #[derive(Clone)]
 pub(crate) enum Location {
     HashField(Bytes),
-    JsonPath(Arc<ParsedPath>),
+    JsonPath(Arc<Path>),
+}
+
+pub(crate) struct Path {
+    written: ParsedPath,
+    /// Strictly, `$n` names a member called "$n". In a document without one, it stands for `$.n`.
+    with_dot: Option<ParsedPath>,
+}
+
+impl Path {
+    pub(crate) fn select(&self, json: &Json) -> Result<Vec<Text>> {
+        match (self.written.select(json)?, &self.with_dot) {
+            (found, Some(path)) if found.is_empty() => path.select(json),
+            (found, _) => Ok(found),
+        }
+    }
 }
 
 impl Location {
@@ -21,9 +36,11 @@ impl Location {
         if data_type == DataType::Hash {
             return Ok(Self::HashField(identifier.clone()));
         }
-        let path =
+        let written =
             ParsedPath::new(identifier.clone()).map_err(|_| about("Invalid JSONPath '{}'", identifier))?;
-        Ok(Self::JsonPath(Arc::new(path)))
+        let rest = identifier.strip_prefix(b"$").filter(|rest| !matches!(rest, [] | [b'.' | b'[', ..]));
+        let with_dot = rest.and_then(|rest| ParsedPath::new([b"$.", rest].concat().into()).ok());
+        Ok(Self::JsonPath(Arc::new(Path { written, with_dot })))
     }
 }
 

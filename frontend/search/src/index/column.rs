@@ -18,7 +18,7 @@ pub(crate) struct Column {
     pub numbers: Ranges<f64>,
     pub points: Ranges<Point>,
     pub vectors: Option<Vectors>,
-    /// The documents with a valid value.
+    /// The documents with a valid value, or with null.
     pub present: RoaringBitmap,
     pub(super) invalid: RoaringBitmap,
     pub originals: PagedMap<Name>,
@@ -47,8 +47,10 @@ impl Column {
             Content::Vectors(new) => {
                 self.vectors.as_mut().expect("it is a VECTOR field").insert(document, new)
             }
-            Content::Missing | Content::Invalid if self.present.contains(document) => self.clear(document),
-            Content::Missing | Content::Invalid => {}
+            Content::Missing | Content::Null | Content::Invalid if self.present.contains(document) => {
+                self.clear(document)
+            }
+            Content::Missing | Content::Null | Content::Invalid => {}
         }
         set_member(
             &mut self.present,

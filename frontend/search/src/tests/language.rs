@@ -141,3 +141,33 @@ fn in_dialect_1_no_phrase_begins_with_a_stop_word() {
     server.check("dialect 1", &[(r#""cats chase the mice""#, "1")]);
     server.check("dialect 2", &[(query, "3")]);
 }
+
+#[test]
+fn null_is_present_in_every_type_of_field() {
+    for (kind, value, query) in [
+        ("text", r#""x""#, "x"),
+        ("tag", "true", "@f:{true}"),
+        ("numeric", "1", "@f:[1]"),
+        ("geo", r#""0,0""#, "@f:[0 0 1 m]"),
+        ("vector flat 6 type float16 dim 1 distance_metric l2", "[1]", "*=>[KNN 1 @f $v]"),
+    ] {
+        let mut server = script(&format!("ft.create i on json schema $.f as f {kind} indexmissing"));
+        server.script(&format!("json.set 1 $ {{\"f\":{value}}} \n json.set 2 $ {{}}"));
+        server.check("params 2 v 00", &[(query, "1")]);
+        server.script("json.set 1 $.f null");
+        server.check("params 2 v 00", &[(query, ""), ("ismissing(@f)", "2"), ("-ismissing(@f)", "1")]);
+    }
+}
+
+#[test]
+fn a_path_may_lack_its_first_dot() {
+    script(
+        r#"
+        ft.create i on json schema $n as n numeric
+        json.set 1 $ {"n":1,"o":{"m":5}}
+        json.set 2 $ {"n":1,"$n":2}
+        ft.search i @n:[1] return 1 $o.m    -> [:1, "1", {"$o.m": "5"}]
+        ft.aggregate i @n:[2] load 1 $n     -> [:1, {"$n": "2"}]
+        "#,
+    );
+}

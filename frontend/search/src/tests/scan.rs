@@ -230,8 +230,8 @@ impl World {
             _ => Some(format!("{numbers:?}")),
         };
         if self.is_json {
-            let n = n.unwrap_or("null".into());
-            let json = format!(r#"{{"t":"{t}","u":"{u}","g":{tags:?},"n":{n},"p":"{p}","v":[{vector}]}}"#);
+            let n = n.map_or(String::new(), |n| format!(r#""n":{n},"#));
+            let json = format!(r#"{{"t":"{t}","u":"{u}","g":{tags:?},{n}"p":"{p}","v":[{vector}]}}"#);
             return format!("json.set {key} $ {json:?}");
         }
         let (g, v) =
