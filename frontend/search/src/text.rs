@@ -66,6 +66,21 @@ pub(crate) fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
         .collect()
 }
 
+/// For parameters and quoted strings, which clients send with escapes or without. A backslash escapes only
+/// punctuation and white space there, so `C:\temp` stays as it is.
+pub(crate) fn unescape_punctuation(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.contains(&b'\\') {
+        return text.into();
+    }
+    let mut bytes = text.iter().copied().peekable();
+    let is_special = |byte: &u8| byte.is_ascii_punctuation() || byte.is_ascii_whitespace();
+    std::iter::from_fn(|| {
+        let byte = bytes.next()?;
+        bytes.next_if(|next| byte == b'\\' && is_special(next)).or(Some(byte))
+    })
+    .collect()
+}
+
 /// Letter by letter, so that a prefix stays a prefix. Of text that is not UTF-8, only ASCII changes.
 pub(crate) fn lowercase<'a>(text: impl Into<Cow<'a, [u8]>>) -> Cow<'a, [u8]> {
     let mut text = text.into();

@@ -12,7 +12,7 @@ use crate::budget::Budget;
 use crate::errors::check_limit;
 use crate::request::Selection;
 use crate::scanner::Scanner;
-use crate::text::{is_in_word, unescape};
+use crate::text::{is_in_word, unescape, unescape_punctuation};
 
 const EXPRESSION_BYTES_MAX: usize = 1 << 20;
 
@@ -152,7 +152,9 @@ impl Parser<'_> {
             Instruction::Constant(Cell::Text(self.selection.parameter(self.input.word()?)?.clone()))
         } else {
             match self.input.peek() {
-                Some(b'"' | b'\'') => Instruction::Constant(Cell::text(&unescape(self.input.quoted()?))),
+                Some(b'"' | b'\'') => {
+                    Instruction::Constant(Cell::text(&unescape_punctuation(self.input.quoted()?)))
+                }
                 Some(b'0'..=b'9' | b'.') => Instruction::Constant(Cell::Number(self.number()?)),
                 _ => self.name()?,
             }

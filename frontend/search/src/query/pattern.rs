@@ -2,7 +2,6 @@
 
 use memchr::memmem;
 use smallvec::SmallVec;
-use tercet_commands::glob::glob_match;
 
 use crate::Result;
 use crate::budget::Budget;
@@ -18,6 +17,7 @@ pub(super) enum Pattern {
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
+    /// With `*`, `?` and backslashes.
     Glob(Vec<u8>),
     /// Within a Levenshtein distance.
     Fuzzy {
@@ -34,19 +34,6 @@ impl Pattern {
             (true, false) => Self::Suffix(text),
             (true, true) => Self::Infix(text),
         }
-    }
-
-    /// A glob pattern without classes.
-    pub(super) fn wildcard(text: &[u8]) -> Self {
-        let (mut glob, mut is_escaped) = (Vec::new(), false);
-        for &byte in text {
-            if byte == b'[' && !is_escaped {
-                glob.push(b'\\');
-            }
-            glob.push(byte);
-            is_escaped = byte == b'\\' && !is_escaped;
-        }
-        Self::Glob(glob)
     }
 
     /// The numbers of all terms that match.
@@ -78,7 +65,7 @@ impl Pattern {
             Self::Infix(text) => text.len() <= term.len() && memmem::find(term, text).is_some(),
             Self::Glob(glob) => {
                 charge_product(glob.len(), term.len(), budget)?;
-                glob_match(glob, term, false)
+                matches_glob(glob, term)
             }
             Self::Fuzzy { word, edits } => {
                 budget.scan(word.len())?;
@@ -91,6 +78,32 @@ impl Pattern {
             }
         })
     }
+}
+
+/// Unlike the patterns of KEYS, it goes by characters. On a mismatch, the last star takes one more.
+fn matches_glob(mut glob: &[u8], mut text: &[u8]) -> bool {
+    let mut after_star = None;
+    while let [next, later @ ..] = text {
+        let matched = match glob {
+            [b'*', rest @ ..] => Some(*after_star.insert((rest, text))),
+            [b'?', rest @ ..] => Some((rest, skip_character(text))),
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (byte == next).then_some((rest, later)),
+            [] => None,
+        };
+        (glob, text) = match (matched, after_star) {
+            (Some(matched), _) => matched,
+            (None, Some((rest, untaken))) => *after_star.insert((rest, skip_character(untaken))),
+            (None, None) => return false,
+        };
+    }
+    glob.iter().all(|byte| *byte == b'*')
+}
+
+/// Of a text that is not empty. A byte that is not UTF-8 counts as a character.
+fn skip_character(text: &[u8]) -> &[u8] {
+    let len = text[0].leading_ones().max(1) as usize;
+    let is_valid = text.get(..len).is_some_and(|bytes| std::str::from_utf8(bytes).is_ok());
+    &text[if is_valid { len } else { 1 }..]
 }
 
 /// For a match in quadratic time, which cannot be stopped once it has begun.

@@ -171,3 +171,43 @@ fn a_path_may_lack_its_first_dot() {
         "#,
     );
 }
+
+#[test]
+fn a_wildcard_goes_by_characters_and_may_be_a_parameter() {
+    let mut server = script(
+        r#"
+        ft.create i schema t text t as g tag
+        hset 1 t Müller
+        hset 2 t mueller
+        hset 3 t "m\xfcller"
+        hset 4 t 東京
+        "#,
+    );
+    for (pattern, keys) in
+        [("M?ller", "13"), ("m??ller", "2"), ("??", "4"), ("*???", "123"), ("*l?r*", "123"), (r"m\?ller", "")]
+    {
+        for query in ["w'$p'", "@g:{w'$p'}"] {
+            let cases = [(query, keys), (&query.replace("$p", pattern), keys)];
+            server.check(&format!("dialect 2 params 2 p {pattern:?}"), &cases);
+        }
+    }
+}
+
+#[test]
+fn in_parameters_and_quotes_a_backslash_escapes_only_punctuation() {
+    let mut server = script(
+        r#"
+        ft.create i schema t text g tag
+        hset 1 g kim@mail.example t "kim\\@mail\\.example"
+        hset 2 g "corp\\kim" t "corp\\\\kim"
+        "#,
+    );
+    for (value, key) in
+        [(r"kim\@mail\.example", "1"), ("kim@mail.example", "1"), (r"corp\kim", "2"), (r"corp\\kim", "2")]
+    {
+        let queries = ["@g:{$p}", "@g:{*$p*}", "$p", "$p*", "%$p%", &format!("@g:{{\"{value}\"}}")];
+        server.check(&format!("dialect 2 params 2 p {value:?}"), &queries.map(|query| (query, key)));
+        let rows = show(&server.ask("ft.aggregate i * filter ? groupby 1 @__key", &format!("@g=='{value}'")));
+        assert_eq!(rows, format!(r#"[:1, {{"__key": "{key}"}}]"#));
+    }
+}

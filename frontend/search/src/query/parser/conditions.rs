@@ -11,7 +11,7 @@ use crate::definition::Kind;
 use crate::errors::{about, error, unsupported};
 use crate::index::{Circle, Interval};
 use crate::query::{Clause, Node, Pattern};
-use crate::text::{lowercase, span, unescape};
+use crate::text::{lowercase, span, unescape, unescape_punctuation};
 use crate::words::{keyword, magnitude};
 
 impl<'a> Parser<'a, '_> {
@@ -67,13 +67,12 @@ impl<'a> Parser<'a, '_> {
         let is_open_before = self.input.eat("*");
         let tag = match self.input.rest {
             [b'w', b'\'', ..] if !is_open_before && !self.is_dialect_1() => {
-                self.input.take(1);
-                return Ok(Pattern::wildcard(&fold(self.input.quoted()?.into())));
+                return Ok(Pattern::Glob(fold(self.wildcard()?.into())));
             }
-            [b'"' | b'\'', ..] => unescape(self.input.quoted()?),
+            [b'"' | b'\'', ..] => unescape_punctuation(self.input.quoted()?),
             [b'$', ..] => {
                 self.input.take(1);
-                self.parameter()?.into()
+                unescape_punctuation(self.parameter()?)
             }
             _ => self.bare_tag()?,
         };

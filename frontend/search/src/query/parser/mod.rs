@@ -243,7 +243,12 @@ impl<'a> Parser<'a, '_> {
 
     /// What follows `$`.
     fn parameter(&mut self) -> Result<&'a [u8]> {
-        let value = self.selection.parameter(self.input.word()?)?;
+        let name = self.input.word()?;
+        self.look_up(name)
+    }
+
+    fn look_up(&mut self, parameter: &[u8]) -> Result<&'a [u8]> {
+        let value = self.selection.parameter(parameter)?;
         self.budget.allocate(value.len())?;
         Ok(value)
     }

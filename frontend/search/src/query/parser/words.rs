@@ -6,7 +6,7 @@ use super::Parser;
 use crate::Result;
 use crate::errors::error;
 use crate::query::{Clause, Node, Pattern, Proximity};
-use crate::text::{is_in_word, locate_words, lowercase, span, tokenize, unescape};
+use crate::text::{is_in_word, locate_words, lowercase, span, tokenize, unescape, unescape_punctuation};
 
 const EDITS_MAX: usize = 3;
 
@@ -16,8 +16,7 @@ impl<'a> Parser<'a, '_> {
             [b'"' | b'\'', ..] => self.phrase().map(Some),
             [b'%', ..] => self.fuzzy().map(Some),
             [b'w', b'\'', ..] if !self.is_dialect_1() => {
-                self.input.take(1);
-                let pattern = Pattern::wildcard(&lowercase(self.input.quoted()?));
+                let pattern = Pattern::Glob(lowercase(self.wildcard()?).into_owned());
                 Ok(Some(self.words(pattern)))
             }
             [b'*', rest @ ..] if !rest.first().is_some_and(|byte| is_in_word(*byte) || *byte == b'$') => {
@@ -33,6 +32,17 @@ impl<'a> Parser<'a, '_> {
                 Ok(self.all_of(row))
             }
             _ => self.word(),
+        }
+    }
+
+    /// `w'pattern'` or `w'$parameter'`
+    pub(super) fn wildcard(&mut self) -> Result<&'a [u8]> {
+        self.input.expect("w")?;
+        match self.input.quoted()? {
+            [b'$', name @ ..] if !name.is_empty() && span(name, is_in_word) == name.len() => {
+                self.look_up(name)
+            }
+            pattern => Ok(pattern),
         }
     }
 
@@ -67,7 +77,7 @@ impl<'a> Parser<'a, '_> {
 
     fn literal(&mut self) -> Result<Cow<'a, [u8]>> {
         if self.input.eat_adjacent("$") {
-            self.parameter().map(Cow::from)
+            self.parameter().map(unescape_punctuation)
         } else if self.input.eat_adjacent("-") {
             Ok([b"-", self.input.word()?].concat().into())
         } else {
