@@ -6,7 +6,7 @@ use crate::Result;
 use crate::errors::{about, check_limit};
 use crate::text::{is_in_word, span};
 
-/// Bounds the recursion of the parsers, and of all that walks their trees.
+/// Bounds the recursion of the parsers.
 const DEPTH_MAX: usize = 128;
 /// How much of the text an error quotes.
 const CONTEXT_BYTES: usize = 24;

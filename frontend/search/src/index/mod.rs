@@ -16,6 +16,7 @@ use tercet_common::UnixMillis;
 use self::column::Column;
 pub(crate) use self::geo::Circle;
 pub use self::info::Status;
+pub(crate) use self::postings::Postings;
 pub(crate) use self::ranges::Interval;
 use self::ranges::Ranges;
 pub(crate) use self::terms::Dictionary;

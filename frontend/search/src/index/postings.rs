@@ -64,6 +64,14 @@ impl Postings {
         }
     }
 
+    /// Whether it has one of these documents.
+    pub(crate) fn meets(&self, documents: &RoaringBitmap) -> bool {
+        match self {
+            Self::Bitmap(set) => !set.is_disjoint(documents),
+            Self::List(list) => list.iter().any(|document| documents.contains(*document)),
+        }
+    }
+
     pub(crate) fn to_set(&self) -> Set {
         match self {
             Self::Bitmap(set) => set.clone(),

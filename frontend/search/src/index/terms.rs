@@ -151,7 +151,7 @@ impl Dictionary {
         Some(Name::new(self.language?.stem(word)?.as_bytes()))
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.terms.len()
     }
 

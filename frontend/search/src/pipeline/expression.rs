@@ -125,20 +125,35 @@ impl Parser<'_> {
     fn binary(&mut self, lowest: u8) -> Result<()> {
         self.input.descend()?;
         self.operand()?;
+        self.operations(lowest)?;
+        self.input.ascend();
+        Ok(())
+    }
+
+    /// What follows `(`. A chain such as `((a || b) || c)` needs no recursion.
+    fn brackets(&mut self) -> Result<()> {
+        let mut open = 1_usize;
+        while self.input.eat("(") {
+            open += 1;
+        }
+        self.binary(0)?;
+        (0..open).try_for_each(|_| self.operations(0).and_then(|()| self.input.expect(")")))
+    }
+
+    /// What follows the first operand of [`Self::binary`].
+    fn operations(&mut self, lowest: u8) -> Result<()> {
         while let Some(&(_, precedence, operator)) =
             OPERATORS.iter().find(|(token, precedence, _)| *precedence >= lowest && self.input.eat(token))
         {
             self.binary(POWER.min(precedence + 1))?;
             self.code.push(Instruction::Binary(operator));
         }
-        self.input.ascend();
         Ok(())
     }
 
     fn operand(&mut self) -> Result<()> {
         let instruction = if self.input.eat("(") {
-            self.binary(0)?;
-            return self.input.expect(")");
+            return self.brackets();
         } else if self.input.eat("!") {
             self.unary(|cell| (!cell.is_true()).into())?
         } else if self.input.eat("-") {

@@ -145,14 +145,14 @@ impl Run<'_> {
         Ok(matches.documents.iter().take(count).collect())
     }
 
-    /// FT.SEARCH without SORTBY ranks by words. KNN does so only if the scores are asked for.
+    /// FT.SEARCH without SORTBY ranks by words and weights. KNN does so only if the scores are asked for.
     fn is_by_score(&self) -> bool {
         let Shape::Documents { score, .. } = self.plan.shape else { return false };
         let matches = self.scoring.matches;
         match (self.plan.stages.front(), &matches.by_distance) {
             (Some(Stage::Sort { .. }), _) => false,
-            (_, None) => matches.has_words() || score.is_some(),
-            (_, Some(_)) => matches.has_words() && score.is_some(),
+            (_, None) => matches.are_ranked() || score.is_some(),
+            (_, Some(_)) => matches.are_ranked() && score.is_some(),
         }
     }
 

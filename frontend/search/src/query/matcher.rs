@@ -9,13 +9,15 @@ use tercet_vectors::{Neighbor, Stopped, Vectors};
 use super::{Clause, Node, Parsed, Pattern, Probe, Proximity};
 use crate::Result;
 use crate::budget::Budget;
-use crate::errors::{TIMEOUT, check_limit};
-use crate::index::{Index, Set, set_of};
+use crate::errors::TIMEOUT;
+use crate::index::{Index, Postings, Set, set_of};
 use crate::request::Selection;
 use crate::text::Language;
 
-/// The terms that a query may name or expand to. Above that it fails: it never skips any.
-const TERMS_MAX: usize = if cfg!(test) { 1000 } else { 100_000 };
+/// What a query keeps for each word that it names or expands to.
+const WORD_BYTES: usize = 256;
+/// Testing this many tags in their order takes as long as looking at the tags of one document.
+const TAGS_PER_DOCUMENT: usize = 4;
 /// For a look-up in a table, and the allocations around it.
 const STEPS_PER_LOOKUP: usize = 16;
 
@@ -40,6 +42,8 @@ pub(super) struct Matched {
 pub(super) enum Reason {
     /// It adds nothing to either.
     Filter,
+    /// A filter that the query gives a weight. It adds that to the score.
+    Boost,
     All,
     /// One word or one stem. Its documents are all that have it, candidates or not.
     Term(SmallVec<[Occurrence; 1]>),
@@ -63,7 +67,7 @@ impl Matches {
     ) -> Result<Self> {
         let language = selection.language.unwrap_or(index.schema().language);
         let distances = query.probes.iter().map(|_| Vec::new()).collect();
-        let mut matcher = Matcher { index, budget, language, probes: &query.probes, distances, terms: 0 };
+        let mut matcher = Matcher { index, budget, language, probes: &query.probes, distances };
         let mut candidates = index.documents.visible.clone();
         if let Some(keys) = &selection.in_keys {
             matcher.budget.step(keys.len() * STEPS_PER_LOOKUP)?;
@@ -89,8 +93,9 @@ impl Matches {
         Some(neighbors[at].distance)
     }
 
-    pub(crate) fn has_words(&self) -> bool {
-        self.root.has_words()
+    /// Whether the query has words or weights to rank by.
+    pub(crate) fn are_ranked(&self) -> bool {
+        self.root.is_ranked()
     }
 
     /// The field and the number of each term that the query's words stand for, unless they are negated.
@@ -98,7 +103,7 @@ impl Matches {
         let (mut terms, mut clauses) = (Vec::new(), vec![&self.root]);
         while let Some(clause) = clauses.pop() {
             match &clause.reason {
-                Reason::Filter | Reason::All => {}
+                Reason::Filter | Reason::Boost | Reason::All => {}
                 Reason::Term(occurrences) => terms.extend(occurrences.iter().map(|it| (it.field, it.term))),
                 Reason::And(parts) | Reason::Or(parts) => clauses.extend(parts),
             }
@@ -112,11 +117,23 @@ impl Matched {
         Self { documents, weight: 1.0, reason }
     }
 
-    pub(super) fn has_words(&self) -> bool {
+    /// Makes its filters count, except those that only narrow down something else that counts.
+    fn boost(&mut self) {
+        match &mut self.reason {
+            Reason::Filter => self.reason = Reason::Boost,
+            Reason::Or(parts) => parts.iter_mut().for_each(Self::boost),
+            Reason::And(parts) if !parts.iter().any(Self::is_ranked) => {
+                parts.iter_mut().for_each(Self::boost)
+            }
+            _ => {}
+        }
+    }
+
+    fn is_ranked(&self) -> bool {
         match &self.reason {
             Reason::Filter | Reason::All => false,
-            Reason::Term(_) => true,
-            Reason::And(parts) | Reason::Or(parts) => parts.iter().any(Self::has_words),
+            Reason::Term(_) | Reason::Boost => true,
+            Reason::And(parts) | Reason::Or(parts) => parts.iter().any(Self::is_ranked),
         }
     }
 }
@@ -126,6 +143,8 @@ impl Clause {
     /// candidates are left.
     fn turn(&self) -> u8 {
         match self {
+            Self::Words { pattern, .. } if !pattern.is_exact() => 1,
+            Self::Tags { patterns, .. } if !patterns.iter().all(Pattern::is_exact) => 1,
             Self::All | Self::Nothing | Self::Stem { .. } | Self::Words { .. } | Self::Tags { .. } => 0,
             Self::And(..) | Self::Or(_) | Self::Numbers { .. } => 1,
             Self::Points { .. } | Self::Missing { .. } | Self::Not(_) => 2,
@@ -140,19 +159,18 @@ struct Matcher<'a, 'b> {
     language: Language,
     probes: &'a [Probe],
     distances: Vec<Vec<Neighbor>>,
-    terms: usize,
 }
 
 impl Matcher<'_, '_> {
     fn visit(&mut self, node: &Node, candidates: &Set) -> Result<Matched> {
         self.budget.step(STEPS_PER_LOOKUP)?;
         let columns = &self.index.columns;
-        let matched = match &node.clause {
+        let mut matched = match &node.clause {
             Clause::All => Ok(Matched::new(candidates.clone(), Reason::All)),
             Clause::Nothing => self.filter(RoaringBitmap::new()),
             Clause::Stem { fields, word } => self.stem(fields, word),
-            Clause::Words { fields, pattern } => self.words(fields, pattern),
-            Clause::Tags { field, patterns } => self.tags(*field, patterns),
+            Clause::Words { fields, pattern } => self.words(fields, pattern, candidates),
+            Clause::Tags { field, patterns } => self.tags(*field, patterns, candidates),
             Clause::Numbers { field, interval } => {
                 let found = columns[*field].numbers.search(interval, candidates, self.budget)?;
                 self.filter(found)
@@ -180,7 +198,11 @@ impl Matcher<'_, '_> {
                 Ok(Matched::new(candidates.clone(), Reason::Or(vec![self.visit(part, candidates)?])))
             }
         }?;
-        Ok(Matched { weight: node.weight * matched.weight, ..matched })
+        if let Some(weight) = node.weight {
+            matched.weight *= weight;
+            matched.boost();
+        }
+        Ok(matched)
     }
 
     fn all_of(&mut self, nodes: &[Node], proximity: Proximity, candidates: &Set) -> Result<Matched> {
@@ -228,7 +250,7 @@ impl Matcher<'_, '_> {
         self.any_of(parts)
     }
 
-    fn words(&mut self, fields: &[usize], pattern: &Pattern) -> Result<Matched> {
+    fn words(&mut self, fields: &[usize], pattern: &Pattern, candidates: &Set) -> Result<Matched> {
         let (columns, mut found) = (&self.index.columns, Vec::new());
         for &field in fields {
             found.extend(
@@ -238,8 +260,16 @@ impl Matcher<'_, '_> {
         let name = |&(field, term): &(usize, u32)| columns[field].terms.name(term);
         // This only merges: the terms of each field are sorted.
         found.sort_by_key(name);
-        let parts =
-            found.chunk_by(|a, b| name(a) == name(b)).map(|word| self.term(word)).collect::<Result<_>>()?;
+        self.budget.allocate(size_of_val(&found[..]))?;
+        let is_wanted =
+            |&(field, term): &(usize, u32)| columns[field].terms.term(term).documents.meets(candidates);
+        let mut parts = Vec::new();
+        for word in found.chunk_by(|a, b| name(a) == name(b)) {
+            self.budget.step(STEPS_PER_LOOKUP)?;
+            if pattern.is_exact() || word.iter().any(is_wanted) {
+                parts.push(self.term(word)?);
+            }
+        }
         self.any_of(parts)
     }
 
@@ -252,19 +282,34 @@ impl Matcher<'_, '_> {
         Ok(Matched::new(documents, Reason::Term(occurrences)))
     }
 
-    fn tags(&mut self, field: usize, patterns: &[Pattern]) -> Result<Matched> {
-        let mut sets = Vec::new();
+    fn tags(&mut self, field: usize, patterns: &[Pattern], candidates: &Set) -> Result<Matched> {
+        let (tags, mut sets, mut listed) = (&self.index.columns[field].terms, Vec::new(), Vec::new());
         for pattern in patterns {
-            for term in pattern.expand(&self.index.columns[field].terms, self.budget)? {
-                sets.push(self.postings(field, term)?);
+            let len = listed.len();
+            if pattern.tests_more_than(candidates.len() as usize * TAGS_PER_DOCUMENT, tags, self.budget)? {
+                listed.extend(pattern.filter(tags, candidates, self.budget)?);
+            } else {
+                for tag in pattern.expand(tags, self.budget)? {
+                    self.budget.step(STEPS_PER_LOOKUP)?;
+                    match &tags.term(tag).documents {
+                        Postings::List(list) => listed.extend_from_slice(list),
+                        Postings::Bitmap(set) => {
+                            self.budget.allocate(size_of::<Set>())?;
+                            sets.push(set.clone());
+                        }
+                    }
+                }
             }
+            self.budget.allocate(size_of_val(&listed[len..]))?;
+        }
+        if !listed.is_empty() {
+            sets.push(Arc::new(set_of(listed)));
         }
         Ok(Matched::new(self.unite(&mut sets.iter())?, Reason::Filter))
     }
 
     fn postings(&mut self, field: usize, term: u32) -> Result<Set> {
-        self.terms += 1;
-        check_limit(self.terms, TERMS_MAX, "words and tags that a query expands to")?;
+        self.budget.allocate(WORD_BYTES)?;
         self.budget.step(STEPS_PER_LOOKUP)?;
         Ok(self.index.columns[field].terms.term(term).documents.to_set())
     }

@@ -29,7 +29,10 @@ pub(crate) struct Parsed {
 
 struct Node {
     clause: Clause,
-    weight: f64,
+    weight: Option<f64>,
+    /// The most operators on a way from here to a leaf.
+    height: usize,
+    has_words: bool,
 }
 
 /// Fields are places in the schema.
@@ -83,6 +86,14 @@ pub(crate) struct Probe {
 
 impl From<Clause> for Node {
     fn from(clause: Clause) -> Self {
-        Self { clause, weight: 1.0 }
+        let parts = match &clause {
+            Clause::And(parts, _) | Clause::Or(parts) => &parts[..],
+            Clause::Not(part) | Clause::Optional(part) => std::slice::from_ref(&**part),
+            _ => &[],
+        };
+        let height = parts.iter().map(|part| part.height + 1).max().unwrap_or(0);
+        let has_words = matches!(clause, Clause::Stem { .. } | Clause::Words { .. })
+            || parts.iter().any(|part| part.has_words);
+        Self { clause, weight: None, height, has_words }
     }
 }

@@ -1,6 +1,7 @@
 //! Patterns for words and tags.
 
 use memchr::memmem;
+use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
 use crate::Result;
@@ -36,17 +37,61 @@ impl Pattern {
         }
     }
 
-    /// The numbers of all terms that match.
-    pub(super) fn expand(&self, dictionary: &Dictionary, budget: &mut Budget) -> Result<SmallVec<[u32; 4]>> {
-        let prefix = match self {
-            Self::Exact(term) => {
-                return budget.scan(term.len()).map(|()| dictionary.find(term).into_iter().collect());
-            }
-            Self::Prefix(prefix) => &prefix[..],
+    pub(super) fn is_exact(&self) -> bool {
+        matches!(self, Self::Exact(_))
+    }
+
+    /// What all matching terms begin with.
+    fn prefix(&self) -> &[u8] {
+        match self {
+            Self::Exact(text) | Self::Prefix(text) => text,
             Self::Glob(glob) => glob.split(|byte| b"*?\\".contains(byte)).next().unwrap_or_default(),
             Self::Suffix(_) | Self::Infix(_) | Self::Fuzzy { .. } => b"",
-        };
+        }
+    }
+
+    /// Whether [`Self::expand`] has to look at more than `count` terms.
+    pub(super) fn tests_more_than(
+        &self,
+        count: usize,
+        dictionary: &Dictionary,
+        budget: &mut Budget,
+    ) -> Result<bool> {
+        if self.is_exact() || dictionary.len() <= count {
+            return Ok(false);
+        }
+        let mut terms = dictionary.with_prefix(self.prefix());
+        terms.by_ref().take(count).try_for_each(|(term, _)| budget.scan(term.len()))?;
+        Ok(terms.next().is_some())
+    }
+
+    /// Those of the documents that have a matching tag.
+    pub(super) fn filter(
+        &self,
+        tags: &Dictionary,
+        documents: &RoaringBitmap,
+        budget: &mut Budget,
+    ) -> Result<Vec<u32>> {
+        let mut found = Vec::new();
+        for document in documents {
+            budget.step(1)?;
+            for tag in tags.sequence(document) {
+                if self.matches(tags.name(*tag), budget)? {
+                    found.push(document);
+                    break;
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// The numbers of all terms that match.
+    pub(super) fn expand(&self, dictionary: &Dictionary, budget: &mut Budget) -> Result<SmallVec<[u32; 4]>> {
+        let prefix = self.prefix();
         budget.scan(prefix.len())?;
+        if self.is_exact() {
+            return Ok(dictionary.find(prefix).into_iter().collect());
+        }
         let mut numbers = SmallVec::new();
         for (term, number) in dictionary.with_prefix(prefix) {
             if self.matches(term, budget)? {

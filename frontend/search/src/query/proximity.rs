@@ -122,7 +122,7 @@ fn collect(
 ) -> Result<()> {
     budget.step(1)?;
     match &part.reason {
-        Reason::Filter | Reason::All => {}
+        Reason::Filter | Reason::Boost | Reason::All => {}
         _ if !part.documents.contains(document) => {}
         Reason::And(parts) | Reason::Or(parts) => {
             parts.iter().try_for_each(|part| collect(index, part, document, out, budget))?;

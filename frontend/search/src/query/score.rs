@@ -92,6 +92,8 @@ impl Scoring<'_> {
         documents.iter().for_each(|document| sums.push((document, 0.0)));
         match &clause.reason {
             Reason::Filter => {}
+            // This makes up for the division, so that all documents gain the same.
+            Reason::Boost => sums.iter_mut().for_each(|(document, sum)| *sum = self.norm(*document)),
             Reason::All => {
                 sums.iter_mut().for_each(|(_, frequency)| *frequency = 1.0);
                 self.weigh(&mut sums, 1.0);
@@ -177,12 +179,22 @@ impl Scoring<'_> {
         }
     }
 
-    fn normalize(&self, document: u32, sum: f64) -> f64 {
-        let (score, norms) = (self.index.schema().score, self.index.documents.norms[document]);
+    /// What a document's sum is divided by.
+    fn norm(&self, document: u32) -> f64 {
+        let norms = self.index.documents.norms[document];
         match self.scorer {
-            Scorer::TfIdf => score * sum / f64::from(norms.frequency_max.max(1)),
-            Scorer::TfIdfByLength => score * sum / f64::from(norms.length.max(1)),
-            Scorer::Bm25 | Scorer::LegacyBm25 => score * sum,
+            Scorer::TfIdf => norms.frequency_max.max(1).into(),
+            Scorer::TfIdfByLength => norms.length.max(1).into(),
+            _ => 1.0,
+        }
+    }
+
+    fn normalize(&self, document: u32, sum: f64) -> f64 {
+        let score = self.index.schema().score;
+        match self.scorer {
+            Scorer::TfIdf | Scorer::TfIdfByLength | Scorer::Bm25 | Scorer::LegacyBm25 => {
+                score * sum / self.norm(document)
+            }
             Scorer::DisMax => sum,
             Scorer::DocumentScore => score,
             Scorer::Hamming => 0.0,

@@ -5,15 +5,16 @@ use tercet_commands::testing::show;
 use super::{Server, script};
 
 fn many() -> Server {
-    let mut server = script("ft.create i schema t text g tag n numeric");
+    let mut server = script("ft.create i schema t text t as id tag g tag n numeric");
     (0..2500).for_each(|n| server.script(&format!("hset {n} t all,w{n} g {} n {n}", n % 2)));
     server
 }
 
 #[test]
-fn only_wide_queries_run_out_of_time_or_terms() {
+fn only_wide_queries_run_out_of_time() {
     let mut server = many();
-    server.script("ft.search i w* -> -Too many words and tags that a query expands to: the limit is 1000");
+    server.script("ft.search i w* limit 0 0 -> [:2500] \n ft.search i @id:{w*} limit 0 0 -> [:2500]");
+    server.check("dialect 2", &[("w* @id:{w7}", "7"), ("@id:{*7|w8*} w7", "7"), ("@id:{*8} w7", "")]);
     server.checks_max = Some(0);
     server.script(
         r#"
@@ -21,6 +22,7 @@ fn only_wide_queries_run_out_of_time_or_terms() {
         ft.search i @g:{0} nocontent sortby n desc limit 0 1     -> [:1250, "2498"]
         ft.search i "@n:[0 inf] all w7 -@g:{0}" nocontent        -> [:1, "7"]
         ft.search i "@n:[7 8]" nocontent                         -> [:2, "7", "8"]
+        ft.search i "@id:{w*} @id:{w7}" nocontent                -> [:1, "7"]
         ft.search i all                                          -> -Timeout limit was reached
         ft.search i *x                                           -> -Timeout limit was reached
         ft.aggregate i * groupby 1 @g                            -> -Timeout limit was reached
@@ -31,17 +33,35 @@ fn only_wide_queries_run_out_of_time_or_terms() {
 #[test]
 fn nesting_is_limited_before_the_stack_ends() {
     let mut server = script("ft.create i schema t text \n hset k t x");
-    for (command, opening, core, reply) in [
-        ("ft.search i ? nocontent slop 0", "(x | x ", "x", r#"[:1, "k"]"#),
-        ("ft.search i ? nocontent slop 0 dialect 2", "(x | x ", "x", r#"[:1, "k"]"#),
-        ("ft.aggregate i * filter ?", "abs(", "1", "[:1, {}]"),
+    for (command, opening, core, reply, deepest) in [
+        ("ft.search i ? nocontent slop 0", "(x | x ", "x", r#"[:1, "k"]"#, 299),
+        ("ft.search i ? nocontent slop 0 dialect 2", "(x | x ", "x", r#"[:1, "k"]"#, 150),
+        ("ft.search i ? nocontent dialect 2", "~(", "x", r#"[:1, "k"]"#, 63),
+        ("ft.aggregate i * filter ?", "abs(", "1", "[:1, {}]", 127),
     ] {
         let mut nest =
             |depth| show(&server.ask(command, &(opening.repeat(depth) + core + &")".repeat(depth))));
-        assert_eq!(nest(127), reply);
-        assert_eq!(nest(128), "-Too many levels of nesting: the limit is 128");
+        assert_eq!(nest(deepest), reply);
+        assert!(nest(deepest + 1).starts_with("-Too many levels of nesting"), "{command}");
     }
     assert_eq!(show(&server.ask("ft.aggregate i * filter ?", &["1"; 10_000].join("+"))), "[:1, {}]");
+}
+
+#[test]
+fn filters_that_are_joined_two_at_a_time_count_as_one_level() {
+    let mut server = script("ft.create i schema g tag \n hset a g 7 \n hset b g 1000");
+    let from_left = |parts: &[String], operator: &str| {
+        parts.iter().cloned().reduce(|all, part| format!("({all} {operator} {part})")).unwrap()
+    };
+    for (sign, operator, key) in [("", "|", "a"), ("-", "", "b")] {
+        let parts = Vec::from_iter((0..500).map(|n| format!("({sign}@g:{{{n}}})")));
+        let from_right = parts.join(&format!("{operator} (")) + &")".repeat(parts.len() - 1);
+        for dialect in ["dialect 1", "dialect 2"] {
+            server.check(dialect, &[(&from_left(&parts, operator), key), (&from_right, key)]);
+        }
+    }
+    let filter = from_left(&Vec::from_iter((0..500).map(|n| format!("(@g=={n})"))), "||");
+    assert_eq!(show(&server.ask("ft.aggregate i * filter ?", &filter)), r#"[:1, {"g": "7"}]"#);
 }
 
 #[test]

@@ -67,6 +67,24 @@ fn scores() {
 }
 
 #[test]
+fn a_filter_with_a_weight_raises_the_rank() {
+    let mut server =
+        script("ft.create i schema t text g tag n numeric p geo m tag indexmissing \n hset 1 t lamp m x");
+    server.ask("hset 2 g top n 1 p 0,0 t ?", &format!("lamp {}", "long ".repeat(50)));
+    for filter in
+        ["@g:{top}", "@n>0", "@p:[0 0 1 m]", "ismissing(@m)", "-@m:{x}", "@g:{t*} @n>0", "@n>0 | desk"]
+    {
+        for scorer in ["tfidf", "tfidf.docnorm", "bm25", "bm25std", "dismax"] {
+            let mut find =
+                |query: String| server.find(&query, &format!("dialect 2 scorer {scorer}")).1.concat();
+            assert_eq!(find(format!("lamp ~({filter})")), "12");
+            assert_eq!(find(format!("lamp ~({filter})=>{{$weight:10}}")), "21", "{filter} {scorer}");
+            assert_eq!(find(format!("@m:{{x}} | ({filter})=>{{$weight:1}}")), "21", "{filter} {scorer}");
+        }
+    }
+}
+
+#[test]
 fn distances_before_and_after_the_graph_is_built() {
     let mut server = script(
         r#"

@@ -14,6 +14,7 @@
 //! Functions return `None` for a part that has only stop words. Such a part is left out.
 
 mod conditions;
+mod operators;
 mod vectors;
 mod words;
 
@@ -94,38 +95,10 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
-    fn expression(&mut self) -> Result<Option<Node>> {
-        if self.is_dialect_1() {
-            self.sequence(|parser| parser.union(Self::unary))
-        } else {
-            self.union(|parser| parser.sequence(Self::unary))
-        }
-    }
-
-    fn union(&mut self, part: fn(&mut Self) -> Result<Option<Node>>) -> Result<Option<Node>> {
-        let mut parts = Vec::from_iter(part(self)?);
-        while self.next_token().is_some() && self.input.eat("|") {
-            parts.extend(part(self)?);
-        }
-        Ok(if parts.len() > 1 { Some(Clause::Or(parts).into()) } else { parts.pop() })
-    }
-
-    fn sequence(&mut self, part: fn(&mut Self) -> Result<Option<Node>>) -> Result<Option<Node>> {
-        let mut parts = Vec::from_iter(part(self)?);
-        while !matches!(self.next_token(), None | Some(b'|' | b')' | b'=')) {
-            parts.extend(part(self)?);
-        }
-        Ok(self.all_of(parts))
-    }
-
-    fn all_of(&self, mut parts: Vec<Node>) -> Option<Node> {
-        if parts.len() > 1 { Some(Clause::And(parts, self.selection.proximity).into()) } else { parts.pop() }
-    }
-
     fn unary(&mut self) -> Result<Option<Node>> {
         self.input.descend()?;
         self.next_token();
-        let mut node = if !self.is_at_negative_number() && self.input.eat("-") {
+        let node = if !self.is_at_negative_number() && self.input.eat("-") {
             self.unary()?.map(|node| Clause::Not(node.into()).into())
         } else if self.input.eat("~") {
             self.unary()?.map(|node| Clause::Optional(node.into()).into())
@@ -138,12 +111,16 @@ impl<'a> Parser<'a, '_> {
         } else {
             self.text()?
         };
+        self.input.ascend();
+        self.with_attributes(node)
+    }
+
+    fn with_attributes(&mut self, mut node: Option<Node>) -> Result<Option<Node>> {
         for (name, value) in self.attributes()? {
             if let Some(node) = &mut node {
                 self.set_attribute(node, name, &value)?;
             }
         }
-        self.input.ascend();
         Ok(node)
     }
 
@@ -211,7 +188,7 @@ impl<'a> Parser<'a, '_> {
     fn set_attribute(&mut self, node: &mut Node, name: &[u8], value: &[u8]) -> Result<()> {
         let flag = || named(&[("true", true), ("1", true), ("false", false), ("0", false)], value);
         match (&keyword(name)[..], &mut node.clause) {
-            (b"WEIGHT", _) => node.weight *= magnitude(value, "$weight")?,
+            (b"WEIGHT", _) => *node.weight.get_or_insert(1.0) *= magnitude(value, "$weight")?,
             (b"SLOP", Clause::And(_, proximity)) => proximity.set_slop(value)?,
             (b"INORDER", Clause::And(_, proximity)) => {
                 proximity.is_in_order = flag().ok_or_else(|| bad_value("$inorder", "true or false"))?;

@@ -29,7 +29,7 @@ impl<'a> Parser<'a, '_> {
                 {
                     row.extend(self.word()?);
                 }
-                Ok(self.all_of(row))
+                self.all_of(row)
             }
             _ => self.word(),
         }
