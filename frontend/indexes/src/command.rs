@@ -178,17 +178,15 @@ impl Command {
     /// Clients poll it for the progress of a new index. It waits for any later build, which they do not expect:
     /// some number their new keys by its count, and would overwrite documents.
     async fn info(&self, live: Arc<LiveIndex>, deadline: Instant) -> Result<Reply, Failure> {
-        let (mut index, now, progress) = match live.first_build().await {
+        let (index, now, progress) = match live.first_build().await {
             Some((index, progress)) => (index, UnixMillis::now(), Some(progress)),
             None => live.snapshot(deadline).await.map(|snapshot| (snapshot.index, snapshot.now, None))?,
         };
         let cursors = self.indexes.cursors.count(live.definition.name());
         let (status, is_resp3) =
             (Status { progress, uses: live.uses.load(Relaxed), cursors }, self.client.is_resp3());
-        let info = work::run_once(&SEARCHES, index.has_expired(now), move || {
-            index.expire(now, usize::MAX);
-            index.info(&status, is_resp3)
-        });
+        let info =
+            work::run_once(&SEARCHES, index.has_expired(now), move || index.info(&status, now, is_resp3));
         Ok(info.await?)
     }
 
@@ -257,11 +255,9 @@ impl Command {
             return drop_definition.await;
         }
         let (live, _) = self.open(&catalog, name).await?;
-        let index = live.snapshot(deadline).await?.index;
-        let keys = work::on_thread(&SEARCHES, move || {
-            Vec::from_iter(index.keys().map(Bytes::copy_from_slice).map(key))
-        })
-        .await?;
+        let (index, now) = live.snapshot(deadline).await.map(|snapshot| (snapshot.index, snapshot.now))?;
+        let keys =
+            work::on_thread(&SEARCHES, move || Vec::from_iter(index.keys(now).into_iter().map(key))).await?;
         let all = async {
             for keys in keys.chunks(KEYS_AT_ONCE) {
                 tercet_runner::start(&live.coordinator, delete(keys))?.await?;

@@ -100,7 +100,7 @@ async fn answer(
     let mut is_long = false;
     loop {
         // A document that has expired since the snapshot can no longer be read. So it counts as expired then.
-        expired.drain(..).for_each(|key| index.remove(key.as_bytes()));
+        expired.drain(..).for_each(|key| index.mark_expired(key.as_bytes()));
         let (snapshot, query, stop) = (index.clone(), query.clone(), limit.clone());
         let searched = work::run(&SEARCHES, 0, move |runs| {
             *runs += 1;

@@ -56,7 +56,7 @@ impl Server {
         match request {
             Request::Create(definition) => Ok(self.build(definition.clone())),
             Request::Alter { addition, .. } => Ok(self.build(index?.definition().altered(addition)?)),
-            Request::Info { .. } => Ok(index?.info(&Status::default(), is_resp3)),
+            Request::Info { .. } => Ok(index?.info(&Status::default(), self.store.now, is_resp3)),
             Request::Query { query, .. } => self.search(&index?, query),
             Request::CursorRead { count, .. } => {
                 Ok(self.cursor.as_mut().ok_or(NO_CURSOR)?.read(CURSOR, *count, is_resp3))

@@ -30,8 +30,6 @@ use crate::work::{self, UPKEEP};
 
 /// How long an index that did not fit into memory is not built again.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(30);
-/// Expired documents that are dropped in one go.
-const EXPIRED_AT_ONCE: usize = 64;
 
 /// The snapshot or its index no longer counts. The search may begin again.
 pub(crate) const OUTDATED: Failure = Failure::Op(OpError::Busy(Busy::Indexing));
@@ -181,10 +179,11 @@ impl LiveIndex {
             // The time comes first, so that every write which has postponed an expiry by then is included.
             let (now, end) = (UnixMillis::now(), self.capture.end());
             let has_failed = |state: &State| state.position >= end && state.failure().is_some();
-            let mut state = self.wait_for(|state| state.has_reached(end) || has_failed(state)).await;
-            (state.has_reached(end) && !self.capture.closed.is_cancelled()).then(|| {
-                state.index.expire(now, EXPIRED_AT_ONCE);
-                Snapshot { index: state.index.clone(), undo_log: self.capture.undo_log(), now }
+            let state = self.wait_for(|state| state.has_reached(end) || has_failed(state)).await;
+            (state.has_reached(end) && !self.capture.closed.is_cancelled()).then(|| Snapshot {
+                index: state.index.clone(),
+                undo_log: self.capture.undo_log(),
+                now,
             })
         };
         if let Ok(Some(Some(snapshot))) =

@@ -13,13 +13,15 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use super::LiveIndex;
 use super::state::{Entry, Unknown};
-use super::{EXPIRED_AT_ONCE, LiveIndex};
 use crate::work::{self, UPKEEP};
 
 const SETTLED_AT_ONCE: usize = 128;
 const SETTLE_PAUSE: Duration = Duration::from_millis(200);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Expired documents that are dropped in one go.
+const EXPIRED_AT_ONCE: usize = 64;
 
 /// Threads for vector graphs. No answer waits for them.
 static GRAPHS: Semaphore = Semaphore::const_new(2);
@@ -104,13 +106,8 @@ impl LiveIndex {
         loop {
             sleep(EXPIRY_INTERVAL).await;
             let (now, end) = (UnixMillis::now(), self.capture.end());
-            loop {
-                // This also counts what searches have dropped.
-                let is_due = self.wait_for(|state| state.position >= end).await.index.has_expired(now);
+            while self.wait_for(|state| state.position >= end).await.index.has_expired(now) {
                 self.change(false, move |state| _ = state.index.expire(now, EXPIRED_AT_ONCE)).await?;
-                if !is_due {
-                    break;
-                }
                 yield_now().await;
             }
         }

@@ -1,11 +1,13 @@
 //! All that an index keeps about one field.
 
+use std::sync::Arc;
+
 use roaring::RoaringBitmap;
 use tercet_commands::geo::Point;
 use tercet_common::UnixMillis;
 use tercet_vectors::Vectors;
 
-use super::{Dictionary, Ranges, set_member};
+use super::{Dictionary, Ranges, Set, set_member};
 use crate::collections::{Name, PagedMap};
 use crate::definition::{Field, Kind};
 use crate::document::{Content, FieldValue, Terms};
@@ -24,6 +26,8 @@ pub(crate) struct Column {
     pub originals: PagedMap<Name>,
     originals_heap_bytes: usize,
     pub(super) expiries: Ranges<UnixMillis>,
+    /// The documents whose value has expired, but is still here. Only [`super::Index::as_of`] fills it.
+    pub(super) expired: RoaringBitmap,
 }
 
 impl Column {
@@ -37,6 +41,16 @@ impl Column {
             }
             _ => Self::default(),
         }
+    }
+
+    /// Without the documents in which this field has expired.
+    pub(crate) fn unexpired(&self, documents: Set) -> Set {
+        if self.expired.is_disjoint(&documents) { documents } else { Arc::new(&*documents - &self.expired) }
+    }
+
+    /// The column, unless this field has expired in the document.
+    pub(crate) fn unless_expired(&self, document: u32) -> Option<&Self> {
+        (!self.expired.contains(document)).then_some(self)
     }
 
     pub(super) fn set(&mut self, document: u32, value: &FieldValue) {

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use tercet_commands::Reply;
+use tercet_common::UnixMillis;
 
 use super::{Column, Index};
 use crate::definition::{DATA_TYPES, ELEMENTS, Field, Kind, METRICS};
@@ -19,7 +20,11 @@ pub struct Status {
 }
 
 impl Index {
-    pub fn info(&self, state: &Status, is_resp3: bool) -> Reply {
+    pub fn info(&self, state: &Status, now: UnixMillis, is_resp3: bool) -> Reply {
+        self.as_of(now).report(state, is_resp3)
+    }
+
+    fn report(&self, state: &Status, is_resp3: bool) -> Reply {
         let schema = self.schema();
         let mut entries = vec![
             ("index_name", label(self.definition.name())),
@@ -87,7 +92,8 @@ impl Index {
 
     fn errors(&self) -> Reply {
         let fields = self.schema().fields.iter().zip(&self.columns);
-        let failures = fields.filter_map(|(field, column)| Some((column.invalid.max()?, field)));
+        let failures = fields
+            .filter_map(|(field, column)| Some(((&column.invalid & &self.documents.hidden).max()?, field)));
         let (error, key) = match failures.max_by_key(|(document, _)| *document) {
             Some((document, field)) => (
                 format!("Invalid {} value in field `{}`", field.kind.name(), field.name.escape_ascii()),

@@ -2,6 +2,7 @@
 //! numbers and back. The way back lets an update remove exactly what the document had.
 
 mod column;
+mod expiry;
 mod geo;
 mod info;
 mod postings;
@@ -10,6 +11,7 @@ mod terms;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use roaring::RoaringBitmap;
 use tercet_common::UnixMillis;
 
@@ -39,7 +41,7 @@ pub struct Index {
 #[derive(Clone, Default)]
 pub(crate) struct Documents {
     pub keys: Table<()>,
-    /// Each key is in exactly one of `visible` and `hidden`.
+    /// Those that can be found.
     pub visible: Set,
     /// Those with an invalid field. They are in the columns too, because that field may expire.
     pub hidden: RoaringBitmap,
@@ -128,37 +130,9 @@ impl Index {
     }
 
     /// The keys of the documents that can be found.
-    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.documents.visible.iter().map(|number| &self.documents.keys.name(number)[..])
-    }
-
-    pub fn has_expired(&self, now: UnixMillis) -> bool {
-        self.next_expired(now).is_some()
-    }
-
-    /// Drops up to `count_max` expired keys and hash fields, and says whether there are more.
-    /// Searches never see those, but are slower while there are any.
-    pub fn expire(&mut self, now: UnixMillis, count_max: usize) -> bool {
-        for _ in 0..count_max {
-            match self.next_expired(now) {
-                None => return false,
-                Some((number, None)) => self.remove_number(number),
-                Some((number, Some(field))) => {
-                    Arc::make_mut(&mut self.columns[field]).set(number, &FieldValue::default());
-                    self.update_visibility(number);
-                }
-            }
-        }
-        self.has_expired(now)
-    }
-
-    /// A document, and its field if only that has expired.
-    fn next_expired(&self, now: UnixMillis) -> Option<(u32, Option<usize>)> {
-        let fields = self.columns.iter().enumerate().map(|(field, column)| (&column.expiries, Some(field)));
-        std::iter::once((&self.documents.expiries, None)).chain(fields).find_map(|(expiries, field)| {
-            let (number, time) = expiries.lowest()?;
-            time.is_over(now).then_some((number, field))
-        })
+    pub fn keys(&self, now: UnixMillis) -> Vec<Bytes> {
+        let name = |number| Bytes::copy_from_slice(self.documents.keys.name(number));
+        self.as_of(now).documents.visible.iter().map(name).collect()
     }
 
     /// The background work that the graphs of vectors have left. Answers are complete without it.

@@ -180,3 +180,18 @@ impl<T: Ranked> Ranges<T> {
         values.len() * (size_of::<T>() + Sorted::<(u64, u32)>::ITEM_BYTES)
     }
 }
+
+impl Ranges<UnixMillis> {
+    /// The documents with a time that is over.
+    pub(super) fn due(&self, now: UnixMillis) -> RoaringBitmap {
+        set_of(self.before(now).flatten().map(|(_, document)| *document).collect())
+    }
+
+    pub(super) fn count_due(&self, now: UnixMillis) -> usize {
+        self.before(now).map(<[_]>::len).sum()
+    }
+
+    fn before(&self, now: UnixMillis) -> impl Iterator<Item = &[(u64, u32)]> {
+        self.slices(0..=now.rank().saturating_sub(1))
+    }
+}

@@ -15,8 +15,6 @@ mod output;
 mod plan;
 mod rows;
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use tercet_common::UnixMillis;
 
@@ -36,8 +34,8 @@ use crate::query::{self, Matches, Scoring};
 use crate::request::{Query, Question, Selection};
 use crate::text::lowercase;
 
-/// Dropping an expired document takes some microseconds.
-const STEPS_PER_EXPIRY: usize = 512;
+/// Masking an expired document only sets a bit.
+const EXPIRED_PER_STEP: usize = 4;
 
 impl Index {
     /// Calls `stop` after every few tens of microseconds of work, and fails with
@@ -51,11 +49,8 @@ impl Index {
         stop: &mut dyn FnMut() -> bool,
     ) -> Result<Found> {
         let budget = &mut Budget::new(stop, 0, bytes_max);
-        let mut index = Cow::Borrowed(self);
-        while index.has_expired(now) {
-            budget.step(STEPS_PER_EXPIRY)?;
-            index.to_mut().expire(now, 1);
-        }
+        budget.step(self.count_expired(now) / EXPIRED_PER_STEP)?;
+        let index = self.as_of(now);
         let (plan, rows) = match &*query.0 {
             Question::Search(selection, search) => {
                 index.select(selection, budget, &|planner, budget| planner.search(search, budget))
@@ -87,10 +82,11 @@ impl Index {
     fn tag_values(&self, name: &[u8], budget: &mut Budget) -> Result<(Plan, Rows)> {
         let field = self.schema().find(name).ok_or(error("No such field"))?;
         let Kind::Tag { .. } = self.schema().fields[field].kind else { return Err(error("Not a tag field")) };
-        let (terms, hidden, mut tags) = (&self.columns[field].terms, &self.documents.hidden, Vec::new());
+        let (terms, mut tags) = (&self.columns[field].terms, Vec::new());
+        let visible = self.columns[field].unexpired(self.documents.visible.clone());
         for (tag, number) in terms.with_prefix(b"") {
             budget.allocate(size_of::<Cell>() + tag.len())?;
-            if hidden.is_empty() || !terms.term(*number).documents.to_set().is_subset(hidden) {
+            if terms.term(*number).documents.meets(&visible) {
                 tags.push(Bytes::copy_from_slice(tag));
             }
         }
@@ -136,8 +132,8 @@ impl Run<'_> {
             && let [(slot, is_descending)] = keys[..]
             && let Some(Source::Number(field)) = self.plan.sources[slot]
             && max.saturating_mul(index.len()) < total * total
-            && let Some(top) =
-                index.columns[field].numbers.top(&matches.documents, *max, is_descending, budget)?
+            && let among = index.columns[field].unexpired(matches.documents.clone())
+            && let Some(top) = index.columns[field].numbers.top(&among, *max, is_descending, budget)?
         {
             return Ok(top.iter().collect());
         }
@@ -164,12 +160,13 @@ impl Run<'_> {
             if source == Source::Score { self.scoring.of(&rows.documents, budget)? } else { Vec::new() };
         rows.fill(slot, budget, &mut |rows, row, _| {
             let document = rows.documents[row];
-            let original = |field: usize| index.columns[field].originals.get(document).map(|name| &name[..]);
+            let column = |field: usize| index.columns[field].unless_expired(document);
+            let original = |field: usize| column(field)?.originals.get(document).map(|name| &name[..]);
             Ok(match source {
                 Source::Key => Cell::text(index.documents.keys.name(document)),
                 Source::Score => Cell::Number(scores[row]),
                 Source::Distance(probe) => matches.distance(probe, document).into(),
-                Source::Number(field) => index.columns[field].numbers.first(document).into(),
+                Source::Number(field) => column(field).and_then(|it| it.numbers.first(document)).into(),
                 Source::Original(field) => original(field).map_or(Cell::Null, Cell::text),
                 Source::Lowercase(field) => {
                     original(field).map_or(Cell::Null, |text| Cell::text(&lowercase(text)))

@@ -198,6 +198,11 @@ impl Matcher<'_, '_> {
                 Ok(Matched::new(candidates.clone(), Reason::Or(vec![self.visit(part, candidates)?])))
             }
         }?;
+        if let Clause::Tags { field, .. } | Clause::Numbers { field, .. } | Clause::Points { field, .. } =
+            node.clause
+        {
+            matched.documents = self.unexpired(field, &matched.documents)?;
+        }
         if let Some(weight) = node.weight {
             matched.weight *= weight;
             matched.boost();
@@ -311,7 +316,15 @@ impl Matcher<'_, '_> {
     fn postings(&mut self, field: usize, term: u32) -> Result<Set> {
         self.budget.allocate(WORD_BYTES)?;
         self.budget.step(STEPS_PER_LOOKUP)?;
-        Ok(self.index.columns[field].terms.term(term).documents.to_set())
+        self.unexpired(field, &self.index.columns[field].terms.term(term).documents.to_set())
+    }
+
+    fn unexpired(&mut self, field: usize, documents: &Set) -> Result<Set> {
+        let left = self.index.columns[field].unexpired(documents.clone());
+        if !Arc::ptr_eq(&left, documents) {
+            self.budget.allocate(left.serialized_size())?;
+        }
+        Ok(left)
     }
 
     /// Runs a search for vectors, and keeps the distances. Returns the documents, the nearest first.
@@ -326,6 +339,7 @@ impl Matcher<'_, '_> {
         ) -> Result<Vec<Neighbor>, Stopped>,
     ) -> Result<Vec<u32>> {
         let Probe { field, ref vector, ef_runtime, epsilon, is_exact, .. } = self.probes[at];
+        let candidates = &self.unexpired(field, candidates)?;
         let filter = (!self.is_everything(candidates)).then_some(&**candidates);
         let query = tercet_vectors::Query { vector, filter, ef_runtime, epsilon, exact: is_exact };
         let vectors = self.index.columns[field].vectors.as_ref().expect("the parser checks the type");

@@ -130,7 +130,9 @@ fn collect(
         Reason::Term(occurrences) => {
             let (mut position, len) = (0, out.len());
             for (field, column) in index.columns.iter().enumerate() {
-                if index.schema().fields[field].weight().is_none() {
+                if index.schema().fields[field].weight().is_none()
+                    || column.unless_expired(document).is_none()
+                {
                     continue;
                 }
                 let sequence = column.terms.sequence(document);

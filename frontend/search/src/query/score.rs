@@ -141,7 +141,8 @@ impl Scoring<'_> {
             merge(frequencies, found.iter().map(|document| (document, weight)), |a, b| a + b);
         }
         let (terms, mut repeats) = (&self.index.columns[occurrence.field].terms, Scores::new());
-        for document in documents & &*terms.term(occurrence.term).repeating.to_set() {
+        for document in documents & &*terms.term(occurrence.term).repeating.to_set() & &*occurrence.documents
+        {
             let sequence = terms.sequence(document);
             budget.scan(size_of_val(sequence))?;
             let count = sequence.iter().filter(|term| **term == occurrence.term).count();

@@ -31,6 +31,17 @@ fn only_wide_queries_run_out_of_time() {
 }
 
 #[test]
+fn a_search_does_not_pay_for_dropping_what_has_expired() {
+    let mut server = many();
+    (1..1000).for_each(|n| server.script(&format!("pexpire {n} 1")));
+    (1000..2500).for_each(|n| server.script(&format!("hpexpire {n} 1 fields 1 t")));
+    server.checks_max = Some(0);
+    server.script("@advance 2");
+    server.check("", &[("all", "0"), ("@id:{all}", "0")]);
+    assert!(show(&server.ask("ft.info ?", "i")).contains("+num_docs: :1501,"));
+}
+
+#[test]
 fn nesting_is_limited_before_the_stack_ends() {
     let mut server = script("ft.create i schema t text \n hset k t x");
     for (command, opening, core, reply, deepest) in [

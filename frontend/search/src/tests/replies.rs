@@ -129,6 +129,34 @@ fn keys_and_fields_live_through_their_last_millisecond() {
 }
 
 #[test]
+fn an_expired_field_counts_for_nothing_before_it_is_dropped() {
+    let mut server = script(
+        "
+        ft.create i schema s text t text sortable u text g tag n numeric indexmissing p geo
+        ft.alter i schema add v vector flat 6 type float16 dim 1 distance_metric l2
+        hset 1 s red t old,wine,wine u wine g x n 1 p 0,0 v 00
+        hset 2 t new g y n 2 v 11
+        hset 3 t new n invalid
+        hpexpire 1 1 fields 5 t g n p v
+        hpexpire 3 1 fields 1 n
+        @advance 2
+        ",
+    );
+    let searches = r#"
+        ft.search i "old | ol* | @g:{x*} | @n:[1] | @p:[0 0 1 m]"    -> [:0]
+        ft.search i ismissing(@n) nocontent                          -> [:2, "1", "3"]
+        ft.search i "red wine" slop 0 return 2 t g                   -> [:1, "1", {}]
+        ft.search i wine scorer dismax withscores nocontent          -> [:1, "1", ,1]
+        ft.search i "*=>[KNN 1 @v $v]" params 2 v 00 nocontent       -> [:1, "2"]
+        ft.search i * sortby n limit 0 1 nocontent                   -> [:3, "2"]
+        ft.tagvals i g                                               -> ["y"]
+    "#;
+    server.script(searches);
+    assert!(!server.index.as_mut().unwrap().expire(server.store.now, usize::MAX));
+    server.script(searches);
+}
+
+#[test]
 fn a_hash_ends_with_its_last_field() {
     script(
         r#"
