@@ -30,6 +30,7 @@ pub struct Document {
     pub(crate) fields: Vec<FieldValue>,
     pub(crate) expires_at: Option<UnixMillis>,
     pub(crate) norms: Norms,
+    memory: usize,
 }
 
 #[derive(Clone, Default)]
@@ -71,6 +72,27 @@ pub(crate) struct Norms {
     pub frequency_max: u32,
 }
 
+impl Document {
+    /// An estimate of its bytes. An index grows by a few times as much at most.
+    pub fn memory(&self) -> usize {
+        self.memory
+    }
+}
+
+impl FieldValue {
+    /// Without the bytes that were copied from the key's value.
+    fn overhead(&self) -> usize {
+        let items = match &self.content {
+            Content::Missing | Content::Null | Content::Invalid => 0,
+            Content::Terms(terms) => size_of_val(&terms.distinct[..]) + size_of_val(&terms.sequence[..]),
+            Content::Numbers(numbers) => size_of_val(&numbers[..]),
+            Content::Points(points) => size_of_val(&points[..]),
+            Content::Vectors(vectors) => size_of_val(&vectors[..]),
+        };
+        size_of::<Self>() + items
+    }
+}
+
 impl Definition {
     /// `None` for a value of another type. Like a command, it may be [interrupted](tercet_common::pages).
     pub fn document(
@@ -86,7 +108,9 @@ impl Definition {
         // A hash ends with its last field, whether that is in the schema or not.
         let end = if let Value::Hash(hash) = value { hash.end() } else { None };
         let expires_at = expires_at.into_iter().chain(end).min();
-        Some(Document { norms: Norms::of(schema, &fields), fields, expires_at })
+        let memory =
+            DOCUMENT_BYTES_MAX - bytes_left.get() + fields.iter().map(FieldValue::overhead).sum::<usize>();
+        Some(Document { norms: Norms::of(schema, &fields), fields, expires_at, memory })
     }
 }
 

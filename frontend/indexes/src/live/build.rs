@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::batch_size::BatchSize;
+use super::intake::Intake;
 use super::state::Stage;
 use super::{LiveIndex, Origin};
 
@@ -133,9 +134,15 @@ impl LiveIndex {
 
     async fn insert(&self, mut read: mpsc::Receiver<Part<(Key, Image)>>) -> Result<(), OpError> {
         while let Some((images, reached)) = read.recv().await {
-            let (entries, is_long) = self.entries(images).await;
-            self.change(is_long, move |state| {
-                entries.into_iter().for_each(|(key, entry)| state.apply_scanned(key, entry));
+            let mut intake = Intake::new(&self.definition, images);
+            while !intake.is_done() {
+                let (entries, is_long) = intake.next_slice().await;
+                self.change(is_long, move |state| {
+                    entries.into_iter().for_each(|(key, entry)| state.apply_scanned(key, entry));
+                })
+                .await?;
+            }
+            self.change(false, move |state| {
                 if let Stage::Building { progress, .. } = &mut state.stage {
                     *progress = reached;
                 }

@@ -8,6 +8,7 @@
 
 mod batch_size;
 mod build;
+mod intake;
 mod state;
 mod upkeep;
 

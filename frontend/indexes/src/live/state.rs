@@ -43,6 +43,8 @@ pub(super) struct State {
     pub(super) index: Index,
     /// How far the capture is consumed.
     pub(super) position: Position,
+    /// The index has a part of the writes after `position`, so no search may see it.
+    pub(super) is_torn: bool,
     pub(super) unknown: BTreeMap<Key, Unknown>,
     pub(super) stage: Stage,
     charge: Charge,
@@ -54,6 +56,7 @@ impl State {
         Self {
             index: Index::new(definition),
             position: 0,
+            is_torn: false,
             unknown: BTreeMap::new(),
             stage: Stage::Building { written: HashSet::new(), written_bytes: 0, progress: 0.0, origin },
             charge: Charge::new(memory),
@@ -89,6 +92,7 @@ impl State {
     pub(super) fn has_reached(&self, position: Position) -> bool {
         matches!(self.stage, Stage::Built(from) if self.position >= from.max(position))
             && self.unknown.is_empty()
+            && !self.is_torn
     }
 
     pub(super) fn progress(&self) -> Option<f64> {

@@ -3,19 +3,17 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tercet_common::pages::catch_damage;
 use tercet_common::{Content, Key, UnixMillis};
-use tercet_coordinator::hub::captures::Image;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Need, OpError};
-use tercet_search::Definition;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::LiveIndex;
+use super::intake::Intake;
 use super::state::{Entry, Unknown};
-use crate::work::{self, UPKEEP};
+use crate::work;
 
 const SETTLED_AT_ONCE: usize = 128;
 const SETTLE_PAUSE: Duration = Duration::from_millis(200);
@@ -27,35 +25,27 @@ const EXPIRED_AT_ONCE: usize = 64;
 static GRAPHS: Semaphore = Semaphore::const_new(2);
 
 impl LiveIndex {
-    /// Applies the captured writes in their order, each transaction as a whole.
+    /// Applies the captured writes in their order, and shows each transaction only as a whole.
     pub(super) async fn follow(&self) -> Result<(), OpError> {
         loop {
-            let (writes, capture) = (self.capture.ended().await, self.capture.clone());
-            let (entries, is_long) = self.entries(writes.after_images()).await;
-            self.change(is_long, move |state| {
-                entries.into_iter().for_each(|(key, entry)| state.apply_written(key, entry));
-                state.position = writes.end;
-                capture.consume(&writes);
-            })
-            .await?;
-            yield_now().await;
-        }
-    }
-
-    /// Tokenizes. Also returns whether inserting the entries takes long.
-    pub(super) async fn entries(&self, images: Vec<(Key, Image)>) -> (Vec<(Key, Entry)>, bool) {
-        let (keys, images): (Vec<Key>, Vec<Image>) = images.into_iter().unzip();
-        let is_long = work::is_long(images.iter().map(|image| image.as_ref().map_or(0, Content::data_len)));
-        let (definition, now) = (self.definition.clone(), UnixMillis::now());
-        let made = work::run(&UPKEEP, Vec::with_capacity(images.len()), move |entries| {
-            for image in &images[entries.len()..] {
-                entries.push(entry(&definition, image, now));
+            let writes = self.capture.ended().await;
+            let mut intake = Intake::new(&self.definition, writes.after_images());
+            let mut unconsumed = Some(writes);
+            while unconsumed.is_some() {
+                let (entries, is_long) = intake.next_slice().await;
+                let (completed, capture) = (unconsumed.take_if(|_| intake.is_done()), self.capture.clone());
+                self.change(is_long, move |state| {
+                    entries.into_iter().for_each(|(key, entry)| state.apply_written(key, entry));
+                    state.is_torn = completed.is_none();
+                    if let Some(writes) = completed {
+                        state.position = writes.end;
+                        capture.consume(&writes);
+                    }
+                })
+                .await?;
+                yield_now().await;
             }
-        });
-        // Without their pages, the keys have to be read again.
-        let entries = made.await.map(|(entries, ())| entries).unwrap_or_default();
-        let in_doubt = std::iter::repeat_with(|| Entry::Unknown(Unknown::InDoubt));
-        (keys.into_iter().zip(entries.into_iter().chain(in_doubt)).collect(), is_long)
+        }
     }
 
     /// Decides what the unknown keys hold. Damaged ones are tried again too, since repair may have helped.
@@ -88,7 +78,8 @@ impl LiveIndex {
         loop {
             let mut transaction = self.coordinator.lock(vec![key.clone()], need, Intent::Write).await?;
             let content = transaction.get(key).map_or(Content::Tombstone, |row| row.content.clone());
-            match self.entries(vec![(key.clone(), self.capture.image(&content))]).await.0[0].1 {
+            let mut intake = Intake::new(&self.definition, vec![(key.clone(), self.capture.image(&content))]);
+            match intake.next_slice().await.0[0].1 {
                 Entry::Unknown(Unknown::InDoubt) if need == Need::Outline => need = Need::Whole,
                 Entry::Unknown(Unknown::InDoubt) => return Err(OpError::ReadUnavailable),
                 Entry::Unknown(Unknown::Damaged) => return Err(OpError::Damaged),
@@ -125,16 +116,5 @@ impl LiveIndex {
                 self.change(false, move |state| state.index.apply(step)).await?;
             }
         }
-    }
-}
-
-fn entry(definition: &Definition, image: &Image, now: UnixMillis) -> Entry {
-    let Some(content) = image else { return Entry::Unknown(Unknown::InDoubt) };
-    let document = || {
-        Ok(work::value_of(content)?.and_then(|value| definition.document(&value, content.expires_at(), now)))
-    };
-    match catch_damage(document).flatten() {
-        Ok(document) => document.map_or(Entry::Absent, Entry::Document),
-        Err(_) => Entry::Unknown(Unknown::Damaged),
     }
 }

@@ -241,6 +241,19 @@ async fn full_indexes_refuse_growth_and_lose_nothing() {
 }
 
 #[tokio::test]
+async fn a_transaction_that_an_index_takes_in_slices_is_found_whole() {
+    let server = TestServer::new();
+    let fields = String::from_iter((0..300).map(|nth| format!(" t AS t{nth} TAG NOINDEX")));
+    let dialogue = format!(
+        "FT.CREATE i SCHEMA{fields} => OK
+        EVAL \"for n = 1, 5 do redis.call('hset', n, 't', string.rep('x', 4000)) end\" 0 => nil
+        FT.SEARCH i * LIMIT 0 0 => [5]"
+    );
+    server.connect().play(&dialogue).await;
+    server.restarted().connect().play("FT.SEARCH i * LIMIT 0 0 => [5]").await;
+}
+
+#[tokio::test]
 async fn a_damaged_document_fails_searches_until_it_is_deleted() {
     let server = TestServer::new();
     let mut client = indexed(&server).await;

@@ -1,0 +1,103 @@
+//! Turns the contents of keys into entries, a slice at a time. A text may take twenty times its size in an
+//! index, so the limit on memory is checked after each slice.
+
+use std::collections::VecDeque;
+
+use tercet_common::pages::catch_damage;
+use tercet_common::{Key, UnixMillis};
+use tercet_coordinator::hub::captures::Image;
+use tercet_search::Definition;
+
+use super::state::{Entry, Unknown};
+use crate::work::{self, UPKEEP};
+
+/// A slice ends with the document that takes it beyond this size.
+const SLICE_BYTES: usize = 2 * 1024 * 1024;
+
+pub(super) struct Intake<'a> {
+    definition: &'a Definition,
+    keys: VecDeque<Key>,
+    /// One for each key.
+    images: VecDeque<Image>,
+}
+
+impl<'a> Intake<'a> {
+    pub(super) fn new(definition: &'a Definition, images: Vec<(Key, Image)>) -> Self {
+        let (keys, images) = images.into_iter().unzip();
+        Self { definition, keys, images }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// At least one entry, unless it is done. Also returns whether inserting them takes long.
+    pub(super) async fn next_slice(&mut self) -> (Vec<(Key, Entry)>, bool) {
+        let (definition, now) = (self.definition.clone(), UnixMillis::now());
+        let state = (std::mem::take(&mut self.images), Vec::<Entry>::new(), 0_usize);
+        let made = work::run(&UPKEEP, state, move |(images, entries, bytes)| {
+            while *bytes < SLICE_BYTES
+                && let Some(image) = images.front()
+            {
+                let entry = entry(&definition, image, now);
+                *bytes += memory(&entry);
+                entries.push(entry);
+                images.pop_front();
+            }
+        });
+        let Ok(((images, entries, _), ())) = made.await else {
+            // Without their pages, the keys have to be read again.
+            return (self.keys.drain(..).map(|key| (key, Entry::Unknown(Unknown::InDoubt))).collect(), false);
+        };
+        self.images = images;
+        let is_long = work::is_long(entries.iter().map(memory));
+        (self.keys.drain(..entries.len()).zip(entries).collect(), is_long)
+    }
+}
+
+fn memory(entry: &Entry) -> usize {
+    if let Entry::Document(document) = entry { document.memory() } else { 0 }
+}
+
+fn entry(definition: &Definition, image: &Image, now: UnixMillis) -> Entry {
+    let Some(content) = image else { return Entry::Unknown(Unknown::InDoubt) };
+    let document = || {
+        Ok(work::value_of(content)?.and_then(|value| definition.document(&value, content.expires_at(), now)))
+    };
+    match catch_damage(document).flatten() {
+        Ok(document) => document.map_or(Entry::Absent, Entry::Document),
+        Err(_) => Entry::Unknown(Unknown::Damaged),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_commands::testing::{Store, words};
+    use tercet_common::Content;
+    use tercet_search::Request;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_slice_is_bounded_by_what_its_documents_grow_to() {
+        let fields = String::from_iter((0..300).map(|nth| format!(" t as t{nth} tag noindex")));
+        let Ok(Request::Create(definition)) =
+            Request::parse("ft.create", &words(&format!("i schema{fields}")))
+        else {
+            panic!("no definition")
+        };
+        let mut store = Store::default();
+        store.run(&words(&format!("hset k t {}", "x".repeat(4_000))));
+        let (key, stored) = store.entries.iter().next().unwrap();
+        let content = Content::Value {
+            data_type: definition.data_type(),
+            data: stored.value.encode(),
+            expires_at: None,
+        };
+        let mut intake = Intake::new(&definition, vec![(key.clone(), Some(content)); 5]);
+        for len in [2, 2, 1] {
+            assert_eq!(intake.next_slice().await.0.len(), len);
+        }
+        assert!(intake.is_done());
+    }
+}
