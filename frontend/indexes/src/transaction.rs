@@ -72,10 +72,9 @@ impl Command {
         let written: Vec<Key> = written.cloned().collect();
         let mut found = draft.with_pages(|draft| {
             for key in &written {
-                match draft
-                    .look_at(key)?
-                    .and_then(|entry| live.definition.document(&entry.value, entry.expires_at, now))
-                {
+                match draft.look_at(key)?.and_then(|entry| {
+                    live.definition.document(key.as_bytes(), &entry.value, entry.expires_at, now)
+                }) {
                     Some(document) => index.insert(key.as_bytes(), &document),
                     None => index.remove(key.as_bytes()),
                 }

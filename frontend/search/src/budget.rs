@@ -4,7 +4,7 @@ use crate::Result;
 use crate::errors::{TIMEOUT, out_of_memory};
 
 /// A step takes about as long as visiting one document, so this is some tens of microseconds.
-const STEPS_PER_CHECK: usize = 2048;
+pub(crate) const STEPS_PER_CHECK: usize = 2048;
 /// Scanning or copying this many bytes counts as a step.
 const BYTES_PER_STEP: usize = 64;
 /// All that a query allocates for sets of documents, rows and its reply.

@@ -12,8 +12,11 @@ use tercet_common::value::json::{self, Text};
 use tercet_common::{UnixMillis, Value};
 use tercet_vectors::{Space, Vector};
 
+use crate::Result;
+use crate::budget::{Budget, STEPS_PER_CHECK};
 use crate::collections::Name;
 use crate::definition::{Definition, Field, Kind, Location, Schema, display};
+use crate::pipeline::Membership;
 use crate::text::{lowercase, tokenize};
 
 /// In a sequence of terms, it stands between two values of one field.
@@ -30,6 +33,7 @@ pub struct Document {
     pub(crate) fields: Vec<FieldValue>,
     pub(crate) expires_at: Option<UnixMillis>,
     pub(crate) norms: Norms,
+    pub(crate) membership: Membership,
     memory: usize,
 }
 
@@ -94,24 +98,48 @@ impl FieldValue {
 }
 
 impl Definition {
-    /// `None` for a value of another type. Like a command, it may be [interrupted](tercet_common::pages).
+    /// `None` for a value of another type, or one that FILTER leaves out. Like a command, it may be
+    /// [interrupted](tercet_common::pages).
     pub fn document(
         &self,
+        key: &[u8],
         value: &Value,
         expires_at: Option<UnixMillis>,
         now: UnixMillis,
     ) -> Option<Document> {
         let schema = &*self.0;
         let bytes_left = &Cell::new(DOCUMENT_BYTES_MAX);
+        let membership = match &schema.filter {
+            Some(filter) => within_limits(bytes_left, |budget| filter.judge(key, value, now, budget)),
+            None => Some(Membership::default()),
+        };
+        if membership.as_ref().is_some_and(|it| it.is_excluded && it.reversals.is_empty()) {
+            return None;
+        }
         let extract = |field| Extractor { schema, field, bytes_left }.extract(value, now);
-        let fields: Vec<_> = schema.fields.iter().map(extract).collect::<Option<_>>()?;
+        let mut fields: Vec<_> = schema.fields.iter().map(extract).collect::<Option<_>>()?;
+        // One that is too large for the filter counts as a failure.
+        let membership = membership.unwrap_or_else(|| {
+            fields.fill(FieldValue { content: Content::Invalid, ..FieldValue::default() });
+            Membership::default()
+        });
         // A hash ends with its last field, whether that is in the schema or not.
         let end = if let Value::Hash(hash) = value { hash.end() } else { None };
         let expires_at = expires_at.into_iter().chain(end).min();
         let memory =
             DOCUMENT_BYTES_MAX - bytes_left.get() + fields.iter().map(FieldValue::overhead).sum::<usize>();
-        Some(Document { norms: Norms::of(schema, &fields), fields, expires_at, memory })
+        Some(Document { norms: Norms::of(schema, &fields), fields, expires_at, membership, memory })
     }
+}
+
+/// Runs work of which each step counts as a byte of the document. `None` if it fails.
+fn within_limits<T>(bytes_left: &Cell<usize>, work: impl FnOnce(&mut Budget) -> Result<T>) -> Option<T> {
+    let mut stop = || {
+        spend(STEPS_PER_CHECK);
+        bytes_left.set(bytes_left.get().saturating_sub(STEPS_PER_CHECK));
+        bytes_left.get() == 0
+    };
+    work(&mut Budget::new(&mut stop, 0, DOCUMENT_BYTES_MAX)).ok()
 }
 
 struct Extractor<'a> {

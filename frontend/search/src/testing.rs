@@ -75,9 +75,9 @@ impl Server {
     fn update(&mut self, name: &Bytes) {
         let Some(index) = self.index.as_mut().filter(|index| index.definition().covers(name)) else { return };
         let entry = self.store.entries.get(&key(name));
-        match entry
-            .and_then(|entry| index.definition().document(&entry.value, entry.expires_at, self.store.now))
-        {
+        match entry.and_then(|entry| {
+            index.definition().document(name, &entry.value, entry.expires_at, self.store.now)
+        }) {
             Some(document) => index.insert(name, &document),
             None => index.remove(name),
         }

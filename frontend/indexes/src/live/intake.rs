@@ -17,14 +17,13 @@ const SLICE_BYTES: usize = 2 * 1024 * 1024;
 pub(super) struct Intake<'a> {
     definition: &'a Definition,
     keys: VecDeque<Key>,
-    /// One for each key.
-    images: VecDeque<Image>,
+    /// Of the same keys. They are lost if the work on them fails.
+    images: VecDeque<(Key, Image)>,
 }
 
 impl<'a> Intake<'a> {
     pub(super) fn new(definition: &'a Definition, images: Vec<(Key, Image)>) -> Self {
-        let (keys, images) = images.into_iter().unzip();
-        Self { definition, keys, images }
+        Self { definition, keys: images.iter().map(|(key, _)| key.clone()).collect(), images: images.into() }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -37,9 +36,9 @@ impl<'a> Intake<'a> {
         let state = (std::mem::take(&mut self.images), Vec::<Entry>::new(), 0_usize);
         let made = work::run(&UPKEEP, state, move |(images, entries, bytes)| {
             while *bytes < SLICE_BYTES
-                && let Some(image) = images.front()
+                && let Some((key, image)) = images.front()
             {
-                let entry = entry(&definition, image, now);
+                let entry = entry(&definition, key, image, now);
                 *bytes += memory(&entry);
                 entries.push(entry);
                 images.pop_front();
@@ -59,10 +58,11 @@ fn memory(entry: &Entry) -> usize {
     if let Entry::Document(document) = entry { document.memory() } else { 0 }
 }
 
-fn entry(definition: &Definition, image: &Image, now: UnixMillis) -> Entry {
+fn entry(definition: &Definition, key: &Key, image: &Image, now: UnixMillis) -> Entry {
     let Some(content) = image else { return Entry::Unknown(Unknown::InDoubt) };
     let document = || {
-        Ok(work::value_of(content)?.and_then(|value| definition.document(&value, content.expires_at(), now)))
+        Ok(work::value_of(content)?
+            .and_then(|value| definition.document(key.as_bytes(), &value, content.expires_at(), now)))
     };
     match catch_damage(document).flatten() {
         Ok(document) => document.map_or(Entry::Absent, Entry::Document),

@@ -51,6 +51,7 @@ async fn an_index_follows_whatever_changes_a_key() {
         ("SELECT 1;HSET d:c n 7;FLUSHDB", BOTH),
         ("FLUSHDB", "-i: no such index"),
         ("MULTI;FLUSHALL;EXEC", "-i: no such index"),
+        ("FT.CREATE f FILTER @n<2 SCHEMA n NUMERIC;FT.DROPINDEX f DD", without_a),
         ("FT.DROPINDEX i DD;FT.CREATE i SCHEMA n NUMERIC", "[0]"),
         ("FT.DROPINDEX i;FT.CREATE i SKIPINITIALSCAN SCHEMA n NUMERIC;HSET d:c n 7", "[1 d:c [n 7]]"),
     ] {

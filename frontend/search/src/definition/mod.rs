@@ -14,6 +14,7 @@ pub(crate) use self::field::{ELEMENTS, Field, Kind, METRICS};
 pub(crate) use self::location::{Location, display};
 use crate::Result;
 use crate::errors::{about, bad_value, check_limit, error, unsupported};
+use crate::pipeline::KeyFilter;
 use crate::text::{Language, STOP_WORDS, lowercase};
 use crate::words::{Words, keyword, named, unknown};
 
@@ -38,6 +39,8 @@ pub(crate) struct Schema {
     prefixes: Vec<Bytes>,
     skips_initial_scan: bool,
     pub data_type: DataType,
+    pub filter_text: Option<Bytes>,
+    pub filter: Option<KeyFilter>,
     pub language: Language,
     pub score: f64,
     /// Options that change nothing in what the index keeps. FT.INFO lists them.
@@ -118,6 +121,8 @@ impl Schema {
             prefixes: Vec::new(),
             skips_initial_scan: false,
             data_type: DataType::Hash,
+            filter_text: None,
+            filter: None,
             language: Language::ENGLISH,
             score: 1.0,
             options: Vec::new(),
@@ -144,6 +149,8 @@ impl Schema {
         if schema.fields.is_empty() {
             return Err(error("Fields arguments are missing"));
         }
+        schema.filter =
+            schema.filter_text.as_ref().map(|text| KeyFilter::parse(text, &schema)).transpose()?;
         Ok(schema)
     }
 
@@ -155,6 +162,7 @@ impl Schema {
                 self.data_type = data_type.ok_or_else(|| bad_value("ON", "HASH or JSON"))?;
             }
             b"PREFIX" => self.prefixes.extend_from_slice(words.list("PREFIX")?),
+            b"FILTER" => self.filter_text = Some(words.value("FILTER")?.clone()),
             b"LANGUAGE" => self.language = Language::parse(words.value("LANGUAGE")?)?,
             b"SCORE" => self.score = words.fraction("SCORE")?,
             b"STOPWORDS" => {
@@ -168,8 +176,8 @@ impl Schema {
             }
             b"MAXTEXTFIELDS" => self.options.push("MAXTEXTFIELDS"),
             b"NOHL" => self.options.push("NOHL"),
-            option @ (b"FILTER" | b"LANGUAGE_FIELD" | b"SCORE_FIELD" | b"PAYLOAD_FIELD" | b"TEMPORARY"
-            | b"NOOFFSETS" | b"NOFIELDS" | b"NOFREQS" | b"INDEXALL") => return Err(unsupported(option)),
+            option @ (b"LANGUAGE_FIELD" | b"SCORE_FIELD" | b"PAYLOAD_FIELD" | b"TEMPORARY" | b"NOOFFSETS"
+            | b"NOFIELDS" | b"NOFREQS" | b"INDEXALL") => return Err(unsupported(option)),
             _ => return Err(unknown(word)),
         }
         Ok(())

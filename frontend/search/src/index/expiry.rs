@@ -4,11 +4,20 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use roaring::RoaringBitmap;
 use tercet_common::UnixMillis;
 
-use super::Index;
+use super::{Documents, Index, Ranges, set_member};
 use crate::document::FieldValue;
+use crate::pipeline::Membership;
+
+/// What has expired in a document.
+#[derive(Clone, Copy)]
+enum Expired {
+    Key,
+    Field(usize),
+    /// A field on which the verdict of FILTER depends.
+    Verdict,
+}
 
 impl Index {
     /// The index without what has expired, only to be read.
@@ -16,7 +25,11 @@ impl Index {
         if !self.has_expired(now) {
             return Cow::Borrowed(self);
         }
-        let (mut index, mut changed) = (self.clone(), RoaringBitmap::new());
+        let (mut index, mut changed) = (self.clone(), self.documents.reversals.due(now));
+        for number in &changed {
+            let is_excluded = self.documents.membership(number, now).is_excluded;
+            set_member(&mut Arc::make_mut(&mut index.documents).excluded, number, is_excluded);
+        }
         for column in &mut index.columns {
             let expired = column.expiries.due(now);
             if !expired.is_empty() {
@@ -36,8 +49,7 @@ impl Index {
 
     /// How many keys and fields [`Self::as_of`] has to mask.
     pub(crate) fn count_expired(&self, now: UnixMillis) -> usize {
-        let fields = self.columns.iter().map(|column| &column.expiries);
-        fields.chain([&self.documents.expiries]).map(|times| times.count_due(now)).sum()
+        self.timers().map(|(times, _)| times.count_due(now)).sum()
     }
 
     /// Makes a key count as expired at any time, which is quicker than to remove it.
@@ -56,8 +68,13 @@ impl Index {
         for _ in 0..count_max {
             match self.next_expired(now) {
                 None => return false,
-                Some((number, None)) => self.remove_number(number),
-                Some((number, Some(field))) => {
+                Some((number, Expired::Verdict)) => {
+                    let documents = Arc::make_mut(&mut self.documents);
+                    documents.set_membership(number, &documents.membership(number, now));
+                    self.update_visibility(number);
+                }
+                Some((number, Expired::Key)) => self.remove_number(number),
+                Some((number, Expired::Field(field))) => {
                     Arc::make_mut(&mut self.columns[field]).set(number, &FieldValue::default());
                     self.update_visibility(number);
                 }
@@ -66,12 +83,28 @@ impl Index {
         self.has_expired(now)
     }
 
-    /// A document, and its field if only that has expired.
-    fn next_expired(&self, now: UnixMillis) -> Option<(u32, Option<usize>)> {
-        let fields = self.columns.iter().enumerate().map(|(field, column)| (&column.expiries, Some(field)));
-        std::iter::once((&self.documents.expiries, None)).chain(fields).find_map(|(expiries, field)| {
-            let (number, time) = expiries.lowest()?;
-            time.is_over(now).then_some((number, field))
+    fn next_expired(&self, now: UnixMillis) -> Option<(u32, Expired)> {
+        self.timers().find_map(|(times, what)| {
+            let (number, time) = times.lowest()?;
+            time.is_over(now).then_some((number, what))
         })
+    }
+
+    fn timers(&self) -> impl Iterator<Item = (&Ranges<UnixMillis>, Expired)> {
+        let fields =
+            self.columns.iter().enumerate().map(|(at, column)| (&column.expiries, Expired::Field(at)));
+        let Documents { expiries, reversals, .. } = &*self.documents;
+        [(expiries, Expired::Key), (reversals, Expired::Verdict)].into_iter().chain(fields)
+    }
+}
+
+impl Documents {
+    fn membership(&self, number: u32, now: UnixMillis) -> Membership {
+        let reversals = self.reversals.values(number);
+        let past = reversals.partition_point(|time| time.is_over(now));
+        Membership {
+            is_excluded: self.excluded.contains(number) != (past % 2 == 1),
+            reversals: reversals[past..].to_vec(),
+        }
     }
 }

@@ -59,6 +59,7 @@ impl Index {
             ("key_type", name_in(&DATA_TYPES, schema.data_type)),
             ("prefixes", Reply::array(self.definition.prefixes().iter().map(label))),
         ];
+        entries.extend(schema.filter_text.as_ref().map(|text| ("filter", label(text))));
         if schema.language != Language::ENGLISH {
             entries.push(("default_language", status(schema.language.name())));
         }

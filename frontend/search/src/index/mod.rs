@@ -25,6 +25,7 @@ pub(crate) use self::terms::Dictionary;
 use crate::collections::{PagedMap, Table};
 use crate::definition::{Definition, Schema};
 use crate::document::{Document, FieldValue, Norms};
+use crate::pipeline::Membership;
 
 /// A set of document numbers.
 pub(crate) type Set = Arc<RoaringBitmap>;
@@ -50,6 +51,10 @@ pub(crate) struct Documents {
     /// The sum of the lengths in `norms`.
     pub length: u64,
     expiries: Ranges<UnixMillis>,
+    /// Those that FILTER leaves out at present. They are neither visible nor hidden.
+    excluded: RoaringBitmap,
+    /// See [`Membership::reversals`].
+    reversals: Ranges<UnixMillis>,
 }
 
 /// A piece of background work on a graph of vectors.
@@ -80,6 +85,7 @@ impl Index {
         let documents = Arc::make_mut(&mut self.documents);
         let number = documents.keys.find(key).unwrap_or_else(|| documents.keys.add(key));
         documents.describe(number, Some(document.norms), document.expires_at);
+        documents.set_membership(number, &document.membership);
         for (column, value) in self.columns.iter_mut().zip(&document.fields) {
             Arc::make_mut(column).set(number, value);
         }
@@ -98,6 +104,7 @@ impl Index {
         }
         let documents = Arc::make_mut(&mut self.documents);
         documents.describe(number, None, None);
+        documents.set_membership(number, &Membership::default());
         documents.keys.remove(number);
         documents.hidden.remove(number);
         Arc::make_mut(&mut documents.visible).remove(number);
@@ -106,8 +113,9 @@ impl Index {
     fn update_visibility(&mut self, number: u32) {
         let is_hidden = self.columns.iter().any(|column| column.invalid.contains(number));
         let documents = Arc::make_mut(&mut self.documents);
-        set_member(&mut documents.hidden, number, is_hidden);
-        set_member(Arc::make_mut(&mut documents.visible), number, !is_hidden);
+        let belongs = !documents.excluded.contains(number);
+        set_member(&mut documents.hidden, number, belongs && is_hidden);
+        set_member(Arc::make_mut(&mut documents.visible), number, belongs && !is_hidden);
     }
 
     /// An estimate of the bytes in use. Room that is kept for reuse does not count.
@@ -160,6 +168,11 @@ impl Index {
 }
 
 impl Documents {
+    fn set_membership(&mut self, number: u32, membership: &Membership) {
+        set_member(&mut self.excluded, number, membership.is_excluded);
+        self.reversals.set(number, &membership.reversals);
+    }
+
     fn describe(&mut self, number: u32, norms: Option<Norms>, expires_at: Option<UnixMillis>) {
         let length = |norms: Option<Norms>| norms.map_or(0, |norms| u64::from(norms.length));
         self.length += length(norms);
@@ -168,7 +181,7 @@ impl Documents {
     }
 
     fn memory(&self) -> usize {
-        self.keys.memory() + self.norms.memory() + self.expiries.memory()
+        self.keys.memory() + self.norms.memory() + self.expiries.memory() + self.reversals.memory()
     }
 }
 

@@ -89,7 +89,7 @@ impl<T: Ranked> Ranges<T> {
         self.memory = self.memory + Self::memory_of(values) - Self::memory_of(&old);
     }
 
-    fn values(&self, document: u32) -> &[T] {
+    pub(super) fn values(&self, document: u32) -> &[T] {
         self.values.get(document).map_or(&[], |values| values)
     }
 

@@ -120,7 +120,7 @@ impl Found {
 }
 
 impl Load {
-    fn read(&self, value: &Value, now: UnixMillis) -> Result<Cell> {
+    pub(super) fn read(&self, value: &Value, now: UnixMillis) -> Result<Cell> {
         Ok(match (self, value) {
             (Self::Field(Location::HashField(name), _), Value::Hash(hash)) => {
                 // A copy, because the field shares its memory with others.

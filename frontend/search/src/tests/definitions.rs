@@ -79,3 +79,58 @@ fn a_sortable_field_of_json_is_unnormalized() {
     let mut server = script("ft.create i on json schema $.t text sortable");
     assert!(show(&server.run(&words("ft.info i"))).contains("+SORTABLE, +UNF]"));
 }
+
+#[test]
+fn a_filter_chooses_the_keys_of_an_index() {
+    let mut server = script(
+        r#"
+        hset a low 9 high 10 kind x
+        hset b low 5 high 1 kind y
+        hset c other 1
+        json.set d $ {"low":9,"high":10,"o":{"kind":"x"}}
+        json.set e $ {"low":5,"high":1}
+        ft.create i filter @n> schema n numeric    -> -Syntax error at offset 3 near the end
+        "#,
+    );
+    for (on, filter, keys) in [
+        ("hash", "@n<@high", "a"),
+        ("hash", "@kind=='y'", "b"),
+        ("hash", "!startswith(@__key,'a')", "bc"),
+        ("json", "@n<@high", "d"),
+        ("json", "!exists(@$.o.kind)", "e"),
+    ] {
+        server.ask(&format!("ft.create i on {on} filter ? schema low as n numeric high numeric"), filter);
+        server.check("", &[("*", keys)]);
+        assert!(show(&server.ask("ft.info ?", "i")).contains(&format!("+filter: +{filter}")));
+    }
+    server.script("json.del d $.o \n json.set e $.o {\"kind\":1}");
+    server.check("", &[("*", "d")]);
+}
+
+#[test]
+fn a_filter_follows_the_expiry_of_its_fields() {
+    for sweeps in [0, usize::MAX] {
+        let mut server = script(
+            "
+            ft.create i filter exists(@a)!=exists(@b) schema t text
+            hset k t x a 1 b 1
+            hpexpire k 5 fields 1 a
+            hpexpire k 15 fields 1 b
+            ",
+        );
+        for keys in ["", "k", ""] {
+            let index = server.index.as_mut().unwrap();
+            index.expire(server.store.now, sweeps);
+            assert_eq!(index.keys(server.store.now).concat(), keys.as_bytes());
+            server.check("", &[("x", keys)]);
+            server.script("@advance 10");
+        }
+    }
+}
+
+#[test]
+fn a_document_that_is_too_large_for_the_filter_counts_as_a_failure() {
+    let mut server = script("ft.create i filter split(@list) schema t text");
+    server.ask("hset k list ?", &"x,".repeat(10_000));
+    assert_eq!(server.index.unwrap().failures(), 1);
+}
