@@ -190,9 +190,6 @@ impl<'a> Planner<'a> {
         now: UnixMillis,
         budget: &mut Budget,
     ) -> Result<Plan> {
-        if self.shown_form() == Form::AllMatches {
-            return Err(unsupported(b"DIALECT 3 or 4 in FT.AGGREGATE on JSON"));
-        }
         if aggregate.adds_scores {
             self.define(b"__score", Origin::Index(Source::Score).into())?;
         }
@@ -294,8 +291,10 @@ impl<'a> Planner<'a> {
         let at = match (self.properties.get_index_of(name), self.schema.find(name)) {
             (Some(at), _) => at,
             _ if self.is_grouped => return Err(about("Property `{}` not loaded nor in pipeline", name)),
-            (_, Some(field)) if !self.loads_all => self.define(name, self.sort_value(field).into())?,
-            _ if self.loads_all || name == b"__key" => {
+            (_, Some(field)) if !self.loads_all && self.shown_form() == Form::Text => {
+                self.define(name, self.sort_value(field).into())?
+            }
+            (_, field) if field.is_some() || self.loads_all || name == b"__key" => {
                 self.define(name, self.project(&Bytes::copy_from_slice(name), budget)?)?
             }
             _ => return Err(about("Property `{}` not loaded nor in schema", name)),

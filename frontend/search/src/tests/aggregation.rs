@@ -138,3 +138,17 @@ fn a_sort_returns_ten_rows_unless_it_is_given_a_length() {
         assert_eq!(reply.matches('{').count(), rows, "{steps}");
     }
 }
+
+#[test]
+fn dialect_3_shows_all_matches_of_a_path_and_computes_with_the_first() {
+    script(
+        r#"
+        ft.create i on json schema $.n[*] as n numeric $.g[*] as g tag
+        json.set k $ {"n":[2,5],"g":["a"]}
+        ft.aggregate i * load 3 g $.n $.none dialect 3                 -> [:1, {"g": "[\"a\"]", "$.n": "[[2,5]]"}]
+        ft.aggregate i * apply @n*2 as m dialect 3                     -> [:1, {"n": "[2,5]", "m": "4"}]
+        ft.aggregate i * load * dialect 4                              -> [:1, {"$": "[{\"n\":[2,5],\"g\":[\"a\"]}]"}]
+        ft.aggregate i * groupby 1 @g reduce sum 1 n as s dialect 3    -> [:1, {"g": "a", "s": "2"}]
+        "#,
+    );
+}
