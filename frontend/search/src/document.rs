@@ -16,6 +16,7 @@ use crate::Result;
 use crate::budget::{Budget, STEPS_PER_CHECK};
 use crate::collections::Name;
 use crate::definition::{Definition, Field, Kind, Location, Schema, display};
+use crate::geometry::{Shape, Surface};
 use crate::pipeline::Membership;
 use crate::text::{lowercase, tokenize};
 
@@ -56,6 +57,7 @@ pub(crate) enum Content {
     Terms(Terms),
     Numbers(SmallVec<[f64; 1]>),
     Points(SmallVec<[Point; 1]>),
+    Shape(Box<Shape>),
     Vectors(Vec<Vector>),
 }
 
@@ -91,6 +93,7 @@ impl FieldValue {
             Content::Terms(terms) => size_of_val(&terms.distinct[..]) + size_of_val(&terms.sequence[..]),
             Content::Numbers(numbers) => size_of_val(&numbers[..]),
             Content::Points(points) => size_of_val(&points[..]),
+            Content::Shape(shape) => size_of::<Shape>() + shape.heap_bytes(),
             Content::Vectors(vectors) => size_of_val(&vectors[..]),
         };
         size_of::<Self>() + items
@@ -183,6 +186,7 @@ impl Extractor<'_> {
             Kind::Text { .. } | Kind::Tag { .. } => Content::Terms(self.terms(&[bytes])),
             Kind::Numeric => Content::Numbers(smallvec![double::parse(bytes)?]),
             Kind::Geo => Content::Points(smallvec![parse_point(bytes)?]),
+            Kind::Shape(surface) => self.shape(bytes, surface)?,
             Kind::Vector { space, .. } => Content::Vectors(vec![space.parse(bytes).ok()?]),
         })
     }
@@ -211,8 +215,18 @@ impl Extractor<'_> {
                 let points = values.iter().map(|value| parse_point(value.to_str()?.as_bytes()));
                 Content::Points(points.collect::<Option<_>>()?)
             }
+            Kind::Shape(surface) => match matches {
+                [only] => self.shape(only.to_str()?.as_bytes(), surface)?,
+                _ => return None,
+            },
             Kind::Vector { space, .. } => Content::Vectors(vectors(space, &values)?),
         })
+    }
+
+    fn shape(&self, text: &[u8], surface: Surface) -> Option<Content> {
+        Some(Content::Shape(
+            within_limits(self.bytes_left, |budget| Shape::parse(text, surface, budget))?.into(),
+        ))
     }
 
     fn string<'t>(&self, value: &'t Text) -> Option<Cow<'t, str>> {

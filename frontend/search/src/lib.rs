@@ -20,6 +20,7 @@ mod collections;
 mod definition;
 mod document;
 pub mod errors;
+mod geometry;
 mod index;
 mod pipeline;
 mod query;

@@ -7,6 +7,7 @@ use tercet_vectors::{Element, Hnsw, MAX_DIMENSIONS, MAX_EF_CONSTRUCTION, MAX_M, 
 use super::Location;
 use crate::Result;
 use crate::errors::{about, bad_value, unsupported};
+use crate::geometry::{SURFACES, Surface};
 use crate::words::{Words, keyword, magnitude, named, unknown};
 
 pub(crate) const ELEMENTS: [(&str, Element); 4] = [
@@ -42,6 +43,7 @@ pub(crate) enum Kind {
     Tag { separator: Option<u8>, is_case_sensitive: bool },
     Numeric,
     Geo,
+    Shape(Surface),
     Vector { space: Space, hnsw: Option<Hnsw> },
 }
 
@@ -59,7 +61,10 @@ impl Field {
             b"NUMERIC" => Kind::Numeric,
             b"GEO" => Kind::Geo,
             b"VECTOR" => parse_vector(words)?,
-            kind @ b"GEOSHAPE" => return Err(unsupported(kind)),
+            b"GEOSHAPE" => {
+                let named = SURFACES.into_iter().find(|(name, _)| words.eat(name));
+                Kind::Shape(named.map_or(Surface::Spherical, |(_, surface)| surface))
+            }
             _ => return Err(about("Invalid field type for field `{}`", name)),
         };
         let mut field = Self {
@@ -116,7 +121,7 @@ impl Field {
     pub(crate) fn keeps_original(&self) -> bool {
         match self.kind {
             Kind::Tag { .. } => true,
-            Kind::Text { .. } | Kind::Geo => self.is_sortable,
+            Kind::Text { .. } | Kind::Geo | Kind::Shape(_) => self.is_sortable,
             Kind::Numeric | Kind::Vector { .. } => false,
         }
     }
@@ -137,6 +142,7 @@ impl Kind {
             Self::Tag { .. } => "TAG",
             Self::Numeric => "NUMERIC",
             Self::Geo => "GEO",
+            Self::Shape(_) => "GEOSHAPE",
             Self::Vector { .. } => "VECTOR",
         }
     }

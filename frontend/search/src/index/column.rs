@@ -7,6 +7,7 @@ use tercet_commands::geo::Point;
 use tercet_common::UnixMillis;
 use tercet_vectors::Vectors;
 
+use super::shapes::Shapes;
 use super::{Dictionary, Ranges, Set, set_member};
 use crate::collections::{Name, PagedMap};
 use crate::definition::{Field, Kind};
@@ -19,6 +20,7 @@ pub(crate) struct Column {
     pub terms: Dictionary,
     pub numbers: Ranges<f64>,
     pub points: Ranges<Point>,
+    pub shapes: Shapes,
     pub vectors: Option<Vectors>,
     /// The documents with a valid value, or with null.
     pub present: RoaringBitmap,
@@ -58,6 +60,7 @@ impl Column {
             Content::Terms(terms) => self.terms.set(document, terms),
             Content::Numbers(numbers) => self.numbers.set(document, numbers),
             Content::Points(points) => self.points.set(document, points),
+            Content::Shape(shape) => self.shapes.set(document, Some(shape)),
             Content::Vectors(new) => {
                 self.vectors.as_mut().expect("it is a VECTOR field").insert(document, new)
             }
@@ -84,6 +87,7 @@ impl Column {
         self.terms.set(document, &Terms::default());
         self.numbers.set(document, &[]);
         self.points.set(document, &[]);
+        self.shapes.set(document, None);
         if let Some(vectors) = &mut self.vectors {
             vectors.remove(document);
         }
@@ -94,7 +98,7 @@ impl Column {
     }
 
     pub(super) fn inverted_memory(&self) -> usize {
-        self.terms.memory() + self.numbers.memory() + self.points.memory()
+        self.terms.memory() + self.numbers.memory() + self.points.memory() + self.shapes.memory()
     }
 
     pub(super) fn originals_memory(&self) -> usize {

@@ -7,6 +7,7 @@ use tercet_common::UnixMillis;
 
 use super::{Column, Index};
 use crate::definition::{DATA_TYPES, ELEMENTS, Field, Kind, METRICS};
+use crate::geometry::SURFACES;
 use crate::reply::{label, map, status};
 use crate::text::Language;
 
@@ -133,6 +134,7 @@ fn attribute(field: &Field, is_resp3: bool) -> Reply {
         Kind::Text { weight, .. } => entries.push(("WEIGHT", Reply::Double(weight))),
         Kind::Tag { separator, .. } => entries.push(("SEPARATOR", label(&Bytes::from_iter(separator)))),
         Kind::Numeric | Kind::Geo => {}
+        Kind::Shape(surface) => entries.push(("coord_system", name_in(&SURFACES, surface))),
         Kind::Vector { space, hnsw } => {
             entries.extend([
                 ("algorithm", status(if hnsw.is_some() { "HNSW" } else { "FLAT" })),

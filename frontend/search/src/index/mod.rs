@@ -7,6 +7,7 @@ mod geo;
 mod info;
 mod postings;
 mod ranges;
+mod shapes;
 mod terms;
 
 use std::sync::Arc;

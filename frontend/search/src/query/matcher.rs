@@ -148,7 +148,7 @@ impl Clause {
             Self::All | Self::Nothing | Self::Stem { .. } | Self::Words { .. } | Self::Tags { .. } => 0,
             Self::And(..) | Self::Or(_) | Self::Numbers { .. } => 1,
             Self::Points { .. } | Self::Missing { .. } | Self::Not(_) => 2,
-            Self::Vectors { .. } | Self::Optional(_) => 3,
+            Self::Shapes { .. } | Self::Vectors { .. } | Self::Optional(_) => 3,
         }
     }
 }
@@ -179,6 +179,10 @@ impl Matcher<'_, '_> {
                 let found = columns[*field].points.search(circle, candidates, self.budget)?;
                 self.filter(found)
             }
+            Clause::Shapes { field, relation, shape } => {
+                let found = columns[*field].shapes.search(*relation, shape, candidates, self.budget)?;
+                self.filter(found)
+            }
             Clause::Vectors { probe, radius } => {
                 let found = self
                     .probe(*probe, candidates, |vectors, query, stop| vectors.within(query, *radius, stop))?;
@@ -198,8 +202,10 @@ impl Matcher<'_, '_> {
                 Ok(Matched::new(candidates.clone(), Reason::Or(vec![self.visit(part, candidates)?])))
             }
         }?;
-        if let Clause::Tags { field, .. } | Clause::Numbers { field, .. } | Clause::Points { field, .. } =
-            node.clause
+        if let Clause::Tags { field, .. }
+        | Clause::Numbers { field, .. }
+        | Clause::Points { field, .. }
+        | Clause::Shapes { field, .. } = node.clause
         {
             matched.documents = self.unexpired(field, &matched.documents)?;
         }

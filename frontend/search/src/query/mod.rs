@@ -17,6 +17,7 @@ pub(crate) use self::parser::{parse, parse_circle, parse_interval};
 use self::pattern::Pattern;
 pub(crate) use self::proximity::Proximity;
 pub(crate) use self::score::{Scorer, Scoring};
+use crate::geometry::{Relation, Shape};
 use crate::index::{Circle, Interval};
 
 /// A query whose fields and parameters have been looked up.
@@ -59,6 +60,11 @@ enum Clause {
     Points {
         field: usize,
         circle: Circle,
+    },
+    Shapes {
+        field: usize,
+        relation: Relation,
+        shape: Box<Shape>,
     },
     Vectors {
         probe: usize,

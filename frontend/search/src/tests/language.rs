@@ -107,7 +107,7 @@ fn errors_say_where_and_why() {
         ("ismissing(@n)", "'ismissing' requires field 'n' to be defined with 'INDEXMISSING'"),
         ("cats=>{$phonetic:true}", "The attribute $phonetic is not supported"),
         ("((cats mice) | dogs)=>{$slop:0}", "The attribute $slop is not supported on a union"),
-        ("@p:[WITHIN $x]", "WITHIN is not supported"),
+        ("@p:[WITHIN $x]", "Expected a GEOSHAPE field at offset 10 near p"),
         ("*=>[KNN 1 @n $x]", "Expected a VECTOR field at offset 12 near n"),
     ] {
         assert_eq!(show(&pets().ask("ft.search i ? dialect 2", query)), format!("-{error}"));

@@ -4,6 +4,7 @@ mod language;
 mod limits;
 mod replies;
 mod scan;
+mod shapes;
 
 use bytes::Bytes;
 use proptest::test_runner::{Config, RngSeed};

@@ -11,6 +11,8 @@ use crate::Corpus;
 const SETUP: &str = r#"
     ft.create i schema t text u text nostem sortable g tag indexempty n numeric indexmissing p geo
     ft.alter i schema add v vector hnsw 6 type float16 dim 2 distance_metric cosine
+    ft.alter i schema add s geoshape s as f geoshape flat
+    hset a s "POLYGON((0 0, 4 0, 2 2, 4 4, 0 4, 0 0), (1 1, 1 2, 2 1, 1 1))"
     hset a t "cats chase running cats" g "a-b, red" n 1 p 1,50 v abcd
     hset b t "dogs chase" u "Stocks été" g "" n -inf p 180,-85 v 0000
     hset c t "\xff mice"

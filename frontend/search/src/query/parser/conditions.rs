@@ -1,4 +1,4 @@
-//! Conditions on TAG, NUMERIC and GEO fields.
+//! Conditions on TAG, NUMERIC, GEO and GEOSHAPE fields.
 
 use std::borrow::Cow;
 
@@ -8,11 +8,12 @@ use tercet_commands::geo::{Point, Unit};
 use super::Parser;
 use crate::Result;
 use crate::definition::Kind;
-use crate::errors::{about, error, unsupported};
+use crate::errors::{about, error};
+use crate::geometry::{RELATIONS, Relation, Shape};
 use crate::index::{Circle, Interval};
 use crate::query::{Clause, Node, Pattern};
 use crate::text::{lowercase, span, unescape, unescape_punctuation};
-use crate::words::{keyword, magnitude};
+use crate::words::{magnitude, named};
 
 impl<'a> Parser<'a, '_> {
     /// What follows `@name`, unless that is text.
@@ -91,12 +92,11 @@ impl<'a> Parser<'a, '_> {
 
     fn range(&mut self, name: &[u8]) -> Result<Clause> {
         let first = self.bound()?;
-        match &keyword(&first)[..] {
-            b"VECTOR_RANGE" => return self.vector_range(name),
-            shape @ (b"WITHIN" | b"CONTAINS" | b"INTERSECTS" | b"DISJOINT") => {
-                return Err(unsupported(shape));
-            }
-            _ => {}
+        if first.eq_ignore_ascii_case(b"VECTOR_RANGE") {
+            return self.vector_range(name);
+        }
+        if let Some(relation) = named(&RELATIONS, &first) {
+            return self.shapes(name, relation);
         }
         let mut rest = Vec::new();
         while !self.input.eat("]") {
@@ -109,6 +109,21 @@ impl<'a> Parser<'a, '_> {
             [latitude, radius, unit] => self.points(name, parse_circle(&first, latitude, radius, unit)?),
             _ => Err(self.input.error()),
         }
+    }
+
+    /// What follows `@name:[WITHIN`, or another relation.
+    fn shapes(&mut self, name: &[u8], relation: Relation) -> Result<Clause> {
+        let Some(Kind::Shape(surface)) = self.schema.find(name).map(|at| self.schema.fields[at].kind) else {
+            return Err(self.input.error_near("Expected a GEOSHAPE field", name));
+        };
+        self.input.expect("$")?;
+        let shape = Shape::parse(self.parameter()?, surface, self.budget)?.into();
+        self.input.expect("]")?;
+        Ok(self.find(name, "GEOSHAPE")?.map_or(Clause::Nothing, |field| Clause::Shapes {
+            field,
+            relation,
+            shape,
+        }))
     }
 
     /// A value, with the `(` before it if there is one.
