@@ -116,6 +116,7 @@ impl Command {
     }
 
     async fn query(&self, name: &[u8], query: &Query, deadline: Instant) -> Result<Reply, Failure> {
+        let began = Instant::now();
         let searched = self.read(name, |live| async move {
             let snapshot = live.snapshot(deadline).await?;
             let limit = Limit::new(query, self.indexes.config.slow_timeout);
@@ -123,13 +124,19 @@ impl Command {
             Ok((search(classes, &live, snapshot, query, limit, self.client.is_resp3()).await?, live))
         });
         let ((answer, _permit), live) = searched.await?;
-        Ok(self.reply(&live, answer)?)
+        Ok(self.reply(&live, answer, began)?)
     }
 
-    pub(crate) fn reply(&self, live: &LiveIndex, answer: Answer) -> Result<Reply, CommandError> {
+    pub(crate) fn reply(
+        &self,
+        live: &LiveIndex,
+        answer: Answer,
+        began: Instant,
+    ) -> Result<Reply, CommandError> {
         live.uses.fetch_add(1, Relaxed);
         match answer {
             Answer::Reply(reply) => Ok(reply),
+            Answer::Timed(rows) => Ok(rows.reply(began.elapsed())),
             Answer::Cursor(cursor) => {
                 self.indexes.cursors.open(&live.definition, cursor, self.client.is_resp3())
             }

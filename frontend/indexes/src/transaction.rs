@@ -53,6 +53,7 @@ impl Command {
 
     fn query_in(&self, scope: &Scope, name: &[u8], query: &Query) -> Result<Reply, Halt> {
         scope.draft().change_databases(&[Database::ZERO.into()], async |_| ()).ok_or(Halt::NeedsThread)?;
+        let began = Instant::now();
         let catalog = self.catalog_in(scope)?;
         let (live, mut index) = scope.wait(async {
             let (live, _) = self.open(&catalog, name).await?;
@@ -93,7 +94,7 @@ impl Command {
             let entry = scope.draft().look_at(key)?.ok_or(OUTDATED)?;
             scope.draft().with_pages(|_| found.supply(at, &entry.value))?;
         }
-        Ok(self.reply(&live, found.finish(self.client.is_resp3(), &mut || limit.is_reached())?)?)
+        Ok(self.reply(&live, found.finish(self.client.is_resp3(), &mut || limit.is_reached())?, began)?)
     }
 }
 

@@ -37,7 +37,7 @@ pub use self::budget::QUERY_BYTES_MAX;
 pub use self::definition::{Addition, Definition};
 pub use self::document::Document;
 pub use self::index::{Index, Status, Step};
-pub use self::pipeline::{Answer, Cursor, Found};
+pub use self::pipeline::{Answer, Cursor, Found, Timed};
 pub use self::request::{Query, Request};
 
 /// The name under which Redis lists the module that has these commands.

@@ -1,5 +1,7 @@
 //! One index over keys in memory, for tests and fuzzing.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use tercet_commands::Reply;
 use tercet_commands::testing::{Store, show, words};
@@ -94,6 +96,7 @@ impl Server {
         }
         Ok(match found.finish(self.store.is_resp3, &mut stop)? {
             Answer::Reply(reply) => reply,
+            Answer::Timed(rows) => rows.reply(Duration::ZERO),
             Answer::Cursor(cursor) => self.cursor.insert(cursor).read(CURSOR, None, self.store.is_resp3),
         })
     }

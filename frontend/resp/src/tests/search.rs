@@ -192,6 +192,21 @@ async fn transactions_and_scripts_see_their_own_writes() {
 }
 
 #[tokio::test]
+async fn a_hybrid_search_runs_alone_and_in_a_transaction() {
+    let server = TestServer::new();
+    let hybrid = "FT.HYBRID i SEARCH @n>1 VSIM @v $q LOAD 1 n PARAMS 2 q 00";
+    let dialogue = format!(
+        "FT.ALTER i SCHEMA ADD v VECTOR FLAT 6 TYPE FLOAT16 DIM 1 DISTANCE_METRIC L2 => OK
+        {hybrid} => [total_results 1 results [[n 2]] warnings [] execution_time …
+        MULTI => OK
+        HSET d:a v 00 => QUEUED
+        {hybrid} => QUEUED
+        EXEC => [1 [total_results 2 …"
+    );
+    indexed(&server).await.play(&dialogue).await;
+}
+
+#[tokio::test]
 async fn a_user_needs_all_keys_under_the_prefixes() {
     let server = TestServer::new();
     let mut administrator = indexed(&server).await;

@@ -1,4 +1,4 @@
-//! From matches to a reply. FT.SEARCH and FT.AGGREGATE both become a [`Plan`]: stages over a table
+//! From matches to a reply. Each query becomes a [`Plan`]: stages over a table
 //! that begins with a row for each match.
 //!
 //! A column is filled only when a stage or the reply needs it. The stages run against the index
@@ -9,6 +9,7 @@ mod cell;
 mod expression;
 mod found;
 mod functions;
+mod fusion;
 mod group;
 mod highlight;
 mod key_filter;
@@ -24,7 +25,7 @@ pub use self::found::Found;
 pub(crate) use self::group::Reducer;
 pub(crate) use self::key_filter::{KeyFilter, Membership};
 use self::output::Shape;
-pub use self::output::{Answer, Cursor};
+pub use self::output::{Answer, Cursor, Timed};
 use self::plan::{Plan, Planner, Slot, Source, Stage};
 use self::rows::Rows;
 use crate::Result;
@@ -60,6 +61,7 @@ impl Index {
             Question::Aggregate(selection, aggregate) => {
                 index.select(selection, budget, &|planner, budget| planner.aggregate(aggregate, now, budget))
             }
+            Question::Hybrid(selection, hybrid) => index.hybrid(selection, hybrid, now, budget),
             Question::TagValues { field } => index.tag_values(field, budget),
         }?;
         Found::new(&index, plan, rows, now, budget)
@@ -72,7 +74,7 @@ impl Index {
         budget: &mut Budget,
         plan: &dyn Fn(Planner, &mut Budget) -> Result<Plan>,
     ) -> Result<(Plan, Rows)> {
-        let parsed = query::parse(self.schema(), selection, budget)?;
+        let parsed = query::parse(&selection.text, self.schema(), selection, budget)?;
         let mut plan = plan(Planner::new(self.schema(), selection, &parsed.probes)?, budget)?;
         let matches = &Matches::find(self, &parsed, selection, budget)?;
         if let Some(highlighter) = &mut plan.highlighter {
@@ -103,9 +105,13 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn run(mut self, budget: &mut Budget) -> Result<(Plan, Rows)> {
+    fn run(self, budget: &mut Budget) -> Result<(Plan, Rows)> {
         let total = self.scoring.matches.documents.len() as usize;
-        let mut rows = Rows::new(self.first_rows(budget)?, total, self.plan.sources.len());
+        let rows = Rows::new(self.first_rows(budget)?, total, self.plan.sources.len());
+        self.run_on(rows, budget)
+    }
+
+    fn run_on(mut self, mut rows: Rows, budget: &mut Budget) -> Result<(Plan, Rows)> {
         while let Some(stage) = self.plan.next_without_keys() {
             stage.inputs().into_iter().try_for_each(|slot| self.fill(&mut rows, slot, budget))?;
             rows.run(&stage, budget)?;

@@ -19,6 +19,8 @@ pub(super) enum Shape {
     Documents { key: Slot, score: Option<Slot>, has_payloads: bool, sort_key: Option<Slot> },
     /// FT.AGGREGATE
     Rows(Option<Paging>),
+    /// FT.HYBRID
+    Fused,
     /// FT.TAGVALS
     Tags(Vec<Bytes>),
 }
@@ -37,6 +39,24 @@ pub enum Answer {
     Reply(Reply),
     /// The reply is its first [`Cursor::read`].
     Cursor(Cursor),
+    Timed(Timed),
+}
+
+/// The rows of FT.HYBRID, whose reply says how long it took.
+pub struct Timed {
+    rows: Vec<Fields>,
+    total: usize,
+}
+
+impl Timed {
+    pub fn reply(self, took: Duration) -> Reply {
+        map([
+            ("total_results", Reply::length(self.total)),
+            ("results", Reply::array(self.rows.into_iter().map(Reply::Map))),
+            ("warnings", Reply::array([])),
+            ("execution_time", Reply::Double(took.as_secs_f64() * 1e3)),
+        ])
+    }
 }
 
 /// The unread rows of an aggregation. They are all of the moment at which it ran.
@@ -103,6 +123,7 @@ pub(super) fn answer(plan: Plan, rows: &Rows, is_resp3: bool, budget: &mut Budge
                 is_done: false,
             }));
         }
+        Shape::Fused => return Ok(Answer::Timed(Timed { rows: contents, total: rows.total })),
         Shape::Tags(tags) => Reply::Set(tags.into_iter().map(Reply::Bulk).collect()),
     }))
 }

@@ -18,7 +18,7 @@ use crate::budget::Budget;
 use crate::definition::{Kind, Location, Schema};
 use crate::errors::{about, check_limit, error, unsupported};
 use crate::query::Probe;
-use crate::request::{Aggregate, Operation, Projection, Reduction, Search, Selection};
+use crate::request::{Aggregate, Hybrid, Operation, Projection, Reduction, Search, Selection};
 
 const PROPERTIES_MAX: usize = 2048;
 /// Parsing a JSONPath is slow, and its tree is large.
@@ -123,6 +123,8 @@ pub(super) struct Planner<'a> {
     loads_all: bool,
     /// Rows no longer stand for documents.
     is_grouped: bool,
+    /// Of FT.HYBRID. Like the key, steps can use it without a LOAD.
+    fused_score: Option<Slot>,
 }
 
 impl From<Origin> for Property {
@@ -142,6 +144,7 @@ impl<'a> Planner<'a> {
             properties: Properties::default(),
             loads_all: false,
             is_grouped: false,
+            fused_score: None,
         };
         for (at, probe) in probes.iter().enumerate() {
             let Some(alias) = &probe.alias else { continue };
@@ -225,6 +228,39 @@ impl<'a> Planner<'a> {
         Ok(self.finish(Shape::Rows(aggregate.paging)))
     }
 
+    /// Also returns the slots for the scores of the text, of the vector and of both, which the caller fills.
+    pub(super) fn hybrid(
+        mut self,
+        hybrid: &Hybrid,
+        now: UnixMillis,
+        budget: &mut Budget,
+    ) -> Result<(Plan, [Slot; 3])> {
+        let slots = [(); 3].map(|()| self.new_slot(None));
+        self.fused_score = Some(slots[2]);
+        let mut fused_name = hybrid.fusion.alias.clone();
+        if !hybrid.steps.operations.iter().any(|it| matches!(it, Operation::Load(_) | Operation::LoadAll)) {
+            self.define_new(b"__key", Origin::Index(Source::Key))?;
+            fused_name.get_or_insert("__score".into());
+        }
+        for (name, slot) in [&hybrid.text_alias, &hybrid.similarity.alias, &fused_name].into_iter().zip(slots)
+        {
+            if let Some(name) = name {
+                self.define_new(name, Origin::Slot(slot))?;
+                self.properties[name].is_computed = false;
+            }
+        }
+        Ok((Plan { shape: Shape::Fused, ..self.aggregate(&hybrid.steps, now, budget)? }, slots))
+    }
+
+    /// A value that each row has besides the document's fields.
+    fn built_in(&self, name: &[u8]) -> Option<Origin> {
+        match name {
+            b"__key" => Some(Origin::Index(Source::Key)),
+            b"__score" | b"__combined_score" => self.fused_score.map(Origin::Slot),
+            _ => None,
+        }
+    }
+
     fn expression(&mut self, text: &[u8], budget: &mut Budget) -> Result<Expression> {
         budget.step(text.len())?;
         let expression = Expression::parse(text, self.selection, &mut |name| self.resolve(name, budget))?;
@@ -294,7 +330,7 @@ impl<'a> Planner<'a> {
             (_, Some(field)) if !self.loads_all && self.shown_form() == Form::Text => {
                 self.define(name, self.sort_value(field).into())?
             }
-            (_, field) if field.is_some() || self.loads_all || name == b"__key" => {
+            (_, field) if field.is_some() || self.loads_all || self.built_in(name).is_some() => {
                 self.define(name, self.project(&Bytes::copy_from_slice(name), budget)?)?
             }
             _ => return Err(about("Property `{}` not loaded nor in schema", name)),
@@ -319,8 +355,8 @@ impl<'a> Planner<'a> {
             (self.value(at), (!is_in_index).then(|| field.location.clone()))
         } else if let Some(property) = self.properties.get(identifier) {
             (property.value.clone(), None)
-        } else if identifier == "__key" {
-            (Origin::Index(Source::Key), None)
+        } else if let Some(value) = self.built_in(identifier) {
+            (value, None)
         } else {
             let location = if self.schema.data_type == DataType::Json && identifier.starts_with(b"$") {
                 budget.allocate(identifier.len() * MEMORY_PER_PATH_BYTE)?;

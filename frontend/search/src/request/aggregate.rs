@@ -44,6 +44,12 @@ pub(crate) enum Operation {
     Limit(Range<usize>),
 }
 
+impl Operation {
+    pub(super) fn is_limit(&self) -> bool {
+        matches!(self, Self::Limit(_) | Self::Sort { max: Some(_), .. })
+    }
+}
+
 pub(crate) struct Reduction {
     pub reducer: Reducer,
     pub properties: Vec<Bytes>,
@@ -59,6 +65,16 @@ pub(crate) struct Paging {
 }
 
 pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Question> {
+    let aggregate = parse_steps(&mut selection, words, &[])?;
+    Ok(Question::Aggregate(selection, aggregate))
+}
+
+/// The `ignored` keywords may stand between the steps.
+pub(super) fn parse_steps(
+    selection: &mut Selection,
+    words: &mut Words,
+    ignored: &[&[u8]],
+) -> Result<Aggregate> {
     let mut aggregate = Aggregate::default();
     while let Some(word) = words.next() {
         let operations = &mut aggregate.operations;
@@ -88,6 +104,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
             }
             b"ADDSCORES" => aggregate.adds_scores = true,
             b"WITHCURSOR" => aggregate.paging = Some(parse_paging(words)?),
+            option if ignored.contains(&option) => {}
             _ => selection.parse_option(word, words)?,
         }
         check_limit(aggregate.operations.len(), OPERATIONS_MAX, "steps")?;
@@ -95,14 +112,14 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
     if aggregate.paging.is_none() {
         limit_last_sort(&mut aggregate.operations);
     }
-    Ok(Question::Aggregate(selection, aggregate))
+    Ok(aggregate)
 }
 
 /// As in Redis, a sorted result is one page unless the client says how long it may be.
 fn limit_last_sort(operations: &mut Vec<Operation>) {
     let mut last_steps = operations.iter().rev().take_while(|it| !matches!(it, Operation::Group { .. }));
     if last_steps.clone().any(|it| matches!(it, Operation::Sort { .. }))
-        && !last_steps.any(|it| matches!(it, Operation::Limit(_) | Operation::Sort { max: Some(_), .. }))
+        && !last_steps.any(Operation::is_limit)
     {
         operations.push(Operation::Limit(0..COUNT_DEFAULT));
     }

@@ -1,6 +1,7 @@
 //! The commands, as far as they can be parsed without their index.
 
 mod aggregate;
+mod hybrid;
 mod search;
 mod selection;
 
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use tercet_commands::{CommandError, wrong_arity};
 
 pub(crate) use self::aggregate::{Aggregate, Operation, Paging, Reduction};
+pub(crate) use self::hybrid::{Hybrid, Method, Reach, Similarity};
 pub(crate) use self::search::{Highlight, Projection, Search};
 pub(crate) use self::selection::Selection;
 use crate::Result;
@@ -35,13 +37,14 @@ pub enum Request {
     CursorDelete { index: Bytes, cursor: u64 },
 }
 
-/// FT.SEARCH, FT.AGGREGATE or FT.TAGVALS. Cheap to clone.
+/// FT.SEARCH, FT.AGGREGATE, FT.HYBRID or FT.TAGVALS. Cheap to clone.
 #[derive(Clone)]
 pub struct Query(pub(crate) Arc<Question>);
 
 pub(crate) enum Question {
     Search(Selection, Search),
     Aggregate(Selection, Aggregate),
+    Hybrid(Selection, Box<Hybrid>),
     TagValues { field: Bytes },
 }
 
@@ -67,6 +70,7 @@ impl Request {
             "ft.info" => Self::Info { index: next()? },
             "ft.search" => query(next()?, search::parse(Selection::new(next()?)?, &mut words)?),
             "ft.aggregate" => query(next()?, aggregate::parse(Selection::new(next()?)?, &mut words)?),
+            "ft.hybrid" => query(next()?, hybrid::parse(&mut words)?),
             "ft.tagvals" => query(next()?, Question::TagValues { field: next()? }),
             "ft.cursor" => parse_cursor(&mut words)?,
             _ => return Err(unsupported(name.to_ascii_uppercase().as_bytes())),
@@ -88,7 +92,9 @@ impl Query {
     /// The option TIMEOUT, unless it is 0.
     pub fn timeout(&self) -> Option<Duration> {
         match &*self.0 {
-            Question::Search(selection, _) | Question::Aggregate(selection, _) => selection.timeout,
+            Question::Search(selection, _)
+            | Question::Aggregate(selection, _)
+            | Question::Hybrid(selection, _) => selection.timeout,
             Question::TagValues { .. } => None,
         }
     }

@@ -1,4 +1,4 @@
-//! What FT.SEARCH and FT.AGGREGATE have in common: which documents match, and how they score.
+//! What the queries have in common: which documents match, and how they score.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(crate) struct Selection {
 
 impl Selection {
     pub(super) fn new(text: Bytes) -> Result<Self> {
-        check_limit(text.len(), QUERY_BYTES_MAX, "bytes in a query")?;
+        check_length(&text)?;
         Ok(Self { text, dialect: 1, ..Self::default() })
     }
 
@@ -78,4 +78,8 @@ impl Selection {
         }
         Ok(())
     }
+}
+
+pub(super) fn check_length(query: &[u8]) -> Result<()> {
+    check_limit(query.len(), QUERY_BYTES_MAX, "bytes in a query")
 }

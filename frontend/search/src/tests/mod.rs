@@ -1,5 +1,6 @@
 mod aggregation;
 mod definitions;
+mod hybrid;
 mod language;
 mod limits;
 mod replies;

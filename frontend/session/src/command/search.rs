@@ -57,6 +57,13 @@ pub(super) const COMMANDS: &[Spec] = &[
         summary: "Groups and transforms the documents that match a query.",
         ..QUERY
     },
+    Spec {
+        name: "ft.hybrid",
+        arity: -7,
+        summary: "Ranks documents by a query and by a vector together.",
+        since: "8.4.0",
+        ..QUERY
+    },
     Spec { name: "ft.tagvals", arity: 3, summary: "Returns the distinct values of a tag field.", ..QUERY },
     Spec { name: "ft.cursor", arity: -4, summary: "Reads or deletes a cursor of FT.AGGREGATE.", ..READ },
     Spec { name: "ft.info", arity: 2, summary: "Returns the definition and the state of an index.", ..READ },

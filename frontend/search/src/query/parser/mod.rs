@@ -50,15 +50,20 @@ struct Parser<'a, 'b> {
     probes: Vec<Probe>,
 }
 
-pub(crate) fn parse(schema: &Schema, selection: &Selection, budget: &mut Budget) -> Result<Parsed> {
-    budget.step(selection.text.len() + selection.in_fields.len())?;
+pub(crate) fn parse(
+    text: &[u8],
+    schema: &Schema,
+    selection: &Selection,
+    budget: &mut Budget,
+) -> Result<Parsed> {
+    budget.step(text.len() + selection.in_fields.len())?;
     let mut fields: Vec<_> = match &selection.in_fields[..] {
         [] => (0..schema.fields.len()).collect(),
         names => names.iter().filter_map(|name| schema.find(name)).collect(),
     };
     fields.retain(|field| schema.fields[*field].weight().is_some());
     let text_fields = distinct(fields);
-    let (input, scope) = (Scanner::new(&selection.text), text_fields.clone());
+    let (input, scope) = (Scanner::new(text), text_fields.clone());
     Parser { input, schema, selection, budget, text_fields, scope, probes: Vec::new() }.query()
 }
 

@@ -1,14 +1,15 @@
-//! KNN and VECTOR_RANGE.
+//! KNN, VECTOR_RANGE and VSIM.
 
 use bytes::Bytes;
 use tercet_commands::CommandError;
-use tercet_vectors::WrongLength;
+use tercet_vectors::{Space, WrongLength};
 
 use super::Parser;
 use crate::Result;
 use crate::definition::{Kind, Schema};
 use crate::errors::{about, bad_value, check_limit};
-use crate::query::{Clause, Probe};
+use crate::query::{Clause, Parsed, Probe};
+use crate::request::{Reach, Selection, Similarity};
 use crate::text::unescape;
 use crate::words::{integer, keyword, magnitude, named};
 
@@ -51,16 +52,48 @@ impl Parser<'_, '_> {
             return Err(self.input.error_near("Expected a VECTOR field", name));
         };
         self.input.expect("$")?;
-        let vector = space.parse(self.parameter()?).map_err(|WrongLength { expected, actual }| {
-            CommandError::text(format!(
-                "Error parsing vector similarity query: query vector blob size ({actual}) does not match index's expected size ({expected})."
-            ))
-        })?;
-        Ok(Probe { field, vector, alias: None, ef_runtime: None, epsilon: None, is_exact: false })
+        Probe::new(field, space, self.parameter()?)
+    }
+}
+
+impl Parsed {
+    /// Makes the VSIM of FT.HYBRID from its filter, which has no probe.
+    pub(crate) fn with_similarity(
+        mut self,
+        similarity: &Similarity,
+        field: usize,
+        space: Space,
+        selection: &Selection,
+    ) -> Result<Self> {
+        let Similarity { ref vector, reach, ef_runtime, epsilon, is_exact, .. } = *similarity;
+        let probe = match vector.strip_prefix(b"$").map(|name| selection.parameter(name)) {
+            Some(Ok(bytes)) => Probe::new(field, space, bytes),
+            // The first byte of a vector may be that of `$`.
+            Some(Err(error)) if vector.iter().all(u8::is_ascii_graphic) => Err(error),
+            _ => Probe::new(field, space, vector),
+        };
+        self.probes.push(Probe { ef_runtime, epsilon, is_exact, ..probe? });
+        match reach {
+            Reach::Nearest(count) => self.nearest = Some(count),
+            Reach::Radius(radius) => {
+                let range = Clause::Vectors { probe: 0, radius }.into();
+                self.root = Clause::And(vec![self.root, range], Default::default()).into();
+            }
+        }
+        Ok(self)
     }
 }
 
 impl Probe {
+    fn new(field: usize, space: Space, bytes: &[u8]) -> Result<Self> {
+        let vector = space.parse(bytes).map_err(|WrongLength { expected, actual }| {
+            CommandError::text(format!(
+                "Error parsing vector similarity query: query vector blob size ({actual}) does not match index's expected size ({expected})."
+            ))
+        })?;
+        Ok(Self { field, vector, alias: None, ef_runtime: None, epsilon: None, is_exact: false })
+    }
+
     pub(super) fn set(&mut self, name: &[u8], value: &[u8], schema: &Schema) -> Result<()> {
         let has_graph = matches!(schema.fields[self.field].kind, Kind::Vector { hnsw: Some(_), .. });
         match &keyword(name)[..] {

@@ -1,0 +1,178 @@
+//! The clauses of FT.HYBRID. The steps of an aggregation follow them.
+
+use bytes::Bytes;
+
+use super::aggregate::parse_steps;
+use super::search::{COUNT_DEFAULT, property};
+use super::selection::check_length;
+use super::{Aggregate, Operation, Question, Selection};
+use crate::Result;
+use crate::errors::{bad_value, unsupported};
+use crate::query::Scorer;
+use crate::words::{Words, integer, keyword, magnitude, named, unknown};
+
+const WINDOW_DEFAULT: usize = 20;
+const METHODS: [(&str, Method); 2] =
+    [("RRF", Method::Ranks { constant: 60.0 }), ("LINEAR", Method::Linear { weights: [0.3, 0.7] })];
+
+/// The query of SEARCH is in the [`Selection`].
+pub(crate) struct Hybrid {
+    pub text_alias: Option<Bytes>,
+    pub similarity: Similarity,
+    pub fusion: Fusion,
+    pub steps: Aggregate,
+}
+
+/// VSIM
+pub(crate) struct Similarity {
+    pub field: Bytes,
+    /// `$parameter`, or the bytes themselves.
+    pub vector: Bytes,
+    pub reach: Reach,
+    /// A query.
+    pub filter: Bytes,
+    pub ef_runtime: Option<usize>,
+    pub epsilon: Option<f64>,
+    pub is_exact: bool,
+    pub alias: Option<Bytes>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Reach {
+    Nearest(usize),
+    Radius(f64),
+}
+
+/// COMBINE
+pub(crate) struct Fusion {
+    pub method: Method,
+    /// How many results of each search take part.
+    pub window: usize,
+    pub alias: Option<Bytes>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Method {
+    Ranks {
+        constant: f64,
+    },
+    /// The weights are of the text's score and of the vector's.
+    Linear {
+        weights: [f64; 2],
+    },
+}
+
+pub(super) fn parse(words: &mut Words) -> Result<Question> {
+    if !words.eat("SEARCH") {
+        return Err(bad_value("FT.HYBRID", "SEARCH"));
+    }
+    let (mut selection, mut text_alias) = (Selection::new(words.value("SEARCH")?.clone())?, None);
+    (selection.dialect, selection.scorer) = (2, Scorer::Bm25);
+    while !words.eat("VSIM") {
+        if words.eat("SCORER") {
+            selection.scorer = Scorer::parse(words.value("SCORER")?)?;
+        } else if !parse_alias(words, &mut text_alias)? {
+            return Err(bad_value("FT.HYBRID", "VSIM"));
+        }
+    }
+    let (similarity, fusion) = (Similarity::parse(words)?, Fusion::parse(words)?);
+    // NOSORT allows any order.
+    let mut steps = parse_steps(&mut selection, words, &[b"NOSORT"])?;
+    if steps.paging.is_some() || steps.adds_scores {
+        return Err(unsupported(b"WITHCURSOR or ADDSCORES in FT.HYBRID"));
+    }
+    if !steps.operations.iter().any(Operation::is_limit) {
+        steps.operations.push(Operation::Limit(0..COUNT_DEFAULT));
+    }
+    Ok(Question::Hybrid(selection, Hybrid { text_alias, similarity, fusion, steps }.into()))
+}
+
+/// Returns whether `YIELD_SCORE_AS name` came next.
+fn parse_alias(words: &mut Words, alias: &mut Option<Bytes>) -> Result<bool> {
+    let is_next = words.eat("YIELD_SCORE_AS");
+    if is_next {
+        *alias = Some(words.value("YIELD_SCORE_AS")?.clone());
+    }
+    Ok(is_next)
+}
+
+impl Similarity {
+    /// Clients put its options into the counted lists, or after them.
+    fn parse(words: &mut Words) -> Result<Self> {
+        let mut this = Self {
+            field: property(words.value("VSIM")?),
+            vector: words.value("VSIM")?.clone(),
+            reach: Reach::Nearest(COUNT_DEFAULT),
+            filter: "*".into(),
+            ef_runtime: None,
+            epsilon: None,
+            is_exact: false,
+            alias: None,
+        };
+        if let Some(method) = ["KNN", "RANGE"].into_iter().find(|method| words.eat(method)) {
+            let mut list = Words(words.list(method)?);
+            this.parse_options(&mut list)?;
+            list.finish()?;
+            if matches!(this.reach, Reach::Radius(_)) != (method == "RANGE") {
+                return Err(bad_value("VSIM", "KNN with K, or RANGE with RADIUS"));
+            }
+        }
+        this.parse_options(words)?;
+        if words.eat("FILTER") {
+            let count = words.0.first().and_then(|word| integer(word, "FILTER").ok());
+            let mut list =
+                Words(if count.is_some() { words.list("FILTER")? } else { words.several(1, "FILTER")? });
+            this.filter = list.value("FILTER")?.clone();
+            check_length(&this.filter)?;
+            this.parse_options(&mut list)?;
+            list.finish()?;
+        }
+        this.parse_options(words).map(|()| this)
+    }
+
+    /// Stops before the first word that is none.
+    fn parse_options(&mut self, words: &mut Words) -> Result<()> {
+        while let [name, value, rest @ ..] = words.0 {
+            match &keyword(name)[..] {
+                b"K" => self.reach = Reach::Nearest(integer(value, "K")?),
+                b"RADIUS" => self.reach = Reach::Radius(magnitude(value, "RADIUS")?),
+                b"EF_RUNTIME" => self.ef_runtime = Some(integer(value, "EF_RUNTIME")?),
+                b"EPSILON" => self.epsilon = Some(magnitude(value, "EPSILON")?),
+                b"YIELD_SCORE_AS" => self.alias = Some(value.clone()),
+                b"POLICY" => {
+                    let is_exact = named(&[("ADHOC", true), ("ADHOC_BF", true), ("BATCHES", false)], value);
+                    self.is_exact = is_exact.ok_or_else(|| bad_value("POLICY", "ADHOC or BATCHES"))?;
+                }
+                // Hints for speed.
+                b"BATCH_SIZE" | b"SHARD_K_RATIO" => _ = magnitude(value, "VSIM")?,
+                _ => break,
+            }
+            words.0 = rest;
+        }
+        Ok(())
+    }
+}
+
+impl Fusion {
+    fn parse(words: &mut Words) -> Result<Self> {
+        let mut this = Self { method: METHODS[0].1, window: WINDOW_DEFAULT, alias: None };
+        if !words.eat("COMBINE") {
+            return Ok(this);
+        }
+        this.method =
+            named(&METHODS, words.value("COMBINE")?).ok_or_else(|| bad_value("COMBINE", "RRF or LINEAR"))?;
+        let mut list = Words(words.list("COMBINE")?);
+        while let Some(name) = list.next() {
+            let value = list.value("COMBINE")?;
+            match (&keyword(name)[..], &mut this.method) {
+                (b"WINDOW", _) => this.window = integer(value, "WINDOW")?,
+                (b"YIELD_SCORE_AS", _) => this.alias = Some(value.clone()),
+                (b"CONSTANT", Method::Ranks { constant }) => *constant = magnitude(value, "CONSTANT")?,
+                (b"ALPHA", Method::Linear { weights }) => weights[0] = magnitude(value, "ALPHA")?,
+                (b"BETA", Method::Linear { weights }) => weights[1] = magnitude(value, "BETA")?,
+                _ => return Err(unknown(name)),
+            }
+        }
+        parse_alias(words, &mut this.alias).map(|_| this)
+    }
+}
