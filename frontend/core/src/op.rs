@@ -89,7 +89,7 @@ pub enum Loading {
     Users,
     #[error("the functions cannot be read from the workers yet")]
     Functions,
-    #[error("the search index is being built; FT.INFO shows the progress")]
+    #[error("the search index is being built; `tercet status` shows the progress")]
     Index,
 }
 
