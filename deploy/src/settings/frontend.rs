@@ -494,7 +494,8 @@ mod tests {
             text.split("\n    ").filter(|l| !l.starts_with([' ', ']', ')'])).map(str::to_owned).collect()
         };
         for (b, a) in fields(&before).iter().zip(&fields(&after)).skip(1) {
-            assert!(b != a || b.starts_with("workers") || b.starts_with("version"), "unchanged: {b}");
+            let is_exempt = ["workers", "version", "pools"].iter().any(|name| b.starts_with(name));
+            assert!(b != a || is_exempt, "unchanged: {b}");
         }
     }
 

@@ -14,6 +14,7 @@ pub use tercet_common::RowId;
 use tercet_common::{
     Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
 };
+use tercet_config::PoolSizes;
 use tercet_core::op::is_provisional;
 pub use tercet_core::op::{
     Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
@@ -30,6 +31,7 @@ use crate::databases::locks::Exclusive;
 use crate::databases::numbering::{CurrentNumbering, Numbering};
 use crate::databases::renumbered::Renumbered;
 use crate::hub::{Caller, Hub};
+use crate::pools::Pools;
 use crate::scrub::ScrubState;
 use crate::snapshot::Snapshots;
 use crate::waiters::Waiters;
@@ -129,7 +131,7 @@ pub struct Coordinator {
 /// Behind one pointer, because every read clones the handle.
 #[derive(Default)]
 struct Shared {
-    memory_budget: MemoryBudget,
+    pools: Pools,
     snapshots: Snapshots,
     ahead: ReadAhead,
     waiters: Waiters,
@@ -153,6 +155,12 @@ impl Coordinator {
         Self { shared: Arc::new(shared), ..Self::new(Arc::new(router)) }
     }
 
+    /// For a new handle, which has no clones yet.
+    pub fn with_pools(mut self, sizes: PoolSizes) -> Self {
+        Arc::get_mut(&mut self.shared).expect("the handle is new").pools = Pools::new(sizes);
+        self
+    }
+
     /// The handle for one of this frontend's shards. All but the engine is shared with this one.
     pub fn for_shard(&self, engine: impl Into<Engine>) -> Self {
         let (engine, locks) = (engine.into(), self.engine.locks.clone());
@@ -173,7 +181,11 @@ impl Coordinator {
 
     /// Where commands with large values wait before they are begun.
     pub fn memory_budget(&self) -> &MemoryBudget {
-        &self.shared.memory_budget
+        &self.shared.pools.large_values
+    }
+
+    pub fn pools(&self) -> &Pools {
+        &self.shared.pools
     }
 
     pub fn snapshots(&self) -> &Snapshots {

@@ -18,6 +18,7 @@ pub mod locking;
 pub mod memory;
 pub mod memory_budget;
 mod pages;
+pub mod pools;
 pub(crate) mod progress;
 pub mod receipts;
 mod responder;

@@ -14,43 +14,48 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::PollSemaphore;
 
-/// Large values under way. At 10 MB/s they are written within the time that an operation has.
-const BUDGET_BYTES: usize = 32 * 1024 * 1024;
 /// Smaller commands need no room.
 const LARGE_BYTES: usize = 64 * 1024;
 const UNIT_BYTES: usize = 1024;
 
 /// The budget for large values in flight.
 #[derive(Clone)]
-pub struct MemoryBudget(Arc<Semaphore>);
+pub struct MemoryBudget {
+    room: Arc<Semaphore>,
+    bytes: usize,
+}
 
 /// Held while a large value is under way.
 pub type Reservation = Arc<OwnedSemaphorePermit>;
 
-impl Default for MemoryBudget {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BUDGET_BYTES / UNIT_BYTES)))
-    }
-}
-
 impl MemoryBudget {
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self { room: Arc::new(Semaphore::new(bytes.div_ceil(UNIT_BYTES))), bytes }
+    }
+
+    /// Capped at half of the budget, so that one command never blocks all others.
+    fn units(&self, bytes: usize) -> Option<u32> {
+        let units = (bytes.min(self.bytes / 2) / UNIT_BYTES).max(1);
+        (bytes >= LARGE_BYTES).then_some(units as u32)
+    }
+
     /// Waits for room for a command of this size, which takes at most half of the total. `None` if
     /// it needs none. Cancel-safe.
     pub async fn enter(&self, bytes: usize) -> Option<Reservation> {
-        let units = units(bytes)?;
+        let units = self.units(bytes)?;
         // Never closed.
-        self.0.clone().acquire_many_owned(units).await.ok().map(Arc::new)
+        self.room.clone().acquire_many_owned(units).await.ok().map(Arc::new)
     }
 
     /// A place in the queue, for callers that poll.
     pub fn queue(&self) -> BudgetQueue {
-        BudgetQueue { budget: self.0.clone(), place: None }
+        BudgetQueue { budget: self.clone(), place: None }
     }
 }
 
 /// One connection's place in the queue for room.
 pub struct BudgetQueue {
-    budget: Arc<Semaphore>,
+    budget: MemoryBudget,
     place: Option<PollSemaphore>,
 }
 
@@ -58,8 +63,8 @@ impl BudgetQueue {
     /// Like [`MemoryBudget::enter`]. After `Pending`, room is reserved for the caller as it frees up, so a
     /// caller that stops polling must call [`Self::leave`].
     pub fn poll_enter(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<Option<Reservation>> {
-        let Some(units) = units(bytes) else { return Poll::Ready(None) };
-        let place = self.place.get_or_insert_with(|| PollSemaphore::new(self.budget.clone()));
+        let Some(units) = self.budget.units(bytes) else { return Poll::Ready(None) };
+        let place = self.place.get_or_insert_with(|| PollSemaphore::new(self.budget.room.clone()));
         let reservation = ready!(place.poll_acquire_many(cx, units)).map(Arc::new);
         self.place = None;
         Poll::Ready(reservation)
@@ -75,21 +80,17 @@ impl BudgetQueue {
     }
 }
 
-/// Capped at half of the budget, so that one command never blocks all others.
-fn units(bytes: usize) -> Option<u32> {
-    let units = bytes.min(BUDGET_BYTES / 2) / UNIT_BYTES;
-    (bytes >= LARGE_BYTES).then_some(units as u32)
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
 
     use super::*;
 
+    const BUDGET_BYTES: usize = 32 * 1024 * 1024;
+
     #[test]
     fn small_commands_go_in_and_large_ones_wait_for_each_other() {
-        let budget = MemoryBudget::default();
+        let budget = MemoryBudget::new(BUDGET_BYTES);
         let enter = |bytes| budget.enter(bytes).now_or_never();
         let huge = enter(100 * BUDGET_BYTES).unwrap();
         let quarter = enter(BUDGET_BYTES / 4).unwrap();
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_reservation_is_kept_until_the_last_operation_has_ended() {
-        let budget = MemoryBudget::default();
+        let budget = MemoryBudget::new(BUDGET_BYTES);
         let full = || [(); 2].map(|()| budget.enter(BUDGET_BYTES).now_or_never().unwrap());
         let [reservation, _rest] = full();
         let other = reservation.clone();
@@ -115,7 +116,7 @@ mod tests {
 
     #[test]
     fn who_leaves_the_line_keeps_nobody_waiting() {
-        let budget = MemoryBudget::default();
+        let budget = MemoryBudget::new(BUDGET_BYTES);
         let full = [(); 2].map(|()| budget.enter(BUDGET_BYTES).now_or_never().unwrap());
         let (mut queue, mut cx) = (budget.queue(), Context::from_waker(std::task::Waker::noop()));
         assert!(queue.poll_enter(&mut cx, BUDGET_BYTES).is_pending() && queue.is_waiting());

@@ -16,12 +16,12 @@ use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tercet_common::pages::Interrupt;
 use tercet_common::{Databases, Key};
 use tercet_coordinator::activity::ACTIVITY;
+use tercet_coordinator::pools::Place;
 use tercet_coordinator::transaction::{Commit, Intent};
 use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
 use tercet_links::trace;
 use tercet_os::thread;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::draft::Draft;
 use super::listed::Listed;
@@ -36,9 +36,6 @@ const MISSES_MAX: usize = 4;
 
 /// Work on more keys than this is never tried inline.
 pub(super) const INLINE_KEYS_MAX: usize = 4_096;
-
-/// Limits the work that runs on threads at a time, and so the memory of their sandboxes.
-static THREADS: Semaphore = Semaphore::const_new(32);
 
 /// The keys of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -234,6 +231,7 @@ impl<T: Send + 'static> Execution<T> {
         if runtime.is_none() && (is_slow || self.misses >= MISSES_MAX) {
             return Ok(Ran::NeedsThread(draft));
         }
+        draft.slow_calls = runtime.as_ref().map(|_| self.coordinator.pools().slow_calls.clone());
         draft.runtime = runtime;
         draft.listed = self.locks_ahead.then(Listed::default);
         let scope = Scope::new(draft);
@@ -338,11 +336,12 @@ impl<T: Send + 'static> Execution<T> {
     }
 
     fn on_thread(self, held: Option<Transaction>) -> BoxFuture<'static, Result<Executed<T>, Failure>> {
-        let permit = THREADS.try_acquire().ok();
+        let permit = self.coordinator.pools().programs.try_enter();
+        let programs = self.coordinator.pools().programs.clone();
         // The programs that have the threads may be waiting for our keys.
         let held = held.filter(|_| permit.is_some());
         Box::pin(async move {
-            let permit = if permit.is_some() { permit } else { THREADS.acquire().await.ok() };
+            let permit = if permit.is_some() { permit } else { Some(programs.enter().await) };
             let runtime = Handle::current();
             let work = trace::carry_blocking(move || self.run_blocking(held, &runtime, permit));
             thread::spawn_blocking(work)
@@ -355,7 +354,7 @@ impl<T: Send + 'static> Execution<T> {
         mut self,
         held: Option<Transaction>,
         runtime: &Handle,
-        _permit: Option<SemaphorePermit<'static>>,
+        _permit: Option<Place>,
     ) -> Result<Executed<T>, Failure> {
         let mut transaction = held.map_or_else(|| thread::block_on(runtime, self.lock()), Ok)?;
         loop {

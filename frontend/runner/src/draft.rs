@@ -13,12 +13,13 @@ use tercet_commands::{
 use tercet_common::pages::{self, Interrupt};
 use tercet_common::{DataType, Databases, Key, Row, UnixMillis, Value};
 use tercet_coordinator::hub::{Hub, Unblocked};
+use tercet_coordinator::pools::Pool;
 use tercet_coordinator::waiters::Claim;
 use tercet_coordinator::{CommitError, Transaction};
 use tokio::runtime::Handle;
 
 use super::listed::Listed;
-use super::{check_key_count, look, rows};
+use super::{check_key_count, rows};
 
 /// See the module.
 pub struct Draft {
@@ -51,6 +52,8 @@ pub struct Draft {
     pub(super) wanted_databases: Vec<Databases>,
     /// Set on a thread that may block.
     pub(super) runtime: Option<Handle>,
+    /// Set together with `runtime`.
+    pub(super) slow_calls: Option<Pool>,
     pub(super) waited: Duration,
     pub(super) notices: Vec<Notice>,
     /// Blocked clients whose calls have run on this draft.
@@ -96,6 +99,7 @@ impl Draft {
             interrupt: None,
             wanted_databases: Vec::new(),
             runtime: None,
+            slow_calls: None,
             waited: Duration::ZERO,
             notices: Vec::new(),
             served: Vec::new(),
@@ -172,7 +176,8 @@ impl Draft {
     ) -> Result<Reply, CommandError> {
         let mut others = HashMap::new();
         let (reply, changes) = loop {
-            let turn = if call.is_slow { self.wait(look::SLOW.acquire()) } else { None };
+            let pool = self.slow_calls.as_ref().filter(|_| call.is_slow).cloned();
+            let turn = pool.and_then(|pool| self.wait(pool.enter()));
             match self.with_pages(|draft| draft.attempt(call, places, &others)) {
                 Err(CommandError::Undeclared(found)) => {
                     drop(turn);

@@ -1,36 +1,30 @@
 //! Calls that change nothing, once their keys have been read.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use tercet_commands::{Call, CommandError, Reply, Slot, View};
 use tercet_common::pages::{self, Interrupt};
 use tercet_common::{Row, UnixMillis};
+use tercet_coordinator::pools::Pool;
 use tercet_coordinator::{Answer, Coordinator, Found, OpError};
-use tokio::sync::Semaphore;
 
 use super::{Failure, Pending, RANDOM, Rows, atomic, limits, look_up, rows};
 
-/// Slow calls that run at the same time.
-const SLOW_MAX: usize = 2;
+static ASIDE: LazyLock<Pool> = LazyLock::new(|| Pool::new(2));
 
-pub(super) static SLOW: Semaphore = Semaphore::const_new(SLOW_MAX);
-
-/// Limits the other calls that run on threads. Most of them wait for pages.
-static READERS: Semaphore = Semaphore::const_new(64);
-
-/// Does slow work on a thread where nobody waits for it.
+/// Does slow work on a thread, where it holds up no other client. The work must wait for nothing.
 pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
-    limited(&SLOW, work).await
+    limited(&ASIDE, work).await
 }
 
 async fn limited<T: Send + 'static>(
-    threads: &'static Semaphore,
+    threads: &Pool,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
     let given_up = || CommandError::text("ERR the command was given up");
-    let permit = threads.acquire().await.map_err(|_| given_up())?;
+    let permit = threads.enter().await;
     let run = move || {
         let _permit = permit;
         work()
@@ -89,10 +83,11 @@ async fn on_thread(
     rows: Rows,
     bytes: Option<Bytes>,
 ) -> Result<Reply, Failure> {
-    let threads = if call.is_slow { &SLOW } else { &READERS };
+    let pools = coordinator.pools();
+    let threads = if call.is_slow { &pools.slow_calls } else { &pools.readers }.clone();
     let work =
         move || (pages::blocking(|| run(&coordinator, &mut call, &rows, bytes.as_ref())), coordinator, call);
-    match limited(threads, work).await? {
+    match limited(&threads, work).await? {
         (Ok(reply), coordinator, call) => conclude(coordinator, call, reply).await,
         (Err(Interrupt::Damaged(error)), coordinator, call) => {
             call.keys.iter().for_each(|used| coordinator.engine().suspect(used.key.clone()));

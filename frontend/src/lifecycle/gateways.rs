@@ -167,6 +167,7 @@ impl Instance {
             }
             false => Coordinator::new(engine),
         };
+        let coordinator = coordinator.with_pools(config.pools);
         let gateway = Arc::new(Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port()));
         let _neighbours = AbortOnDropHandle::new(tokio::spawn(neighbours::run(gateway.clone())));
         let gateways = Gateways::new(gateway, prometheus);

@@ -44,6 +44,7 @@ impl TestServer {
         let (engine, coordinator) = engine_over(inner);
         let mut config = Config::new(Vec::new());
         change(&mut config);
+        let coordinator = coordinator.with_pools(config.pools);
         let gateway = Arc::new(Gateway::new(Arc::new(config), coordinator, &TABLE, 6379));
         gateway.users.assume_none_are_stored();
         Self { engine, gateway }

@@ -1,0 +1,54 @@
+//! What the commands of a frontend take turns at.
+
+use std::sync::Arc;
+
+use tercet_config::PoolSizes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::memory_budget::MemoryBudget;
+
+/// One for each field of [`PoolSizes`].
+pub struct Pools {
+    pub programs: Pool,
+    pub readers: Pool,
+    pub slow_calls: Pool,
+    pub(crate) large_values: MemoryBudget,
+}
+
+impl Pools {
+    pub(crate) fn new(sizes: PoolSizes) -> Self {
+        Self {
+            programs: Pool::new(sizes.programs),
+            readers: Pool::new(sizes.readers),
+            slow_calls: Pool::new(sizes.slow_calls),
+            large_values: MemoryBudget::new(sizes.large_value_bytes),
+        }
+    }
+}
+
+impl Default for Pools {
+    fn default() -> Self {
+        Self::new(PoolSizes::default())
+    }
+}
+
+/// A number of places, which are given out first come, first served.
+#[derive(Clone)]
+pub struct Pool(Arc<Semaphore>);
+
+/// It is given back when it is dropped.
+pub type Place = OwnedSemaphorePermit;
+
+impl Pool {
+    pub fn new(places: usize) -> Self {
+        Self(Arc::new(Semaphore::new(places)))
+    }
+
+    pub fn try_enter(&self) -> Option<Place> {
+        self.0.clone().try_acquire_owned().ok()
+    }
+
+    pub async fn enter(&self) -> Place {
+        self.0.clone().acquire_owned().await.expect("nobody closes it")
+    }
+}
