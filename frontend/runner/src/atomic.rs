@@ -16,16 +16,14 @@ use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tercet_common::pages::Interrupt;
 use tercet_common::{Databases, Key};
 use tercet_coordinator::activity::ACTIVITY;
-use tercet_coordinator::pools::Place;
 use tercet_coordinator::transaction::{Commit, Intent};
 use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
 use tercet_links::trace;
-use tercet_os::thread;
-use tokio::runtime::Handle;
 
 use super::draft::Draft;
 use super::listed::Listed;
 use super::program::{Halt, Program, Scope};
+use super::thread::{Start, Thread};
 use super::{Failure, Pending, blocking, check_key_count, limits};
 
 /// How often a transaction begins again because somebody was in its way.
@@ -205,7 +203,7 @@ pub async fn execute<T: Send + 'static>(
         swaps: false,
     };
     if this.program.keys.names.len() > INLINE_KEYS_MAX {
-        return this.on_thread(None).await;
+        return this.on_thread(Start::Unlocked).await;
     }
     let transaction = this.lock().await?;
     match this.run(transaction, None)? {
@@ -223,16 +221,16 @@ impl<T: Send + 'static> Execution<T> {
     }
 
     /// Runs the program once, and commits if that run counts.
-    fn run(&mut self, transaction: Transaction, runtime: Option<Handle>) -> Result<Ran<T>, Failure> {
+    fn run(&mut self, transaction: Transaction, thread: Option<&Thread>) -> Result<Ran<T>, Failure> {
         let Keys { whole, is_blind, only_reads, is_slow, .. } = self.program.keys;
         // Keys that were not read whole may be needed whole by the calls that need more keys.
         let may_extend = whole && !is_blind && !only_reads;
         let mut draft = Draft::new(transaction, is_blind, may_extend, self.seed, limits(&self.coordinator));
-        if runtime.is_none() && (is_slow || self.misses >= MISSES_MAX) {
+        if thread.is_none() && (is_slow || self.misses >= MISSES_MAX) {
             return Ok(Ran::NeedsThread(draft));
         }
-        draft.slow_calls = runtime.as_ref().map(|_| self.coordinator.pools().slow_calls.clone());
-        draft.runtime = runtime;
+        draft.slow_calls = thread.map(|_| self.coordinator.pools().slow_calls.clone());
+        draft.runtime = thread.map(|thread| thread.runtime().clone());
         draft.listed = self.locks_ahead.then(Listed::default);
         let scope = Scope::new(draft);
         let output = (self.program.run)(&scope);
@@ -277,9 +275,11 @@ impl<T: Send + 'static> Execution<T> {
         loop {
             let transaction = match ran {
                 Ran::Executed(executed) => return Ok(executed),
-                Ran::NeedsThread(draft) => return self.on_thread(Some(draft.into_transaction())).await,
+                Ran::NeedsThread(draft) => {
+                    return self.on_thread(Start::Locked(Box::new(draft.into_transaction()))).await;
+                }
                 Ran::Missed(draft) => self.supply(draft).await?,
-                Ran::NeedsDatabases(databases) => self.exclude(databases).await?,
+                Ran::NeedsDatabases(databases) => return self.on_thread(Start::Excluding(databases)).await,
                 Ran::Outdated => self.restart()?.await?,
             };
             ran = self.run(transaction, None)?;
@@ -318,15 +318,15 @@ impl<T: Send + 'static> Execution<T> {
         self.restart()?.await
     }
 
-    /// Locks the keys again, with these databases held exclusively.
-    async fn exclude(&mut self, databases: Vec<Databases>) -> Result<Transaction, Failure> {
+    /// Locks the keys again, with these databases held exclusively. Their holder cannot wait for a thread,
+    /// because the programs that have the threads may be waiting for the databases.
+    fn exclude(&mut self, thread: &Thread, databases: Vec<Databases>) -> Result<Transaction, Failure> {
         self.coordinator = self.coordinator.with_exclusive(None);
         self.coordinator = match self.swaps {
-            true => self.coordinator.excluding_for_swap(databases).await?,
-            false => self.coordinator.excluding(databases).await?,
+            true => thread.wait(self.coordinator.excluding_for_swap(databases))?,
+            false => thread.wait(self.coordinator.excluding(databases))?,
         };
-        self.program.keys.is_slow = true;
-        self.lock().await
+        thread.wait(self.lock())
     }
 
     fn restart(&mut self) -> Result<impl Future<Output = Result<Transaction, Failure>> + use<T>, OpError> {
@@ -335,36 +335,26 @@ impl<T: Send + 'static> Execution<T> {
         if self.restarts > RESTARTS_MAX { Err(OpError::Busy(Busy::Key)) } else { Ok(self.lock()) }
     }
 
-    fn on_thread(self, held: Option<Transaction>) -> BoxFuture<'static, Result<Executed<T>, Failure>> {
-        let permit = self.coordinator.pools().programs.try_enter();
-        let programs = self.coordinator.pools().programs.clone();
-        // The programs that have the threads may be waiting for our keys.
-        let held = held.filter(|_| permit.is_some());
-        Box::pin(async move {
-            let permit = if permit.is_some() { permit } else { Some(programs.enter().await) };
-            let runtime = Handle::current();
-            let work = trace::carry_blocking(move || self.run_blocking(held, &runtime, permit));
-            thread::spawn_blocking(work)
-                .await
-                .map_err(|_| CommandError::text("ERR the command was given up"))?
-        })
+    fn on_thread(self, start: Start) -> BoxFuture<'static, Result<Executed<T>, Failure>> {
+        Box::pin(Thread::run(self.coordinator.clone(), start, |thread, start| {
+            self.run_blocking(thread, start)
+        }))
     }
 
-    fn run_blocking(
-        mut self,
-        held: Option<Transaction>,
-        runtime: &Handle,
-        _permit: Option<Place>,
-    ) -> Result<Executed<T>, Failure> {
-        let mut transaction = held.map_or_else(|| thread::block_on(runtime, self.lock()), Ok)?;
+    fn run_blocking(mut self, thread: &Thread, start: Start) -> Result<Executed<T>, Failure> {
+        let mut transaction = match start {
+            Start::Unlocked => thread.wait(self.lock())?,
+            Start::Locked(transaction) => *transaction,
+            Start::Excluding(databases) => self.exclude(thread, databases)?,
+        };
         loop {
-            transaction = match self.run(transaction, Some(runtime.clone()))? {
+            transaction = match self.run(transaction, Some(thread))? {
                 Ran::Executed(executed) => return Ok(executed),
-                Ran::Missed(draft) => thread::block_on(runtime, self.supply(draft))?,
-                Ran::NeedsDatabases(databases) => thread::block_on(runtime, self.exclude(databases))?,
+                Ran::Missed(draft) => thread.wait(self.supply(draft))?,
+                Ran::NeedsDatabases(databases) => self.exclude(thread, databases)?,
                 ran => {
                     drop(ran);
-                    thread::block_on(runtime, self.restart()?)?
+                    thread.wait(self.restart()?)?
                 }
             };
         }

@@ -23,6 +23,7 @@ mod sequence;
 mod squash;
 #[cfg(test)]
 mod tests;
+mod thread;
 pub mod watch;
 
 use std::cell::RefCell;

@@ -27,3 +27,4 @@ mod tracking;
 mod transactions;
 mod users;
 mod values;
+mod waits;

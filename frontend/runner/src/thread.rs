@@ -1,0 +1,58 @@
+//! The threads on which programs may wait. A thread comes before databases and keys in the order of
+//! `docs/protocol.md#the-order-of-waits`, and this is the only place where a command waits for one.
+
+use tercet_commands::CommandError;
+use tercet_common::Databases;
+use tercet_coordinator::pools::Place;
+use tercet_coordinator::{Coordinator, Transaction};
+use tercet_links::trace;
+use tercet_os::thread::{block_on, spawn_blocking};
+use tokio::runtime::Handle;
+
+use crate::Failure;
+
+/// How a program begins on its thread.
+pub(crate) enum Start {
+    Unlocked,
+    /// It keeps these locks only if a thread is free.
+    Locked(Box<Transaction>),
+    /// It has yet to take these databases exclusively.
+    Excluding(Vec<Databases>),
+}
+
+/// Proves that its holder has a program's thread.
+pub(crate) struct Thread {
+    runtime: Handle,
+    _place: Place,
+}
+
+impl Thread {
+    pub(crate) async fn run<T: Send + 'static>(
+        coordinator: Coordinator,
+        mut start: Start,
+        work: impl FnOnce(&Self, Start) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        assert!(coordinator.exclusive().is_none(), "a program takes its thread before any database");
+        let programs = &coordinator.pools().programs;
+        let place = match programs.try_enter() {
+            Some(place) => place,
+            None => {
+                if matches!(start, Start::Locked(_)) {
+                    start = Start::Unlocked;
+                }
+                programs.enter().await
+            }
+        };
+        let this = Self { runtime: Handle::current(), _place: place };
+        let ended = spawn_blocking(trace::carry_blocking(move || work(&this, start))).await;
+        ended.map_err(|_| CommandError::text("ERR the command was given up"))?
+    }
+
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    pub(crate) fn wait<T>(&self, future: impl Future<Output = T>) -> T {
+        block_on(&self.runtime, future)
+    }
+}
