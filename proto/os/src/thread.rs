@@ -1,6 +1,8 @@
 //! Work that must not occupy the threads of the runtime.
 
 use std::io;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
@@ -28,6 +30,26 @@ pub fn block_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
         return output.expect("the future has ended");
     }
     runtime.block_on(future)
+}
+
+/// As [`Receiver::recv_timeout`], for work that [`spawn_blocking`] has started. It needs no runtime, and so also
+/// ends while that shuts down.
+pub fn recv_timeout<T>(receiver: &Receiver<T>, timeout: Duration) -> Option<T> {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::installed().is_some() {
+        let received = async {
+            loop {
+                match receiver.try_recv() {
+                    Err(std::sync::mpsc::TryRecvError::Empty) => {
+                        tokio::time::sleep(Duration::from_millis(4)).await
+                    }
+                    received => return received.ok(),
+                }
+            }
+        };
+        return block_on(&Handle::current(), tokio::time::timeout(timeout, received)).ok()?;
+    }
+    receiver.recv_timeout(timeout).ok()
 }
 
 /// A runtime with one thread of its own, which ends when this is dropped. A simulator has no

@@ -36,6 +36,8 @@ const REGISTRATION_TIME: Duration = Duration::from_secs(1);
 pub(crate) enum Violation {
     /// A command got no reply, though its connection stayed open.
     Unanswered,
+    /// A command waited beyond all its deadlines, though no part of the cluster had a fault.
+    Deadlock,
     /// A reply that the command cannot have.
     WrongReply,
     /// No order of the commands on some strings explains the replies.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use tercet_common::{PARTITIONS, WorkerId};
-use tercet_config::{Config, RingWorker, Secret};
+use tercet_config::{Config, PoolSizes, RingWorker, Secret};
 use tercet_worker::Config as WorkerConfig;
 
 use crate::faults::Fault;
@@ -45,6 +45,34 @@ pub(crate) struct Scenario {
     /// By frontend. The foreign one shares an entry.
     read_leases: Vec<Duration>,
     pub(crate) clients: Clients,
+    /// `None`: the defaults.
+    scarcity: Option<Scarcity>,
+}
+
+/// Pools and budgets that a few commands exhaust.
+#[derive(Debug)]
+struct Scarcity {
+    pools: PoolSizes,
+    pipeline_max: usize,
+    operation_bytes_max: usize,
+    collection_memory_bytes: usize,
+}
+
+impl Scarcity {
+    fn draw() -> Self {
+        let few = || pick(&[1, 1, 2]);
+        Self {
+            pools: PoolSizes { programs: few(), readers: few(), slow_calls: few(), large_value_bytes: 1 },
+            pipeline_max: pick(&[1, 3, 1_024, 1_024]),
+            operation_bytes_max: pick(&[8 << 10, 256 << 10, 1 << 30, 1 << 30]),
+            collection_memory_bytes: pick(&[32 << 10, 1 << 20]),
+        }
+    }
+
+    fn apply(&self, config: Config) -> Config {
+        let &Self { pools, pipeline_max, operation_bytes_max, collection_memory_bytes } = self;
+        Config { pools, pipeline_max, operation_bytes_max, collection_memory_bytes, ..config }
+    }
 }
 
 /// How [`Fault::ClockStep`] goes, if the seed has it.
@@ -74,6 +102,8 @@ pub(crate) struct Clients {
     pub(crate) publish: bool,
     /// One checks how long its keys live. Never with flushes or swaps.
     pub(crate) watch_lifetimes: bool,
+    /// Bursts that exhaust the pools take the place of one client of strings.
+    pub(crate) crowd: bool,
 }
 
 impl Scenario {
@@ -91,6 +121,8 @@ impl Scenario {
         let request_timeout = pick(&[500, 500, 1_000, 2_500].map(Duration::from_millis));
         let flush = !watch_lifetimes && chance(0.6);
         let lease_millis: &[u64] = if chance(0.5) { &[0] } else { &[0, 100, 1_000, 3_000] };
+        // The client that watches lifetimes takes BUSY for a violation.
+        let is_scarce = !watch_lifetimes && chance(0.5);
         Self {
             frontends,
             workers,
@@ -125,7 +157,9 @@ impl Scenario {
                 publish: chance(0.25),
                 of_documents: pick(&[0, 0, 2, 3]),
                 watch_lifetimes,
+                crowd: is_scarce && chance(0.7),
             },
+            scarcity: is_scarce.then(Scarcity::draw),
             faults,
         }
     }
@@ -205,6 +239,10 @@ impl Scenario {
             zone: String::new(),
         };
         let defaults = Config::new(self.worker_machines().map(worker).collect());
+        let defaults = match &self.scarcity {
+            Some(scarcity) => scarcity.apply(defaults),
+            None => defaults,
+        };
         Config {
             name: Some(self.name(machine)),
             cluster_secret: Some(Secret::new(CLUSTER_SECRET)),

@@ -19,6 +19,7 @@ use tercet_coordinator::api::data_of;
 use tercet_coordinator::with_pages;
 use tercet_core::op::Found;
 use tercet_core::{Packing, Waiter};
+use tercet_os::thread::recv_timeout;
 use tokio::runtime::Handle;
 
 use super::Cluster;
@@ -103,7 +104,7 @@ impl Source for Replicas {
             let (tell, told) = mpsc::channel();
             runtime.spawn(async move { tell.send(cluster.transactor.applied().await) });
             // Exceeding the budget is better than failing the command.
-            let _ = told.recv_timeout(EVICTION_TIMEOUT);
+            recv_timeout(&told, EVICTION_TIMEOUT);
         }
     }
 }
@@ -111,7 +112,7 @@ impl Source for Replicas {
 impl Cluster {
     /// The cores end every operation within its deadline, unless this frontend has been stopped.
     fn await_page<T>(&self, told: &mpsc::Receiver<T>) -> Option<T> {
-        let outcome = told.recv_timeout(2 * self.config.slow_timeout).ok()?;
+        let outcome = recv_timeout(told, 2 * self.config.slow_timeout)?;
         self.pages.moved.fetch_add(1, Ordering::Relaxed);
         Some(outcome)
     }

@@ -1,6 +1,7 @@
 //! The clients. They reach the cluster through its sockets, and only their checks look at its disks.
 
 mod connection;
+mod crowds;
 mod data;
 mod databases;
 mod functions;
@@ -21,7 +22,10 @@ use crate::run::Run;
 /// Starts those that the scenario has. They begin nothing new once the faults have ended.
 pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
     let clients = &run.scenario.clients;
-    for _ in 0..clients.of_strings {
+    if clients.crowd {
+        tokio::spawn(crowds::work(run.clone()));
+    }
+    for _ in usize::from(clients.crowd)..clients.of_strings {
         tokio::spawn(data::work(run.clone(), 0..FIRST_QUEUE, Role::Anything));
     }
     for _ in 0..clients.of_queues {
