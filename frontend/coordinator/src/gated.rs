@@ -11,8 +11,8 @@ use tokio::sync::watch;
 
 use crate::engine::{Engine, Operations};
 use crate::memory::MemoryEngine;
-use crate::transaction::{Intent, Locked, Need};
-use crate::{Coordinator, Op, OpError};
+use crate::transaction::{Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
+use crate::{CommitError, Coordinator, Op, OpError};
 
 /// A wait that ends only when a test has failed.
 pub const HANG: Duration = Duration::from_secs(30);
@@ -24,6 +24,35 @@ pub struct GatedEngine {
     pub inner: Arc<MemoryEngine>,
     held: Mutex<Option<VecDeque<Start>>>,
     submitted: watch::Sender<usize>,
+    pub obstacles: Arc<Mutex<Obstacles>>,
+}
+
+/// What transactions meet once they have begun.
+#[derive(Default)]
+pub struct Obstacles {
+    /// While this is set, commits with changes wait in it. Each takes effect when its function is called.
+    pub commits: Option<Vec<(Order, Finish)>>,
+}
+
+type Finish = Box<dyn FnOnce() + Send>;
+
+struct GatedLocks {
+    inner: Box<dyn Locks>,
+    obstacles: Arc<Mutex<Obstacles>>,
+}
+
+impl Locks for GatedLocks {
+    fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
+        self.inner.extend(keys)
+    }
+
+    fn commit(self: Box<Self>, changes: Vec<KeyChange>, order: Order, done: Committed) {
+        let Self { inner, obstacles } = *self;
+        if let Some(held) = obstacles.lock().commits.as_mut().filter(|_| !changes.is_empty()) {
+            return held.push((order, Box::new(|| inner.commit(changes, Order::default(), done))));
+        }
+        inner.commit(changes, order, done);
+    }
 }
 
 impl GatedEngine {
@@ -91,7 +120,12 @@ impl Operations for GatedEngine {
     ) -> BoxFuture<'static, Result<Locked, OpError>> {
         let (tell, told) = tokio::sync::oneshot::channel();
         self.pass(Box::new(move |engine| drop(tell.send(engine.begin(keys, need, intent)))));
-        Box::pin(async { tokio::task::unconstrained(told).await.map_err(|_| OpError::MOVING)?.await })
+        let obstacles = self.obstacles.clone();
+        Box::pin(async {
+            let Locked { versions, locks } =
+                tokio::task::unconstrained(told).await.map_err(|_| OpError::MOVING)?.await?;
+            Ok(Locked { versions, locks: Box::new(GatedLocks { inner: locks, obstacles }) })
+        })
     }
 
     fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
@@ -108,6 +142,11 @@ pub fn engine() -> (Arc<GatedEngine>, Coordinator) {
 }
 
 pub fn engine_over(inner: Arc<MemoryEngine>) -> (Arc<GatedEngine>, Coordinator) {
-    let engine = Arc::new(GatedEngine { inner, held: Mutex::default(), submitted: watch::Sender::new(0) });
+    let engine = Arc::new(GatedEngine {
+        inner,
+        held: Mutex::default(),
+        submitted: watch::Sender::new(0),
+        obstacles: Arc::default(),
+    });
     (engine.clone(), engine.coordinator())
 }

@@ -6,7 +6,7 @@ use tercet_core::transactions::{Event, Lock, TransactionId};
 use tokio::sync::oneshot;
 
 use super::api::OpError;
-use super::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Versions};
+use super::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
 
 /// Makes a request at once, and awaits what its callback is told; `lost` if the callback is dropped.
 pub fn ask<T: Send + 'static, E: Send + 'static>(
@@ -49,9 +49,9 @@ impl<F: Fn(Event) + Send> Locks for Held<F> {
         })
     }
 
-    fn commit(mut self: Box<Self>, changes: Vec<KeyChange>, keeps_order: bool, done: Committed) {
+    fn commit(mut self: Box<Self>, changes: Vec<KeyChange>, order: Order, done: Committed) {
         self.is_committed = true;
-        (self.send)(Event::Commit { id: self.id, changes, keeps_order, done });
+        (self.send)(Event::Commit { id: self.id, changes, order, done });
     }
 }
 

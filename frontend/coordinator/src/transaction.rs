@@ -16,7 +16,7 @@ use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
 use tercet_commands::Notice;
 use tercet_common::{Key, Row, UnixMillis};
 pub use tercet_core::op::{CommitError, Need, Versions};
-pub use tercet_core::transactions::{Committed, KeyChange};
+pub use tercet_core::transactions::{Committed, KeyChange, Order};
 use tercet_links::trace;
 use tokio::sync::oneshot;
 
@@ -45,8 +45,26 @@ pub trait Locks: Send {
     /// them. Without changes it proves that what was read stood at one moment.
     ///
     /// `done` is called in the order of commits, for a transaction without changes only with
-    /// `keeps_order`. It must not begin another transaction.
-    fn commit(self: Box<Self>, changes: Vec<KeyChange>, keeps_order: bool, done: Committed);
+    /// [`Order::is_announced`]. It must not begin another transaction.
+    fn commit(self: Box<Self>, changes: Vec<KeyChange>, order: Order, done: Committed);
+}
+
+/// The writes of one client that are committed, and have no outcome yet.
+#[derive(Clone, Default)]
+pub struct OpenWrites(Arc<OpenWrite>);
+
+/// Each write holds a clone.
+#[derive(Clone, Default)]
+struct OpenWrite(Arc<()>);
+
+impl OpenWrites {
+    fn is_any(&self) -> bool {
+        Arc::strong_count(&self.0.0) > 1
+    }
+
+    fn add(&self) -> OpenWrite {
+        OpenWrite::clone(&self.0)
+    }
 }
 
 /// Keys without duplicates, in the order in which they were added.
@@ -114,6 +132,7 @@ pub struct Transaction {
     databases: DatabaseSet,
     shares: Shares,
     waiting: Waiting,
+    writes: Option<OpenWrites>,
     /// Set if it holds databases exclusively.
     pub renaming: Option<Box<Renaming>>,
 }
@@ -198,6 +217,11 @@ impl Transaction {
         self.keys.add(renamed);
     }
 
+    /// Its changes will not survive a crash without these writes, and become one of them.
+    pub fn follow(&mut self, writes: OpenWrites) {
+        self.writes = Some(writes);
+    }
+
     /// Has these sent if the commit succeeds.
     pub fn with_notices(mut self, notices: Vec<Notice>) -> Self {
         self.announcement.notices = notices;
@@ -253,13 +277,16 @@ impl Transaction {
                 .iter()
                 .map(|KeyChange { key, content, .. }| (key, self.get(key).map(Arc::as_ref), content)),
         );
-        let Self { locks, mut announcement, reservation, ticket, shares, renaming, waiting, .. } = self;
+        let Self { locks, mut announcement, reservation, ticket, shares, renaming, waiting, writes, .. } =
+            self;
+        let follows_write = writes.as_ref().is_some_and(OpenWrites::is_any);
+        let open_write = writes.filter(|_| !written.is_empty()).map(|writes| writes.add());
         if let Some(renaming) = &renaming {
             written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
         }
         trace::commits();
         // Changes that cancel out write nothing, but have their events.
-        let keeps_order = !announcement.unblocked.is_empty()
+        let is_announced = !announcement.unblocked.is_empty()
             || !announcement.changed.is_empty() && !announcement.notices.is_empty()
             || announcement.notices.iter().any(|notice| matches!(notice, Notice::Message(_)));
         let (tell, told) = oneshot::channel();
@@ -275,7 +302,7 @@ impl Transaction {
             }
             recorded.end(&outcome);
             announcement.end(outcome.is_ok());
-            drop((reservation, ticket, shares));
+            drop((reservation, ticket, shares, open_write));
             then(&outcome);
             // The caller may be gone.
             let _ = tell.send(outcome);
@@ -285,8 +312,10 @@ impl Transaction {
         if !written.is_empty() {
             responder.may_take_effect();
         }
-        locks.commit(written, keeps_order, Box::new(|outcome| responder.respond(outcome)));
-        Commit { told, early: None, bytes }
+        let (unplaced, placed) = (!written.is_empty()).then(oneshot::channel).unzip();
+        let order = Order { is_announced, follows_write, unplaced: unplaced.map(|it| Box::new(it) as _) };
+        locks.commit(written, order, Box::new(|outcome| responder.respond(outcome)));
+        Commit { told, placed, early: None, bytes }
     }
 }
 
@@ -295,10 +324,19 @@ pub struct Commit {
     /// About how many bytes it writes.
     pub bytes: usize,
     told: oneshot::Receiver<Result<(), CommitError>>,
+    /// See [`Order::unplaced`]. `None` if it writes nothing.
+    placed: Option<oneshot::Receiver<()>>,
     early: Option<Result<(), CommitError>>,
 }
 
 impl Commit {
+    /// Waits until no later commit can overtake it. That takes time only if it is large or needs puts first.
+    pub async fn placed(&mut self) {
+        if let Some(placed) = self.placed.take() {
+            let _closed = placed.await;
+        }
+    }
+
     /// Whether it was refused on the spot with [`CommitError::Again`].
     pub fn must_begin_again(&mut self) -> bool {
         self.early_error() == Some(&CommitError::Again)
@@ -425,6 +463,7 @@ impl Coordinator {
                 databases,
                 shares,
                 waiting,
+                writes: None,
                 renaming,
             })
         }

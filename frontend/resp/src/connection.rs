@@ -369,8 +369,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if held.words[0].eq_ignore_ascii_case(b"client") {
                 self.publish_sizes();
             }
-            held.behind =
-                self.input.len() / held.words.iter().map(|word| word.len() + WORD_FRAME_BYTES).sum::<usize>();
+            let bytes = held.words.iter().map(|word| word.len() + WORD_FRAME_BYTES).sum();
+            held.behind = self.input.len().div_ceil(bytes);
             match self.dispatcher.start(held, &mut self.moving, cx) {
                 None => {
                     self.intake.release();

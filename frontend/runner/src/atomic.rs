@@ -16,7 +16,7 @@ use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tercet_common::pages::Interrupt;
 use tercet_common::{Databases, Key};
 use tercet_coordinator::activity::ACTIVITY;
-use tercet_coordinator::transaction::{Commit, Intent};
+use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
 use tercet_links::trace;
 
@@ -143,6 +143,10 @@ impl<T> Executed<T> {
         self.commit.bytes
     }
 
+    pub(super) async fn placed(&mut self) {
+        self.commit.placed().await;
+    }
+
     pub async fn durable(self) -> Result<T, Failure> {
         match self.commit.await {
             Ok(()) => Ok(self.output),
@@ -155,6 +159,7 @@ impl<T> Executed<T> {
 struct Execution<T> {
     coordinator: Coordinator,
     program: Program<T>,
+    earlier: Option<OpenWrites>,
     /// The same random numbers in each run.
     seed: u64,
     misses: usize,
@@ -180,7 +185,16 @@ enum Ran<T> {
 
 /// Runs a program and commits its changes, all or none. This waits only for keys that are locked or
 /// not in memory, and for a program that takes long.
-pub async fn execute<T: Send + 'static>(
+pub fn execute<T: Send + 'static>(
+    coordinator: Coordinator,
+    program: Program<T>,
+) -> impl Future<Output = Result<Executed<T>, Failure>> {
+    execute_after(None, coordinator, program)
+}
+
+/// Like [`execute`], for a client whose `earlier` writes may not be durable yet.
+pub(super) async fn execute_after<T: Send + 'static>(
+    earlier: Option<OpenWrites>,
     coordinator: Coordinator,
     mut program: Program<T>,
 ) -> Result<Executed<T>, Failure> {
@@ -194,6 +208,7 @@ pub async fn execute<T: Send + 'static>(
     let mut this = Execution {
         coordinator,
         program,
+        earlier,
         seed,
         misses: 0,
         restarts: 0,
@@ -260,6 +275,9 @@ impl<T: Send + 'static> Execution<T> {
         if let Some(interrupt) = draft.interrupt {
             self.serves_others = interrupt == Interrupt::WouldBlock;
             return Ok(Ran::NeedsThread(draft));
+        }
+        if let Some(earlier) = &self.earlier {
+            draft.transaction.follow(earlier.clone());
         }
         let keys = draft.transaction.keys().len();
         let mut commit = commit(*draft, [keys]);

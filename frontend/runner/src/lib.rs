@@ -74,8 +74,8 @@ pub fn limits(coordinator: &Coordinator) -> Limits {
     }
 }
 
-/// Starts a call that reads at most one key. It holds `lone_reads` until it has its row.
-fn read(coordinator: &Coordinator, call: Call, lone_reads: &Arc<()>) -> Pending {
+/// Starts a call that reads at most one key.
+fn read(coordinator: &Coordinator, call: Call) -> Pending {
     let Some(used) = call.keys.first() else {
         return atomic::start(look::answer(coordinator.clone(), call, Rows::new()));
     };
@@ -83,7 +83,6 @@ fn read(coordinator: &Coordinator, call: Call, lone_reads: &Arc<()>) -> Pending 
     Pending::Read(Box::new(SingleRead {
         found: look_up(coordinator, used),
         call,
-        _lone_reads: lone_reads.clone(),
         coordinator: coordinator.clone(),
     }))
 }

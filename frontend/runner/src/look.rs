@@ -38,7 +38,6 @@ pub struct SingleRead {
     pub(super) found: Answer<Option<Found>>,
     pub(super) call: Call,
     pub(super) coordinator: Coordinator,
-    pub(super) _lone_reads: Arc<()>,
 }
 
 /// Goes on with the row that was found for a call's only key.

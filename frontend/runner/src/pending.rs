@@ -17,18 +17,15 @@ pub enum Pending {
     Read(Box<SingleRead>),
     /// A write of one key, with the reply that its function gave.
     Written(Answer<WrittenReply>),
-    /// From [`super::Sequence::gather`]. Only a read can be direct.
-    Gathered {
-        ticket: Ticket,
-        is_direct: bool,
-    },
+    /// From [`super::Sequence::gather`].
+    Gathered(Ticket),
     Later(BoxFuture<'static, Result<Reply, Failure>>),
 }
 
 impl Pending {
-    /// Whether it has gone straight to its key's replicas, so that later commands can overtake it.
+    /// Whether it has gone straight to its key's replicas, so that later commands would overtake it.
     pub fn is_direct(&self) -> bool {
-        matches!(self, Self::Read(_) | Self::Written(_) | Self::Gathered { is_direct: true, .. })
+        matches!(self, Self::Read(_) | Self::Written(_))
     }
 
     pub fn later(future: impl Future<Output = Result<Reply, Failure>> + Send + 'static) -> Self {
@@ -53,7 +50,7 @@ impl Future for Pending {
                 Self::Ready(reply) => return Poll::Ready(Ok(std::mem::replace(reply, Reply::Null))),
                 Self::Written(answer) => return Pin::new(answer).poll(cx).map(|written| Ok(written?.1?)),
                 Self::Later(future) => return future.as_mut().poll(cx),
-                Self::Gathered { ticket, .. } => {
+                Self::Gathered(ticket) => {
                     *this = ready!(ticket.poll(cx))?;
                     continue;
                 }

@@ -1,4 +1,5 @@
-//! Keeps the commands of one client in order without waiting for their replies.
+//! Keeps the commands of one client in order without waiting for their replies:
+//! `docs/protocol.md#the-order-of-a-connection`.
 //!
 //! A command executes as soon as the one before it has executed, which is usually at once. While it
 //! has to wait, its keys are fetched, so a pipeline's misses overlap.
@@ -8,10 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::FutureExt;
+use futures_util::future::ready;
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::receipts::CommandId;
+use tercet_coordinator::transaction::OpenWrites;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -34,8 +37,9 @@ pub struct Sequence {
     unanswered: Arc<()>,
     /// Of the command that is being started, if it needs a receipt.
     pub id: Option<CommandId>,
-    /// Shared with each direct read that is not part of a group's, until it has its row.
-    lone_reads: Arc<()>,
+    /// Whether the command that is being started has others of its client before or behind it.
+    pub is_pipelined: bool,
+    writes: OpenWrites,
     /// They follow all started commands, and start before any other does.
     gathered: Option<Box<Group>>,
     cost: Arc<Cost>,
@@ -63,6 +67,8 @@ impl Cost {
 enum Way {
     DirectRead,
     DirectWrite,
+    /// It needs no transaction if it is gathered, and its key is in memory.
+    SharedRead,
     Transaction,
 }
 
@@ -71,18 +77,39 @@ pub struct Executor {
     pub(super) coordinator: Coordinator,
     pub(super) id: Option<CommandId>,
     pub(super) cost: Arc<Cost>,
+    pub(super) writes: OpenWrites,
 }
 
 impl Executor {
-    /// See [`atomic::execute`].
-    pub fn execute<T: Output>(
-        self,
-        program: Program<T>,
-    ) -> impl Future<Output = Result<Executed<T>, Failure>> {
-        let Self { coordinator, id, cost } = self;
+    /// Like [`atomic::execute`], and the client's next command cannot overtake it afterwards.
+    pub async fn execute<T: Output>(self, program: Program<T>) -> Result<Executed<T>, Failure> {
+        let Self { coordinator, id, cost, writes } = self;
         let program = if let Some(id) = id { program.with_receipt(id) } else { program };
-        atomic::execute(coordinator, program).inspect_ok(move |executed| cost.wrote(executed.written_bytes()))
+        let mut executed = atomic::execute_after(Some(writes), coordinator, program).await?;
+        cost.wrote(executed.written_bytes());
+        executed.placed().await;
+        Ok(executed)
     }
+
+    /// Executes a call, and returns its future reply.
+    pub(super) async fn call(
+        self,
+        call: Call,
+    ) -> Result<impl Future<Output = Result<Reply, Failure>>, Failure> {
+        if reads_cold_slice(&self.coordinator, &call) && self.id.as_ref().and_then(CommandId::key).is_none() {
+            return Ok(ready(super::read(&self.coordinator, call).await).left_future());
+        }
+        let executed = self.execute(Program::from(call)).await?;
+        Ok(executed.durable().map(|reply| Ok(reply??)).right_future())
+    }
+}
+
+/// Only a direct read can fetch a part of a large value. A transaction would load all of it.
+pub(super) fn reads_cold_slice(coordinator: &Coordinator, call: &Call) -> bool {
+    let [used] = &call.keys[..] else { return false };
+    used.access == Access::Read
+        && matches!(used.part, Part::Slice { .. })
+        && coordinator.engine().are_in_memory(vec![used.key.clone()]) == [false]
 }
 
 impl Sequence {
@@ -95,54 +122,53 @@ impl Sequence {
     pub fn squashed_time(&self) -> Duration {
         match self.gathered.as_ref().map(|group| group.kind) {
             Some(Kind::Transactions) => Duration::from_micros(self.cost.squashed_micros.load(Relaxed)),
-            Some(Kind::DirectReads) | None => Duration::ZERO,
+            Some(Kind::Reads) | None => Duration::ZERO,
         }
     }
 
     pub fn executor(&mut self, coordinator: &Coordinator) -> Executor {
-        Executor { coordinator: coordinator.clone(), id: self.id.take(), cost: self.cost.clone() }
+        Executor {
+            coordinator: coordinator.clone(),
+            id: self.id.take(),
+            cost: self.cost.clone(),
+            writes: self.writes.clone(),
+        }
     }
 
     /// Starts a call. It keeps its place whether or not anybody polls the reply.
     ///
     /// A read or a blind write of one key goes straight to the key's replicas
-    /// ([`Pending::is_direct`]), unless it would overtake a transaction or needs a receipt.
+    /// ([`Pending::is_direct`]), unless it is pipelined or needs a receipt. The caller must then await its
+    /// reply before it starts another.
     pub fn start(&mut self, coordinator: &Coordinator, call: Call) -> Result<Pending, CommandError> {
         check_key_count(call.keys.len())?;
         self.start_gathered();
         match self.way_of(coordinator, &call) {
-            Way::DirectRead => return Ok(super::read(coordinator, call, &self.lone_reads)),
+            Way::DirectRead => return Ok(super::read(coordinator, call)),
             Way::DirectWrite => return Ok(super::overwrite(coordinator, call)),
-            Way::Transaction => {}
+            Way::SharedRead | Way::Transaction => {}
         }
-        let program = Program::from(call);
-        let keys = self.must_wait().then(|| program.keys.clone());
-        let executed = self.executor(coordinator).execute(program);
-        Ok(self.follow(
-            coordinator,
-            keys,
-            executed.map(|executed| Ok(executed?.durable().map(|reply| Ok(reply??)))),
-        ))
+        let keys = self.must_wait().then(|| Keys::of_single(&call));
+        let executed = self.executor(coordinator).call(call);
+        Ok(self.follow(coordinator, keys, executed))
     }
 
     fn way_of(&mut self, coordinator: &Coordinator, call: &Call) -> Way {
         let is_alone = Arc::strong_count(&self.unanswered) == 1
-            && self.gathered.as_ref().is_none_or(|group| group.kind == Kind::DirectReads);
+            && self.gathered.as_ref().is_none_or(|group| group.kind == Kind::Reads);
         match &call.keys[..] {
             _ if self.id.as_ref().is_some_and(|id| id.key().is_some()) => Way::Transaction,
-            [] if is_alone => Way::DirectRead,
-            [used]
-                if used.access == Access::Overwrite && is_alone && !coordinator.waiters().has(&used.key) =>
-            {
-                Way::DirectWrite
-            }
-            // Only a direct read can fetch a part of a large value.
-            [used]
-                if used.access == Access::Read
-                    && (is_alone || matches!(used.part, Part::Slice { .. }) && !self.must_wait()) =>
-            {
-                Way::DirectRead
-            }
+            _ if !is_alone => Way::Transaction,
+            [] if !call.is_slow => Way::DirectRead,
+            [used] => match used.access {
+                Access::Overwrite if !self.is_pipelined && !coordinator.waiters().has(&used.key) => {
+                    Way::DirectWrite
+                }
+                Access::Read if !self.is_pipelined => Way::DirectRead,
+                // A transaction keeps the reply for the receipt of a later write.
+                Access::Read if self.id.is_none() => Way::SharedRead,
+                _ => Way::Transaction,
+            },
             _ => Way::Transaction,
         }
     }
@@ -158,13 +184,14 @@ impl Sequence {
         bytes: usize,
         limits: SizeLimits,
     ) -> Result<Pending, CommandError> {
+        self.is_pipelined = true;
         let Some(first) = call.keys.first() else { return self.start(coordinator, call) };
         // Another database may be held by a flush.
         let is_plain = !call.is_slow
             && call.keys.iter().all(|used| used.key.database() == first.key.database())
             && !matches!(self.id, Some(CommandId::Request { .. }));
         let kind = match self.way_of(coordinator, &call) {
-            Way::DirectRead if is_plain && Arc::strong_count(&self.lone_reads) == 1 => Kind::DirectReads,
+            Way::SharedRead if is_plain => Kind::Reads,
             Way::Transaction if is_plain => Kind::Transactions,
             _ => return self.start(coordinator, call),
         };
@@ -182,11 +209,14 @@ impl Sequence {
 
     /// Starts the calls that [`Self::gather`] has kept.
     pub fn start_gathered(&mut self) {
-        let Some(group) = self.gathered.take() else { return };
-        if group.kind == Kind::DirectReads {
-            return reads::start(*group, &self.lone_reads);
+        let Some(mut group) = self.gathered.take() else { return };
+        if group.kind == Kind::Reads && !self.must_wait() {
+            reads::take_from_memory(&mut group);
         }
-        let squash = Squash::new(*group, self.unanswered.clone(), self.cost.clone());
+        if group.is_empty() {
+            return;
+        }
+        let squash = Squash::new(*group, self.unanswered.clone(), self.cost.clone(), self.writes.clone());
         let mut execute = Box::pin(squash.execute(self.last.take()));
         if tokio::task::unconstrained(&mut execute).now_or_never().is_none() {
             let (is_executing, last) = oneshot::channel();
@@ -197,9 +227,7 @@ impl Sequence {
 
     /// Whether an earlier command has yet to execute.
     pub fn must_wait(&mut self) -> bool {
-        if self.gathered.as_ref().is_some_and(|group| group.kind == Kind::Transactions) {
-            self.start_gathered();
-        }
+        self.start_gathered();
         self.last.take_if(|last| last.try_recv() != Err(oneshot::error::TryRecvError::Empty));
         self.last.is_some()
     }

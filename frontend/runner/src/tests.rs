@@ -300,7 +300,7 @@ fn squash(
 }
 
 #[tokio::test(start_paused = true)]
-async fn squashed_calls_are_one_operation_unless_they_would_overtake_a_read() {
+async fn squashed_calls_are_one_operation() {
     let ((engine, coordinator), mut sequence) = (engine(), Sequence::default());
     let reads = || ["a", "b", "a", "c"].map(|name| get(&[name]));
     let mixed = [get(&["a", "b"]), set("a", "1"), set("b", "2"), get(&["a"])];
@@ -310,9 +310,6 @@ async fn squashed_calls_are_one_operation_unless_they_would_overtake_a_read() {
         }
         assert_eq!(engine.submitted(), operations);
     }
-    let _unanswered = sequence.start(&coordinator, get(&["a"]));
-    squash(&mut sequence, &coordinator, reads());
-    assert_eq!(engine.submitted(), 2 + 1 + 4);
 }
 
 #[tokio::test(start_paused = true)]

@@ -58,6 +58,8 @@ pub struct Command {
     pub(super) value_bytes: usize,
     /// About how many commands of the client wait behind it.
     pub behind: usize,
+    /// Whether others of its client have been before or behind it. More are likely to follow then.
+    is_pipelined: bool,
     /// Kept while it waits for memory.
     turn: Option<Arc<Turn>>,
     search: Search,
@@ -74,6 +76,7 @@ impl Command {
             deadline: None,
             value_bytes: 0,
             behind: 0,
+            is_pipelined: false,
             turn: None,
             search: Search::default(),
             confirmation: Confirmation::default(),
@@ -185,6 +188,7 @@ impl Dispatcher {
         cx: &mut Context<'_>,
     ) -> Option<Command> {
         let deadline = command.resume();
+        command.is_pipelined |= command.behind > 0 || !self.pipeline.is_empty();
         // Not even a refusal may follow a barrier early: the barrier may answer with a push, or be
         // taken back.
         if !self.pipeline.has_capacity() || self.pipeline.has_barrier() {
@@ -208,6 +212,7 @@ impl Dispatcher {
             Ok(admitted) => {
                 hooks.before_run(&self.session, entry, &command.words);
                 self.session.sequence.id = hooks.id(&self.session, entry);
+                self.session.sequence.is_pipelined = command.is_pipelined;
                 self.launch(entry, command, admitted, now);
             }
             Err(Stop::Wait) => return Some(command),
@@ -359,7 +364,8 @@ impl Dispatcher {
             }
             None => Err(wrong_arity(entry.name)),
         };
-        let footprint = footprint.started(answer.as_ref().ok());
+        let footprint =
+            if answer.as_ref().is_ok_and(Pending::is_direct) { Footprint::Barrier } else { footprint };
         if let Some(stay) = stay {
             answer = answer.map(|pending| match restart {
                 Some(restart) => stay.while_blocked(pending, restart, self.gateway.clone()),
@@ -422,7 +428,7 @@ impl Dispatcher {
         self.session.reply_mode.next_command();
         let muted = self.session.end_command(entry);
         let call = Call { entry, started_at: now, words: Words::default(), keys: 0, disposition, muted };
-        let footprint = Footprint::Ordered;
+        let footprint = Footprint::Named;
         self.pipeline.push(Slot { call, answer, footprint, weight: 0, _turn: None });
     }
 

@@ -3,29 +3,19 @@
 //! Replies leave in this order, so only the front one is ever waited for. Nothing is lost by that:
 //! a command goes on by itself once it is started. Transactions keep their order in the session's
 //! [`tercet_runner::Sequence`]. Only *direct* commands, which go straight to one key's replicas,
-//! can be overtaken, so the pipeline holds back the commands for which that would matter:
-//!
-//! ```text
-//! SET a ──┐ direct; the engine keeps later commands on `a` behind it
-//! GET b ──┤ direct
-//! INCR b ─┤ waits for `GET b`, which takes no place in the engine's queue and might see a later write
-//! EVAL ───┤ waits for all direct commands, but not for the reply of `INCR b`
-//! SCAN ───┘ a barrier: waits for all before it, and all after it wait
-//! ```
+//! could be overtaken. So they are *barriers*, like SCAN and the commands about the connection: each waits for
+//! all before it, and all after it wait.
 //!
 //! The number in flight is bounded by a window that shrinks when replies are large, so that a
 //! thousand GETs of large values do not pile up before a client that does not read.
 
 use std::collections::VecDeque;
-use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use hashbrown::{DefaultHashBuilder, HashMap};
-use smallvec::SmallVec;
 use tercet_commands::{Flag, Reply};
 use tercet_runner::{Failure, Pending};
 
@@ -43,34 +33,16 @@ const SMALL_REPLY_BYTES: usize = 16 * 1024;
 /// The target size of all replies in flight, if they are like the last one.
 const REPLIES_BYTES_TARGET: usize = 16 * 1024 * 1024;
 
-/// The keys of a command, hashed: a collision costs an overlap, nothing else.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// How a command shares the pipeline with others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Footprint {
     Barrier,
-    Read(u64),
-    Write(u64),
-    Many(SmallVec<[u64; 4]>),
+    /// It only reads one key.
+    Read,
+    /// It uses no keys but those that it names.
+    Named,
+    /// It may use any key, or send a message.
     Any,
-    /// Of a started command: a transaction, which no later command can overtake.
-    Ordered,
-}
-
-impl Footprint {
-    /// Narrows the footprint to what later commands have to respect.
-    pub fn started(self, pending: Option<&Pending>) -> Self {
-        let is_read = match pending {
-            _ if self == Self::Barrier => return self,
-            Some(pending) if pending.is_direct() => !matches!(pending, Pending::Written(_)),
-            _ => return Self::Ordered,
-        };
-        let key = match self {
-            Self::Read(key) | Self::Write(key) => key,
-            Self::Many(keys) if keys.len() == 1 => keys[0],
-            // It may go on to use keys that it does not name.
-            _ => return Self::Barrier,
-        };
-        if is_read { Self::Read(key) } else { Self::Write(key) }
-    }
 }
 
 /// The record of a command until it is answered.
@@ -111,11 +83,8 @@ pub struct Slot {
 /// See the module.
 pub struct Pipeline {
     slots: VecDeque<Slot>,
-    /// The direct reads of each key, and the number of all direct reads and writes.
-    reads: HashMap<u64, u32>,
+    /// How many are [`Footprint::Read`].
     read_count: usize,
-    write_count: usize,
-    hasher: DefaultHashBuilder,
     barrier: bool,
     bytes: usize,
     window: usize,
@@ -128,10 +97,7 @@ impl Pipeline {
     pub fn new(window_max: usize) -> Self {
         Self {
             slots: VecDeque::new(),
-            reads: HashMap::new(),
             read_count: 0,
-            write_count: 0,
-            hasher: DefaultHashBuilder::default(),
             barrier: false,
             bytes: 0,
             window: WINDOW_START,
@@ -163,8 +129,6 @@ impl Pipeline {
     }
 
     pub fn footprint(&self, session: &Session, entry: &Entry, words: &[Bytes]) -> Footprint {
-        let hash = |at: usize| self.hasher.hash_one(&words[at][..]);
-        let mut places = entry.key_places(words.len());
         let is_ordered = |entry: &Entry| entry.overlap != Overlap::Barrier;
         match entry.overlap {
             // A message to the client itself comes before the replies of its later commands.
@@ -183,12 +147,8 @@ impl Pipeline {
                 Footprint::Any
             }
             Overlap::Barrier => Footprint::Barrier,
-            Overlap::OneKey => match places.next() {
-                Some(at) if entry.has(Flag::Write) => Footprint::Write(hash(at)),
-                Some(at) => Footprint::Read(hash(at)),
-                None => Footprint::Barrier,
-            },
-            Overlap::Independent => Footprint::Many(places.map(hash).collect()),
+            Overlap::OneKey if !entry.has(Flag::Write) => Footprint::Read,
+            Overlap::OneKey | Overlap::Independent => Footprint::Named,
             Overlap::MayBlock if words.iter().any(|word| word.eq_ignore_ascii_case(b"block")) => {
                 Footprint::Barrier
             }
@@ -202,38 +162,26 @@ impl Pipeline {
     }
 
     /// Whether a command may start now.
-    pub fn admits(&self, footprint: &Footprint, weight: usize) -> bool {
+    pub fn admits(&self, footprint: Footprint, weight: usize) -> bool {
         if self.slots.is_empty() {
             return true;
         }
-        if self.barrier || !self.has_capacity() || self.bytes + weight > BYTES_MAX {
-            return false;
-        }
-        match footprint {
-            Footprint::Barrier => false,
-            Footprint::Read(_) | Footprint::Ordered => true,
-            Footprint::Write(key) => !self.reads.contains_key(key),
-            Footprint::Many(keys) => keys.iter().all(|key| !self.reads.contains_key(key)),
-            Footprint::Any => self.read_count + self.write_count == 0,
-        }
+        footprint != Footprint::Barrier
+            && !self.barrier
+            && self.has_capacity()
+            && self.bytes + weight <= BYTES_MAX
     }
 
     pub fn push(&mut self, slot: Slot) {
         if self.slots.is_empty() {
             // Clients tend to repeat their pipelines, and growing step by step copies every slot.
-            self.slots.reserve_exact(self.peak);
-            let peak = std::mem::take(&mut self.peak);
-            self.reads.reserve(if matches!(slot.footprint, Footprint::Read(_)) { peak } else { 0 });
+            self.slots.reserve_exact(std::mem::take(&mut self.peak));
         }
         self.peak = self.peak.max(self.slots.len() + 1);
         match &slot.footprint {
             Footprint::Barrier => self.barrier = true,
-            Footprint::Read(key) => {
-                *self.reads.entry(*key).or_default() += 1;
-                self.read_count += 1;
-            }
-            Footprint::Write(_) => self.write_count += 1,
-            Footprint::Many(_) | Footprint::Any | Footprint::Ordered => {}
+            Footprint::Read => self.read_count += 1,
+            Footprint::Named | Footprint::Any => {}
         }
         self.bytes += slot.weight;
         self.slots.push_back(slot);
@@ -259,12 +207,8 @@ impl Pipeline {
         self.bytes -= slot.weight;
         match &slot.footprint {
             Footprint::Barrier => self.barrier = false,
-            Footprint::Read(key) => {
-                self.reads.entry(*key).and_replace_entry_with(|_, count| (count > 1).then(|| count - 1));
-                self.read_count -= 1;
-            }
-            Footprint::Write(_) => self.write_count -= 1,
-            Footprint::Many(_) | Footprint::Any | Footprint::Ordered => {}
+            Footprint::Read => self.read_count -= 1,
+            Footprint::Named | Footprint::Any => {}
         }
     }
 
@@ -281,7 +225,6 @@ impl Pipeline {
     pub fn shrink(&mut self) {
         if self.slots.is_empty() {
             self.slots = VecDeque::new();
-            self.reads = HashMap::new();
         }
     }
 }
@@ -307,60 +250,29 @@ mod tests {
         }
     }
 
-    fn many<const N: usize>(keys: [u64; N]) -> Footprint {
-        Footprint::Many(keys.into_iter().collect())
-    }
-
     fn pop(pipeline: &mut Pipeline) {
         let mut cx = Context::from_waker(std::task::Waker::noop());
         assert!(matches!(pipeline.poll_front(&mut cx), Poll::Ready(Some(_))));
     }
 
     #[test]
-    fn commands_wait_only_for_direct_ones_that_they_could_overtake() {
-        let mut pipeline = Pipeline::new(100);
-        pipeline.push(slot(Footprint::Ordered));
-        assert!(pipeline.admits(&Footprint::Any, 1) && !pipeline.admits(&Footprint::Barrier, 1));
-        pipeline.push(slot(Footprint::Write(1)));
-        assert!(pipeline.admits(&many([2, 1]), 1) && !pipeline.admits(&Footprint::Any, 1));
-        pipeline.push(slot(Footprint::Read(2)));
-        assert!(pipeline.admits(&many([3, 1]), 1) && !pipeline.admits(&many([2, 1]), 1));
-        (0..3).for_each(|_| pop(&mut pipeline));
-        assert!(pipeline.is_empty() && pipeline.reads.is_empty() && pipeline.bytes == 0);
-    }
-
-    /// A read that was sent before a write must not answer the write's value, as it once did.
-    #[test]
-    fn a_write_waits_for_earlier_reads_of_its_key() {
-        let mut pipeline = Pipeline::new(100);
-        pipeline.push(slot(Footprint::Read(1)));
-        assert!(pipeline.admits(&Footprint::Read(1), 1));
-        assert!(pipeline.admits(&Footprint::Write(2), 1));
-        assert!(!pipeline.admits(&Footprint::Write(1), 1));
-        pop(&mut pipeline);
-        pipeline.push(slot(Footprint::Write(1)));
-        assert!(pipeline.admits(&Footprint::Read(1), 1), "the engine puts it behind the write");
-        assert!(pipeline.admits(&Footprint::Write(1), 1));
-    }
-
-    #[test]
     fn a_barrier_is_alone() {
         let mut pipeline = Pipeline::new(100);
-        assert!(pipeline.admits(&Footprint::Barrier, 1));
+        assert!(pipeline.admits(Footprint::Barrier, 1));
         pipeline.push(slot(Footprint::Barrier));
-        assert!(!pipeline.admits(&Footprint::Write(1), 1));
+        assert!(!pipeline.admits(Footprint::Named, 1));
         pop(&mut pipeline);
-        assert!(pipeline.admits(&Footprint::Write(1), 1));
+        assert!(pipeline.admits(Footprint::Named, 1));
     }
 
     #[test]
     fn number_and_bytes_are_bounded() {
         let mut pipeline = Pipeline::new(2);
-        assert!(pipeline.admits(&Footprint::Write(0), BYTES_MAX + 1), "a single command may be larger");
-        pipeline.push(slot(Footprint::Write(0)));
-        assert!(!pipeline.admits(&Footprint::Write(1), BYTES_MAX));
-        pipeline.push(slot(Footprint::Write(1)));
-        assert!(!pipeline.admits(&Footprint::Write(2), 1));
+        assert!(pipeline.admits(Footprint::Named, BYTES_MAX + 1), "a single command may be larger");
+        pipeline.push(slot(Footprint::Named));
+        assert!(!pipeline.admits(Footprint::Named, BYTES_MAX));
+        pipeline.push(slot(Footprint::Named));
+        assert!(!pipeline.admits(Footprint::Named, 1));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use tercet_check::{Model, Operation, Outcome, Span, Verdict, check};
 use tercet_coordinator::{Change, CommitError, Need, WriteOp, Written};
 use tercet_core::op::Versions;
-use tercet_core::transactions::{Event, KeyChange, Lock};
+use tercet_core::transactions::{Event, KeyChange, Lock, Order};
 
 use crate::agenda::MILLISECOND;
 use crate::history::{Issued, Purpose};
@@ -70,7 +70,7 @@ impl Running {
         mailbox.send(Event::Commit {
             id,
             changes,
-            keeps_order: false,
+            order: Order::default(),
             done: Box::new(move |outcome| self.finish(outcome)),
         });
         next.into_iter().for_each(|next| next.start());

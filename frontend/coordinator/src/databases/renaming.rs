@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::locks::Exclusive;
 use super::numbering::{Layout, Numbering};
 use crate::api::{Change, Coordinator, OpError};
-use crate::transaction::{CommitError, Intent, KeyChange, Need, Transaction};
+use crate::transaction::{CommitError, Intent, KeyChange, Need, Order, Transaction};
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -83,7 +83,7 @@ impl Renaming {
         let changes = changes.into_iter().map(|(key, content)| KeyChange::new(key, content, None)).collect();
         let (locked, (tell, told)) =
             (engine.stored.operations.begin(keys, need, Intent::Write).await?, oneshot::channel());
-        locked.locks.commit(changes, false, Box::new(|outcome| drop(tell.send(outcome))));
+        locked.locks.commit(changes, Order::default(), Box::new(|outcome| drop(tell.send(outcome))));
         told.await.unwrap_or(Err(OpError::Uncertain.into()))
     }
 

@@ -17,7 +17,7 @@ use crate::databases::numbering::{CurrentNumbering, Layout, Numbering};
 use crate::engine::Engine;
 use crate::inspect::Inspect;
 use crate::progress::Progress;
-use crate::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Versions};
+use crate::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
 
 /// Rows that updates and transactions are shown keep their stored keys.
 pub struct Renumbered {
@@ -218,11 +218,11 @@ impl Locks for RenumberedLocks {
         self.locks.extend(stored_keys(&self.current.get(), keys))
     }
 
-    fn commit(self: Box<Self>, mut changes: Vec<KeyChange>, keeps_order: bool, done: Committed) {
+    fn commit(self: Box<Self>, mut changes: Vec<KeyChange>, order: Order, done: Committed) {
         let numbering = self.current.get();
         if !numbering.is_identity() {
             changes.iter_mut().for_each(|change| change.key = numbering.stored_key(change.key.clone()));
         }
-        self.locks.commit(changes, keeps_order, done);
+        self.locks.commit(changes, order, done);
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::{MemoryEngine, State};
 use crate::api::{Busy, OpError, WriteOp};
-use crate::transaction::{CommitError, Committed, KeyChange, Locked, Locks, Need, Versions};
+use crate::transaction::{CommitError, Committed, KeyChange, Locked, Locks, Need, Order, Versions};
 
 /// An operation waiting for a locked key.
 pub(super) enum Waiting {
@@ -50,7 +50,7 @@ impl Locks for Held {
         Box::pin(async move { Ok(Versions { now, rows }) })
     }
 
-    fn commit(self: Box<Self>, changes: Vec<KeyChange>, _: bool, done: Committed) {
+    fn commit(self: Box<Self>, changes: Vec<KeyChange>, _: Order, done: Committed) {
         done(
             self.engine.commit(
                 self.flushes,

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use tercet_common::{Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tercet_core::op::Versions;
-use tercet_core::transactions::{Committed, KeyChange, Unapplied};
+use tercet_core::transactions::{Committed, KeyChange, Order, Unapplied};
 
 use super::{Destination, Shards, remote};
 use crate::databases::numbering::CurrentNumbering;
@@ -114,7 +114,7 @@ impl Locks for NoKeys {
         Box::pin(ready(Err(OpError::OtherShard.into())))
     }
 
-    fn commit(self: Box<Self>, _: Vec<KeyChange>, _: bool, done: Committed) {
+    fn commit(self: Box<Self>, _: Vec<KeyChange>, _: Order, done: Committed) {
         done(Ok(()));
     }
 }

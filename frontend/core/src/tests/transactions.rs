@@ -4,6 +4,7 @@ mod closing;
 mod counts;
 mod exits;
 mod optional;
+mod order;
 mod slices;
 mod tap;
 
@@ -20,7 +21,7 @@ use tercet_common::{
 };
 
 use super::super::transactions::{
-    Event, KeyChange, Lock, LogLimits, Transactions,
+    Event, KeyChange, Lock, LogLimits, Order, Transactions,
     names::{self, Names},
 };
 use super::super::{Group, WorkerIx};
@@ -208,7 +209,7 @@ impl Tenures {
             let done = move |outcome: Result<(), CommitError>| {
                 given.give(outcome.map(|()| rows).or(Err(OpError::Uncertain)))
             };
-            events.lock().push(Event::Commit { id, changes, keeps_order: false, done: Box::new(done) });
+            events.lock().push(Event::Commit { id, changes, order: Order::default(), done: Box::new(done) });
         });
         let lock = Lock {
             id,

@@ -13,7 +13,7 @@ use super::answers::Waiting;
 use super::operations::{Purpose, Write};
 use super::record::{self, Position, Redo};
 use super::working_set::{EntryId, LoadFailure, Logged, Step, Version};
-use super::{Caller, Cores, Phase, Transaction, TransactionId, Transactions, tap};
+use super::{Caller, Cores, Order, Phase, Transaction, TransactionId, Transactions, tap};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
 
@@ -70,6 +70,8 @@ pub(super) struct Commit {
     is_direct: bool,
     /// See [`super::Lock::optional`].
     is_squashed: bool,
+    /// See [`Order::unplaced`].
+    _unplaced: Option<Box<dyn Send>>,
     staged: Vec<Staged>,
     /// The changes for the archive.
     tapped: Vec<(Key, Redo)>,
@@ -113,7 +115,7 @@ impl Transactions {
         cores: &mut impl Cores,
         id: TransactionId,
         mut changes: Vec<KeyChange>,
-        keeps_order: bool,
+        Order { is_announced, follows_write, unplaced }: Order,
     ) {
         let Some(transaction) = self.open.get(&id) else { return };
         if !transaction.expired.is_empty() && !mutants::on(Mutant::ExpiryWithoutTombstone) {
@@ -122,7 +124,7 @@ impl Transactions {
             let expired = transaction.expired.iter().filter(|key| !changed.contains(*key));
             changes.extend(expired.map(|key| KeyChange::new(key.clone(), Content::Tombstone, None)));
         }
-        let Some(first) = changes.first() else { return self.end_unchanged(cores, id, keeps_order) };
+        let Some(first) = changes.first() else { return self.end_unchanged(cores, id, is_announced) };
         let tapped =
             changes.iter().take_while(|_| self.tap.is_some()).filter(|change| tap::covers(&change.key));
         let tapped: Vec<_> = tapped.map(|change| change.archived(self.limits.whole_collection_max)).collect();
@@ -130,6 +132,7 @@ impl Transactions {
             matches!(transaction.keys[..], [only] if self.entries[only].logged == Logged::No);
         let is_large = first.edits.is_none() && first.content.data_len() > self.limits.inline_value_max;
         let is_direct = is_independent
+            && !follows_write
             && (tapped.is_empty() || mutants::on(Mutant::WritePastArchive))
             && (is_large || transaction.caller.needs_ballots() || !self.log.is_up(cores));
         let commit = Commit {
@@ -138,6 +141,7 @@ impl Transactions {
             tapped,
             is_direct,
             is_squashed: transaction.optional.is_some(),
+            _unplaced: unplaced,
             parts: Vec::new(),
             records: Vec::with_capacity(256),
             overflow_rows: Vec::new(),
@@ -151,9 +155,9 @@ impl Transactions {
         self.advance_commit(cores, id, commit);
     }
 
-    fn end_unchanged(&mut self, cores: &mut impl Cores, id: TransactionId, keeps_order: bool) {
+    fn end_unchanged(&mut self, cores: &mut impl Cores, id: TransactionId, is_announced: bool) {
         let Some(Transaction { keys, mut seen, caller, .. }) = self.open.remove(&id) else { return };
-        if keeps_order && self.log.is_up(cores) {
+        if is_announced && self.log.is_up(cores) {
             seen.batch = self.append(&[], 0).batch;
         }
         self.await_read(cores, Waiting::read(caller, seen, self.deadline()));

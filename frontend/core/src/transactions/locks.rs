@@ -12,7 +12,7 @@ use tercet_common::{Key, Row, UnixMillis};
 use super::answers::Seen;
 use super::operations::{Purpose, Write};
 use super::working_set::{Entry, EntryId, LoadFailure, Logged, Rank, Version};
-use super::{Caller, Cores, KeyChange, Lock, Phase, Transaction, TransactionId, Transactions};
+use super::{Caller, Cores, KeyChange, Lock, Order, Phase, Transaction, TransactionId, Transactions};
 use crate::key_queue::{Item, Queued};
 use crate::op::{Busy, Change, CommitError, Need, OpError, Versions};
 use crate::rare::Branch;
@@ -370,7 +370,7 @@ impl Transactions {
         }
         if let Caller::Single(op) = &mut transaction.caller {
             let change = run_single(op, rows[0].as_deref(), wall);
-            self.commit(cores, id, change.into_iter().collect(), false);
+            self.commit(cores, id, change.into_iter().collect(), Order::default());
         } else if let Caller::Lock(granted) = std::mem::replace(&mut transaction.caller, Caller::Nobody) {
             granted(Ok(Versions { now: wall, rows }));
         }

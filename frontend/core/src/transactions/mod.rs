@@ -107,12 +107,11 @@ pub enum Event {
     /// Locks more keys for a running transaction. Fails with [`CommitError::Again`] where waiting
     /// could deadlock.
     Extend(Lock),
-    /// Each change is to a different key, which the transaction has locked. With `keeps_order`, it
-    /// is answered in the order of all commits even if it has no changes.
+    /// Each change is to a different key, which the transaction has locked.
     Commit {
         id: TransactionId,
         changes: Vec<KeyChange>,
-        keeps_order: bool,
+        order: Order,
         done: Committed,
     },
     Abort(TransactionId),
@@ -135,6 +134,17 @@ pub enum Event {
     Resume,
     /// A register operation has ended.
     Ended(Outcome),
+}
+
+/// Where a commit stands among others: `docs/protocol.md#the-order-of-a-connection`.
+#[derive(Default)]
+pub struct Order {
+    /// It is answered in the order of all commits even if it has no changes.
+    pub is_announced: bool,
+    /// An earlier write of its client is not durable yet, so it must not bypass the log.
+    pub follows_write: bool,
+    /// Dropped once no later commit can overtake it, because it is in the log or has ended.
+    pub unplaced: Option<Box<dyn Send>>,
 }
 
 /// A request for locks.
@@ -312,10 +322,10 @@ impl Transactions {
             Event::Begin(lock) => self.admit(cores, lock),
             Event::BeginRead(lock) => self.begin_read(cores, lock),
             Event::Extend(lock) => self.extend(cores, lock),
-            Event::Commit { id, changes, keeps_order, done } => match self.open.get_mut(&id) {
+            Event::Commit { id, changes, order, done } => match self.open.get_mut(&id) {
                 Some(transaction) => {
                     transaction.caller = Caller::Commit(done);
-                    self.commit(cores, id, changes, keeps_order);
+                    self.commit(cores, id, changes, order);
                 }
                 None => done(Err(CommitError::Again)),
             },

@@ -8,6 +8,7 @@ mod hostile;
 mod introspection;
 mod json;
 mod names;
+mod order;
 mod page;
 mod pipelining;
 mod pubsub;

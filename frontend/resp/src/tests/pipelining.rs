@@ -18,49 +18,16 @@ async fn replies_keep_the_order_of_commands() {
 }
 
 #[tokio::test]
-async fn single_key_commands_are_started_together() {
-    let server = TestServer::new();
-    let mut client = server.connect();
-    server.engine.hold();
-    client.send("SET a 1\r\nGET a\r\nSET b 2\r\nMGET c d\r\n").await;
-    server.engine.until_submitted(3).await;
-    server.engine.release_one();
-    client.expect("+OK\r\n").await;
-    server.engine.release();
-    client.expect("$1\r\n1\r\n+OK\r\n*2\r\n$-1\r\n$-1\r\n").await;
-}
-
-#[tokio::test]
-async fn commands_with_unknown_keys_or_that_run_alone_wait() {
-    let server = TestServer::new();
-    let mut client = server.connect();
-    for (waiting, reply) in [("SINTERCARD 1 x", ":0\r\n"), ("PING", "+PONG\r\n")] {
-        let before = server.engine.submitted();
-        server.engine.hold();
-        client.send(format!("SET a 1\r\n{waiting}\r\nGET z\r\n")).await;
-        server.engine.until_submitted(before + 1).await;
-        // Another connection's round trip: the first one has had its turn by then.
-        server.connect().ask("PING", "+PONG\r\n").await;
-        assert_eq!(server.engine.submitted(), before + 1, "{waiting} must wait");
-        server.engine.release();
-        client.expect(format!("+OK\r\n{reply}$-1\r\n")).await;
-    }
-}
-
-#[tokio::test]
 async fn the_number_in_flight_is_bounded() {
     let server = TestServer::with(|config| config.pipeline_max = 3);
     let mut client = server.connect();
     server.engine.hold();
-    client.send("GET k\r\n".repeat(10)).await;
+    client.send("GETDEL k\r\n".repeat(10)).await;
     server.engine.until_submitted(3).await;
     server.connect().ask("PING", "+PONG\r\n").await;
     assert_eq!(server.engine.submitted(), 3);
-    server.engine.release_one();
-    client.expect("$-1\r\n").await;
-    server.engine.until_submitted(4).await;
     server.engine.release();
-    client.expect("$-1\r\n".repeat(9)).await;
+    client.expect("$-1\r\n".repeat(10)).await;
 }
 
 #[tokio::test]
@@ -95,7 +62,9 @@ async fn large_values_wait_for_each_other_and_small_ones_pass_them() {
     let server = TestServer::new();
     let (mut first, mut second) = (server.connect(), server.connect());
     server.engine.hold();
-    first.send(set("a") + &set("d")).await;
+    let mut other = server.connect();
+    first.send(set("a")).await;
+    other.send(set("d")).await;
     server.engine.until_submitted(2).await;
     second.send(set("b")).await;
     second.send("PING\r\n").await;
@@ -109,7 +78,8 @@ async fn large_values_wait_for_each_other_and_small_ones_pass_them() {
     server.engine.until_submitted(4).await;
     server.engine.release();
     second.expect("+OK\r\n+PONG\r\n").await;
-    first.expect("+OK\r\n+OK\r\n").await;
+    first.expect("+OK\r\n").await;
+    other.expect("+OK\r\n").await;
     third.expect("+OK\r\n").await;
 }
 
@@ -118,13 +88,16 @@ async fn a_large_value_that_has_waited_too_long_is_refused_in_its_place() {
     let server = TestServer::with(|config| config.slow_timeout = Duration::from_millis(50));
     let (mut first, mut second) = (server.connect(), server.connect());
     server.engine.hold();
-    first.send(set("a") + &set("d")).await;
+    let mut other = server.connect();
+    first.send(set("a")).await;
+    other.send(set("d")).await;
     server.engine.until_submitted(2).await;
     second.send(set("b") + "PING\r\n").await;
     second.expect("-BUSY the commands in flight take too much memory; nothing was done\r\n+PONG\r\n").await;
     assert_eq!(server.engine.submitted(), 2);
     server.engine.release();
-    first.expect("+OK\r\n+OK\r\n").await;
+    first.expect("+OK\r\n").await;
+    other.expect("+OK\r\n").await;
     second.send(set("b")).await;
     second.expect("+OK\r\n").await;
 }

@@ -95,7 +95,7 @@ async fn shutdown_lets_commands_in_flight_finish() {
     let before = server.engine.submitted();
     server.engine.hold();
     client.write_all(b"SET k v\r\nGET k\r\n").await.unwrap();
-    server.engine.until_submitted(before + 2).await;
+    server.engine.until_submitted(before + 1).await;
     server.shutdown.cancel();
     server.engine.release();
     assert_eq!(rest(client).await, "+OK\r\n$1\r\nv\r\n");

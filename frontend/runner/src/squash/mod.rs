@@ -1,8 +1,8 @@
 //! Runs neighbouring commands of a pipeline together: `docs/protocol.md#pipelines`.
 //!
 //! ```text
-//! gather ─┬─ direct reads ─▶ one read of the keys that are in memory ─┬─▶ replies, in order
-//!         └─ the others ───▶ as few transactions as possible ─────────┘
+//! gather ─┬─ reads ─▶ one read of the first keys, if they are in memory ─┬─▶ replies, in order
+//!         └─ the others, and the rest ─▶ as few transactions as possible ┘
 //! ```
 //!
 //! It only saves work. Whatever might tie the fate of one command to another's, that command runs alone.
@@ -48,10 +48,10 @@ impl SizeLimits {
     }
 }
 
-/// How the commands of a group would run alone.
+/// How a group begins to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    DirectReads,
+    Reads,
     Transactions,
 }
 
@@ -73,6 +73,10 @@ impl Group {
         Self { kind, coordinator, limits, calls: Vec::with_capacity(16), bytes: 0, tickets, replies }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
     /// Whether a command with this many bytes of arguments can join.
     pub(super) fn takes(&self, kind: Kind, coordinator: &Coordinator, bytes: usize) -> bool {
         self.kind == kind
@@ -84,6 +88,6 @@ impl Group {
     pub(super) fn add(&mut self, call: Call, id: Option<CommandId>, bytes: usize) -> Pending {
         self.calls.push((call, id));
         self.bytes += bytes;
-        Pending::Gathered { ticket: self.tickets.issue(), is_direct: self.kind == Kind::DirectReads }
+        Pending::Gathered(self.tickets.issue())
     }
 }

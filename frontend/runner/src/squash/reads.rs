@@ -1,6 +1,5 @@
-//! Direct reads that share one look into memory, and one read-index check.
+//! Reads that share one look into memory, and one read-index check.
 
-use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -12,23 +11,16 @@ use tercet_coordinator::{Coordinator, Need, OpError, Transaction};
 use super::Group;
 use crate::{Pending, look};
 
-/// Fewer reads are cheaper alone.
-const READS_MIN: usize = 4;
-
-/// Starts a group without waiting. From the first key that is not in memory, each read goes its own way
-/// and holds `lone_reads`. Such a read may look at its key much later, so no group may overtake it.
-pub(crate) fn start(Group { coordinator, mut calls, replies, .. }: Group, lone_reads: &Arc<()>) {
-    if calls.len() >= READS_MIN
-        && Arc::strong_count(lone_reads) == 1
-        && let Some(found) = look_up(&coordinator, calls.iter().map(|(call, _)| call))
-    {
+/// Takes the group's reads up to the first key that is not in memory. They take effect at once.
+pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut Group) {
+    if let Some(found) = look_up(coordinator, calls.iter().map(|(call, _)| call)) {
         let places = calls.iter().map_while(|(call, _)| found.place_of(&call.keys[0].key));
         let mut rows = Vec::with_capacity(calls.len());
         rows.extend(places.map(|at| found.rows()[at].clone()));
         tracing::trace!(commands = rows.len(), "commands share a read");
         coordinator.engine().count_squashed(rows.len() - 1);
         let rest = calls.split_off(rows.len());
-        let mut together = std::mem::replace(&mut calls, rest).into_iter().map(|(call, _)| call).zip(rows);
+        let mut together = std::mem::replace(calls, rest).into_iter().map(|(call, _)| call).zip(rows);
         let coordinator = coordinator.clone();
         replies.send(found.commit(Vec::new()).map(move |check| {
             // The check may have failed for the sake of a single key.
@@ -40,10 +32,6 @@ pub(crate) fn start(Group { coordinator, mut calls, replies, .. }: Group, lone_r
                 .into_iter()
                 .chain(together.map(move |(call, row)| look::proceed(&coordinator, call, row)))
         }));
-    }
-    if !calls.is_empty() {
-        let alone = calls.into_iter().map(|(call, _)| crate::read(&coordinator, call, lone_reads));
-        replies.send(ready(Vec::from_iter(alone)));
     }
 }
 
@@ -61,7 +49,7 @@ fn look_up<'a>(
 }
 
 /// Answers from `row` if a read of its own finds the same version. A newer one will not do, since the
-/// client's later reads may have their rows already.
+/// client's later commands may have taken effect already.
 fn confirm(coordinator: &Coordinator, call: Call, row: Option<Arc<Row>>) -> Pending {
     let (found, coordinator) = (coordinator.outline(call.keys[0].key.clone()), coordinator.clone());
     Pending::later(async move {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tercet_commands::{Call, CommandError, Reply};
 use tercet_coordinator::receipts::{CommandId, Finished};
-use tercet_coordinator::transaction::{Commit, Intent};
+use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Coordinator, OpError, Transaction};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -22,9 +22,8 @@ use super::replies::Replies;
 use super::{Group, SizeLimits};
 use crate::atomic::{self, Keys};
 use crate::draft::Draft;
-use crate::program::Program;
 use crate::receipts::Output;
-use crate::sequence::{Cost, Executor};
+use crate::sequence::{Cost, Executor, reads_cold_slice};
 use crate::{Failure, Pending};
 
 /// A transaction takes no further command after this long, and other clients have their turn.
@@ -62,14 +61,15 @@ pub(crate) struct Squash {
     /// Held until the last command is answered.
     unanswered: Arc<()>,
     cost: Arc<Cost>,
+    writes: OpenWrites,
 }
 
 impl Squash {
-    pub(crate) fn new(group: Group, unanswered: Arc<()>, cost: Arc<Cost>) -> Self {
+    pub(crate) fn new(group: Group, unanswered: Arc<()>, cost: Arc<Cost>, writes: OpenWrites) -> Self {
         let Group { coordinator, limits, calls, replies, .. } = group;
         let command = |(call, id)| Command { call, id, fetch: None, runs_alone: false };
         let (len_max, commands) = (calls.len(), calls.into_iter().map(command).collect());
-        Self { coordinator, limits, commands, replies, len_max, has_fetched: false, unanswered, cost }
+        Self { coordinator, limits, commands, replies, len_max, has_fetched: false, unanswered, cost, writes }
     }
 
     /// Executes all commands in order, once `before` has closed.
@@ -124,8 +124,8 @@ impl Squash {
                 && !is_awaited(&self.coordinator, &command.call)
         };
         let len = self.commands.iter().take(self.len_max).take_while(can_join).count();
-        if len < 2 {
-            return len;
+        if len < 2 || reads_cold_slice(&self.coordinator, &self.commands[0].call) {
+            return len.min(1);
         }
         // All keys are read alike, and the first command must not wait for more than it needs.
         let first = Keys::of_single(&self.commands[0].call);
@@ -143,12 +143,17 @@ impl Squash {
 
     async fn execute_first(&mut self) {
         let Some(Command { call, id, .. }) = self.commands.pop_front() else { return };
-        let executor = Executor { coordinator: self.coordinator.clone(), id, cost: self.cost.clone() };
-        let executed = self.fetching_from(0, executor.execute(Program::from(call))).await;
+        let executor = Executor {
+            coordinator: self.coordinator.clone(),
+            id,
+            cost: self.cost.clone(),
+            writes: self.writes.clone(),
+        };
+        let executed = self.fetching_from(0, executor.call(call)).await;
         let unanswered = self.unanswered.clone();
         self.replies.send(ready([Pending::later(async move {
             let _unanswered = unanswered;
-            Ok(executed?.durable().await??)
+            executed?.await
         })]));
     }
 
@@ -248,6 +253,7 @@ impl Squash {
             draft.run_sparing(&mut record, 0).ok().filter(|_| draft.counts())?;
         }
         let key_counts = self.commands.range(..ran.len()).map(|command| command.call.keys.len());
+        draft.transaction.follow(self.writes.clone());
         let mut commit = atomic::commit(*draft, key_counts);
         if commit.is_refused() {
             return None;

@@ -49,7 +49,7 @@ pub struct Entry {
 /// How a command may share the pipeline with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
-    /// One operation on one key: the engine keeps the order.
+    /// One operation on one key.
     OneKey,
     /// Several keys, and nothing but these.
     Independent,

@@ -255,11 +255,11 @@ impl Dispatcher {
     ) -> Result<Spread, Stop> {
         let Self { session, pipeline, routing, .. } = self;
         let (entry, Command { words, footprint, .. }) = (attempt.entry, &mut *attempt.command);
-        let footprint = footprint.get_or_insert_with(|| pipeline.footprint(session, entry, words));
+        let footprint = *footprint.get_or_insert_with(|| pipeline.footprint(session, entry, words));
         let spread = if pipeline.is_empty() { Spread::Nowhere } else { routing.spread };
         let spread = if uses_data(entry) { spread.with(stay) } else { spread };
         // Only a common log keeps a message behind the client's earlier writes.
-        let may_overtake = spread == Spread::Several && *footprint == Footprint::Any;
+        let may_overtake = spread == Spread::Several && footprint == Footprint::Any;
         if !may_overtake && pipeline.admits(footprint, weight) { Ok(spread) } else { Err(Stop::Wait) }
     }
 

@@ -104,7 +104,7 @@ fn a_transaction_that_has_begun_ends_before_its_log_closes() {
     assert!(!all.close(0));
     all.ask(0, Event::Extend, &["b"]).unwrap();
     let changes = ["a", "b"].map(|name| KeyChange::new(key(name), Content::string("new", None), None)).into();
-    all.send(0, Event::Commit { id: 0, changes, keeps_order: false, done: Box::new(Result::unwrap) });
+    all.send(0, Event::Commit { id: 0, changes, order: Order::default(), done: Box::new(Result::unwrap) });
     assert!(all.frontends[0].0.is_closed());
     all.claim_log(up_to("a"));
     assert_eq!(all.texts(1), ["new", "new"]);

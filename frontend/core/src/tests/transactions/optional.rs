@@ -79,7 +79,12 @@ fn a_commit_that_would_wait_with_its_locks_is_refused_at_once() {
         let given = answer.clone();
         let done = Box::new(move |outcome| given.give(Ok(outcome)));
         let changes = vec![KeyChange::new(key("a"), Content::string("v".repeat(len), None), None)];
-        all.frontends[0].1.lock().push(Event::Commit { id: all.last_id, changes, keeps_order: false, done });
+        all.frontends[0].1.lock().push(Event::Commit {
+            id: all.last_id,
+            changes,
+            order: Order::default(),
+            done,
+        });
         all.turn(0);
         assert_eq!(answer.take(), is_refused.then_some(Ok(Err(CommitError::Again))));
         assert_eq!(all.texts(0), [if is_refused { "old" } else { "v" }, "old"]);
