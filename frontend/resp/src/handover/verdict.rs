@@ -60,6 +60,10 @@ impl Verdict {
             _ if lacks_commands(session, entry) => UNCERTAIN,
             Some(CommandOutcome::Unapplied) => return None,
             Some(CommandOutcome::Passed) if session.writes(entry) => PASSED,
+            // It would take effect after that later write, whatever their keys are.
+            Some(CommandOutcome::Passed) if parts(session, entry).any(|part| part.has(Flag::ReadOnly)) => {
+                OVERTAKEN
+            }
             _ if self == Self::Overtaken => OVERTAKEN,
             _ => return None,
         };
@@ -193,8 +197,21 @@ impl<'a> Writes<'a> {
 #[cfg(test)]
 mod tests {
     use tercet_session::command::table::TABLE;
+    use tercet_session::gateway::Gateway;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_read_does_not_run_again_after_a_later_write() {
+        let config = Arc::new(tercet_config::Config::new(Vec::new()));
+        let gateway = Gateway::new(config, tercet_coordinator::gated::engine().1, &TABLE, 0);
+        let session = Session::new(gateway.clients.enter(Default::default()).client.clone(), &gateway);
+        let runs = |name: &[u8], outcome| {
+            Verdict::Doubtful.reply(Some(&outcome), &session, TABLE.find(name).unwrap()).is_none()
+        };
+        assert!(runs(b"get", CommandOutcome::Unapplied) && runs(b"ping", CommandOutcome::Passed));
+        assert!(!runs(b"get", CommandOutcome::Passed) && !runs(b"ft.search", CommandOutcome::Passed));
+    }
 
     #[test]
     fn a_search_may_run_again_but_not_the_read_of_a_cursor() {
