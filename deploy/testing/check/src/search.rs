@@ -26,6 +26,12 @@ pub trait Model {
     /// Whether the two do the same to every state, whenever they were called.
     fn interchangeable(&self, one: &Self::Command, other: &Self::Command) -> bool;
 
+    /// Answered commands of one connection take effect in the order of their calls, even if they overlap.
+    /// Among equal times, the order of the history counts.
+    fn connection(&self, _: &Self::Command) -> Option<u64> {
+        None
+    }
+
     /// The states that can follow `state` if `command` takes effect within `span` and returns
     /// `answer` (`None` matches any answer). There are several if time alone may have changed the
     /// state first, and none if the answer is impossible.
@@ -179,7 +185,7 @@ impl<'a, M: Model> Search<'a, M> {
     /// The operations that may come next. The likeliest, answered ones in call order, go last so
     /// that they are tried first.
     fn candidates(&self, done: &Done) -> impl Iterator<Item = Pick> + use<M> {
-        let mut required = Vec::new();
+        let (mut required, mut connections) = (Vec::new(), Vec::new());
         let mut horizon = u64::MAX;
         for i in done.prefix..self.required.len() {
             let span = self.history[self.required[i]].span();
@@ -189,7 +195,11 @@ impl<'a, M: Model> Search<'a, M> {
             if done.ahead.binary_search(&i).is_err() {
                 // Operations called after this one returned cannot come before it.
                 horizon = horizon.min(span.returned);
-                required.push(i);
+                let connection = self.model.connection(&self.history[self.required[i]].command);
+                if connection.is_none_or(|connection| !connections.contains(&connection)) {
+                    connections.extend(connection);
+                    required.push(i);
+                }
             }
         }
         let taken = |i: usize| done.open.binary_search(&i).is_ok();
@@ -280,6 +290,40 @@ mod tests {
 
     fn judge(history: &[Operation<Access, u32>]) -> Verdict {
         check(&Register, history, 100_000)
+    }
+
+    /// A [`Register`] whose writes all come from one connection.
+    struct OneWriter;
+
+    impl Model for OneWriter {
+        type Command = Access;
+        type Answer = u32;
+        type State = u32;
+
+        fn initial(&self) -> u32 {
+            0
+        }
+
+        fn interchangeable(&self, one: &Access, other: &Access) -> bool {
+            one == other
+        }
+
+        fn connection(&self, command: &Access) -> Option<u64> {
+            (*command != Access::Read).then_some(1)
+        }
+
+        fn step(&self, state: &u32, command: &Access, answer: Option<&u32>, span: Span) -> Vec<u32> {
+            Register.step(state, command, answer, span)
+        }
+    }
+
+    #[test]
+    fn the_commands_of_a_connection_keep_their_order_unless_they_are_uncertain() {
+        let passes = |first, saw| {
+            check(&OneWriter, &[first, write(2, 0, 9), read(saw, 10, 11)], 100).is_linearizable()
+        };
+        assert!(passes(write(1, 0, 9), 2) && !passes(write(1, 0, 9), 1));
+        assert!(passes(Operation::uncertain(Access::Write(1), 0), 1));
     }
 
     #[test]

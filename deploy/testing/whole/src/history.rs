@@ -55,6 +55,14 @@ impl Histories {
         self.groups.lock()[entry.group][entry.index].outcome = Outcome::Answered { answer, at: self.time() };
     }
 
+    /// Like [`Self::answer`], and it must have taken effect after those that this connection sent before.
+    pub(crate) fn answer_in_order(&self, entry: Entry, answer: Vec<Numbers>, id: u64) {
+        self.answer(entry, answer);
+        if let Command::Steps { connection, .. } = &mut self.groups.lock()[entry.group][entry.index].command {
+            *connection = Some(id);
+        }
+    }
+
     pub(crate) fn refuse(&self, entry: Entry) {
         self.groups.lock()[entry.group][entry.index].outcome = Outcome::NotApplied;
     }

@@ -70,6 +70,8 @@ pub(crate) enum Command {
     Steps {
         database: usize,
         steps: Vec<Step>,
+        /// Set once it is answered. An uncertain command has no place in the order of its connection.
+        connection: Option<u64>,
     },
     /// Of one database or of all. It may spare a group whose slot its frontend may not have had.
     Flush {
@@ -99,6 +101,10 @@ impl Model for Group {
         one == other
     }
 
+    fn connection(&self, command: &Command) -> Option<u64> {
+        if let Command::Steps { connection, .. } = command { *connection } else { None }
+    }
+
     fn step(
         &self,
         state: &Self::State,
@@ -108,7 +114,7 @@ impl Model for Group {
     ) -> Vec<Self::State> {
         let mut next = state.clone();
         match command {
-            Command::Steps { database, steps } => {
+            Command::Steps { database, steps, .. } => {
                 let replies: Vec<_> = steps.iter().map(|step| step.apply(&mut next[*database])).collect();
                 if answer.is_some_and(|answer| !answer.is_empty() && *answer != replies) {
                     return Vec::new();
@@ -145,6 +151,10 @@ impl Model for InCallOrder {
 
     fn interchangeable(&self, _: &Command, _: &Command) -> bool {
         false
+    }
+
+    fn connection(&self, command: &Command) -> Option<u64> {
+        self.0.connection(command)
     }
 
     fn step(

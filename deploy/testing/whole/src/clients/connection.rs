@@ -85,7 +85,7 @@ impl Reply {
 
 pub(super) struct Connection {
     run: Arc<Run>,
-    id: u64,
+    pub(super) id: u64,
     pub(super) frontend: usize,
     /// `None` once it has closed.
     stream: Option<Box<dyn Stream>>,

@@ -168,7 +168,7 @@ impl Session {
     }
 
     fn record(&self, steps: &[Step]) -> Command {
-        Command::Steps { database: self.database, steps: steps.to_vec() }
+        Command::Steps { database: self.database, steps: steps.to_vec(), connection: None }
     }
 
     async fn receive(&mut self, run: &Run, request: &Request, entry: Entry) -> Reply {
@@ -215,7 +215,7 @@ impl Session {
             (Form::Multi | Form::Script, _) => None,
         };
         match answer {
-            Some(answer) => run.histories.answer(entry, answer),
+            Some(answer) => run.histories.answer_in_order(entry, answer, self.connection.id),
             None => self.connection.reject(reply),
         }
     }
