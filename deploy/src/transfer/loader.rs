@@ -313,6 +313,8 @@ fn store(
     commands: &[(Bytes, Vec<u8>)],
 ) -> anyhow::Result<Vec<(Bytes, Refusal)>> {
     let (mut refused, server) = (Vec::new(), client.address().to_owned());
+    // It leads each window, since the connection may be new. A server that refuses it is merely slower.
+    let unordered = cmd("SNAPSHOT").arg("UNORDERED").get_packed_command();
     for window in commands.chunks(WINDOW_COMMANDS) {
         let mut left = Vec::from_iter(window);
         retry(&server, || {
@@ -321,7 +323,8 @@ fn store(
                 let (here, mut again): (Vec<&(Bytes, Vec<u8>)>, _) =
                     left.iter().partition(|(key, _)| slots.address_of(key) == slots.address_of(first));
                 client.attempt_on((database, first), |connection| {
-                    let replies = connection.pipeline(here.iter().map(|(_, command)| command))?;
+                    let commands = std::iter::once(&unordered).chain(here.iter().map(|(_, command)| command));
+                    let replies = connection.pipeline(commands)?.into_iter().skip(1);
                     let mut result = Ok(());
                     for (sent, reply) in here.into_iter().zip(replies) {
                         match reply {

@@ -218,8 +218,8 @@ impl Transaction {
     }
 
     /// Its changes will not survive a crash without these writes, and become one of them.
-    pub fn follow(&mut self, writes: OpenWrites) {
-        self.writes = Some(writes);
+    pub fn follow(&mut self, writes: Option<OpenWrites>) {
+        self.writes = writes;
     }
 
     /// Has these sent if the commit succeeds.

@@ -276,9 +276,7 @@ impl<T: Send + 'static> Execution<T> {
             self.serves_others = interrupt == Interrupt::WouldBlock;
             return Ok(Ran::NeedsThread(draft));
         }
-        if let Some(earlier) = &self.earlier {
-            draft.transaction.follow(earlier.clone());
-        }
+        draft.transaction.follow(self.earlier.clone());
         let keys = draft.transaction.keys().len();
         let mut commit = commit(*draft, [keys]);
         Ok(if commit.must_begin_again() {

@@ -39,6 +39,8 @@ pub struct Sequence {
     pub id: Option<CommandId>,
     /// Whether the command that is being started has others of its client before or behind it.
     pub is_pipelined: bool,
+    /// The client needs no order among its writes to different keys.
+    pub is_unordered: bool,
     writes: OpenWrites,
     /// They follow all started commands, and start before any other does.
     gathered: Option<Box<Group>>,
@@ -77,7 +79,8 @@ pub struct Executor {
     pub(super) coordinator: Coordinator,
     pub(super) id: Option<CommandId>,
     pub(super) cost: Arc<Cost>,
-    pub(super) writes: OpenWrites,
+    /// `None` if the client needs no order.
+    pub(super) writes: Option<OpenWrites>,
 }
 
 impl Executor {
@@ -85,9 +88,12 @@ impl Executor {
     pub async fn execute<T: Output>(self, program: Program<T>) -> Result<Executed<T>, Failure> {
         let Self { coordinator, id, cost, writes } = self;
         let program = if let Some(id) = id { program.with_receipt(id) } else { program };
-        let mut executed = atomic::execute_after(Some(writes), coordinator, program).await?;
+        let is_ordered = writes.is_some();
+        let mut executed = atomic::execute_after(writes, coordinator, program).await?;
         cost.wrote(executed.written_bytes());
-        executed.placed().await;
+        if is_ordered {
+            executed.placed().await;
+        }
         Ok(executed)
     }
 
@@ -126,20 +132,29 @@ impl Sequence {
         }
     }
 
+    fn writes(&self) -> Option<OpenWrites> {
+        (!self.is_unordered).then(|| self.writes.clone())
+    }
+
+    /// Whether the client's next command has to wait for this one's reply.
+    pub fn is_held_up_by(&self, started: &Pending) -> bool {
+        // The engine keeps later commands on the same key behind a write.
+        started.is_direct() && !(self.is_unordered && matches!(started, Pending::Written(_)))
+    }
+
     pub fn executor(&mut self, coordinator: &Coordinator) -> Executor {
         Executor {
             coordinator: coordinator.clone(),
             id: self.id.take(),
             cost: self.cost.clone(),
-            writes: self.writes.clone(),
+            writes: self.writes(),
         }
     }
 
     /// Starts a call. It keeps its place whether or not anybody polls the reply.
     ///
     /// A read or a blind write of one key goes straight to the key's replicas
-    /// ([`Pending::is_direct`]), unless it is pipelined or needs a receipt. The caller must then await its
-    /// reply before it starts another.
+    /// ([`Pending::is_direct`]), unless it is pipelined or needs a receipt. See [`Self::is_held_up_by`].
     pub fn start(&mut self, coordinator: &Coordinator, call: Call) -> Result<Pending, CommandError> {
         check_key_count(call.keys.len())?;
         self.start_gathered();
@@ -161,7 +176,9 @@ impl Sequence {
             _ if !is_alone => Way::Transaction,
             [] if !call.is_slow => Way::DirectRead,
             [used] => match used.access {
-                Access::Overwrite if !self.is_pipelined && !coordinator.waiters().has(&used.key) => {
+                Access::Overwrite
+                    if (!self.is_pipelined || self.is_unordered) && !coordinator.waiters().has(&used.key) =>
+                {
                     Way::DirectWrite
                 }
                 Access::Read if !self.is_pipelined => Way::DirectRead,
@@ -216,7 +233,7 @@ impl Sequence {
         if group.is_empty() {
             return;
         }
-        let squash = Squash::new(*group, self.unanswered.clone(), self.cost.clone(), self.writes.clone());
+        let squash = Squash::new(*group, self.unanswered.clone(), self.cost.clone(), self.writes());
         let mut execute = Box::pin(squash.execute(self.last.take()));
         if tokio::task::unconstrained(&mut execute).now_or_never().is_none() {
             let (is_executing, last) = oneshot::channel();

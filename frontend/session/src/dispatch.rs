@@ -364,8 +364,8 @@ impl Dispatcher {
             }
             None => Err(wrong_arity(entry.name)),
         };
-        let footprint =
-            if answer.as_ref().is_ok_and(Pending::is_direct) { Footprint::Barrier } else { footprint };
+        let holds_up = answer.as_ref().is_ok_and(|pending| self.session.sequence.is_held_up_by(pending));
+        let footprint = if holds_up { Footprint::Barrier } else { footprint };
         if let Some(stay) = stay {
             answer = answer.map(|pending| match restart {
                 Some(restart) => stay.while_blocked(pending, restart, self.gateway.clone()),

@@ -306,6 +306,7 @@ impl Session {
         self.log_out(gateway);
         self.reply_mode = ReplyMode::On;
         self.habits = Habits::default();
+        self.sequence.is_unordered = false;
         self.multi = None;
         self.watching.take();
         (self.is_subscribed, self.tracking, self.caching) = (false, None, false);

@@ -73,3 +73,19 @@ async fn pipelined_sets_share_a_transaction() {
     server.connect().ask("SET a 1\r\nSET b 1\r\nSET c 1", &"+OK\r\n".repeat(3)).await;
     assert_eq!(server.engine.submitted(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_sets_of_a_loader_go_to_their_replicas_side_by_side_until_it_resets() {
+    let server = TestServer::new();
+    let mut client = server.connect();
+    for (mode, operations) in [("SNAPSHOT UNORDERED => OK", 3), ("RESET => RESET", 1)] {
+        client.play(mode).await;
+        let before = server.engine.submitted();
+        server.engine.hold();
+        client.send("SET a 1\r\nSET b 1\r\nSET c 1\r\n").await;
+        settle().await;
+        assert_eq!(server.engine.submitted() - before, operations);
+        server.engine.release();
+        client.expect("+OK\r\n".repeat(3)).await;
+    }
+}

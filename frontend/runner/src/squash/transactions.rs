@@ -61,11 +61,16 @@ pub(crate) struct Squash {
     /// Held until the last command is answered.
     unanswered: Arc<()>,
     cost: Arc<Cost>,
-    writes: OpenWrites,
+    writes: Option<OpenWrites>,
 }
 
 impl Squash {
-    pub(crate) fn new(group: Group, unanswered: Arc<()>, cost: Arc<Cost>, writes: OpenWrites) -> Self {
+    pub(crate) fn new(
+        group: Group,
+        unanswered: Arc<()>,
+        cost: Arc<Cost>,
+        writes: Option<OpenWrites>,
+    ) -> Self {
         let Group { coordinator, limits, calls, replies, .. } = group;
         let command = |(call, id)| Command { call, id, fetch: None, runs_alone: false };
         let (len_max, commands) = (calls.len(), calls.into_iter().map(command).collect());

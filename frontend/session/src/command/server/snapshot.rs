@@ -85,9 +85,23 @@ pub(super) const SNAPSHOT: Spec = Spec {
             run: Some(Handler::Session(set_types)),
             ..OWN
         },
+        Spec {
+            name: "unordered",
+            arity: 2,
+            flags: &[Flag::NoScript, Flag::NoMulti, Flag::Loading, Flag::Stale],
+            summary: "Lets the connection's writes to different keys take effect in any order, which loads faster.",
+            run: Some(Handler::Session(unordered)),
+            ..OWN
+        },
     ],
     ..OWN
 };
+
+/// `SNAPSHOT UNORDERED` lasts until RESET or a failover. To lose it costs only speed.
+fn unordered(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    context.session.sequence.is_unordered = true;
+    Ok(Pending::Ready(Reply::OK))
+}
 
 fn begin(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let (coordinator, with_slots) = (context.coordinator.clone(), args.take_keyword("SLOTS"));
