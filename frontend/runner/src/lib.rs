@@ -77,10 +77,11 @@ pub fn limits(coordinator: &Coordinator) -> Limits {
 /// Starts a call that reads at most one key.
 fn read(coordinator: &Coordinator, call: Call) -> Pending {
     let Some(used) = call.keys.first() else {
-        return atomic::start(look::answer(coordinator.clone(), call, Rows::new()));
+        return atomic::start(look::answer(coordinator.clone(), call, Rows::new(), UnixMillis::now()));
     };
     coordinator.hub().track(&call);
     Pending::Read(Box::new(SingleRead {
+        asked_at: UnixMillis::now(),
         found: look_up(coordinator, used),
         call,
         coordinator: coordinator.clone(),

@@ -38,18 +38,39 @@ pub struct SingleRead {
     pub(super) found: Answer<Option<Found>>,
     pub(super) call: Call,
     pub(super) coordinator: Coordinator,
+    pub(super) asked_at: UnixMillis,
 }
 
-/// Goes on with the row that was found for a call's only key.
-pub(super) fn proceed(coordinator: &Coordinator, mut call: Call, row: Option<Arc<Row>>) -> Pending {
+impl SingleRead {
+    /// The row was current at some unknown moment since the read began. If something in it has expired during
+    /// that time, it may have been renewed first. Only a transaction can tell, since it knows its moment.
+    pub(super) fn proceed(self, row: Option<Arc<Row>>) -> Pending {
+        let Self { mut call, coordinator, asked_at, .. } = self;
+        let now = UnixMillis::now();
+        if row.as_ref().is_some_and(|row| rows::may_expire_between(row, asked_at, now)) {
+            let keys = atomic::Keys::of_single(&call);
+            return atomic::start(atomic::transact(coordinator, keys, move |draft| draft.run(&mut call)));
+        }
+        proceed(&coordinator, call, row, now)
+    }
+}
+
+/// Goes on with the row that a call's only key had at `now`. Expiry is judged by that time, however late
+/// the call runs.
+pub(super) fn proceed(
+    coordinator: &Coordinator,
+    mut call: Call,
+    row: Option<Arc<Row>>,
+    now: UnixMillis,
+) -> Pending {
     let rows = [row];
     if call.is_slow || missing_bytes(&call, &rows).is_some() {
-        return Pending::later(answer(coordinator.clone(), call, rows.into()));
+        return Pending::later(answer(coordinator.clone(), call, rows.into(), now));
     }
-    match pages::inline(|| run(coordinator, &mut call, &rows, None)) {
+    match pages::inline(|| run(coordinator, &mut call, &rows, None, now)) {
         Ok(Err(CommandError::Undeclared(missing))) => with_more_keys(coordinator.clone(), call, missing),
         Ok(reply) => reply.map_err(Failure::from).into(),
-        Err(_) => atomic::start(on_thread(coordinator.clone(), call, rows.into(), None)),
+        Err(_) => atomic::start(on_thread(coordinator.clone(), call, rows.into(), None, now)),
     }
 }
 
@@ -58,21 +79,23 @@ pub(super) async fn answer(
     coordinator: Coordinator,
     mut call: Call,
     mut rows: Rows,
+    mut now: UnixMillis,
 ) -> Result<Reply, Failure> {
     let mut bytes = None;
     while let Some((row, range)) = missing_bytes(&call, &rows).filter(|_| bytes.is_none()) {
         bytes = coordinator.bytes(row, range).await?;
         if bytes.is_none() {
             // The value has been replaced.
+            now = UnixMillis::now();
             rows[0] = look_up(&coordinator, &call.keys[0]).await?.map(|found| found.row);
         }
     }
     if !call.is_slow
-        && let Ok(reply) = pages::inline(|| run(&coordinator, &mut call, &rows, bytes.as_ref()))
+        && let Ok(reply) = pages::inline(|| run(&coordinator, &mut call, &rows, bytes.as_ref(), now))
     {
         return conclude(coordinator, call, reply).await;
     }
-    on_thread(coordinator, call, rows, bytes).await
+    on_thread(coordinator, call, rows, bytes, now).await
 }
 
 /// Runs a call where it can wait for pages and take its time.
@@ -81,11 +104,13 @@ async fn on_thread(
     mut call: Call,
     rows: Rows,
     bytes: Option<Bytes>,
+    now: UnixMillis,
 ) -> Result<Reply, Failure> {
     let pools = coordinator.pools();
     let threads = if call.is_slow { &pools.slow_calls } else { &pools.readers }.clone();
-    let work =
-        move || (pages::blocking(|| run(&coordinator, &mut call, &rows, bytes.as_ref())), coordinator, call);
+    let work = move || {
+        (pages::blocking(|| run(&coordinator, &mut call, &rows, bytes.as_ref(), now)), coordinator, call)
+    };
     match limited(&threads, work).await? {
         (Ok(reply), coordinator, call) => conclude(coordinator, call, reply).await,
         (Err(Interrupt::Damaged(error)), coordinator, call) => {
@@ -127,6 +152,7 @@ pub(super) fn run(
     call: &mut Call,
     rows: &[Option<Arc<Row>>],
     bytes: Option<&Bytes>,
+    now: UnixMillis,
 ) -> Result<Reply, CommandError> {
     let slot = |at: usize| rows::slot(&call.keys[at], rows[at].as_deref(), bytes);
     let slots: &mut [Slot] = match rows.len() {
@@ -134,8 +160,7 @@ pub(super) fn run(
         count => &mut (0..count).map(slot).collect::<Result<Vec<_>, _>>()?,
     };
     RANDOM.with_borrow_mut(|random| {
-        let mut view =
-            View::new(slots, UnixMillis::now(), random, limits(coordinator)).with_server(coordinator.hub());
+        let mut view = View::new(slots, now, random, limits(coordinator)).with_server(coordinator.hub());
         let reply = call.run(&mut view)?;
         coordinator.hub().send(view.into_notices());
         Ok(reply)

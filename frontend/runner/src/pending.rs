@@ -9,7 +9,7 @@ use tercet_commands::{CommandError, Reply};
 use tercet_coordinator::{Answer, OpError};
 
 use super::squash::Ticket;
-use super::{SingleRead, WrittenReply, look};
+use super::{SingleRead, WrittenReply};
 
 /// A command that has been parsed and started.
 pub enum Pending {
@@ -57,7 +57,7 @@ impl Future for Pending {
                 Self::Read(read) => ready!(Pin::new(&mut read.found).poll(cx))?,
             };
             if let Self::Read(read) = std::mem::replace(this, Self::Ready(Reply::Null)) {
-                *this = look::proceed(&read.coordinator, read.call, found.map(|found| found.row));
+                *this = read.proceed(found.map(|found| found.row));
             }
         }
     }

@@ -157,7 +157,7 @@ fn of_a_large_string_only_the_part_is_fetched_that_a_call_wants() {
     let (mut call, rows) = (call.seeing(Part::Slice { start: -3, end: -2 }), [Some(Arc::new(row))]);
     assert_eq!(look::missing_bytes(&call, &rows).unwrap().1, 4_999_997..4_999_999);
     assert_eq!(
-        look::run(&engine().1, &mut call, &rows, Some(&Bytes::from_static(b"ab"))),
+        look::run(&engine().1, &mut call, &rows, Some(&Bytes::from_static(b"ab")), UnixMillis::now()),
         Ok(Reply::array([Reply::Integer(5_000_000), Reply::bulk("ab")]))
     );
 }
@@ -377,5 +377,39 @@ async fn squashed_reads_whose_check_fails_show_no_later_version() {
     }
     for (reply, value) in replies.into_iter().zip([Some(Reply::bulk("1")), Some(Reply::Null), None, None]) {
         assert_eq!(reply.await.ok(), value.map(|value| Reply::array([value])));
+    }
+}
+
+/// The engine's clock stands in the past, so the replies are taken long after the reads.
+#[tokio::test(start_paused = true)]
+async fn a_read_that_is_answered_late_finds_what_was_renewed_in_time() {
+    const THEN: UnixMillis = UnixMillis(1_000_000);
+    for line in ["hget h f", "hlen h", "exists h", "hgetall h", "get k", "getrange k 0 0", "pttl k"] {
+        for is_pipelined in [false, true] {
+            let (engine, coordinator) = engine();
+            engine.inner.set_now(THEN);
+            for line in ["hset h f v", "hpexpire h 10 fields 1 f", "set k v px 10"] {
+                run_line(&coordinator, line).await;
+            }
+            let call = || tercet_commands::testing::call(line);
+            let exact = || {
+                atomic::transact(coordinator.clone(), atomic::Keys::of([&call()]), move |draft| {
+                    draft.run(&mut tercet_commands::testing::call(line))
+                })
+            };
+            let before = exact().await;
+            let mut read = match is_pipelined {
+                true => squash(&mut Sequence::default(), &coordinator, [call()]).remove(0),
+                false => start(&coordinator, call()).unwrap(),
+            };
+            if let Pending::Read(read) = &mut read {
+                read.asked_at = THEN;
+            }
+            for line in ["hpersist h fields 1 f", "persist k"] {
+                run_line(&coordinator, line).await;
+            }
+            let reply = read.await;
+            assert!([before, exact().await].contains(&reply), "{line}: {reply:?}");
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use tercet_commands::{Call, Part};
-use tercet_common::Row;
+use tercet_common::{Row, UnixMillis};
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Coordinator, Need, OpError, Transaction};
 
@@ -21,16 +21,18 @@ pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut G
         coordinator.engine().count_squashed(rows.len() - 1);
         let rest = calls.split_off(rows.len());
         let mut together = std::mem::replace(calls, rest).into_iter().map(|(call, _)| call).zip(rows);
-        let coordinator = coordinator.clone();
+        let (coordinator, now) = (coordinator.clone(), found.now());
         replies.send(found.commit(Vec::new()).map(move |check| {
             // The check may have failed for the sake of a single key.
             let one_by_one = match check {
                 Ok(()) => Vec::new(),
-                Err(_) => together.by_ref().map(|(call, row)| confirm(&coordinator, call, row)).collect(),
+                Err(_) => {
+                    together.by_ref().map(|(call, row)| confirm(&coordinator, call, row, now)).collect()
+                }
             };
             one_by_one
                 .into_iter()
-                .chain(together.map(move |(call, row)| look::proceed(&coordinator, call, row)))
+                .chain(together.map(move |(call, row)| look::proceed(&coordinator, call, row, now)))
         }));
     }
 }
@@ -50,12 +52,12 @@ fn look_up<'a>(
 
 /// Answers from `row` if a read of its own finds the same version. A newer one will not do, since the
 /// client's later commands may have taken effect already.
-fn confirm(coordinator: &Coordinator, call: Call, row: Option<Arc<Row>>) -> Pending {
+fn confirm(coordinator: &Coordinator, call: Call, row: Option<Arc<Row>>, now: UnixMillis) -> Pending {
     let (found, coordinator) = (coordinator.outline(call.keys[0].key.clone()), coordinator.clone());
     Pending::later(async move {
         if found.await?.map(|found| found.row.ballot) != row.as_ref().map(|row| row.ballot) {
             return Err(OpError::ReadUnavailable.into());
         }
-        look::proceed(&coordinator, call, row).await
+        look::proceed(&coordinator, call, row, now).await
     })
 }
