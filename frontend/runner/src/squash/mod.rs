@@ -11,6 +11,8 @@ pub(super) mod reads;
 mod replies;
 pub(super) mod transactions;
 
+use std::time::Duration;
+
 use tercet_commands::Call;
 use tercet_common::value::Open;
 use tercet_common::{DataType, Value};
@@ -25,6 +27,8 @@ use super::Pending;
 /// log without overflow rows.
 const COMMANDS_MAX: usize = 256;
 const BYTES_MAX: usize = 32 * 1024;
+/// A read or a transaction takes no further command after this long, so that other clients have their turn.
+const SLICE: Duration = Duration::from_micros(500);
 
 /// The engine's limits on a value. A commit sees only the last value of each key, so those in between
 /// are checked here.

@@ -1,40 +1,43 @@
 //! Reads that share one look into memory, and one read-index check.
 
-use std::sync::Arc;
-
 use futures_util::FutureExt;
 use tercet_commands::{Call, Part};
-use tercet_common::{Row, UnixMillis};
+use tercet_common::{Ballot, Key};
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Coordinator, Need, OpError, Transaction};
+use tokio::time::Instant;
 
-use super::Group;
+use super::{Group, SLICE};
 use crate::{Pending, look};
 
-/// Takes the group's reads up to the first key that is not in memory. They take effect at once.
+/// Runs the group's first reads, up to a key that is not in memory, and for as long as they are quick.
 pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut Group) {
-    if let Some(found) = look_up(coordinator, calls.iter().map(|(call, _)| call)) {
-        let places = calls.iter().map_while(|(call, _)| found.place_of(&call.keys[0].key));
-        let mut rows = Vec::with_capacity(calls.len());
-        rows.extend(places.map(|at| found.rows()[at].clone()));
-        tracing::trace!(commands = rows.len(), "commands share a read");
-        coordinator.engine().count_squashed(rows.len() - 1);
-        let rest = calls.split_off(rows.len());
-        let mut together = std::mem::replace(calls, rest).into_iter().map(|(call, _)| call).zip(rows);
-        let (coordinator, now) = (coordinator.clone(), found.now());
-        replies.send(found.commit(Vec::new()).map(move |check| {
-            // The check may have failed for the sake of a single key.
-            let one_by_one = match check {
-                Ok(()) => Vec::new(),
-                Err(_) => {
-                    together.by_ref().map(|(call, row)| confirm(&coordinator, call, row, now)).collect()
-                }
-            };
-            one_by_one
-                .into_iter()
-                .chain(together.map(move |(call, row)| look::proceed(&coordinator, call, row, now)))
-        }));
+    let Some(found) = look_up(coordinator, calls.iter().map(|(call, _)| call)) else { return };
+    let (mut ran, until) = (Vec::with_capacity(calls.len()), Instant::now() + SLICE);
+    let mut rest = std::mem::take(calls).into_iter();
+    while let Some(at) = rest.as_slice().first().and_then(|(call, _)| found.place_of(&call.keys[0].key))
+        && let Some((call, _)) = rest.next()
+    {
+        let (key, row) = (call.keys[0].key.clone(), found.rows()[at].clone());
+        let ballot = row.as_ref().map(|row| row.ballot);
+        let reply = look::proceed(coordinator, call, row, found.now());
+        let is_quick = matches!(reply, Pending::Ready(_)) && Instant::now() <= until;
+        ran.push((key, ballot, reply));
+        if !is_quick {
+            break;
+        }
     }
+    calls.extend(rest);
+    tracing::trace!(commands = ran.len(), "commands share a read");
+    coordinator.engine().count_squashed(ran.len() - 1);
+    let coordinator = coordinator.clone();
+    replies.send(found.commit(Vec::new()).map(move |check| {
+        Vec::from_iter(ran.into_iter().map(|(key, ballot, reply)| match check {
+            Ok(()) => reply,
+            // It may have failed for the sake of a single key.
+            Err(_) => confirm(&coordinator, key, ballot, reply),
+        }))
+    }));
 }
 
 /// The versions of the first keys, as far as they are in memory. `None` if there are none.
@@ -50,14 +53,14 @@ fn look_up<'a>(
     found.now_or_never()?.ok().filter(|found| !found.keys().is_empty())
 }
 
-/// Answers from `row` if a read of its own finds the same version. A newer one will not do, since the
+/// Gives the reply if a read of its own finds the same version. A newer one will not do, since the
 /// client's later commands may have taken effect already.
-fn confirm(coordinator: &Coordinator, call: Call, row: Option<Arc<Row>>, now: UnixMillis) -> Pending {
-    let (found, coordinator) = (coordinator.outline(call.keys[0].key.clone()), coordinator.clone());
+fn confirm(coordinator: &Coordinator, key: Key, ballot: Option<Ballot>, reply: Pending) -> Pending {
+    let found = coordinator.outline(key);
     Pending::later(async move {
-        if found.await?.map(|found| found.row.ballot) != row.as_ref().map(|row| row.ballot) {
+        if found.await?.map(|found| found.row.ballot) != ballot {
             return Err(OpError::ReadUnavailable.into());
         }
-        look::proceed(&coordinator, call, row, now).await
+        reply.await
     })
 }

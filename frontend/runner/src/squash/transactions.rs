@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use tercet_commands::{Call, CommandError, Reply};
@@ -19,15 +18,13 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::replies::Replies;
-use super::{Group, SizeLimits};
+use super::{Group, SLICE, SizeLimits};
 use crate::atomic::{self, Keys};
 use crate::draft::Draft;
 use crate::receipts::Output;
 use crate::sequence::{Cost, Executor, reads_cold_slice};
 use crate::{Failure, Pending};
 
-/// A transaction takes no further command after this long, and other clients have their turn.
-const SLICE: Duration = Duration::from_micros(500);
 /// After a transaction that ended early, the next asks for the keys of this many times as many commands.
 /// So the work on keys that go unused stays in proportion.
 const GROWTH: usize = 8;
