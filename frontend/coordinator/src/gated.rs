@@ -32,6 +32,10 @@ pub struct GatedEngine {
 pub struct Obstacles {
     /// While this is set, commits with changes wait in it. Each takes effect when its function is called.
     pub commits: Option<Vec<(Order, Finish)>>,
+    /// While this is set, each request for further keys has to wait, and is counted in it.
+    pub fetches: Option<usize>,
+    /// A request for further keys fails if this gives an error for one of them.
+    pub refusal: Option<fn(&Key) -> Option<CommitError>>,
 }
 
 type Finish = Box<dyn FnOnce() + Send>;
@@ -43,7 +47,17 @@ struct GatedLocks {
 
 impl Locks for GatedLocks {
     fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
-        self.inner.extend(keys)
+        let Obstacles { fetches, refusal, .. } = &mut *self.obstacles.lock();
+        let extended = match refusal.and_then(|refusal| keys.iter().find_map(refusal)) {
+            Some(error) => Box::pin(std::future::ready(Err(error))),
+            None => self.inner.extend(keys),
+        };
+        let Some(fetches) = fetches else { return extended };
+        *fetches += 1;
+        Box::pin(async {
+            tokio::task::yield_now().await;
+            extended.await
+        })
     }
 
     fn commit(self: Box<Self>, changes: Vec<KeyChange>, order: Order, done: Committed) {

@@ -21,8 +21,8 @@ use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transact
 use tercet_links::trace;
 
 use super::draft::Draft;
-use super::listed::Listed;
 use super::program::{Halt, Program, Scope};
+use super::scout::{self, Experience, Scout};
 use super::thread::{Start, Thread};
 use super::{Failure, Pending, blocking, check_key_count, limits};
 
@@ -167,8 +167,10 @@ struct Execution<T> {
     /// The keys that the last run missed are needed only by blocked clients.
     has_missed_for_others: bool,
     serves_others: bool,
-    /// See [`Listed`].
-    locks_ahead: bool,
+    /// `None` once a guessed key may have caused an error.
+    experience: Option<Experience>,
+    /// How many of the program's keys it had at the start. Restarts add the others.
+    declared: usize,
     /// Some run has tried to swap databases.
     swaps: bool,
 }
@@ -204,7 +206,7 @@ pub(super) async fn execute_after<T: Send + 'static>(
         // The calls of blocked clients need whole values.
         program.keys.extend([]);
     }
-    let seed = rand::random();
+    let (seed, declared) = (rand::random(), program.keys.names.len());
     let mut this = Execution {
         coordinator,
         program,
@@ -214,7 +216,8 @@ pub(super) async fn execute_after<T: Send + 'static>(
         restarts: 0,
         has_missed_for_others: false,
         serves_others: true,
-        locks_ahead: true,
+        experience: Some(Experience::default()),
+        declared,
         swaps: false,
     };
     if this.program.keys.names.len() > INLINE_KEYS_MAX {
@@ -246,10 +249,11 @@ impl<T: Send + 'static> Execution<T> {
         }
         draft.slow_calls = thread.map(|_| self.coordinator.pools().slow_calls.clone());
         draft.runtime = thread.map(|thread| thread.runtime().clone());
-        draft.listed = self.locks_ahead.then(Listed::default);
+        draft.scout = thread.and(self.experience).map(Scout::new);
         let scope = Scope::new(draft);
         let output = (self.program.run)(&scope);
         let mut draft = scope.end();
+        self.experience = draft.scout.take().map(|scout| scout.end()).or(self.experience);
         self.has_missed_for_others = draft.missing.is_empty();
         let output = match output {
             _ if !draft.missing.is_empty() => return Ok(Ran::Missed(draft)),
@@ -306,11 +310,15 @@ impl<T: Send + 'static> Execution<T> {
     /// waits for it. Later ones keep the locks, or a busy key could name another one each time.
     async fn supply(&mut self, mut draft: Box<Draft>) -> Result<Transaction, Failure> {
         let (missing, refusal) = (std::mem::take(&mut draft.missing), draft.refusal.take());
-        let has_locked_ahead = draft.has_locked_ahead();
+        let has_guessed = self.experience.is_some_and(|experience| experience.has_guessed);
         let mut transaction = draft.into_transaction();
         self.misses += 1;
         let error = match refusal {
             Some(error) => error,
+            None if has_guessed => match scout::lock_found(&mut transaction, &missing).await {
+                Ok(()) => return Ok(transaction),
+                Err(error) => error,
+            },
             None if self.misses == 1 && !self.has_missed_for_others => {
                 drop(transaction);
                 Keys { names: missing, ..Keys::default() }.fetch(&self.coordinator).await?;
@@ -322,16 +330,26 @@ impl<T: Send + 'static> Execution<T> {
             },
         };
         match error {
-            _ if has_locked_ahead => self.locks_ahead = false,
             CommitError::Again => {
-                self.program.keys.names = transaction.keys().to_vec();
-                self.program.keys.extend(missing);
+                self.program.keys.names.truncate(self.declared);
+                self.program.keys.extend(transaction.keys().iter().cloned().chain(missing));
             }
             CommitError::Failed(_) if self.has_missed_for_others => self.serves_others = false,
+            CommitError::Failed(_) if has_guessed => self.stop_guessing(),
             CommitError::Failed(error) => return Err(error.into()),
         }
         drop(transaction);
-        self.restart()?.await
+        match self.restart()?.await {
+            Err(_) if has_guessed && self.experience.is_some() => self.stop_guessing(),
+            locked => return locked,
+        }
+        self.lock().await
+    }
+
+    /// A key that the program does not need must not make it fail.
+    fn stop_guessing(&mut self) {
+        self.experience = None;
+        self.program.keys.names.truncate(self.declared);
     }
 
     /// Locks the keys again, with these databases held exclusively. Their holder cannot wait for a thread,

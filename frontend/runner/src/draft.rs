@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
@@ -15,10 +16,10 @@ use tercet_common::{DataType, Databases, Key, Row, UnixMillis, Value};
 use tercet_coordinator::hub::{Hub, Unblocked};
 use tercet_coordinator::pools::Pool;
 use tercet_coordinator::waiters::Claim;
-use tercet_coordinator::{CommitError, Transaction};
+use tercet_coordinator::{CommitError, OpError, Transaction};
 use tokio::runtime::Handle;
 
-use super::listed::Listed;
+use super::scout::{self, Scout};
 use super::{check_key_count, rows};
 
 /// See the module.
@@ -40,7 +41,7 @@ pub struct Draft {
     /// How many times a call has changed a key.
     pub(super) change_count: usize,
     /// `None` if only the keys that calls name may be locked.
-    pub(super) listed: Option<Listed>,
+    pub(super) scout: Option<Box<Scout>>,
     /// Keys that calls wanted and that could not be locked without waiting. Calls go on as if these
     /// did not exist, which finds further missing keys; but nothing of the draft counts.
     pub(super) missing: Vec<Key>,
@@ -93,7 +94,7 @@ impl Draft {
             edits_in_place: false,
             is_spoiled: false,
             change_count: 0,
-            listed: None,
+            scout: None,
             missing: Vec::new(),
             refusal: None,
             interrupt: None,
@@ -322,15 +323,19 @@ impl Draft {
         self.transaction.renaming.as_ref().map_or(database, |renaming| renaming.names.stored(database))
     }
 
-    /// Announces keys that the next calls may use one by one, in this order.
-    pub fn foresee(&mut self, keys: impl IntoIterator<Item = Key>) {
-        if let Some(listed) = &mut self.listed {
-            listed.replace(keys);
-        }
+    /// Shows the scout words from which the program may build the names of keys.
+    pub fn foresee(&mut self, words: &[Bytes]) {
+        self.scout.iter_mut().for_each(|scout| scout.names.see(words));
     }
 
-    pub(super) fn has_locked_ahead(&self) -> bool {
-        self.listed.as_ref().is_some_and(|listed| listed.has_locked_ahead)
+    /// Like [`Self::foresee`], for the strings in a reply.
+    pub fn foresee_from(&mut self, reply: &Reply) {
+        self.scout.iter_mut().for_each(|scout| scout.names.see_reply(reply));
+    }
+
+    /// Whether the run goes on only to find the keys that it needs.
+    pub fn is_dry(&self) -> bool {
+        self.scout.as_ref().is_some_and(|scout| scout.is_dry())
     }
 
     /// Locks the keys that are not locked yet, or notes them as missing.
@@ -345,33 +350,53 @@ impl Draft {
             return Ok(());
         }
         if let Err(too_many) = check_key_count(self.cells.len() + self.missing.len() + keys.len()) {
-            if !self.has_locked_ahead() {
+            if !self.scout.as_ref().is_some_and(|scout| scout.experience.has_guessed) {
                 return Err(too_many);
             }
-            (self.refusal, self.missing) = (Some(CommitError::Again), keys);
+            // It starts again without guesses.
+            (self.refusal, self.missing) = (Some(OpError::NotTaken.into()), keys);
             return Ok(());
-        }
-        if let Some(listed) = self.listed.as_mut().filter(|_| self.missing.is_empty()) {
-            keys.extend(listed.following(&keys, is_locked));
         }
         let extended = match &self.runtime {
             _ if !self.missing.is_empty() => None,
             _ if !may_extend => Some(Err(CommitError::Again)),
-            Some(runtime) => Some(block_on(runtime, &mut self.waited, self.transaction.extend(keys.clone()))),
+            Some(_) => self.extend_on_thread(&mut keys),
             None => self.transaction.extend(keys.clone()).now_or_never(),
         };
+        self.cells.resize_with(self.transaction.keys().len(), Cell::default);
         match extended {
-            Some(Ok(())) => {
-                if let Some(listed) = &mut self.listed {
-                    let rows = self.transaction.rows()[self.cells.len()..].iter().flatten();
-                    listed.fetched(rows.map(|row| row.content.data_len()).sum());
-                }
-                self.cells.resize_with(self.transaction.keys().len(), Cell::default);
-            }
-            Some(Err(error)) => (self.refusal, self.missing) = (Some(error), keys),
-            None => self.missing.extend(keys),
+            Some(Ok(())) => return Ok(()),
+            Some(Err(error)) => self.refusal = Some(error),
+            None => {}
         }
+        // A transaction that has to start again should know as many of its keys as it can.
+        if let (Some(scout), None | Some(CommitError::Again)) = (&mut self.scout, &self.refusal) {
+            scout.go_without(&mut keys);
+        }
+        self.missing.extend(keys);
         Ok(())
+    }
+
+    /// Adds the scout's guesses to keys that are not at hand. `None` if the run is to go on without them.
+    fn extend_on_thread(&mut self, keys: &mut Vec<Key>) -> Option<Result<(), CommitError>> {
+        let Self { runtime: Some(runtime), transaction, scout, waited, .. } = self else { return None };
+        block_on(runtime, waited, async {
+            let Some(scout) = scout else { return Some(transaction.extend(keys.clone()).await) };
+            if let Some(extended) = transaction.extend(keys.clone()).now_or_never() {
+                return Some(extended);
+            }
+            let (guesses, held) = (scout.guess(keys), transaction.keys().len());
+            // After a swap, the names that it finds would be those of another database.
+            if scout.prefers_dry_run() && transaction.renaming.is_none() {
+                return None;
+            }
+            if check_key_count(held + keys.len() + guesses.len()).is_ok() {
+                keys.extend(guesses);
+            }
+            let extended = transaction.extend(keys.clone()).await;
+            scout.names.fetched(scout::bytes_from(transaction, held));
+            Some(extended)
+        })
     }
 
     fn slot(&mut self, at: usize, used: &KeyUse, is_expiry_only: bool) -> Result<Slot, CommandError> {

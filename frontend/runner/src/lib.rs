@@ -12,13 +12,13 @@ pub mod atomic;
 pub mod batch;
 pub mod blocking;
 pub mod draft;
-mod listed;
 mod look;
 mod pending;
 pub mod program;
 pub mod reaper;
 mod receipts;
 pub mod rows;
+mod scout;
 mod sequence;
 mod squash;
 #[cfg(test)]

@@ -79,11 +79,11 @@ impl Scope {
 
     /// A program has to call this regularly while it computes.
     pub fn check_time(&self) -> Result<(), Halt> {
-        if self.is_inline && self.started_at.elapsed() > INLINE_TIME_MAX {
-            Err(Halt::NeedsThread)
-        } else {
-            Ok(())
-        }
+        let may_go_on = match self.is_inline {
+            true => self.started_at.elapsed() <= INLINE_TIME_MAX,
+            false => self.draft().scout.as_mut().is_none_or(|scout| scout.step()),
+        };
+        if may_go_on { Ok(()) } else { Err(Halt::NeedsThread) }
     }
 
     pub fn draft(&self) -> MappedMutexGuard<'_, Draft> {
@@ -98,11 +98,15 @@ impl Scope {
         }
         let mut draft = self.draft();
         let reply = draft.run(call).unwrap_or_else(|error| Reply::Error(error.line()));
-        if draft.refusal.is_some() || draft.interrupt.is_some() { Err(Halt::NeedsThread) } else { Ok(reply) }
+        let is_refused = draft.refusal.is_some() && !draft.is_dry();
+        if is_refused || draft.interrupt.is_some() { Err(Halt::NeedsThread) } else { Ok(reply) }
     }
 
     /// Waits for something that changes no key, with the program's keys still locked.
     pub fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, Halt> {
+        if self.draft().is_dry() {
+            return Err(Halt::NeedsThread);
+        }
         self.draft().wait(future).ok_or(Halt::NeedsThread)
     }
 }

@@ -6,7 +6,6 @@ use tercet_common::{Ballot, Body, BodyId, Content, DataType, Database, Incarnati
 use tercet_coordinator::OpError;
 use tercet_coordinator::gated::engine;
 use tercet_coordinator::memory::MemoryEngine;
-use tercet_coordinator::transaction::{Intent, Need};
 
 use super::*;
 
@@ -61,32 +60,6 @@ fn one_key_is_written_read_changed_and_deleted() {
     };
     run(delete("z").seeing(Part::Outline));
     assert_eq!(coordinator.get(key("z")).now_or_never().unwrap(), Ok(None));
-}
-
-/// Sets the first four of eight foreseen keys. Returns how many were locked, unless it had to wait.
-fn set_foreseen(coordinator: &Coordinator) -> Option<usize> {
-    let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    let keys = atomic::Keys { whole: true, ..atomic::Keys::default() };
-    let locked = atomic::transact(coordinator.clone(), keys, move |draft| {
-        draft.foresee(names.map(key));
-        names[..4].iter().try_for_each(|name| draft.run(&mut set(name, "v")).map(drop))?;
-        Ok(draft.keys().len())
-    });
-    locked.now_or_never()?.ok()
-}
-
-#[test]
-fn a_foreseen_key_that_is_taken_holds_nothing_up() {
-    let (_, coordinator) = engine();
-    let _held = coordinator.lock(vec![key("e")], Need::Whole, Intent::Write).now_or_never().unwrap().unwrap();
-    assert_eq!(set_foreseen(&coordinator), Some(4));
-}
-
-#[test]
-fn foreseen_keys_are_locked_ahead_of_their_use() {
-    let (_, coordinator) = engine();
-    assert_eq!(set_foreseen(&coordinator), Some(7));
-    assert_eq!(run(&coordinator, get(&["d", "e"])), Ok(Reply::array([Reply::bulk("v"), Reply::Null])));
 }
 
 #[test]

@@ -53,12 +53,10 @@ impl Keyspace<'_> {
             ("keys", Reply::Array(keys)) => {
                 keys.retain(|key| !self.is_changed(key));
                 keys.extend(self.written(args.first(), None));
-                self.foresee(keys);
             }
             ("scan", Reply::Array(page)) => {
                 if let ([_, Reply::Array(keys)], [cursor, options @ ..]) = (&mut page[..], args) {
                     self.correct_page(keys, cursor == "0", options);
-                    self.foresee(keys);
                 }
             }
             ("randomkey", key) if *key == Reply::Null || self.is_changed(key) => {
@@ -69,10 +67,6 @@ impl Keyspace<'_> {
             _ => {}
         }
         Ok(reply)
-    }
-
-    fn foresee(self, names: &[Reply]) {
-        self.scope.draft().foresee(names.iter().filter_map(|name| self.key(name)));
     }
 
     fn flush(self, databases: Databases) -> Result<Reply, Halt> {

@@ -15,6 +15,7 @@ mod pubsub;
 mod receipts;
 mod replay;
 mod saving;
+mod scouting;
 mod scripts;
 mod search;
 mod sentinel;

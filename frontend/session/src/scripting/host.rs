@@ -75,7 +75,11 @@ impl ScriptHost {
     }
 
     fn check_time(&self) -> Result<(), Halt> {
-        let Some(registration) = &self.registration else { return self.scope.check_time() };
+        self.scope.check_time()?;
+        // A dry run is short, and SCRIPT KILL must not take its end for that of the script.
+        let Some(registration) = self.registration.as_ref().filter(|_| !self.scope.draft().is_dry()) else {
+            return Ok(());
+        };
         if self.gateway.is_draining() && registration.age() > self.gateway.config.request_timeout {
             return Err(
                 CommandError::text("ERR the server is shutting down; the script changed nothing").into()
@@ -209,7 +213,9 @@ impl Host for ScriptHost {
     }
 
     fn call(&mut self, words: Vec<Bytes>) -> Result<Reply, Stop> {
-        self.run(words).map_err(|halt| self.stop(halt))
+        let reply = self.run(words).map_err(|halt| self.stop(halt))?;
+        self.scope.draft().foresee_from(&reply);
+        Ok(reply)
     }
 
     fn may_call(&mut self, words: &[Bytes]) -> Option<bool> {

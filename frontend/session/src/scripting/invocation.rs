@@ -183,6 +183,7 @@ impl Invocation {
             self.is_over_limit && code.flags().is_none(),
         );
         let (keys, args) = self.form.split(&self.words)?;
+        scope.draft().foresee(args);
         host.confinement =
             self.shard.as_deref().map(|shard| Confinement::new(shard.clone(), keys, code.flags()));
         let host = Arc::new(Mutex::new(host));

@@ -1,0 +1,125 @@
+//! Finds the keys that a script on a thread is going to need, so that they are fetched together.
+//!
+//! Where their names follow a list that the script has seen, they are guessed ([`names`]). Otherwise its run
+//! goes on as a *dry run*, in which missing keys look absent. That collects their names, and is thrown away.
+//! A wrong guess costs a lock, and never changes a result: see `docs/protocol.md#scouting`.
+//!
+//! Work is counted in *steps*. A step is a command, or a few thousand instructions of Lua.
+
+mod names;
+
+use hashbrown::HashSet;
+use tercet_common::Key;
+use tercet_coordinator::{CommitError, Transaction};
+
+use self::names::Names;
+
+/// About as many steps take as long as a fetch.
+const FETCH_STEPS: usize = 64;
+/// So many single fetches come before the first dry run. Most scripts need fewer.
+const PATIENCE_MIN: usize = 16;
+/// A script whose keys differ in each run must end too.
+const DRY_RUNS_MAX: usize = 32;
+/// A dry run may take this many steps without finding a key, or as many as came before it.
+const IDLE_STEPS_MIN: usize = 1_000;
+/// It may find this many keys, and more for each step that came before it.
+const FOUND_MIN: usize = 4_096;
+const FOUND_PER_STEP: usize = 16;
+/// The keys in the first and in the largest request for what it has found.
+const REQUEST_KEYS_MIN: usize = 16;
+const REQUEST_KEYS_MAX: usize = 16_384;
+/// These requests end after this many bytes, or as many as the transaction had.
+const FETCHED_BYTES_MIN: usize = 16 * 1024 * 1024;
+
+/// What the runs of one program pass on to each other.
+#[derive(Clone, Copy)]
+pub(crate) struct Experience {
+    /// It doubles after a dry run that did not pay, so a chain of dependent keys causes few runs.
+    patience: usize,
+    dry_runs: usize,
+    /// Whether the program may have asked for keys that it does not need.
+    pub(crate) has_guessed: bool,
+}
+
+impl Default for Experience {
+    fn default() -> Self {
+        Self { patience: PATIENCE_MIN, dry_runs: 0, has_guessed: false }
+    }
+}
+
+/// Serves one run.
+#[derive(Default)]
+pub(crate) struct Scout {
+    pub(crate) experience: Experience,
+    pub(crate) names: Names,
+    single_fetches: usize,
+    real_steps: usize,
+    dry_steps: usize,
+    /// Empty until the run is dry.
+    found: HashSet<Key>,
+}
+
+impl Scout {
+    pub(crate) fn new(experience: Experience) -> Box<Self> {
+        Box::new(Self { experience, ..Self::default() })
+    }
+
+    /// The keys to fetch together with these, which are not at hand.
+    pub(crate) fn guess(&mut self, missed: &[Key]) -> Vec<Key> {
+        let guesses = self.names.following(missed);
+        self.experience.has_guessed |= !guesses.is_empty();
+        self.single_fetches += usize::from(guesses.is_empty());
+        guesses
+    }
+
+    /// Whether single fetches have cost more than it would to repeat the run.
+    pub(crate) fn prefers_dry_run(&self) -> bool {
+        self.experience.dry_runs < DRY_RUNS_MAX
+            && self.single_fetches > self.experience.patience.max(self.real_steps / FETCH_STEPS)
+    }
+
+    /// The run goes on without these keys. Leaves those that are new.
+    pub(crate) fn go_without(&mut self, keys: &mut Vec<Key>) {
+        self.experience.has_guessed = true;
+        keys.retain(|key| self.found.insert(key.clone()));
+    }
+
+    pub(crate) fn is_dry(&self) -> bool {
+        !self.found.is_empty()
+    }
+
+    /// Counts a step, and returns whether the run may go on. A loop may wait for a key that it cannot see.
+    pub(crate) fn step(&mut self) -> bool {
+        *if self.is_dry() { &mut self.dry_steps } else { &mut self.real_steps } += 1;
+        self.found.len() <= FOUND_MIN + FOUND_PER_STEP * self.real_steps
+            && self.dry_steps <= IDLE_STEPS_MIN.max(self.real_steps) + FETCH_STEPS * self.found.len()
+    }
+
+    pub(crate) fn end(&self) -> Experience {
+        let mut experience = self.experience;
+        if self.is_dry() {
+            experience.dry_runs += 1;
+            if self.found.len() < self.single_fetches {
+                experience.patience = 2 * self.single_fetches;
+            }
+        }
+        experience
+    }
+}
+
+/// The size of the transaction's values from this place on.
+pub(crate) fn bytes_from(transaction: &Transaction, place: usize) -> usize {
+    transaction.rows()[place..].iter().flatten().map(|row| row.content.data_len()).sum()
+}
+
+/// Locks the keys that a dry run has found. It stops early if they are large, since they may not be needed.
+pub(crate) async fn lock_found(transaction: &mut Transaction, mut keys: &[Key]) -> Result<(), CommitError> {
+    let (mut room, mut count) = (FETCHED_BYTES_MIN.max(bytes_from(transaction, 0)), REQUEST_KEYS_MIN);
+    while room > 0 && !keys.is_empty() {
+        let ((request, rest), held) = (keys.split_at(count.min(keys.len())), transaction.keys().len());
+        transaction.extend(request.to_vec()).await?;
+        room = room.saturating_sub(bytes_from(transaction, held));
+        (keys, count) = (rest, REQUEST_KEYS_MAX.min(2 * count));
+    }
+    Ok(())
+}
