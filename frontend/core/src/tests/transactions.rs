@@ -5,6 +5,7 @@ mod counts;
 mod exits;
 mod optional;
 mod order;
+mod patience;
 mod slices;
 mod tap;
 

@@ -398,6 +398,18 @@ impl Transactions {
         }
     }
 
+    /// Lets a transaction wait as long as those that hold its keys may. A script's deadline begins again whenever
+    /// it asks for more keys, so nobody gives up behind one that makes progress, or behind its waiters.
+    fn inherit_deadline(&mut self, id: TransactionId) {
+        let Transaction { keys, phase: Phase::Locking { .. }, .. } = &self.open[&id] else { return };
+        let entries = keys.iter().rev().take(self.limits.slice_keys).map(|at| &self.entries[*at]);
+        let holders = entries.filter(|entry| entry.is_granted).filter_map(Entry::first_in_queue);
+        let latest = holders.filter_map(|holder| Some(self.open.get(&holder)?.deadline)).max();
+        if let (Some(latest), Some(transaction)) = (latest, self.open.get_mut(&id)) {
+            transaction.deadline = transaction.deadline.max(latest);
+        }
+    }
+
     /// Ends the transactions that have waited past their deadline.
     pub(super) fn expire_transactions(&mut self, cores: &mut impl Cores) {
         let late = self.open.iter().filter(|(_, transaction)| self.now >= transaction.deadline);
@@ -405,6 +417,7 @@ impl Transactions {
         // A simulation has to replay exactly.
         late.sort_unstable();
         for id in late {
+            self.inherit_deadline(id);
             let Transaction { keys, phase, deadline, .. } = &self.open[&id];
             let is_lost = |entry: &Entry| {
                 self.is_stalled(entry) && self.now >= *deadline + self.overtime_at(entry, keys.len() > 1)
