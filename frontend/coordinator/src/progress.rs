@@ -19,11 +19,16 @@ impl Progress {
         Waiting(databases.iter().any(|database| !database.is_hidden()).then(|| self.0.clone()))
     }
 
+    /// A long operation has got further.
+    pub(super) fn advanced(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
     pub fn is_awaited(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
 
-    /// Whether an operation has succeeded since the last call.
+    /// Whether an operation has succeeded or advanced since the last call.
     pub fn take_success(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }

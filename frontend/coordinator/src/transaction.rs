@@ -30,6 +30,10 @@ use super::responder::Responder;
 use super::snapshot::Ticket;
 use crate::hub::{Announcement, Hub, Unblocked};
 
+/// From this age on, a transaction that gets further keys shows that its shard works. Short ones must not
+/// count, or they would hide that no commit succeeds.
+const LONG_MILLIS: i64 = 1_000;
+
 /// An engine's reply when it has locked keys.
 pub struct Locked {
     pub versions: Versions,
@@ -192,6 +196,9 @@ impl Transaction {
             let versions = requested.await;
             self.requested = None;
             self.rows.extend(versions?.rows);
+            if UnixMillis::now().0.saturating_sub(self.now.0) >= LONG_MILLIS {
+                self.engine.progress.advanced();
+            }
         }
         Ok(())
     }

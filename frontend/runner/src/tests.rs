@@ -386,3 +386,14 @@ async fn a_read_that_is_answered_late_finds_what_was_renewed_in_time() {
         }
     }
 }
+
+#[tokio::test]
+async fn further_keys_count_as_progress_only_for_a_long_transaction() {
+    for (began_at, is_long) in [(1, true), (i64::MAX, false)] {
+        let (engine, coordinator) = engine();
+        engine.inner.set_now(UnixMillis(began_at));
+        let mut transaction = coordinator.begin(Vec::new()).await.unwrap();
+        transaction.extend(vec![key("k")]).await.unwrap();
+        assert_eq!(coordinator.engine().progress.take_success(), is_long);
+    }
+}
