@@ -1,7 +1,8 @@
 // Runs BullMQ and expiring sessions on a cluster of its own, and kills one part every minute.
 //
 // It fails if an acknowledged job does not complete, or an acknowledged session cannot be read. A line for each minute shows
-// whether throughput, memory and disk use level off.
+// whether throughput, memory and disk use level off. At the end it retries, cleans and obliterates many jobs that no frontend
+// has in memory, which must cause no error.
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
@@ -23,6 +24,8 @@ const BACKLOG_MAX = 1_000;
 const SESSION_CLIENTS = 4;
 const SESSION_MS = 60_000;
 const DRAIN_MS = 120_000;
+const COLD_JOBS = 100_000;
+const COLD_BATCH = 1_000;
 const PAYLOAD = "x".repeat(200);
 
 const [program, minutes] = [process.argv[2], Number(process.argv[3])];
@@ -164,6 +167,54 @@ while ((await queue.getJobCountByTypes("waiting", "active", "delayed")) > 0 && D
 assert.deepEqual([...waiting], [], "acknowledged jobs have not run");
 assert.equal(await queue.getJobCountByTypes("waiting", "active", "delayed", "failed"), 0, "jobs have not completed");
 console.log(`all ${counts.jobs} jobs completed, ${counts.repeats} ran again; none of ${counts.sessions} sessions was lost`);
+
+/** Both frontends restart, so that neither has a job in memory. @returns {Promise<void>} */
+async function cool() {
+  for (const { name } of await whole()) {
+    await tercet("node", "kill", name);
+    await tercet("node", "start", name);
+    await whole();
+  }
+}
+
+/** Nothing is tried again here, so any error ends the run. @type {(what: string, action: (cold: Queue) => Promise<unknown>, producesTo: string) => Promise<void>} */
+async function onColdJobs(what, action, producesTo) {
+  await cool();
+  const [cold, producer] = ["cold", producesTo].map((name) => new Queue(name, { connection: connect() }).on("error", countError));
+  const began = Date.now();
+  let isOver = false;
+  const keepAdding = async () => {
+    for (; !isOver; await setTimeout(50)) await producer.add("job", PAYLOAD, { delay: 86_400_000 });
+  };
+  await Promise.all([action(cold).then(() => (isOver = true)), keepAdding()]);
+  console.log(`${what} of ${COLD_JOBS} cold jobs took ${Date.now() - began} ms`);
+}
+
+const filler = new Queue("cold", { connection: connect() }).on("error", countError);
+/** @returns {Promise<void>} */
+async function fill() {
+  const jobs = Array.from({ length: COLD_BATCH }, () => ({ name: "job", data: PAYLOAD }));
+  for (let added = 0; added < COLD_JOBS; added += COLD_BATCH) await filler.addBulk(jobs);
+}
+
+/** Lets a worker bring all waiting jobs into this state. @type {(state: "failed" | "completed") => Promise<void>} */
+async function finishAs(state) {
+  const finish = async () => assert(state === "completed", "this job is meant to fail");
+  const worker = new Worker(filler.name, finish, { connection: connect(), concurrency: 64 }).on("error", countError);
+  while ((await filler.getJobCountByTypes("wait", "active")) > 0) await setTimeout(500);
+  await worker.close();
+  assert.equal(await filler.getJobCountByTypes(state), COLD_JOBS);
+}
+
+await fill();
+await finishAs("failed");
+await onColdJobs("the retry", (cold) => cold.retryJobs({ count: 10_000 }), "cold");
+await finishAs("completed");
+await onColdJobs("the cleaning", async (cold) => assert.equal((await cold.clean(0, 0, "completed")).length, COLD_JOBS), "cold");
+await fill();
+await onColdJobs("the obliteration", (cold) => cold.obliterate({ count: 10_000 }), queue.name);
+assert.deepEqual(await connect().keys("bull:cold:[0-9]*"), [], "jobs are left");
+
 up.kill();
 await once(up, "exit");
 await rm(dir, { recursive: true });
