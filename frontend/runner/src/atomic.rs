@@ -8,6 +8,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -34,6 +35,10 @@ const MISSES_MAX: usize = 4;
 
 /// Work on more keys than this is never tried inline.
 pub(super) const INLINE_KEYS_MAX: usize = 4_096;
+
+/// A blind write gains nothing from [`Keys::fetch_ahead`] unless a partition is unavailable. So it does without,
+/// until it has waited this long for earlier commands.
+pub(super) const BLIND_FETCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The keys of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -89,12 +94,14 @@ impl Keys {
         }
     }
 
-    /// Brings the keys into memory, and holds none of them afterwards.
+    /// Brings the keys into memory, and holds none of them afterwards. For a blind write, this only waits until
+    /// their partitions are available.
     pub(super) async fn fetch(self, coordinator: &Coordinator) -> Result<(), Failure> {
-        if self.is_blind || self.names.len() > INLINE_KEYS_MAX {
+        if self.names.len() > INLINE_KEYS_MAX {
             return Ok(());
         }
-        let fetched = coordinator.lock(self.names, Need::Outline, Intent::Read).await;
+        let need = if self.is_blind { Need::Nothing } else { Need::Outline };
+        let fetched = coordinator.lock(self.names, need, Intent::Read).await;
         fetched.map(drop).map_err(|error| failure(error, self.only_reads))
     }
 

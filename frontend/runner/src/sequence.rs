@@ -16,9 +16,9 @@ use tercet_coordinator::Coordinator;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::transaction::OpenWrites;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::atomic::{self, Executed, Keys};
+use super::atomic::{self, BLIND_FETCH_DELAY, Executed, Keys};
 use super::program::Program;
 use super::receipts::Output;
 use super::squash::transactions::Squash;
@@ -274,10 +274,12 @@ impl Sequence {
         let (is_executing, last) = oneshot::channel();
         let (before, coordinator) = (self.last.replace(last), coordinator.clone());
         atomic::spawn(Box::pin(async move {
+            let keys = keys.unwrap_or_default();
             if let Some(mut before) = before
                 && before.try_recv() == Err(oneshot::error::TryRecvError::Empty)
+                && (!keys.is_blind || timeout(BLIND_FETCH_DELAY, &mut before).await.is_err())
             {
-                let fetched = keys.unwrap_or_default().fetch_ahead(&coordinator).await;
+                let fetched = keys.fetch_ahead(&coordinator).await;
                 let _ = before.await;
                 fetched?;
             }

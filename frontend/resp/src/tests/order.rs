@@ -89,3 +89,17 @@ async fn the_sets_of_a_loader_go_to_their_replicas_side_by_side_until_it_resets(
         client.expect("+OK\r\n".repeat(3)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_to_unavailable_partitions_wait_side_by_side_so_that_their_timeouts_do_not_add_up() {
+    for value in ["1".to_owned(), "1".repeat(40_000)] {
+        let server = TestServer::new();
+        let mut client = server.connect();
+        server.engine.hold();
+        client.send(format!("SET a 1\r\nSET b {value}\r\nSET c {value}\r\n")).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert_eq!(server.engine.submitted(), 3);
+        server.engine.release();
+        client.expect("+OK\r\n".repeat(3)).await;
+    }
+}

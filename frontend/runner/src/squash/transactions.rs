@@ -15,11 +15,11 @@ use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Coordinator, OpError, Transaction};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::replies::Replies;
 use super::{Group, SLICE, SizeLimits};
-use crate::atomic::{self, Keys};
+use crate::atomic::{self, BLIND_FETCH_DELAY, Keys};
 use crate::draft::Draft;
 use crate::receipts::Output;
 use crate::sequence::{Cost, Executor, reads_cold_slice};
@@ -36,6 +36,13 @@ struct Command {
     fetch: Option<JoinHandle<Result<(), Failure>>>,
     /// It has failed to run with others.
     runs_alone: bool,
+}
+
+impl Command {
+    fn fetch_ahead(&mut self, coordinator: &Coordinator) {
+        let (keys, coordinator) = (Keys::of([&self.call]), coordinator.clone());
+        self.fetch = Some(tokio::spawn(async move { keys.fetch_ahead(&coordinator).await }));
+    }
 }
 
 /// What a command has done to a draft.
@@ -107,12 +114,20 @@ impl Squash {
         if !std::mem::replace(&mut self.has_fetched, true) && from < self.commands.len() {
             let names = Keys::of(self.commands.range(from..).map(|command| &command.call)).names;
             let mut in_memory = &self.coordinator.engine().are_in_memory(names)[..];
-            for Command { call, fetch, .. } in self.commands.range_mut(from..) {
-                if in_memory.split_off(..call.keys.len()).is_none_or(|own| own.contains(&false)) {
-                    let (keys, coordinator) = (Keys::of([&*call]), self.coordinator.clone());
-                    *fetch = (!keys.is_blind)
-                        .then(|| tokio::spawn(async move { keys.fetch_ahead(&coordinator).await }));
+            for command in self.commands.range_mut(from..) {
+                let is_cold =
+                    in_memory.split_off(..command.call.keys.len()).is_none_or(|own| own.contains(&false));
+                if is_cold && !atomic::is_blind(&command.call) {
+                    command.fetch_ahead(&self.coordinator);
                 }
+            }
+        }
+        if let Ok(output) = timeout(BLIND_FETCH_DELAY, &mut future).await {
+            return output;
+        }
+        for command in self.commands.iter_mut().skip(from) {
+            if command.fetch.is_none() && atomic::is_blind(&command.call) {
+                command.fetch_ahead(&self.coordinator);
             }
         }
         future.await
