@@ -103,3 +103,11 @@ async fn writes_to_unavailable_partitions_wait_side_by_side_so_that_their_timeou
         client.expect("+OK\r\n".repeat(3)).await;
     }
 }
+
+#[tokio::test]
+async fn a_reply_that_is_built_late_shows_no_later_write() {
+    let server = TestServer::new();
+    let mut client = server.connect();
+    client.answer(&format!("HSET h f 1 large {}", "x".repeat(20_000))).await;
+    client.ask("HGET h f\r\nHINCRBY h f 1\r\nHGET h f\r\nDEL h", "$1\r\n1\r\n:2\r\n$1\r\n2\r\n:1\r\n").await;
+}

@@ -2,13 +2,15 @@
 
 use futures_util::FutureExt;
 use tercet_commands::{Call, Part};
-use tercet_common::{Ballot, Key};
+use tercet_common::{Ballot, Key, Row};
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Coordinator, Need, OpError, Transaction};
 use tokio::time::Instant;
 
 use super::{Group, SLICE};
 use crate::{Pending, look};
+
+const EAGER_BYTES_MAX: usize = 16 * 1024;
 
 /// Runs the group's first reads, up to a key that is not in memory, and for as long as they are quick.
 pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut Group) {
@@ -20,7 +22,14 @@ pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut G
     {
         let (key, row) = (call.keys[0].key.clone(), found.rows()[at].clone());
         let ballot = row.as_ref().map(|row| row.ballot);
-        let reply = look::proceed(coordinator, call, row, found.now());
+        let now = found.now();
+        if call.keys[0].part != Part::Outline && row.as_ref().is_some_and(|row| is_large(row)) {
+            let coordinator = coordinator.clone();
+            let reply = Pending::later(async move { look::proceed(&coordinator, call, row, now).await });
+            ran.push((key, ballot, reply));
+            continue;
+        }
+        let reply = look::proceed(coordinator, call, row, now);
         let is_quick = matches!(reply, Pending::Ready(_)) && Instant::now() <= until;
         ran.push((key, ballot, reply));
         if !is_quick {
@@ -38,6 +47,12 @@ pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut G
             Err(_) => confirm(&coordinator, key, ballot, reply),
         }))
     }));
+}
+
+/// A read of such a row takes its version in order, but builds its reply only when that is due. Otherwise a
+/// client that does not read could keep a thousand large replies in memory.
+fn is_large(row: &Row) -> bool {
+    row.content.data_len() > EAGER_BYTES_MAX
 }
 
 /// The versions of the first keys, as far as they are in memory. `None` if there are none.
