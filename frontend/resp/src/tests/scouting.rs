@@ -68,3 +68,18 @@ async fn a_script_that_has_to_start_again_brings_all_its_keys() {
     let lua = "for i = 1, 1000 do n = n + call('EXISTS', 'k:' .. i) end";
     assert_eq!(run(lua, |_| Some(CommitError::Again)).await, ("500".to_owned(), 1));
 }
+
+#[tokio::test]
+async fn a_kill_reaches_a_script_across_its_dry_runs() {
+    let server = TestServer::new();
+    server.gateway.scripting.running.threshold_ms.store(500, std::sync::atomic::Ordering::Relaxed);
+    server.engine.obstacles.lock().fetches = Some(0);
+    let (mut looping, mut other) = (server.connect(), server.connect());
+    let lua = "redis.call('LCS', 'a', 'a') for i = 1, 1e9 do redis.call('GET', 'k:' .. i) end";
+    looping.send(format!("EVAL \"{lua}\" 1 a\r\n")).await;
+    while server.engine.obstacles.lock().fetches < Some(10) {
+        tokio::task::yield_now().await;
+    }
+    other.ok("SCRIPT KILL").await;
+    looping.expect("-ERR Script killed by user").await;
+}

@@ -36,7 +36,7 @@ pub(super) struct ScriptHost {
     database: Database,
     scope: Arc<Scope>,
     /// `None` for an inline run.
-    registration: Option<Registration>,
+    pub(super) registration: Option<Registration>,
     is_read_only: bool,
     /// Ends at the first write, because a script that has begun to write must be able to finish.
     refuses_growth: bool,
@@ -74,10 +74,15 @@ impl ScriptHost {
         }
     }
 
+    /// A dry run may take a path that the script never takes, so it leaves nothing in logs.
+    pub(super) fn is_dry(&self) -> bool {
+        !self.scope.is_inline() && self.scope.draft().is_dry()
+    }
+
     fn check_time(&self) -> Result<(), Halt> {
         self.scope.check_time()?;
-        // A dry run is short, and SCRIPT KILL must not take its end for that of the script.
-        let Some(registration) = self.registration.as_ref().filter(|_| !self.scope.draft().is_dry()) else {
+        // The errors of a dry run are thrown away, so a kill takes effect in the next run.
+        let Some(registration) = self.registration.as_ref().filter(|_| !self.is_dry()) else {
             return Ok(());
         };
         if self.gateway.is_draining() && registration.age() > self.gateway.config.request_timeout {
@@ -108,7 +113,11 @@ impl ScriptHost {
         if entry.has(Flag::NoScript) && !entry.has(Flag::Blocking) && entry.name != "wait" {
             return Err(CommandError::text(NOT_ALLOWED));
         }
-        if let Err(denial) = self.session.permit(&self.gateway, entry, words, log::Context::Lua) {
+        let permitted = match self.is_dry() {
+            true => self.session.account.check(entry, words),
+            false => self.session.permit(&self.gateway, entry, words, log::Context::Lua),
+        };
+        if let Err(denial) = permitted {
             let reason = denial.brief(&self.session.account.name);
             return Err(CommandError::text(format!("ERR ACL failure in script: {reason}")));
         }
@@ -175,6 +184,7 @@ impl ScriptHost {
                 Ok(Reply::Error("ERR a script cannot list, count or flush the keys of several shards".into()))
             }
             (name, _) if Keyspace::serves(name) => keyspace.call(name, args.rest()),
+            _ if search::is_query(entry) && self.is_dry() => Err(Halt::NeedsThread),
             _ if search::is_query(entry) => {
                 search::parse(gateway, &self.session, entry, args, log::Context::Lua)
                     .map_or_else(refused, |command| command.run_in(scope))
@@ -223,7 +233,9 @@ impl Host for ScriptHost {
     }
 
     fn log(&mut self, level: LogLevel, text: &[u8]) {
-        log(level, text);
+        if !self.is_dry() {
+            log(level, text);
+        }
     }
 
     fn interrupted(&mut self) -> Option<Stop> {

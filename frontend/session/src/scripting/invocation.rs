@@ -19,7 +19,7 @@ use super::confinement::Confinement;
 use super::functions::Function;
 use super::host::ScriptHost;
 use super::pace::Pace;
-use super::running::Kind;
+use super::running::{Kind, Registration};
 use super::scripts::Stored;
 use crate::Session;
 use crate::command::SessionContext;
@@ -152,9 +152,10 @@ impl Invocation {
             return Err(CommandError::text(OOM).into());
         }
         let is_slow = code.pace().skips_inline();
+        let mut kept = None;
         let run = move |scope: &Arc<Scope>| {
             ACTIVITY.count_script_run(scope.is_inline());
-            let result = self.run(&code, scope);
+            let result = self.run(&code, scope, &mut kept);
             match result {
                 Err(Halt::NeedsThread) => code.pace().needed_thread(),
                 Ok(_) if scope.is_inline() => code.pace().finished_inline(),
@@ -165,12 +166,16 @@ impl Invocation {
         Ok(Program { keys: Keys { is_slow, ..keys }, run: Box::new(run) })
     }
 
-    fn run(&self, code: &Code, scope: &Arc<Scope>) -> Result<Reply, Halt> {
+    /// A dry run passes its registration on in `kept`, so that SCRIPT KILL does not take its end for the script's.
+    fn run(&self, code: &Code, scope: &Arc<Scope>, kept: &mut Option<Registration>) -> Result<Reply, Halt> {
         let scripting = &self.gateway.scripting;
         let kind = if self.form.source == Source::Function { Kind::Function } else { Kind::Script };
         let (sandboxes, registration) = match scope.is_inline() {
             true => (&scripting.trial_sandboxes, None),
-            false => (&*scripting.sandboxes, Some(scripting.running.enter(kind, self.words.clone()))),
+            false => (
+                &*scripting.sandboxes,
+                kept.take().or_else(|| Some(scripting.running.enter(kind, self.words.clone()))),
+            ),
         };
         let is_read_only = self.form.is_read_only || code.flags().is_some_and(|flags| flags.no_writes);
         let mut host = ScriptHost::new(
@@ -193,10 +198,15 @@ impl Invocation {
                 sandbox.call(&function.library, &function.name, keys, args, self.seed, host.clone())
             }
         };
-        match sandboxes.lend(run).map_err(|_| CommandError::text(NO_SANDBOX))? {
+        let outcome = sandboxes.lend(run).map_err(|_| CommandError::text(NO_SANDBOX))?;
+        let mut host = host.lock();
+        if host.is_dry() {
+            *kept = host.registration.take().inspect(Registration::forget_keys);
+        }
+        match outcome {
             Outcome::Replied(reply) => Ok(reply),
             // If the host did not stop it, it has outgrown its trial.
-            Outcome::Stopped(_) => Err(host.lock().halt.take().unwrap_or(Halt::NeedsThread)),
+            Outcome::Stopped(_) => Err(host.halt.take().unwrap_or(Halt::NeedsThread)),
         }
     }
 }

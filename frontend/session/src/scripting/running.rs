@@ -123,6 +123,11 @@ impl Registration {
         self.run.started_at.elapsed()
     }
 
+    /// The next run may have other keys.
+    pub(super) fn forget_keys(&self) {
+        self.run.keys.lock().clear();
+    }
+
     /// Reports how long the run has computed, and its keys so far. Fails if it has been killed.
     pub(super) fn check(&self, computed: Duration, locked: &[Key]) -> Result<(), CommandError> {
         let threshold = Duration::from_millis(self.running.threshold_ms.load(Relaxed).unsigned_abs());
