@@ -36,6 +36,10 @@ pub(super) struct Matched {
     pub documents: Set,
     pub weight: f64,
     pub reason: Reason,
+    /// Whether anything in `reason` counts for the score. It is kept, or nested weights would walk the same parts
+    /// over and over.
+    is_ranked: bool,
+    is_boosted: bool,
 }
 
 /// What scores and positions come from.
@@ -95,7 +99,7 @@ impl Matches {
 
     /// Whether the query has words or weights to rank by.
     pub(crate) fn are_ranked(&self) -> bool {
-        self.root.is_ranked()
+        self.root.is_ranked
     }
 
     /// The field and the number of each term that the query's words stand for, unless they are negated.
@@ -114,26 +118,30 @@ impl Matches {
 
 impl Matched {
     fn new(documents: Set, reason: Reason) -> Self {
-        Self { documents, weight: 1.0, reason }
+        Self { documents, weight: 1.0, is_ranked: reason.is_ranked(), is_boosted: false, reason }
     }
 
     /// Makes its filters count, except those that only narrow down something else that counts.
     fn boost(&mut self) {
+        if std::mem::replace(&mut self.is_boosted, true) {
+            return;
+        }
         match &mut self.reason {
             Reason::Filter => self.reason = Reason::Boost,
             Reason::Or(parts) => parts.iter_mut().for_each(Self::boost),
-            Reason::And(parts) if !parts.iter().any(Self::is_ranked) => {
-                parts.iter_mut().for_each(Self::boost)
-            }
+            Reason::And(parts) if !self.is_ranked => parts.iter_mut().for_each(Self::boost),
             _ => {}
         }
+        self.is_ranked = self.reason.is_ranked();
     }
+}
 
+impl Reason {
     fn is_ranked(&self) -> bool {
-        match &self.reason {
-            Reason::Filter | Reason::All => false,
-            Reason::Term(_) | Reason::Boost => true,
-            Reason::And(parts) | Reason::Or(parts) => parts.iter().any(Self::is_ranked),
+        match self {
+            Self::Filter | Self::All => false,
+            Self::Term(_) | Self::Boost => true,
+            Self::And(parts) | Self::Or(parts) => parts.iter().any(|part| part.is_ranked),
         }
     }
 }

@@ -119,3 +119,14 @@ fn sorting_long_texts_counts_as_work() {
     let command = format!("ft.aggregate i * params 2 p ? apply $p as p {}", "sortby 1 @p ".repeat(20));
     assert_eq!(show(&server.ask(&command, &"x".repeat(1 << 16))), "-Timeout limit was reached");
 }
+
+#[test]
+fn the_attributes_of_a_clause_are_limited() {
+    let mut server = script("ft.create i schema t text \n hset k t x");
+    let mut with = |count| {
+        let query = format!("(x|y)=>{{{}}}", "$slop:1;".repeat(count));
+        show(&server.ask("ft.search i ? nocontent dialect 2", &query))
+    };
+    assert_eq!(with(32), r#"[:1, "k"]"#);
+    assert!(with(33).starts_with("-Too many attributes"));
+}

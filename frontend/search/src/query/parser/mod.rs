@@ -26,11 +26,14 @@ use super::{Clause, Node, Parsed, Probe};
 use crate::Result;
 use crate::budget::Budget;
 use crate::definition::Schema;
-use crate::errors::{about, bad_value};
+use crate::errors::{about, bad_value, check_limit};
 use crate::request::Selection;
 use crate::scanner::Scanner;
 use crate::text::{is_in_word, unescape};
 use crate::words::{keyword, magnitude, named};
+
+/// Setting one may look at all parts of its clause.
+const ATTRIBUTES_MAX: usize = 32;
 
 /// Any other punctuation only separates words.
 const OPERATORS: &[u8] = b"()[]{}|-~@:;*%$\"";
@@ -184,6 +187,7 @@ impl<'a> Parser<'a, '_> {
                 let name = self.input.word()?;
                 self.input.expect(":")?;
                 attributes.push((name, self.value()?));
+                check_limit(attributes.len(), ATTRIBUTES_MAX, "attributes")?;
                 self.input.eat(";");
             }
         }
