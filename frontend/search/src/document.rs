@@ -113,7 +113,7 @@ impl Definition {
         let schema = &*self.0;
         let bytes_left = &Cell::new(DOCUMENT_BYTES_MAX);
         let membership = match &schema.filter {
-            Some(filter) => within_limits(bytes_left, |budget| filter.judge(key, value, now, budget)),
+            Some(filter) => within_limits(bytes_left, |budget| filter.judge(key, value, budget)),
             None => Some(Membership::default()),
         };
         if membership.as_ref().is_some_and(|it| it.is_excluded && it.reversals.is_empty()) {

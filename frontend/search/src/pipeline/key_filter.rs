@@ -15,6 +15,8 @@ use crate::errors::check_limit;
 use crate::request::Selection;
 
 const INPUTS_MAX: usize = 1024;
+/// A verdict covers the past too, because a search may have an earlier time than the indexing that it waits for.
+const EPOCH: UnixMillis = UnixMillis(0);
 
 pub(crate) struct KeyFilter {
     expression: Expression,
@@ -56,17 +58,11 @@ impl KeyFilter {
         Ok(Self { expression, inputs: names.iter().map(input).collect::<Result<_>>()? })
     }
 
-    pub(crate) fn judge(
-        &self,
-        key: &[u8],
-        value: &Value,
-        now: UnixMillis,
-        budget: &mut Budget,
-    ) -> Result<Membership> {
+    pub(crate) fn judge(&self, key: &[u8], value: &Value, budget: &mut Budget) -> Result<Membership> {
         let (mut row, mut expiries) = (Rows::new(vec![0], 1, self.inputs.len()), Vec::new());
         for (slot, input) in self.inputs.iter().enumerate() {
-            row.fill(slot, budget, &mut |_, _, _| input.read(key, value, now))?;
-            expiries.extend(input.expiry(value, now).map(|time| (time, slot)));
+            row.fill(slot, budget, &mut |_, _, _| input.read(key, value))?;
+            expiries.extend(input.expiry(value).map(|time| (time, slot)));
         }
         let mut holds =
             |row: &Rows| self.expression.evaluate(row, 0, &mut Vec::new(), budget).map(|cell| cell.is_true());
@@ -85,16 +81,16 @@ impl KeyFilter {
 }
 
 impl Input {
-    fn read(&self, key: &[u8], value: &Value, now: UnixMillis) -> Result<Cell> {
+    fn read(&self, key: &[u8], value: &Value) -> Result<Cell> {
         let Self::Field { location, is_numeric } = self else { return Ok(Cell::text(key)) };
-        let cell = Load::Field(location.clone(), Form::Typed).read(value, now)?;
+        let cell = Load::Field(location.clone(), Form::Typed).read(value, EPOCH)?;
         Ok(if *is_numeric { cell.to_number().map_or(cell, Cell::Number) } else { cell })
     }
 
-    fn expiry(&self, value: &Value, now: UnixMillis) -> Option<UnixMillis> {
+    fn expiry(&self, value: &Value) -> Option<UnixMillis> {
         match (self, value) {
             (Self::Field { location: Location::HashField(name), .. }, Value::Hash(hash)) => {
-                hash.get(name, now)?.expires_at
+                hash.get(name, EPOCH)?.expires_at
             }
             _ => None,
         }
