@@ -7,18 +7,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tercet_config::{Config, EvictionPolicy};
-use tercet_proto::frontends::Keeping;
+use tercet_proto::frontends::{Evictable, Keeping};
 
 use super::{Driver, REPORTS_MAX};
 
 /// For how long the settings of a frontend count after it has failed or was retired.
 const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
-/// Without a limit, the policy does not matter.
-const EVERYTHING: Keeping = Keeping { dataset_bytes: u64::MAX, archive_seconds: u64::MAX, evicts: true };
+const EVERYTHING: Keeping =
+    Keeping { dataset_bytes: u64::MAX, archive_seconds: u64::MAX, evictable: Evictable::None as i32 };
 
 pub(super) fn of(config: &Config) -> Keeping {
+    let evictable = match config.eviction_policy {
+        EvictionPolicy::NoEviction => Evictable::None,
+        EvictionPolicy::Volatile(_) => Evictable::Volatile,
+        EvictionPolicy::AllKeys(_) => Evictable::All,
+    };
     Keeping {
-        evicts: config.eviction_policy.order().is_some(),
+        evictable: evictable.into(),
         dataset_bytes: if config.dataset_bytes_max > 0 { config.dataset_bytes_max as u64 } else { u64::MAX },
         archive_seconds: config.archive.as_ref().map_or(0, |_| config.archive_retention.as_secs()),
     }
@@ -38,7 +43,7 @@ impl OthersKeeping {
     fn most(&mut self, own: Keeping, now: Duration) -> Keeping {
         self.0.retain(|_, (_, heard_at)| now < *heard_at + LIFETIME);
         self.0.values().fold(own, |most, (other, _)| Keeping {
-            evicts: most.evicts && other.evicts,
+            evictable: most.evictable.min(other.evictable),
             dataset_bytes: most.dataset_bytes.max(other.dataset_bytes),
             archive_seconds: most.archive_seconds.max(other.archive_seconds),
         })
@@ -76,12 +81,15 @@ impl Driver {
         let ordered = gateway.parameters.lock();
         let present = gateway.hub().size_limit().settings();
         let mut wanted = present;
-        if !ordered.contains_key("maxmemory-policy") {
+        let has_own_policy = !ordered.contains_key("maxmemory-policy");
+        let is_disputed = has_own_policy && most.evictable < own.evictable;
+        if has_own_policy {
             wanted.policy =
-                if most.evicts { self.shared.config.eviction_policy } else { EvictionPolicy::default() };
+                if is_disputed { EvictionPolicy::NoEviction } else { self.shared.config.eviction_policy };
         }
         if !ordered.contains_key("maxmemory") {
-            wanted.bytes_max = i64::try_from(most.dataset_bytes).unwrap_or(0);
+            // With a limit and no eviction, one wrong standby would stop the writes of a full cache.
+            wanted.bytes_max = if is_disputed { 0 } else { i64::try_from(most.dataset_bytes).unwrap_or(0) };
         }
         if wanted != present {
             gateway.hub().change_size_limit(|limit| {
@@ -100,7 +108,7 @@ mod tests {
         let keeping = |dataset_bytes, archive_seconds| Keeping {
             dataset_bytes,
             archive_seconds,
-            evicts: dataset_bytes < u64::MAX,
+            evictable: if dataset_bytes < u64::MAX { Evictable::All } else { Evictable::Volatile }.into(),
         };
         let (mut others, own, now) = (OthersKeeping::default(), keeping(10, 10), Duration::ZERO);
         others.hear("a", keeping(u64::MAX, 0), now);
