@@ -59,7 +59,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         delay: Duration::from_millis(args.delay_ms),
         has_long_deadlines: args.patient,
         tercet: Binary::locate(args.tercet.clone()).await?,
-        baseline: baseline.map(Binary),
+        baseline: baseline.map(Binary::new),
         read_lease: args.read_lease.clone(),
     };
     // Nothing is written to an idle cluster, and its many databases start much sooner in memory.
