@@ -115,6 +115,11 @@ async fn a_crashed_cluster_of_format_7_opens_with_every_write_in_its_log() {
 }
 
 #[tokio::test]
+async fn a_crashed_cluster_of_format_9_opens_with_every_write_in_its_log() {
+    opens_with_every_write_in_its_log("format_9").await;
+}
+
+#[tokio::test]
 async fn a_crashed_cluster_of_format_8_opens_with_its_search_index() {
     let postgres = TestPostgres::start(&[]);
     let (_parts, mut client, found) = open(&postgres, "format_8", &["logged-title"]).await;
