@@ -147,6 +147,9 @@ fn every_broken_rule_is_noticed() {
         let alike = (seed..).filter(|next| Kind::of(*next) == Kind::of(seed));
         let noticed = alike.take(SEEDS_MAX).find(|seed| run_caught(*seed).violation.is_some());
         switch(None);
+        if let Some(later) = noticed.filter(|later| *later != seed) {
+            println!("{mutant:?} is noticed sooner with seed {later} in the place of {seed}");
+        }
         noticed.is_some()
     };
     let survivors: Vec<_> = KILLERS.iter().filter(|(mutant, seed)| !is_noticed(*mutant, *seed)).collect();
