@@ -491,7 +491,7 @@ mod tests {
         let fields = |text: &str| -> Vec<String> {
             // Nested lines belong to their field.
             let text = text.replace("\n     ", "");
-            text.split("\n    ").filter(|l| !l.starts_with([' ', ']', ')'])).map(str::to_owned).collect()
+            text.split("\n    ").filter(|l| !l.starts_with([' ', ']', ')', '}'])).map(str::to_owned).collect()
         };
         for (b, a) in fields(&before).iter().zip(&fields(&after)).skip(1) {
             let is_exempt = ["workers", "version", "pools"].iter().any(|name| b.starts_with(name));
