@@ -110,6 +110,21 @@ impl Machines {
         self.cluster.node("start", worker).await;
     }
 
+    /// Waits until the others have stored that the worker has started anew. Only then do their snapshots show that
+    /// its own is out of date.
+    async fn await_witnesses(&self, worker: &str) {
+        let generation = async |at, table: &str| {
+            let sql = format!("SELECT boot_generation FROM tercet.{table}");
+            Some(self.cluster.sql(at).await.query_one(&sql, &[]).await.ok()?.get::<_, i64>(0))
+        };
+        let (own, witness) =
+            (generation(worker, "identity").await, format!("witness WHERE worker = '{worker}'"));
+        for other in ["w1", "w2", "w3"].into_iter().filter(|other| *other != worker) {
+            eventually("it is witnessed", async || (generation(other, &witness).await == own).then_some(()))
+                .await;
+        }
+    }
+
     /// Boots all machines from their snapshots.
     async fn restore(&self) {
         self.cluster.node("kill", "frontend").await;
@@ -152,6 +167,7 @@ async fn the_walk_throughs_bring_the_keys_back() {
         copy(&machines.database(worker), &machines.home.path().join(worker));
         machines.switch_on(worker).await;
         cluster.wait_until_whole().await;
+        machines.await_witnesses(worker).await;
     }
     let keys = [
         ("DBSIZE", 4),
