@@ -110,17 +110,16 @@ impl Machines {
         self.cluster.node("start", worker).await;
     }
 
-    /// Waits until the others have stored that the worker has started anew. Only then do their snapshots show that
-    /// its own is out of date.
-    async fn await_witnesses(&self, worker: &str) {
-        let generation = async |at, table: &str| {
-            let sql = format!("SELECT boot_generation FROM tercet.{table}");
-            Some(self.cluster.sql(at).await.query_one(&sql, &[]).await.ok()?.get::<_, i64>(0))
-        };
-        let (own, witness) =
-            (generation(worker, "identity").await, format!("witness WHERE worker = '{worker}'"));
-        for other in ["w1", "w2", "w3"].into_iter().filter(|other| *other != worker) {
-            eventually("it is witnessed", async || (generation(other, &witness).await == own).then_some(()))
+    /// Waits until a worker has stored how far the others' journals have come, which it hears with their heartbeats.
+    /// Only then does its snapshot show that their earlier ones are out of date.
+    async fn await_marks(&self, witness: &str) {
+        const REACHED: &str = "SELECT max(seq) FROM tercet.journal";
+        const MARK: &str = "SELECT FROM tercet.witness WHERE worker = $1 AND journal_seq >= $2";
+        let marks = self.cluster.sql(witness).await;
+        for other in ["w1", "w2", "w3"].into_iter().filter(|other| *other != witness) {
+            let reached = self.cluster.sql(other).await.query_one(REACHED, &[]).await;
+            let seq: i64 = reached.expect("the journal can be read").get(0);
+            eventually("the mark is stored", async || marks.query_one(MARK, &[&other, &seq]).await.ok())
                 .await;
         }
     }
@@ -163,11 +162,11 @@ async fn the_walk_throughs_bring_the_keys_back() {
         for line in ["INCR counter", "DEL w1 w2", &format!("SET {worker} v"), "WAIT 2 0"] {
             assert!(!matches!(client.command(line).await, Reply::Error(_)), "{line}");
         }
+        machines.await_marks(worker).await;
         machines.switch_off(worker).await;
         copy(&machines.database(worker), &machines.home.path().join(worker));
         machines.switch_on(worker).await;
         cluster.wait_until_whole().await;
-        machines.await_witnesses(worker).await;
     }
     let keys = [
         ("DBSIZE", 4),
