@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::support::http::{self, Rest, acknowledgement, value_and_source};
 use crate::support::resp::{Client, Reply};
-use crate::support::{alone, shared, tercet};
+use crate::support::{alone, eventually, shared, tercet};
 
 const WORKERS: [&str; 4] = ["w1", "w2", "w3", "w4"];
 
@@ -198,8 +198,12 @@ async fn a_failed_read_is_never_not_found() {
     let rest = cluster.rest();
     let mut lost = Vec::new();
     for i in 0..KEYS {
-        let stored = rest.post(&format!("/api/kv/lost:{i}"), i.to_string()).await;
-        let replicas = acknowledgement("Stored", stored.text());
+        // The answer does not name a replica that is left out for being slow.
+        let store = async || {
+            let stored = rest.post(&format!("/api/kv/lost:{i}"), i.to_string()).await;
+            Some(acknowledgement("Stored", stored.text())).filter(|it| it.asynchronous.is_some())
+        };
+        let replicas = eventually("all three replicas are named", store).await;
         let ids = replicas.synchronous.iter().chain(&replicas.asynchronous);
         lost.push(ids.filter(|id| ["w3", "w4"].contains(&id.as_str())).count() == 2);
     }
