@@ -69,7 +69,7 @@ async fn a_write_commits_once_the_one_before_has_its_place_and_need_not_wait_for
 
 #[tokio::test(start_paused = true)]
 async fn pipelined_sets_share_a_transaction() {
-    // A transaction takes no further command after half a millisecond, which may pass on a busy machine.
+    // A connection's turn ends by the real clock, so a busy machine can split one pipeline.
     let mut transactions = Vec::new();
     for _ in 0..20 {
         let server = TestServer::new();
