@@ -79,8 +79,10 @@ async fn a_feed_outlives_a_worker_the_frontend_and_a_flush() {
 
     let resets = mirror.resets;
     run(&["FLUSHALL", "SET feed:c 1"]).await;
-    mirror.follow_until(json!({"feed:c": "1"})).await;
-    assert!(mirror.resets > resets);
+    // A third journal that names `feed:a` late lets the copy be right even before the reset.
+    while mirror.resets == resets {
+        mirror.follow_until(json!({"feed:c": "1"})).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
