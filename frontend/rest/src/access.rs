@@ -150,7 +150,11 @@ impl Access {
                 "without a password, a browser may not run a command by following a link",
             ));
         }
-        if !method.is_safe() && is_cross_site(headers, host) {
+        // A command can do far more than write, so even another port of our host may not send one.
+        let is_foreign_command = endpoint == Endpoint::Upstash
+            && authorization(headers, b"bearer ").is_none()
+            && may_be_forged(endpoint, method, headers);
+        if is_foreign_command || !method.is_safe() && is_cross_site(headers, host) {
             return Err(Problem::new(
                 Kind::CrossSite,
                 "a web page of another site may not write here without a password",

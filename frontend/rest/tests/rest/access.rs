@@ -66,6 +66,22 @@ async fn a_web_page_of_another_site_cannot_write() {
 }
 
 #[tokio::test]
+async fn only_our_own_page_sends_commands() {
+    let gateway = start().await;
+    for (name, value, status) in [
+        ("sec-fetch-site", "same-origin", 200),
+        ("origin", "http://localhost", 200),
+        ("sec-fetch-site", "same-site", 403),
+        ("origin", "http://localhost:3000", 403),
+    ] {
+        for (path, body) in [("/", r#"["ping"]"#), ("/pipeline", r#"[["ping"]]"#), ("/ping", "")] {
+            let answer = gateway.send(Request::post(path).header(name, value), body).await;
+            assert_eq!(answer.status, status, "{path} {value}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_link_cannot_run_a_command() {
     let gateway = start().await;
     for (name, value) in [("sec-fetch-site", "same-origin"), ("user-agent", "Mozilla/5.0")] {
