@@ -18,6 +18,8 @@ use crate::rare::Branch;
 
 /// The bytes of values that a checkpoint has in flight. Clients' puts wait behind them.
 const WINDOW_BYTES: usize = 512 * 1024;
+/// The same while clients wait for the checkpoint itself. Larger commits cost the workers less for each key.
+const HURRIED_WINDOW_BYTES: usize = 4 * WINDOW_BYTES;
 
 /// The bounds of one key's share of the window.
 const SHARE_MIN: usize = WINDOW_BYTES / 192;
@@ -124,6 +126,11 @@ impl Transactions {
             || self.now >= began_at + self.limits.segment_age_max
     }
 
+    fn window_bytes(&self) -> usize {
+        let is_next_due = self.segment.weight >= self.limits.segment_max;
+        if is_next_due || self.barriers.want_checkpoint() { HURRIED_WINDOW_BYTES } else { WINDOW_BYTES }
+    }
+
     /// Whether [`Self::drive_checkpoint`] has work that waits for nothing.
     pub(super) fn checkpoint_can_go_on(&self) -> bool {
         // The steps of a large transaction reach their entries some turns after the log.
@@ -133,7 +140,7 @@ impl Transactions {
         let Some(checkpoint) = &self.checkpoint else { return self.is_checkpoint_due() };
         // Refill the window in large steps, which the workers commit together.
         let in_flight_max =
-            if checkpoint.begun < checkpoint.segment.keys.len() { WINDOW_BYTES / 2 } else { 0 };
+            if checkpoint.begun < checkpoint.segment.keys.len() { self.window_bytes() / 2 } else { 0 };
         checkpoint.after <= self.log.durable
             && self.log.head_put == Put::Stored
             && !(checkpoint.stage == Stage::Trimming && self.awaits_release())
@@ -213,7 +220,7 @@ impl Transactions {
 
     fn begin_puts(&mut self, checkpoint: &mut Checkpoint) {
         for &at in checkpoint.segment.keys[checkpoint.begun..].iter().take(self.limits.slice_keys) {
-            if checkpoint.in_flight >= WINDOW_BYTES {
+            if checkpoint.in_flight >= self.window_bytes() {
                 return;
             }
             checkpoint.begun += 1;
