@@ -30,6 +30,7 @@ pub mod ring_register;
 pub mod row;
 mod row_id;
 pub mod shards;
+pub mod symptom;
 pub mod sync;
 pub mod text;
 pub mod time;

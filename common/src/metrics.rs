@@ -51,6 +51,12 @@ macro_rules! metrics {
 }
 
 metrics! {
+    // Frontend: health.
+    CONDITION = Gauge "tercet_condition" ["condition", "severity", "part"]
+        "1 while the condition holds, and absent otherwise. The severity is critical, problem or warning.";
+    REPLIES = Counter "tercet_replies_total" ["result"]
+        "Clients' commands and requests, by result: served (their own mistakes included), failed.";
+
     // Frontend: clients.
     COMMANDS = Counter "tercet_commands_total" ["protocol", "command", "outcome"]
         "Commands answered, by protocol (resp, rest), command and outcome (ok, or the error's class).";
@@ -153,6 +159,7 @@ metrics! {
         "Transactions and operations on single keys, by the hash slots of their shard.";
     SHARD_STALLED = Gauge "tercet_shard_stalled" ["slots"] "1 while commands have waited for `slow-timeout`, and none has succeeded.";
     SHARD_KEYS = Gauge "tercet_shard_keys" ["slots"] "Keys at the last count; 0 once the shard has left this frontend.";
+    SHARD_BYTES = Gauge "tercet_shard_bytes" ["slots"] "Size of the data at the last count; 0 once the shard has left this frontend.";
 
     // Frontend: healing.
     HEALING_TASKS = Counter "tercet_healing_tasks_total" ["kind", "outcome"]
@@ -202,7 +209,7 @@ metrics! {
     DAMAGE_FOUND = Counter "tercet_worker_damage_found_total" ["kind"]
         "Damage to the worker's storage, by kind: copy (it failed its checksum), rebuild (of tables that could not be read).";
     DAMAGED_PARTITIONS = Gauge "tercet_worker_damaged_partitions" [] "Partitions in which the worker has damage that is not repaired yet.";
-    READ_ONLY = Gauge "tercet_worker_read_only" [] "1 while the worker refuses writes (disk full).";
+    READ_ONLY = Gauge "tercet_worker_read_only" [] "1 while the worker refuses writes, because its disk is full or its commits are not durable.";
 
     // Both.
     BUILD_INFO = Gauge "tercet_build_info" ["version", "role"] "Always 1; the labels give the version and role.";

@@ -117,6 +117,6 @@ impl Frontend {
         }
         let parsed = serde_json::from_slice(&body)
             .with_context(|| format!("{}{STATUS} answered something else than a status", self.base));
-        Ok(parsed.map(|status| (status, String::from_utf8_lossy(&body).into_owned())))
+        Ok(parsed.map(|status| (ClusterStatus::judged(status), String::from_utf8_lossy(&body).into_owned())))
     }
 }

@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::process::ExitCode;
 
 use comfy_table::{CellAlignment, Table, presets};
+use tercet_coordinator::health::Severity;
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role};
 
 use crate::datadir::DataDir;
@@ -69,16 +70,7 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     let head = [
         ("cluster", status.cluster_id.clone()),
         ("identity", status.identity.clone().unwrap_or_else(|| "none yet".to_owned())),
-        (
-            "health",
-            if status.ready && (status.damaged.count > 0 || p.impaired > 0) {
-                "ready, but some keys are DAMAGED".to_owned()
-            } else if status.ready {
-                "ready: every key can be read and written".to_owned()
-            } else {
-                "NOT READY".to_owned()
-            },
-        ),
+        ("health", summary(status).to_owned()),
         ("version", status.versions().to_string()),
         ("epoch", status.epoch.to_string()),
         (
@@ -101,20 +93,12 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     ];
     let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
     let indexes = status.indexes.iter().map(|index| ("search", index.to_string()));
-    let damage = (status.damaged.count > 0)
-        .then(|| status.damaged.to_string())
-        .into_iter()
-        .chain(status.damaged_workers().map(|(worker, damage)| format!("{worker}: {damage}")))
-        .chain(status.damage_obstacles())
-        .map(|text| ("damage", text));
-    let obstacles = status.start_obstacles.iter().map(|obstacle| ("start", obstacle.clone()));
-    let obstacles = obstacles.chain(status.stalls.iter().map(|stall| ("stalled", stall.clone())));
-    let obstacles =
-        obstacles.chain(status.refused_workers.iter().map(|worker| ("refused", worker.to_string())));
-    let obstacles =
-        obstacles.chain(status.wrong_clocks().map(|(part, finding)| ("clock", format!("{part}: {finding}"))));
+    let conditions = status
+        .conditions()
+        .iter()
+        .flat_map(|it| [(it.severity.as_str(), it.to_string()), ("", format!("→ {}", it.remedy))]);
     for (name, value) in
-        head.into_iter().chain(shards(status)).chain(archive).chain(indexes).chain(damage).chain(obstacles)
+        head.into_iter().chain(shards(status)).chain(archive).chain(indexes).chain(conditions)
     {
         let _ = writeln!(out, "{name:<9} {value}");
     }
@@ -156,6 +140,15 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     }
     let _ = write!(out, "{table}");
     out
+}
+
+fn summary(status: &ClusterStatus) -> &'static str {
+    match status.worst() {
+        _ if !status.ready => "NOT READY",
+        Some(Severity::Critical) => "ready, but CRITICAL: see below",
+        Some(_) => "ready: every key can be read and written, but see below",
+        None => "ready: every key can be read and written",
+    }
 }
 
 fn frontend(status: &ClusterStatus) -> String {
@@ -215,6 +208,7 @@ fn repair(status: &ClusterStatus) -> String {
 fn next_failure(status: &ClusterStatus) -> String {
     match &status.next_failure.worker {
         None if !status.ready => "the cluster has to become ready first".to_owned(),
+        None if status.worst() == Some(Severity::Critical) => "deal with what is critical first".to_owned(),
         None => "any one worker may fail, and every key can still be read and written".to_owned(),
         Some(worker) if status.next_failure.partitions == 0 => format!(
             "if {worker} failed, keys with a damaged copy in {} partitions could not be read",
@@ -295,8 +289,9 @@ mod tests {
                 "next_failure":{"worker":"w1","partitions":10}}"#,
         )
         .unwrap();
-        let text = render(&status);
+        let text = render(&status.judged());
         for part in [
+            "problem   MemberDown (w2): its heartbeats do not arrive\n          → read its log",
             "NOT READY",
             "6 under-replicated, 7 unavailable",
             "up 2 min",

@@ -75,6 +75,7 @@ impl Frontend {
             Some(address) => Some(listen("Sentinel", "sentinel", address).await?),
             None => None,
         };
+        lifecycle::fit_clients(&mut config);
         let config = Arc::new(config);
         let (shared, reports) = Shared::new(config.clone());
         let routes = lifecycle::routes(shared.clone());

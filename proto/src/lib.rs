@@ -9,6 +9,7 @@ pub mod convert;
 pub mod life;
 pub mod listing;
 mod shards;
+pub mod symptom;
 pub mod sync;
 pub mod trace;
 

@@ -47,6 +47,8 @@ pub struct Config {
     pub statement_timeout: Duration,
     pub connect_timeout: Duration,
     pub heartbeat_interval: Duration,
+    /// The data stops growing when only this much of the disk is free, or a quarter of a small disk.
+    pub disk_reserve_bytes: usize,
     pub value_bytes_max: usize,
     pub virtual_nodes: u32,
     pub zone: String,
@@ -80,6 +82,7 @@ impl Config {
             statement_timeout: Duration::from_secs(30),
             connect_timeout: Duration::from_secs(3),
             heartbeat_interval: Duration::from_secs(2),
+            disk_reserve_bytes: 1 << 30,
             value_bytes_max: 64 * 1024 * 1024,
             virtual_nodes: 128,
             zone: String::new(),

@@ -13,6 +13,7 @@
 //! only after every call has ended, and no stale outcome reaches the reloaded replica.
 
 mod bodies;
+mod health;
 mod leases;
 mod leftovers;
 mod metrics;
@@ -21,6 +22,7 @@ mod replies;
 pub mod scans;
 mod traces;
 pub mod verify;
+mod work;
 
 use std::collections::BTreeMap;
 use std::collections::HashMap;
@@ -98,6 +100,7 @@ pub struct Engine {
     /// A frontend has found that this worker runs on a clone of a disk.
     pub(crate) is_clone: AtomicBool,
     confirmation: Mutex<Option<leftovers::Confirmation>>,
+    health: health::Health,
     metrics: EngineMetrics,
     bodies: Bodies,
     started: Instant,
@@ -140,6 +143,7 @@ impl Engine {
             stores_identity: AtomicBool::new(false),
             is_clone: AtomicBool::new(false),
             confirmation: Mutex::new(None),
+            health: health::Health::default(),
             metrics: EngineMetrics::new(),
             bodies: Bodies::default(),
             started: Instant::now(),
@@ -422,7 +426,7 @@ impl Engine {
             let mut next = self.with(Replica::next_commit);
             while let Some((id, batch)) = next {
                 let spans = self.traces.commit(&batch);
-                let outcome = self.store.commit(batch).await;
+                let outcome = self.watched(&self.health.writes, self.store.commit(batch)).await;
                 spans.ended(&outcome);
                 self.note("group commit", &outcome);
                 next = self.with(|replica| {
@@ -459,7 +463,7 @@ impl Engine {
             let gate = self.gate.read().await;
             let mut next = self.with(Replica::next_read);
             while let Some((id, keys)) = next {
-                let outcome = self.store.read(keys).await;
+                let outcome = self.watched(&self.health.reads, self.store.read(keys)).await;
                 if let Some(error) = failure(&outcome) {
                     warn!(%error, "a batch of reads failed");
                 }
@@ -522,7 +526,7 @@ impl Engine {
         loop {
             let gate = self.gate.read().await;
             while let Some(promises) = self.with(Replica::next_promises) {
-                let outcome = self.store.keep_promises(promises).await;
+                let outcome = self.watched(&self.health.writes, self.store.keep_promises(promises)).await;
                 match &outcome {
                     // Promises have a journal row, so refresh the seq that replies carry.
                     Ok(()) => {
@@ -582,16 +586,15 @@ impl Engine {
             }
             warn!("refusing requests until the database is reopened");
             let mut backoff = reopen_backoff();
-            let mut reported = None;
             while let Err(error) = self.open().await {
-                if reported.as_ref() == Some(&error) {
+                if self.health.reopening.lock().replace(error.clone()).as_ref() == Some(&error) {
                     debug!(%error, attempts = backoff.attempts(), "the store cannot be opened yet");
                 } else {
                     warn!(%error, "the store cannot be opened");
-                    reported = Some(error);
                 }
                 tokio::time::sleep(backoff.next_wait()).await;
             }
+            *self.health.reopening.lock() = None;
         }
     }
 
@@ -608,9 +611,12 @@ impl Engine {
         let _gate = self.pass()?;
         let began = Instant::now();
         let outcome = self.store.probe_commit().await;
-        let took = began.elapsed();
+        let (took, lacks_durability) = (began.elapsed(), self.store.usage().lacks_durability);
         self.with(|replica| {
             replica.on_probe(outcome.is_ok());
+            if lacks_durability {
+                replica.stop_writing();
+            }
             if outcome.as_ref().is_err_and(StoreError::needs_reopening) {
                 replica.lose();
             }

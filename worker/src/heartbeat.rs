@@ -14,9 +14,10 @@ use tercet_common::Epoch;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::message::KNOWS_IDENTITY;
 use tercet_common::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
+use tercet_common::symptom::WithCauses;
 use tercet_proto::convert::partition_from_wire;
 use tercet_proto::v1::controller_client::ControllerClient;
-use tercet_proto::{life, v1};
+use tercet_proto::{life, symptom, v1};
 use tercet_tls::{Tls, grpc};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -30,13 +31,14 @@ use crate::config::Config;
 use crate::engine::Engine;
 use crate::replica::DamageReport;
 use crate::store::StoreError;
+use crate::symptoms::{Absences, Symptoms};
 
 /// Short, because a restarted frontend should serve within 3 s and needs heartbeats for that.
 const RECONNECT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 type Probe = Pin<Box<dyn Future<Output = Result<Duration, StoreError>> + Send>>;
 
-/// Status from the frontends' replies.
+/// Status from the heartbeats and the frontends' replies.
 #[derive(Default)]
 pub(crate) struct FrontendReports {
     /// Since the last heartbeat, one of them has said that it is active.
@@ -44,6 +46,9 @@ pub(crate) struct FrontendReports {
     /// The active one has said that this worker votes and holds its rows. It stays set, so that the
     /// loss of the frontends does not make all workers unready.
     pub(crate) caught_up: AtomicBool,
+    /// The last heartbeat has said that the database does not do its work.
+    pub(crate) is_failing: AtomicBool,
+    absences: Absences,
     /// The boot generation of the last process that has claimed this worker's place.
     rival: watch::Sender<Option<u64>>,
 }
@@ -88,13 +93,13 @@ pub(crate) async fn probe(
     interval: Duration,
     beats: watch::Sender<v1::HeartbeatRequest>,
     heard: Arc<FrontendReports>,
+    mut symptoms: Symptoms,
 ) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Kept when it is overdue: a commit must not be dropped half-way, and a second one would only
     // queue behind it.
     let mut overdue: Option<(Instant, Probe)> = None;
-    let mut healthy = true;
     let mut damage = DamageWatch::default();
     let mut rivals = heard.rival.subscribe();
     // The last one that was known when the present probe began.
@@ -106,6 +111,7 @@ pub(crate) async fn probe(
                 tokio::select! {
                     _ = ticks.tick() => {}
                     _ = rivals.changed() => {}
+                    () = engine.ran_short() => {}
                 }
                 rival = *rivals.borrow_and_update();
                 let engine = engine.clone();
@@ -118,12 +124,9 @@ pub(crate) async fn probe(
             Err(StoreError::Timeout(format!("no commit within {:?}", interval / 2)))
         });
         let running = if overdue.is_some() { began.elapsed() } else { Duration::ZERO };
-        match &probed {
-            Err(error) if healthy => warn!(%error, "the database does not commit"),
-            Ok(_) if !healthy => info!("the database commits again"),
-            _ => {}
-        }
-        healthy = probed.is_ok();
+        let probed = probed.map_err(|error| engine.reopening_error().unwrap_or(error));
+        let (found, work_fails) = engine.examine();
+        heard.is_failing.store(probed.is_err() || work_fails, Ordering::Relaxed);
         let (stats, usage) = (engine.stats(), engine.usage());
         // Read this before the identity, so that commits after a reopening are never reported under
         // the old boot generation.
@@ -136,11 +139,12 @@ pub(crate) async fn probe(
             }
             beat.journal_seq = journal_seq.max(beat.opened_journal_seq);
             // A successor on the same database would have shut this process out of it.
-            if healthy {
+            if probed.is_ok() {
                 beat.outlived_generation = rival;
             }
             beat.hears_active = heard.active.swap(false, Ordering::Relaxed);
             beat.damage = Some(damage.report(engine.damage(), usage.rebuilds));
+            beat.symptoms = symptom::to_wire(symptoms.gather(found, &probed, usage, &heard.absences));
             beat.health = Some(v1::WorkerHealth {
                 database_commits: probed.is_ok(),
                 commit_micros: probed.map_or(0, |took| took.as_micros() as u64),
@@ -152,6 +156,8 @@ pub(crate) async fn probe(
                 read_only: stats.read_only,
                 keys: usage.keys,
                 commit_running_micros: running.as_micros() as u64,
+                work_fails,
+                is_short_of_disk: usage.is_short_of_disk,
             });
         });
     }
@@ -200,6 +206,7 @@ impl Streams {
                 Err(status) => status,
             };
             if registered {
+                self.heard.absences.lock().insert(address_of(&frontend), Instant::now());
                 backoff.reset();
                 reported = None;
             }
@@ -219,7 +226,7 @@ impl Streams {
 
     async fn beat_once(&self, frontend: &Endpoint, registered: &mut bool) -> Result<(), Status> {
         let channel = grpc::connect(frontend, self.tls.clone()).await;
-        let channel = channel.map_err(|e| Status::unavailable(with_causes(&e)))?;
+        let channel = channel.map_err(|e| Status::unavailable(WithCauses(&e).to_string()))?;
         let again = Arc::new(Notify::new());
         let mut request = Request::new(each(self.beats.subscribe(), again.clone()));
         self.secret.attach(&mut request);
@@ -240,6 +247,7 @@ impl Streams {
             }
             if !std::mem::replace(registered, true) {
                 info!(frontend = %frontend.uri(), epoch = reply.epoch, "registered");
+                self.heard.absences.lock().remove(&address_of(frontend));
                 // That is no reason for a heartbeat of its own.
                 self.beats.send_if_modified(|beat| {
                     beat.is_newcomer = false;
@@ -270,8 +278,6 @@ fn each(
     })
 }
 
-/// Formats an error with its sources, since tonic itself only says "transport error".
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |e| e.source()).map(ToString::to_string);
-    causes.collect::<Vec<_>>().join(": ")
+fn address_of(frontend: &Endpoint) -> String {
+    frontend.uri().authority().map(ToString::to_string).unwrap_or_default()
 }

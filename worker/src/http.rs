@@ -54,13 +54,17 @@ impl Pages {
         if !matches!(*method, Method::GET | Method::HEAD) {
             return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n");
         }
-        let is_behind = uri.query() == Some("scope=replica") && !self.heard.caught_up.load(Ordering::Relaxed);
+        let is_about_replica = uri.query() == Some("scope=replica");
         match uri.path() {
             "/healthz" => text(StatusCode::OK, "ok\n"),
             "/readyz" if !*self.open.borrow() => {
                 text(StatusCode::SERVICE_UNAVAILABLE, "the database is not open\n")
             }
-            "/readyz" if is_behind => {
+            "/readyz" if is_about_replica && self.heard.is_failing.load(Ordering::Relaxed) => text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "its database does not store writes; `tercet status` says why\n",
+            ),
+            "/readyz" if is_about_replica && !self.heard.caught_up.load(Ordering::Relaxed) => {
                 text(StatusCode::SERVICE_UNAVAILABLE, "it does not vote yet, or is catching up\n")
             }
             "/readyz" => text(StatusCode::OK, "ready\n"),
@@ -135,6 +139,8 @@ mod tests {
         assert_eq!(status("/readyz?scope=replica"), StatusCode::SERVICE_UNAVAILABLE);
         pages.heard.caught_up.store(true, Ordering::Relaxed);
         assert_eq!(status("/readyz?scope=replica"), StatusCode::OK);
+        pages.heard.is_failing.store(true, Ordering::Relaxed);
+        assert_eq!(status("/readyz?scope=replica"), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!((status("/metrics"), status("/")), (StatusCode::NOT_FOUND, StatusCode::NOT_FOUND));
         assert_eq!(
             pages.answer(&Method::POST, &Uri::from_static("/readyz")).status(),

@@ -15,6 +15,7 @@ mod http;
 pub mod replica;
 mod service;
 pub mod store;
+mod symptoms;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

@@ -125,6 +125,10 @@ impl ReplicaService for Service {
         Ok(Response::new(v1::DecideReply { clock: Some(clock), ..(&state).into() }))
     }
 
+    async fn echo(&self, request: Request<v1::Padding>) -> Result<Response<v1::Padding>, Status> {
+        Ok(Response::new(request.into_inner()))
+    }
+
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {
         self.check_life(request.metadata())?;
         self.check_caller(request.metadata())?;

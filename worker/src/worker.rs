@@ -29,6 +29,7 @@ use crate::config::Config;
 use crate::engine::Engine;
 use crate::service::Service;
 use crate::store::{Store, StoreError};
+use crate::symptoms::Symptoms;
 use crate::{heartbeat, http};
 
 /// How long a database that cannot be reached is waited for at start.
@@ -174,7 +175,12 @@ impl Worker {
         for frontend in frontends {
             until(&tasks, &stop, streams.clone().beat(frontend));
         }
-        until(&tasks, &stop, heartbeat::probe(engine.clone(), config.heartbeat_interval, beats, heard));
+        let symptoms = Symptoms::new(config.cluster_tls);
+        until(
+            &tasks,
+            &stop,
+            heartbeat::probe(engine.clone(), config.heartbeat_interval, beats, heard, symptoms),
+        );
         stop_on_error.disarm();
         Ok(Self { local_addr, metrics_addr, engine, server, stop_serving, stop, tasks })
     }

@@ -65,6 +65,12 @@ impl Role for WorkerRole {
         Setting::new("readers", "N", "4", "Connections for reads and scans"),
         Setting::new("cache-bytes", "SIZE", "256MiB", "Size of the row cache; 0 turns it off"),
         Setting::new(
+            "disk-reserve-bytes",
+            "SIZE",
+            "1GiB",
+            "Free space at which the data stops growing; at most a quarter of the disk",
+        ),
+        Setting::new(
             "queue-bytes-max",
             "SIZE",
             "256MiB",
@@ -115,6 +121,7 @@ pub(crate) fn read(
     r.apply("writers", &mut c.writers, connections);
     r.apply("readers", &mut c.readers, connections);
     r.apply("cache-bytes", &mut c.cache_bytes, crate::units::bytes);
+    r.apply("disk-reserve-bytes", &mut c.disk_reserve_bytes, crate::units::bytes);
     r.apply("queue-bytes-max", &mut c.queue_bytes_max, size);
     r.apply("queue-len-max", &mut c.queue_len_max, count);
     r.apply("statement-timeout", &mut c.statement_timeout, timeout);
@@ -205,6 +212,7 @@ mod tests {
             ("writers", "3"),
             ("readers", "5"),
             ("cache-bytes", "0"),
+            ("disk-reserve-bytes", "0"),
             ("queue-bytes-max", "1GiB"),
             ("queue-len-max", "9"),
             ("statement-timeout", "1s"),

@@ -54,7 +54,11 @@ pub(super) fn welcome(
         redis.push_str(" -a \"$TERCET_PASSWORD\"");
         curl.push_str(" -H \"Authorization: Bearer $TERCET_PASSWORD\"");
     }
-    let sections: [(&str, Vec<String>); 4] = [
+    let sections: [(&str, Vec<String>); 5] = [
+        (
+            "In a browser: status, keys and commands; the REST API",
+            vec![format!("{rest}/"), format!("{rest}/docs")],
+        ),
         ("Redis protocol", vec![format!("{redis} SET greeting hello"), format!("{redis} GET greeting")]),
         (
             "REST",
@@ -169,6 +173,7 @@ mod tests {
         );
         for part in [
             "redis-cli -p 7000 -a",
+            "  http://127.0.0.1:7001/\n",
             "http://127.0.0.1:7001/metrics",
             "tercet node kill w2 --data-dir d",
             "Bearer",

@@ -2,16 +2,21 @@
 // Kills and restarts parts of the cluster in CLUSTER_DIR. With SCREENSHOTS=DIR, saves pictures there.
 import assert from "node:assert/strict";
 import { execFileSync, execSync } from "node:child_process";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { after, before, test } from "node:test";
 
 import { chromium } from "playwright-core";
 
-const { REST_URL, TERCET, CLUSTER_DIR, CHROMIUM, SCREENSHOTS } = process.env;
+const { REST_URL = "", TERCET = "tercet", CLUSTER_DIR = "", CHROMIUM, SCREENSHOTS } = process.env;
 const PHONE = { viewport: { width: 360, height: 740 }, isMobile: true };
 const KEY = "user:'<b>7";
 const VALUE = "<script>document.title = 'ran'</script>";
 const STORED = `/v1/kv/${encodeURIComponent(KEY)}`;
 
+/** @typedef {import("playwright-core").Page} Page */
+
+/** @type {import("playwright-core").Browser} */
 let browser;
 before(async () => {
   const executablePath = CHROMIUM ?? execSync("command -v chromium").toString().trim();
@@ -22,8 +27,10 @@ before(async () => {
 after(() => browser.close());
 
 // Fails the test if the page throws, breaks its security policy, or loads from elsewhere.
+/** @type {(t: import("node:test").TestContext, path: string, options?: object) => Promise<Page>} */
 async function open(t, path, options) {
   const page = await browser.newPage(options);
+  /** @type {unknown[]} */
   const faults = [];
   page.setDefaultTimeout(90_000);
   page.on("pageerror", (error) => faults.push(error));
@@ -34,17 +41,193 @@ async function open(t, path, options) {
   return page;
 }
 
+/** @type {(page: Page, part: string, text: string | RegExp) => Promise<void>} */
 const shows = (page, part, text) => page.locator(part, { hasText: text }).waitFor();
+/** @type {(action: string, id: string) => void} */
 const node = (action, id) => execFileSync(TERCET, ["node", action, id, "--data-dir", CLUSTER_DIR]);
 
+/** @param {Page} page @param {string} name */
 async function checkLayout(page, name) {
   if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${name}.png`, fullPage: true });
-  assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= page.viewportSize().width);
+  assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= (page.viewportSize()?.width ?? 0));
 }
+
+/** @param {(string | number)[]} words */
+async function call(...words) {
+  const { result, error } = await (await fetch(REST_URL, { method: "POST", body: JSON.stringify(words) })).json();
+  assert.equal(error, undefined);
+  return result;
+}
+
+/** Clicks a button, and returns the rows that a pane then shows. @type {(page: Page, name: string, pane: string) => Promise<string[]>} */
+async function click(page, name, pane) {
+  await page.locator("#browser button").getByText(name, { exact: true }).click();
+  await page.locator(`${pane} [aria-busy=false]`).waitFor();
+  const rows = page.locator(`${pane} :is(tbody tr, pre, .error)`);
+  return rows.evaluateAll((all) => all.map((row) => [...row.childNodes].map((cell) => cell.textContent).join("|")));
+}
+
+/** @type {(page: Page, pattern: string) => Promise<string[]>} */
+async function search(page, pattern) {
+  await page.getByLabel("Pattern").fill(pattern);
+  return (await click(page, "Search", "#keys")).sort();
+}
+
+/** @type {(page: Page, line: string) => Promise<string>} */
+async function run(page, line) {
+  await page.getByLabel("Command").fill(line);
+  await page.keyboard.press("Enter");
+  return page.locator("#replies > :last-child :is(pre, .error)").innerText();
+}
+
+test("the tiles show data size and latency", async (t) => {
+  await call("PING");
+  await fetch(REST_URL + STORED);
+  const page = await open(t, "/");
+  for (const tile of [/Data size[1-9]/, /Redis latency< \d/, /HTTP latency< \d/]) await shows(page, "#tiles", tile);
+});
+
+test("the browser shows every type as text", async (t) => {
+  const json = JSON.stringify([VALUE]).replace("]", ",9007199254740993]");
+  const types = {
+    hash: [["HSET", KEY, VALUE], `${KEY}|${VALUE}`],
+    json: [["JSON.SET", "$", json], json],
+    list: [["RPUSH", VALUE], `0|${VALUE}`],
+    set: [["SADD", VALUE], VALUE],
+    stream: [["XADD", "1-1", KEY, VALUE], `1-1|${KEY}|${VALUE}`],
+    string: [["SET", VALUE, "EX", 36000], VALUE],
+    zset: [["ZADD", "inf", VALUE], `inf|${VALUE}`],
+  };
+  for (const [type, [[command, ...rest]]] of Object.entries(types)) {
+    await call("DEL", `<i>/ä ${type}`);
+    await call(command, `<i>/ä ${type}`, ...rest);
+  }
+  const page = await open(t, "/", PHONE);
+  const listed = Object.keys(types).map((type) => `<i>/ä ${type}|${type}|${type === "string" ? "10 h" : "–"}`);
+  assert.deepEqual(await search(page, "<i>*"), listed);
+  for (const [type, [, shown]] of Object.entries(types)) {
+    assert.deepEqual(await click(page, `<i>/ä ${type}`, "#value"), [shown]);
+  }
+  await checkLayout(page, "browser-phone");
+  await page.getByLabel("Type").selectOption("json");
+  assert.deepEqual(await search(page, "<i>*"), [listed[1]]);
+});
+
+test("the browser matches patterns as KEYS does", async (t) => {
+  for (const name of ["a", "ab", "b.", "*", "-", "]", "a".repeat(200)]) await call("SET", `g:${name}`, "");
+  const page = await open(t, "/");
+  for (const pattern of ["g:a", "?:?", "*g:*b*", "g:[b-a]?", "g:[^a\\]]", "g:\\*", "g:?.", `g:${"*a".repeat(20)}b`]) {
+    const expected = (await call("KEYS", pattern)).map((/** @type {string} */ key) => `${key}|string|–`);
+    assert.deepEqual(await search(page, pattern), expected.sort(), pattern);
+  }
+});
+
+test("the browser takes many keys and large values in parts", async (t) => {
+  const names = Array.from({ length: 130 }, (_, at) => `{many}${at}`);
+  await call("MSET", ...names.flatMap((name) => [name, ""]));
+  await call("DEL", "{big}list", "{big}item", "{big}hash");
+  await call("RPUSH", "{big}list", ...names);
+  await call("HSET", "{big}hash", ...names.flatMap((name) => [name, "x".repeat(2000)]));
+  await call("RPUSH", "{big}item", "x".repeat(2_200_000));
+  await call("SET", "{big}string", "x".repeat(1_000_000));
+  const page = await open(t, "/");
+  for (const pattern of ["{many}*", "*many}*"]) {
+    const pages = [await search(page, pattern), await click(page, "Next keys", "#keys")];
+    assert.deepEqual([pages[0].length, pages[1].length, new Set(pages.flat()).size], [100, 30, 130]);
+  }
+  await search(page, "{big}*");
+  for (const key of ["{big}item", "{big}string"]) assert.equal((await click(page, key, "#value"))[0].length, 65536);
+  await shows(page, "#value", "Bytes: 1,000,000. Only the first 64 KiB");
+  for (const key of ["{big}hash", "{big}list"]) {
+    const rows = await click(page, key, "#value");
+    while (await page.locator("#value button").count()) rows.push(...(await click(page, "Next elements", "#value")));
+    assert.equal(new Set(rows).size, names.length);
+  }
+  assert.ok((await run(page, "GET {big}string")).length <= 65536);
+  await run(page, "LRANGE {big}list 0 10");
+  await checkLayout(page, "browser");
+});
+
+test("any key of any database can be opened", async (t) => {
+  const keys = { '""': "", "..": "..", "\\xff\\x00": "data:;base64,/wA=", "\\\\xff%2f?": "\\xff%2f?" };
+  const operations = Object.values(keys).map((key) => ({ op: "put", key, value: "data:;base64,w6T+" }));
+  await fetch(`${REST_URL}/v1/batch?db=9`, { method: "POST", body: JSON.stringify({ operations }) });
+  const page = await open(t, "/");
+  await run(page, "SELECT 9");
+  assert.equal(await run(page, "GET .."), '"ä\\xfe"');
+  assert.match(await run(page, 'DEL "\\xff\\x00"'), /only be sent to database 0/);
+  await page.locator("#browser").getByLabel("Database").fill("9");
+  await search(page, "");
+  for (const key of Object.keys(keys)) assert.deepEqual(await click(page, key, "#value"), ["ä\\xfe"]);
+  assert.deepEqual(await search(page, "\\xff*"), ["\\xff\\x00|string|–"]);
+});
+
+test("the command box reads and answers like redis-cli", async (t) => {
+  const page = await open(t, "/");
+  for (const [line, reply] of [
+    [`ECHO "${VALUE}"`, `"${VALUE}"`],
+    ["ECHO 'it\\'s à \\n'", '"it\'s à \\\\n"'],
+    ['set "box\\xff" "a/\\xfe\\n"', "OK"],
+    ['GETSET "box\\xff" ""', '"a/\\xfe\\n"'],
+    ["SET box 9007199254740992", "OK"],
+    ["INCR box", "(integer) 9007199254740993"],
+    [`EVAL "return {{1, 'a'}, {}, false}" 0`, '1) 1) (integer) 1\n   2) "a"\n2) (empty array)\n3) (nil)'],
+    ['GET "box', "A quote is not closed, or no space follows it."],
+    ["MULTI", "ERR 'multi' is not available over REST"],
+  ]) {
+    assert.equal(await run(page, line), reply);
+  }
+  await page.keyboard.press("ArrowUp");
+  assert.equal(await page.getByLabel("Command").inputValue(), "MULTI");
+  const [reply] = await Promise.all([run(page, "BLPOP box:none 0"), page.getByText("Stop waiting").click()]);
+  assert.match(reply, /may have run/);
+});
+
+test("another site or port cannot send commands", async (t) => {
+  const page = await browser.newPage();
+  t.after(() => page.close());
+  const site = createServer((_, response) => response.setHeader("content-type", "text/html").end("<form method=post>"));
+  await once(site.listen(0, "127.0.0.1").unref(), "listening");
+  await call("DEL", "forged");
+  const { port } = /** @type {import("node:net").AddressInfo} */ (site.address());
+  const target = `${REST_URL}/incr/forged`;
+  for (const host of ["localhost", "127.0.0.1"]) {
+    await page.goto(`http://${host}:${port}`);
+    await page.evaluate(async (action) => {
+      const send = (/** @type {string} */ method) => fetch(action, { method, mode: "no-cors", credentials: "include" });
+      await Promise.allSettled(["GET", "POST"].map(send));
+      document.forms[0].action = action;
+    }, target);
+    await Promise.all([page.waitForURL(target), page.evaluate(() => document.forms[0].submit())]);
+    assert.equal(await call("GET", "forged"), null, host);
+  }
+  site.close();
+});
+
+test("the tools have the permissions of the user who logged in", async (t) => {
+  const page = await browser.newPage();
+  page.setDefaultTimeout(90_000);
+  await call("ACL", "SETUSER", "visitor", "reset", "on", ">pw", "~own:*", "+info", "+scan", "+get", "+set");
+  await call("ACL", "SETUSER", "default", ">secret");
+  t.after(async () => {
+    const body = JSON.stringify([["ACL", "DELUSER", "visitor"], ["ACL", "SETUSER", "default", "nopass"]]);
+    await fetch(`${REST_URL}/pipeline`, { method: "POST", headers: { authorization: "Bearer secret" }, body });
+    await page.close();
+  });
+  await page.goto(REST_URL.replace("//", "//visitor:pw@"));
+  assert.equal(await run(page, "SET own:1 kept"), "OK");
+  assert.match(await run(page, "DEL own:1"), /NOPERM/);
+  await page.locator("#console").getByLabel("Database").fill("1");
+  assert.match(await run(page, "SET own:1 misplaced"), /NOPERM/);
+  await search(page, "own:*");
+  assert.deepEqual(await click(page, "own:1", "#value"), ["kept"]);
+  await search(page, KEY);
+  assert.match((await click(page, KEY, "#value"))[0], /permission/);
+});
 
 test("a key is looked up on a phone without script", async (t) => {
   const page = await open(t, "/", { ...PHONE, javaScriptEnabled: false, colorScheme: "dark" });
-  await page.getByLabel("Key").fill(KEY);
+  await page.getByLabel("Key", { exact: true }).fill(KEY);
   await page.getByRole("button", { name: "Look up" }).click();
   await page.waitForURL(/key=/);
   assert.deepEqual(await page.locator("#copies pre").allTextContents(), [VALUE, VALUE, VALUE]);
@@ -56,6 +239,7 @@ test("the docs open a route", async (t) => {
     const page = await open(t, "/docs", options);
     await page.getByText("Store a value").first().click();
     await shows(page, "details[open]", "If-Match");
+    await shows(page, "pre", `curl ${REST_URL}/v1/kv/greeting`);
     await checkLayout(page, name);
   }
 });
@@ -68,12 +252,12 @@ test("an open page follows failures", { skip: !CLUSTER_DIR && "CLUSTER_DIR is no
   const page = await open(t, `/?key=${encodeURIComponent(KEY)}`);
   await shows(page, "h1", "Healthy");
   await checkLayout(page, "healthy");
-  await page.getByLabel("Key").fill("half typed");
+  await page.getByLabel("Key", { exact: true }).fill("half typed");
 
   node("kill", "w2");
   try {
     await shows(page, "#workers tr", /w2 dead/);
-    await shows(page, "h1", "Copies are missing");
+    await shows(page, "h1", "Serving, but a part has failed");
     await shows(page, "#tiles", /One more failure costs\s*1,024 partitions/);
     await shows(page, "#copies article", /w2 no answer/);
     assert.equal(await page.locator("#ring .down").count(), 3);
@@ -87,5 +271,5 @@ test("an open page follows failures", { skip: !CLUSTER_DIR && "CLUSTER_DIR is no
   await shows(page, "#stale", "does not answer").finally(() => node("start", "frontend"));
   await page.locator("#stale").waitFor({ state: "hidden" });
   await shows(page, "h1", "Healthy");
-  assert.equal(await page.getByLabel("Key").inputValue(), "half typed");
+  assert.equal(await page.getByLabel("Key", { exact: true }).inputValue(), "half typed");
 });

@@ -19,6 +19,7 @@ mod differential;
 mod failures;
 mod frontends;
 mod healing;
+mod health;
 mod hostile;
 mod image;
 mod json;

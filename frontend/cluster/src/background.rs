@@ -33,7 +33,8 @@ pub fn run<'a>(
                 cluster.run_census(),
                 coordinator.keep_reclaiming(),
                 async {
-                    while cluster.delete_old_overflow_rows(coordinator).await.is_err() {
+                    let note = |outcome| cluster.hub.background().note("cleaning up an earlier log", outcome);
+                    while note(cluster.delete_old_overflow_rows(coordinator).await).is_none() {
                         sleep(CLEANUP_RETRY).await;
                     }
                 },
@@ -46,6 +47,7 @@ pub fn run<'a>(
             cluster.watch_damage(coordinator),
             later,
             cluster.run_upkeep(),
+            cluster.follow_disks(),
         );
     })
 }

@@ -196,7 +196,11 @@ impl Cluster {
                 _ => self.estimate().await,
             };
             // After a failure the last count stays.
-            let now = counted.map_or(keys, |counts| total(&counts));
+            let now = self
+                .hub
+                .background()
+                .note("counting the keys", counted)
+                .map_or(keys, |counts| total(&counts));
             is_changing = written < FEW_KEYS || now.abs_diff(keys) > FEW_KEYS.max(keys / 50);
             (keys, counted_at) = (now, Some(began));
             if written > 0 {

@@ -1,10 +1,12 @@
 //! Gathers what the status shows: from membership, links, cores and healing.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use tercet_common::breaker::BreakerState;
 use tercet_common::quorum::majority;
 use tercet_common::ring_config::Assignment;
+use tercet_common::symptom::Symptom;
 use tercet_common::{Member, PARTITIONS, PartitionId, RingConfig};
 use tercet_coordinator::status::{
     Breaker, ClusterStatus, DamageStatus, NextFailure, PartitionStatus, Role, WorkerStatus,
@@ -12,10 +14,13 @@ use tercet_coordinator::status::{
 use tercet_core::transactions::names;
 use tercet_core::{Group, WorkerIx};
 use tercet_membership::beat::Identity;
-use tercet_membership::{MembersView, Standing, WorkerView};
+use tercet_membership::{Health, MembersView, Standing, WorkerView};
 
 use crate::roster::RingState;
 use crate::{Cluster, Formed};
+
+/// What a silent worker has last said counts for this long.
+const SYMPTOM_AGE_MAX: Duration = Duration::from_secs(6);
 
 pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
     let formed = cluster.formed();
@@ -35,10 +40,18 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
             let is_damaged = |ix: usize, id| damage[ix].is_some_and(|damage| damage.is_in(id));
             survey.add_damage(&ring.config, &formed.up(ring), is_damaged);
         }
+        let works =
+            |member: &Member| members.get(&member.id)?.seen.as_ref().map(|seen| !seen.report.work_fails);
+        if ring.config.members.iter().any(|member| works(member) == Some(false)) {
+            let up = ring.config.members.iter().zip(formed.up(ring));
+            let writing: Vec<_> = up.map(|(member, is_up)| is_up && works(member) == Some(true)).collect();
+            survey.add_failed_writes(Survey::count(&ring.config, &writing));
+        }
         let ownership = ring.config.ownership();
         for worker in &mut workers {
             let Some(member) = ring.config.index_of(&worker.id) else { continue };
             if let Some(link) = formed.link(ring, member) {
+                worker.link_error = link.error();
                 worker.breaker = match link.breaker_state() {
                     _ if !link.is_connected() => Breaker::Disconnected,
                     BreakerState::Closed => Breaker::Closed,
@@ -69,6 +82,8 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         refused_workers: cluster.membership.refused_workers(),
         ready: cluster.is_recovered() && survey.partitions.unavailable == 0 && stall.is_none(),
         stalls: stall.into_iter().collect(),
+        symptoms: members.workers.iter().flat_map(symptoms).collect(),
+        conditions: None,
         epoch: config.map_or(0, |config| config.epoch.0),
         incarnation: format!("{:016x}", cluster.me.0),
         uptime_seconds: cluster.origin.elapsed().as_secs(),
@@ -92,6 +107,11 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
             .chain(cluster.membership.membership().obstacle())
             .collect(),
     }
+}
+
+fn symptoms(worker: &WorkerView) -> impl Iterator<Item = Symptom> {
+    let seen = worker.seen.iter().filter(|seen| worker.health == Health::Alive || seen.age < SYMPTOM_AGE_MAX);
+    seen.flat_map(|seen| &seen.symptoms).map(|symptom| symptom.clone().of(&worker.id))
 }
 
 /// See [`ClusterStatus::start_obstacles`].
@@ -180,6 +200,14 @@ impl Survey {
         Self { partitions: status, next_failure }
     }
 
+    /// Takes a survey without the workers that are asked although their work fails.
+    fn add_failed_writes(&mut self, writing: Self) {
+        self.partitions.unwritable =
+            writing.partitions.unavailable.saturating_sub(self.partitions.unavailable);
+        self.partitions.under_replicated = writing.partitions.under_replicated;
+        self.next_failure = writing.next_failure;
+    }
+
     /// Counts the impaired partitions. A failure that costs whole partitions remains the worst one.
     fn add_damage(
         &mut self,
@@ -220,6 +248,8 @@ fn worker(worker: WorkerView, clock_skew_seconds: i64) -> WorkerStatus {
         zone: seen.map(|s| s.zone.clone()).unwrap_or_default(),
         health: worker.health,
         breaker: Breaker::Disconnected,
+        link_error: None,
+        was_drained: worker.was_drained,
         heartbeat_age_ms: seen.map(|s| s.age.as_millis() as u64),
         last_heartbeat_ms: seen.map(|s| s.last_beat.0),
         database_commits: seen.map(|s| s.report.database_commits),

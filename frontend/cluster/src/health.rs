@@ -1,8 +1,9 @@
-//! Decides from heartbeats which workers' databases are worth asking.
+//! Decides from heartbeats which workers' databases are worth asking, and whether the data may grow.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tercet_common::WorkerIx;
+use tercet_common::{PartitionId, WorkerIx};
 use tercet_membership::MembersView;
 use tercet_membership::beat::Report;
 
@@ -12,26 +13,59 @@ use super::{Cluster, Formed};
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Leaves out a database that fails, and a slow one unless some partition needs it for a quorum.
+    /// Leaves out a database that does not commit. One that is slow, or fails at its real work, is left out unless
+    /// some partition needs it for a quorum.
     pub(super) fn judge_databases(&self, formed: &Formed, members: &MembersView) {
         let (peers, ring) = (formed.roster.all(), formed.ring());
         let peer = |worker: WorkerIx| peers.get(usize::from(worker));
         let report = |worker| Some(members.get(&peer(worker)?.id)?.seen.as_ref()?.report);
         let is_quick = |worker| {
-            report(worker).is_some_and(|report| report.database_commits)
+            report(worker).is_some_and(|report| report.database_commits && !report.work_fails)
                 && peer(worker).is_some_and(|peer| peer.link.is_heard())
         };
+        let is_damaged =
+            |worker, id| report(worker).and_then(|report| report.damage).is_some_and(|it| it.is_in(id));
         let is_needed = |worker| {
-            let mut groups = self.partitions.iter().map(|id| ring.group(id));
-            groups.any(|group| group.contains(worker) && !group.is_quorum(is_quick))
+            self.partitions.iter().any(|id| {
+                let group = ring.group(id);
+                group.contains(worker) && !group.is_quorum(|other| is_quick(other) && !is_damaged(other, id))
+            })
         };
         for peer in &peers {
-            let is_healthy =
-                report(peer.ix).is_none_or(|Report { database_commits, commit_running, .. }| {
-                    database_commits
-                        || commit_running.is_some_and(|time| time < COMMIT_TIME_MAX || is_needed(peer.ix))
-                });
+            let is_healthy = report(peer.ix).is_none_or(
+                |Report { database_commits, commit_running, work_fails, .. }| {
+                    let is_prompt =
+                        database_commits || commit_running.is_some_and(|time| time < COMMIT_TIME_MAX);
+                    is_prompt && !work_fails
+                        || (database_commits || commit_running.is_some()) && is_needed(peer.ix)
+                },
+            );
             peer.link.set_healthy(is_healthy, self);
+        }
+
+        let is_short = |worker| report(worker).is_some_and(|report| report.is_short_of_disk);
+        // An absent worker counts by its last report, so that a restart beside one short disk stops no writes.
+        let lacks_room = |id| !ring.group(id).is_quorum(|worker| !is_short(worker));
+        let are_short = peers.iter().any(|peer| is_short(peer.ix)) && PartitionId::all().any(lacks_room);
+        self.hub.size_limit().are_disks_short.store(are_short, Ordering::Relaxed);
+    }
+
+    /// Applies the news of a short disk at once, since a second of writes may be much of its reserve. Works for as
+    /// long as it is polled.
+    pub(super) async fn follow_disks(&self) {
+        let short = |view: &MembersView| {
+            view.workers
+                .iter()
+                .flat_map(|worker| &worker.seen)
+                .filter(|seen| seen.report.is_short_of_disk)
+                .count()
+        };
+        let (mut views, mut known) = (self.membership.subscribe(), 0);
+        while views.changed().await.is_ok() {
+            let count = short(&views.borrow_and_update());
+            if std::mem::replace(&mut known, count) < count {
+                self.refresh();
+            }
         }
     }
 }

@@ -106,8 +106,15 @@ impl Cluster {
         })
     }
 
-    pub fn reaches_a_worker(&self) -> bool {
-        self.formed().is_some_and(|formed| formed.up(&formed.ring()).contains(&true))
+    /// Whether a quorum of any of its partitions answers, however late.
+    pub fn reaches_a_quorum(&self) -> bool {
+        self.formed().is_some_and(|formed| {
+            let ring = formed.ring();
+            let answer = formed.ask_links(&ring, |link| link.is_heard() || link.is_available());
+            let answers =
+                |worker| ring.workers.iter().zip(&answer).any(|(other, is_so)| *other == worker && *is_so);
+            answer.contains(&true) && self.partitions.iter().any(|id| ring.group(id).is_quorum(answers))
+        })
     }
 
     /// Whether a worker has refused an epoch since the last call. Another frontend may be active.

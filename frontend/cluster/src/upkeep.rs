@@ -34,11 +34,13 @@ impl Cluster {
         let slots = self.partitions.to_string();
         let (operations, keys) = (m::SHARD_OPERATIONS.counter(&[&slots]), m::SHARD_KEYS.share(&[&slots]));
         let (owned, page_bytes) = (m::PARTITIONS_OWNED.share(&[]), m::PAGE_CACHE_BYTES.share(&[]));
-        let stalled = m::SHARD_STALLED.share(&[&slots]);
+        let (stalled, bytes) = (m::SHARD_STALLED.share(&[&slots]), m::SHARD_BYTES.share(&[&slots]));
         loop {
             stalled.set(self.is_stalled().into());
             self.refresh();
-            keys.set(self.shard_load().keys);
+            let load = self.shard_load();
+            keys.set(load.keys);
+            bytes.set(load.bytes);
             page_bytes.set(self.pages.pager.cached_bytes() as u64);
             if let Some(formed) = self.formed() {
                 owned.set(formed.owned() as u64);

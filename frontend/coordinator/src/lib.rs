@@ -10,6 +10,7 @@ pub mod eviction;
 pub mod feed;
 #[cfg(any(test, feature = "testing"))]
 pub mod gated;
+pub mod health;
 pub mod hedge;
 pub mod hub;
 pub mod inspect;

@@ -29,7 +29,7 @@ use super::api::{
 use super::databases::numbering::CurrentNumbering;
 use super::engine::{Admin, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
 use super::inspect::Inspect;
-use super::status::{ClusterStatus, DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
+use super::status::{ClusterStatus, PartitionStatus};
 use super::transaction::{Intent, Locked, Need};
 use crate::CommitError;
 use crate::hub::Hub;
@@ -399,18 +399,7 @@ impl Admin for MemoryEngine {
             replicas: 3,
             workers: Vec::new(),
             partitions: PartitionStatus { total: 1024, owned: 1024, ..PartitionStatus::default() },
-            ring: RingStatus::default(),
-            healing: HealingStatus::default(),
-            next_failure: NextFailure::default(),
-            frontends: Vec::new(),
-            pressure: Vec::new(),
-            damaged: DamagedKeys::default(),
-            indexes: Vec::new(),
-            archive: None,
-            start_obstacles: Vec::new(),
-            identity: None,
-            refused_workers: Vec::new(),
-            stalls: Vec::new(),
+            ..ClusterStatus::default()
         }
     }
 

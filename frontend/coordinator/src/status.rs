@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tercet_common::WorkerId;
 use tercet_common::key::SLOTS;
+use tercet_common::symptom::Symptom;
 pub use tercet_membership::{Health, RefusedWorker};
 
+use crate::health::Condition;
 use crate::hub::captures::IndexStatus;
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -57,6 +59,12 @@ pub struct ClusterStatus {
     /// The gateway fills it in.
     #[serde(default)]
     pub pressure: Vec<Pressure>,
+    /// What the parts have noticed about themselves. [`Self::judged`] turns them into conditions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub symptoms: Vec<Symptom>,
+    /// What is wrong, the worst first. `None` until [`Self::judged`], and from release 0.4 and earlier.
+    #[serde(default)]
+    pub conditions: Option<Vec<Condition>>,
 }
 
 impl ClusterStatus {
@@ -93,28 +101,6 @@ impl ClusterStatus {
         let present =
             self.workers.iter().filter(|worker| worker.health != Health::Dead || worker.partitions > 0);
         present.filter_map(|worker| Some((&worker.id, worker.damage.filter(DamageStatus::needs_attention)?)))
-    }
-
-    /// What damaged copies prevent at present, one sentence each.
-    pub fn damage_obstacles(&self) -> impl Iterator<Item = String> {
-        let impaired = (self.partitions.impaired > 0).then(|| {
-            let partitions = counted(self.partitions.impaired as u64, "partition", "partitions");
-            format!("some keys in {partitions} cannot be read: one replica is damaged and another is away")
-        });
-        impaired.into_iter().chain(self.ring.change.as_ref().and_then(ChangeStatus::obstacle))
-    }
-
-    /// The parts whose clocks are far from the workers' majority: each one's name, and a sentence about it.
-    pub fn wrong_clocks(&self) -> impl Iterator<Item = (String, String)> {
-        let frontends = self.frontends.iter().map(|it| ("frontend", it.name.as_str(), it.clock_skew_seconds));
-        let workers = self.workers.iter().filter(|worker| worker.health != Health::Dead);
-        let parts = frontends.chain(workers.map(|it| ("worker", it.id.as_str(), it.clock_skew_seconds)));
-        parts.filter(|(.., seconds)| *seconds != 0).map(|(role, name, seconds)| {
-            (
-                format!("{role} {name}"),
-                format!("its clock differs from the workers' majority by {seconds:+} s"),
-            )
-        })
     }
 
     pub fn versions(&self) -> Versions<'_> {
@@ -358,6 +344,12 @@ pub struct WorkerStatus {
     pub zone: String,
     pub health: Health,
     pub breaker: Breaker,
+    /// Why the frontend has no connection to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_error: Option<String>,
+    /// It has left the ring on an operator's order, and has not started since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_drained: bool,
     /// Milliseconds since the last heartbeat.
     pub heartbeat_age_ms: Option<u64>,
     /// The last heartbeat's Unix time in milliseconds (the original API shows it).
@@ -421,7 +413,7 @@ impl std::fmt::Display for DamageStatus {
     }
 }
 
-fn counted(count: u64, one: &str, many: &str) -> String {
+pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
@@ -467,6 +459,9 @@ pub struct PartitionStatus {
     pub moving: usize,
     /// Partitions without a reachable quorum: their keys cannot be read or written now.
     pub unavailable: usize,
+    /// Partitions whose quorum needs a worker that stores no writes.
+    #[serde(default)]
+    pub unwritable: usize,
     /// Partitions that lack a replica, and whose quorum needs one with damage: some keys cannot be read now.
     #[serde(default)]
     pub impaired: usize,

@@ -38,13 +38,8 @@ pub async fn sweep(coordinator: &Coordinator, from: Option<RowId>) -> Option<Row
     let level = if whole { ReadLevel::All } else { ReadLevel::Quorum };
     let mut from = from.or_else(|| PartitionId::new(0).map(RowId::start_of));
     while let Some(position) = from {
-        let page = match coordinator.scan(position, filter).await {
-            Ok(page) => page,
-            Err(error) => {
-                tracing::debug!(%error, "the sweeper could not look for expired keys");
-                break;
-            }
-        };
+        let page = coordinator.scan(position, filter).await;
+        let Some(page) = coordinator.hub().background().note("looking for expired keys", page) else { break };
         let reads = page.rows.into_iter().map(|row| coordinator.read(row.key, level));
         // Keys that fail are found again in the next round.
         stream::iter(reads).buffer_unordered(AT_ONCE).for_each(|_| async {}).await;

@@ -72,7 +72,7 @@ pub enum Work {
 }
 
 impl Work {
-    fn partition(self) -> Option<PartitionId> {
+    pub fn partition(self) -> Option<PartitionId> {
         match self {
             Self::Copy { partition, .. }
             | Self::Compare { partition }

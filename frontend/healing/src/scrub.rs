@@ -32,7 +32,7 @@ pub struct Scrubbed {
     pub compared: Compared,
     /// How many damaged copies and holes each worker had.
     pub found: BTreeMap<WorkerIx, u64>,
-    /// How many of all those are still there.
+    /// How many of all those are still there, and how many old rows are still missing.
     pub left: u64,
 }
 
@@ -175,6 +175,12 @@ impl<O: Owner> Run<'_, O> {
                 .iter()
                 .zip(&across)
                 .filter(|(part, entry)| part.state.holes.may_hide(hash, ballot(entry)));
+            // A version below the GC threshold is not on its way to that replica.
+            let newest = across.iter().flatten().max_by_key(|entry| entry.ballot).filter(|it| !it.tombstone);
+            let has_lost = |(part, entry): &(&Part, &Option<DigestEntry>)| {
+                entry.is_none() && newest.is_some_and(|newest| newest.ballot <= part.state.gc_threshold)
+            };
+            self.done.left += parts.iter().zip(&across).filter(has_lost).count() as u64;
             self.unfilled.extend(lacking.map(|(part, _)| part.worker));
         }
     }

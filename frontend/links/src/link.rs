@@ -19,6 +19,7 @@ use metrics::{Gauge, Histogram};
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
+use tercet_common::symptom::WithCauses;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{
     ClusterIdentity, Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx,
@@ -35,6 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
+use super::echo;
 use super::lane::{Batch, Due, Full, Waiting};
 
 /// Requests larger than this travel on the bulk lane.
@@ -155,6 +157,8 @@ pub struct Link {
     healthy: AtomicBool,
     /// Nothing has arrived since a call timed out.
     silent: AtomicBool,
+    /// Why the last connection has ended or failed, until there is a new one.
+    error: Mutex<Option<String>>,
     told: Mutex<ReportedState>,
     breaker: Mutex<Breaker>,
     breaker_changed: Notify,
@@ -186,6 +190,7 @@ impl Link {
             journal_seq: AtomicU64::new(0),
             healthy: AtomicBool::new(true),
             silent: AtomicBool::new(false),
+            error: Mutex::default(),
             told: Mutex::default(),
             breaker: Mutex::new(Breaker::new(breaker, seed)),
             breaker_changed: Notify::new(),
@@ -255,6 +260,11 @@ impl Link {
 
     pub fn is_connected(&self) -> bool {
         self.connected.load(Ordering::SeqCst)
+    }
+
+    /// Why it is not connected, once an attempt has failed.
+    pub fn error(&self) -> Option<String> {
+        self.error.lock().clone()
     }
 
     /// Whether replies arrive, however late. That tells an overloaded worker from a broken network.
@@ -346,6 +356,7 @@ impl Link {
                 end = self.connect_and_serve(&target, tls.as_ref(), &*events) => {
                     if let Err(error) = end {
                         tracing::debug!(worker = %self.id, address = target.address, %error, "link ended");
+                        *self.error.lock() = Some(error.to_string());
                     }
                 }
             }
@@ -407,7 +418,11 @@ impl Link {
             lane.clear();
         }
         let mut small_stream = self.open(small, target).await?;
-        let mut bulk_stream = self.open(bulk, target).await?;
+        let mut bulk_stream = self.open(bulk.clone(), target).await?;
+        if self.error().is_some() {
+            echo::returns(client(bulk).echo(self.authorize(echo::padding()))).await?;
+            *self.error.lock() = None;
+        }
         self.breaker.lock().reset();
         self.connected.store(true, Ordering::SeqCst);
         tracing::info!(worker = %self.id, address = target.address, "link to worker up");
@@ -548,9 +563,9 @@ async fn wait_for_address(address: &mut watch::Receiver<Option<Target>>) -> Opti
 
 #[derive(Debug, thiserror::Error)]
 enum LinkError {
-    #[error("cannot connect: {0}")]
+    #[error("cannot connect: {}", WithCauses(.0))]
     Transport(#[from] tonic::transport::Error),
-    #[error("the worker ended the stream: {0}")]
+    #[error("{}", .0.message())]
     Status(#[from] tonic::Status),
     #[error("the worker accepted the connection but not the stream")]
     Silent,

@@ -11,6 +11,7 @@ use tercet_tls::grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
+use crate::echo;
 use crate::link::authorize;
 
 /// For connecting, for a poll, and for an HTTP/2 ping.
@@ -46,6 +47,11 @@ impl Peer {
 
     pub fn client(&self) -> FrontendClient<Channel> {
         FrontendClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Fails unless large messages pass both ways.
+    pub async fn echo(&self) -> Result<(), Status> {
+        echo::returns(self.client().echo(self.request(echo::padding()))).await
     }
 
     pub fn request<T>(&self, message: T) -> Request<T> {

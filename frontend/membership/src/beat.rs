@@ -8,9 +8,10 @@ use http::uri::Authority;
 use tercet_common::message::KNOWS_IDENTITY;
 use tercet_common::release::{self, TooOld};
 use tercet_common::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
+use tercet_common::symptom::Symptom;
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{PARTITIONS, PartitionId, RingConfig, WorkerId};
-use tercet_proto::v1;
+use tercet_proto::{symptom, v1};
 
 /// The longest uuid and version text.
 pub const TEXT_BYTES_MAX: usize = 64;
@@ -35,6 +36,7 @@ pub struct Beat {
     pub virtual_nodes: u32,
     pub version: String,
     pub report: Report,
+    pub symptoms: Vec<Symptom>,
 }
 
 /// Identifies a worker's data, and one boot over that data.
@@ -60,6 +62,9 @@ pub struct Report {
     pub pool_in_use: u32,
     pub pool_size: u32,
     pub read_only: bool,
+    /// Real writes or reads fail or hang, whatever the test commit does.
+    pub work_fails: bool,
+    pub is_short_of_disk: bool,
     pub keys: u64,
     /// The protocol features that it supports: see `HeartbeatRequest.features`.
     pub features: u32,
@@ -163,6 +168,7 @@ impl Beat {
             zone: message.zone,
             virtual_nodes: message.virtual_nodes,
             version: message.version,
+            symptoms: symptom::from_wire(&message.symptoms),
             report: Report {
                 database_commits: health.database_commits,
                 commit_micros: health.commit_micros,
@@ -174,6 +180,8 @@ impl Beat {
                 pool_in_use: health.pool_in_use,
                 pool_size: health.pool_size,
                 read_only: health.read_only,
+                work_fails: health.work_fails,
+                is_short_of_disk: health.is_short_of_disk,
                 keys: health.keys,
                 features: message.features,
                 hears_active: message.hears_active,
@@ -219,6 +227,7 @@ impl Beat {
             zone: String::new(),
             virtual_nodes: 128,
             version: "1".to_owned(),
+            symptoms: Vec::new(),
             report: Report { database_commits: true, ..Report::default() },
         }
     }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tercet_common::detector::{Detector, DetectorConfig, Transition, Verdict};
 use tercet_common::ring_proposer::Voter;
+use tercet_common::symptom::Symptom;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, Member, PartitionId, RingConfig, UnixMillis, WorkerId};
 
@@ -86,6 +87,8 @@ pub struct WorkerView {
     pub holds: Option<Epoch>,
     /// How often it has returned after being declared dead.
     pub returns: u32,
+    /// It was leaving when the ring dropped it, and has not registered since.
+    pub was_drained: bool,
     /// Its last heartbeat; `None` until it registers.
     pub seen: Option<Seen>,
 }
@@ -106,6 +109,7 @@ pub struct Seen {
     pub virtual_nodes: u32,
     pub version: String,
     pub report: Report,
+    pub symptoms: Vec<Symptom>,
     /// Time since the last beat when the view was taken, and the beat's wall-clock time.
     pub age: Duration,
     pub last_beat: UnixMillis,
@@ -172,6 +176,7 @@ struct Entry {
     admitted: bool,
     /// It has taken a new identity as told, so another uuid may register under its id at once.
     renewed: bool,
+    was_drained: bool,
     /// How many heartbeats of this boot preceded the latest one.
     beats: u64,
 }
@@ -296,6 +301,7 @@ impl Members {
             findings,
             admitted,
             renewed: false,
+            was_drained: false,
             beats,
             beat,
         };
@@ -378,6 +384,11 @@ impl Members {
 
     /// Records that a new configuration is in force.
     pub fn set_ring(&mut self, ring: Arc<RingConfig>) {
+        for member in &self.ring.members {
+            if let Some(entry) = self.workers.get_mut(&member.id) {
+                entry.was_drained = member.leaving && ring.index_of(&member.id).is_none();
+            }
+        }
         self.ring = ring;
         self.in_force = true;
         self.workers.values_mut().for_each(|entry| Self::admit(&self.ring, entry));
@@ -507,6 +518,7 @@ impl Members {
             standing: entry.map_or(Standing::Joining, |e| self.standing(e)),
             holds: entry.and_then(|e| e.findings.holds),
             health: self.detector.verdict(id, now).into(),
+            was_drained: entry.is_some_and(|e| e.was_drained),
             returns: self.detector.returns(id),
             seen: entry.map(|e| Seen {
                 address: e.beat.address.clone(),
@@ -516,6 +528,7 @@ impl Members {
                 virtual_nodes: e.beat.virtual_nodes,
                 version: e.beat.version.clone(),
                 report: e.beat.report,
+                symptoms: e.beat.symptoms.clone(),
                 age: self.detector.age(id, now).unwrap_or_default(),
                 last_beat: e.last_beat,
             }),

@@ -92,6 +92,10 @@ impl Replica for FakeReplica {
         Ok(Response::new((&*register).into()))
     }
 
+    async fn echo(&self, request: Request<v1::Padding>) -> Result<Response<v1::Padding>, Status> {
+        Ok(Response::new(request.into_inner()))
+    }
+
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewReply>, Status> {
         let worker_uuid = format!("not-{}", request.into_inner().worker_uuid);
         *self.renewed.lock() = Some(worker_uuid.clone());

@@ -53,7 +53,7 @@ pub(super) async fn serve_table(
     let gateway = Arc::new(Gateway::new(config, coordinator, table, port));
     let tasks = TaskTracker::new();
     let sampler = tokio::spawn(sample(gateway.clone()));
-    let accepting = accept(listener, &gateway.config, |stream, peer| {
+    let accepting = accept(Listener::new(listener, gateway.config.tls.clone()), |stream, peer| {
         if let Err(refusal) = admit(&gateway, &peer) {
             return stream.refuse(refusal);
         }
@@ -94,9 +94,9 @@ pub async fn sample(gateway: Arc<Gateway>) {
 }
 
 /// Passes new connections to `serve`. Dropping the future closes the listener.
-pub async fn accept(listener: TcpListener, config: &Config, mut serve: impl FnMut(Stream, Peer)) {
+pub async fn accept(listener: Listener, mut serve: impl FnMut(Stream, Peer)) {
     let refused = metrics::CLIENTS_REFUSED.counter(&["tls"]);
-    let mut listener = Listener::new(listener, config.tls.clone()).refusing(TLS_REQUIRED, refused);
+    let mut listener = listener.refusing(TLS_REQUIRED, refused);
     let accepted = metrics::CLIENTS_ACCEPTED.counter(&["resp"]);
     let mut failing = false;
     loop {
@@ -137,6 +137,9 @@ pub fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), &'static [u8]> {
     let Some((text, reason)) = refusal(gateway, remote) else { return Ok(()) };
     gateway.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
     metrics::CLIENTS_REFUSED.counter(&[reason]).increment(1);
+    if text == TOO_MANY_CLIENTS {
+        gateway.stats.replies.kept_out("`clients-max`");
+    }
     Err(text)
 }
 

@@ -2,8 +2,10 @@
 
 use std::sync::LazyLock;
 
+use metrics_exporter_prometheus::formatting::sanitize_label_value;
 use tercet_common::metrics as m;
 use tercet_coordinator::activity::ACTIVITY;
+use tercet_coordinator::health::Condition;
 use tercet_coordinator::hub::channels::Kind;
 
 use crate::App;
@@ -27,4 +29,14 @@ pub(super) fn collect(app: &App) {
     m::MAXMEMORY_BYTES.gauge(&[]).set(hub.size_limit().settings().bytes_max as f64);
     m::BLOCKED_CLIENTS.gauge(&[]).set(app.coordinator.waiters().len() as f64);
     m::CHANGE_FEEDS.gauge(&[]).set((FEEDS_MAX - app.feeds.available_permits()) as f64);
+}
+
+/// The family `tercet_condition` as text. The recorder cannot remove the series of a condition that has ended.
+pub(super) fn conditions(conditions: &[Condition]) -> String {
+    let m::Metric { name, help, .. } = m::CONDITION;
+    let line = |it: &Condition| {
+        let (severity, part) = (it.severity.as_str(), sanitize_label_value(&it.part));
+        format!("{name}{{condition=\"{}\",severity=\"{severity}\",part=\"{part}\"}} 1\n", it.name)
+    };
+    format!("# HELP {name} {help}\n# TYPE {name} gauge\n{}\n", String::from_iter(conditions.iter().map(line)))
 }

@@ -59,7 +59,7 @@ fn text(text: impl IntoResponse) -> Response {
 pub(super) async fn index(caller: Caller, target: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let page = match accepts(&headers, "text/html") {
         true => page::status::serve(&caller, &target).await?,
-        false => text(INDEX),
+        false => text(INDEX.replace("http://127.0.0.1:8080", &page::docs::base_url(&caller, &headers))),
     };
     Ok(([(header::VARY, "accept")], page).into_response())
 }
@@ -108,6 +108,17 @@ struct Readiness {
     ready: bool,
     /// Why some keys are unavailable.
     reasons: Vec<String>,
+    /// All that is wrong, if anything is. `/admin/status` has the causes, since this route needs no password.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    conditions: Vec<ShortCondition>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ShortCondition {
+    name: String,
+    /// `critical`, `problem` or `warning`.
+    severity: &'static str,
+    part: String,
 }
 
 /// Check that every key can be read and written
@@ -123,6 +134,7 @@ pub(super) async fn readyz(State(app): State<Arc<App>>, target: Uri) -> Response
     } else {
         app.coordinator.cluster_status().await
     };
+    let cluster = app.gateway.judge(cluster);
     let mut readiness = Readiness::of(&cluster);
     if is_about_frontend {
         // Where some keys have no quorum, clients may just not have asked for the others.
@@ -140,28 +152,13 @@ pub(super) async fn readyz(State(app): State<Arc<App>>, target: Uri) -> Response
 
 impl Readiness {
     fn of(status: &ClusterStatus) -> Self {
-        let partitions = status.partitions;
-        let mut reasons = Vec::new();
-        if !status.ready {
-            if status.epoch == 0 {
-                reasons.push(
-                    "the cluster has not formed: workers have yet to register, or the active frontend \
-                    cannot be reached"
-                        .to_owned(),
-                );
-            }
-            if partitions.unavailable > 0 {
-                reasons.push(format!(
-                    "{} of {} partitions have no reachable quorum",
-                    partitions.unavailable, partitions.total
-                ));
-            }
-            reasons.extend(status.start_obstacles.iter().chain(&status.stalls).cloned());
-            if reasons.is_empty() {
-                reasons.push("not every partition has a reachable quorum".to_owned());
-            }
-        }
-        Self { ready: status.ready, reasons }
+        let reasons = status.conditions().iter().filter(|it| it.ends_readiness()).map(|it| it.cause.clone());
+        let conditions = status.conditions().iter().map(|it| ShortCondition {
+            name: it.name.clone(),
+            severity: it.severity.as_str(),
+            part: it.part.clone(),
+        });
+        Self { ready: status.ready, reasons: reasons.collect(), conditions: conditions.collect() }
     }
 }
 
@@ -183,6 +180,7 @@ pub(super) fn render_metrics(app: &App) -> Result<Response, Problem> {
     if app.gateway.failover.is_standby() {
         text = without_cluster_gauges(&text);
     }
+    text += &gauges::conditions(&app.gateway.conditions());
     Ok(([(header::CONTENT_TYPE, EXPOSITION)], text).into_response())
 }
 
@@ -209,17 +207,15 @@ fn without_cluster_gauges(text: &str) -> String {
 pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
     caller.permit("info", None)?;
     let status = caller.app.coordinator.cluster_status().await;
-    let frontends = caller.app.gateway.failover.frontends();
-    let pressure = caller.app.gateway.admission.pressure();
-    Ok(Json(shown_to(&caller, ClusterStatus { frontends, pressure, ..status })).into_response())
+    Ok(Json(shown_to(&caller, status)).into_response())
 }
 
-/// Leaves out the names of keys and indexes, unless the caller may list keys.
+/// Judges the status. Leaves out the names of keys and indexes, unless the caller may list keys.
 pub(super) fn shown_to(caller: &Caller, mut status: ClusterStatus) -> ClusterStatus {
-    if caller.identity.is_provisional || !caller.may("scan", None) {
-        status.damaged.names.clear();
-        status.indexes.clear();
-    }
+    let may_list = !caller.identity.is_provisional && caller.may("scan", None);
+    status.damaged.names.retain(|_| may_list);
+    let mut status = caller.app.gateway.judge(status);
+    status.indexes.retain(|_| may_list);
     status
 }
 
@@ -230,46 +226,4 @@ pub(super) async fn unknown_path() -> Problem {
 /// The router adds `Allow`.
 pub(super) async fn method_not_allowed() -> Problem {
     Problem::new(Kind::MethodNotAllowed, "the `Allow` header lists the methods that this resource knows")
-}
-
-#[cfg(test)]
-mod tests {
-    use tercet_coordinator::status::{DamagedKeys, HealingStatus, NextFailure, PartitionStatus, RingStatus};
-
-    use super::*;
-
-    #[test]
-    fn readiness_says_why_not() {
-        let mut status = ClusterStatus {
-            cluster_id: "t".to_owned(),
-            loads: Vec::new(),
-            ready: true,
-            epoch: 1,
-            incarnation: "1".to_owned(),
-            uptime_seconds: 1,
-            expired_keys: 0,
-            replicas: 3,
-            workers: Vec::new(),
-            partitions: PartitionStatus { total: 1024, under_replicated: 9, ..PartitionStatus::default() },
-            ring: RingStatus::default(),
-            healing: HealingStatus::default(),
-            next_failure: NextFailure::default(),
-            pressure: Vec::new(),
-            frontends: Vec::new(),
-            damaged: DamagedKeys::default(),
-            indexes: Vec::new(),
-            archive: None,
-            start_obstacles: Vec::new(),
-            identity: None,
-            refused_workers: Vec::new(),
-            stalls: Vec::new(),
-        };
-        assert!(Readiness::of(&status).ready && Readiness::of(&status).reasons.is_empty());
-        status.ready = false;
-        assert_eq!(Readiness::of(&status).reasons.len(), 1);
-        status.epoch = 0;
-        status.partitions.unavailable = 7;
-        let reasons = Readiness::of(&status).reasons;
-        assert!(reasons[0].contains("not formed") && reasons[1].starts_with("7 of 1024"), "{reasons:?}");
-    }
 }

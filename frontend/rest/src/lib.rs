@@ -64,7 +64,7 @@ use self::page::rates::{self, Rates};
 use self::problem::Problem;
 use self::routes::router;
 pub use self::server::serve;
-pub use self::server::serve_with;
+pub use self::server::{FULL as TOO_MANY_CLIENTS, serve_with};
 use self::v1::media_types::{self, RecordWrites};
 
 /// How much longer than the coordinator a request waits, so that the coordinator's own, better

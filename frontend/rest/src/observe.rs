@@ -69,6 +69,12 @@ impl Endpoint {
         matches!(self, Self::Healthz | Self::Readyz)
     }
 
+    /// Whether it works on data without giving commands to the dispatcher, which would count their replies.
+    pub(super) fn handles_whole_values(self) -> bool {
+        use Endpoint as E;
+        matches!(self, E::Get | E::Put | E::Delete | E::List | E::Batch | E::KvPut | E::KvGet | E::KvDelete)
+    }
+
     pub(super) fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
@@ -114,6 +120,8 @@ pub(super) struct RequestMetrics {
     /// serve.
     pub(super) answered: AtomicU64,
     pub(super) failed: AtomicU64,
+    /// Of requests for data.
+    pub(super) latency: tercet_session::latency::Histogram,
 }
 
 struct EndpointMetrics {
@@ -127,7 +135,12 @@ impl RequestMetrics {
             seconds: COMMAND_SECONDS.histogram(&[PROTOCOL, command]),
             outcomes: Outcome::ALL.map(|(_, outcome)| COMMANDS.counter(&[PROTOCOL, command, outcome])),
         });
-        Self { endpoints, answered: AtomicU64::new(0), failed: AtomicU64::new(0) }
+        Self {
+            endpoints,
+            answered: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            latency: Default::default(),
+        }
     }
 
     /// Starts the clock of one request.
@@ -166,6 +179,9 @@ impl Drop for Observation<'_> {
         let metrics = &self.all.endpoints[self.endpoint as usize];
         metrics.outcomes[self.outcome as usize].increment(1);
         metrics.seconds.record(self.started.elapsed());
+        if self.endpoint.handles_whole_values() || self.endpoint == Endpoint::Elements {
+            self.all.latency.record(self.started.elapsed());
+        }
         if self.endpoint != Endpoint::Help {
             self.all.answered.fetch_add(1, Ordering::Relaxed);
         }

@@ -308,8 +308,8 @@ impl Kind {
                 "full",
                 "The data has reached its limit",
                 Outcome::Refused,
-                "The data is larger than `maxmemory`, and the policy allows no further eviction. Nothing was \
-                 done. Delete keys, or raise the limit.",
+                "The data is larger than `maxmemory` and the policy allows no further eviction, or the workers' \
+                 disks are nearly full. Nothing was done. Delete keys, or make room.",
             ),
             Self::Damaged => (
                 S::INTERNAL_SERVER_ERROR,
@@ -389,7 +389,9 @@ impl Problem {
             ("BUSY", _) => Kind::Busy,
             ("UNCERTAIN", _) => Kind::Uncertain,
             ("OOM" | "EXECABORT", reason)
-                if reason.contains("'maxmemory'") || reason.contains("'search-memory-bytes'") =>
+                if ["'maxmemory'", "'search-memory-bytes'", "'disk-reserve-bytes'"]
+                    .iter()
+                    .any(|it| reason.contains(it)) =>
             {
                 Kind::Full
             }

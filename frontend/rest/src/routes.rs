@@ -142,6 +142,12 @@ async fn gate(
     };
     // Values are whatever clients stored, so browsers must not guess that one is a page.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    if observation.is_counted && endpoint.handles_whole_values() {
+        match response.status().canonical_reason().filter(|_| response.status().is_server_error()) {
+            Some(reason) => app.gateway.stats.replies.failed(reason),
+            None => app.gateway.stats.replies.served(),
+        }
+    }
     observation.finish(response.extensions().get::<Outcome>().copied().unwrap_or(Outcome::Ok));
     response
 }

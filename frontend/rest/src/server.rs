@@ -46,7 +46,7 @@ const TLS_REQUIRED: &[u8] =
 this port requires TLS: use https://\n";
 
 /// The response that a client beyond `clients_max` reads before it is closed.
-const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
+pub const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
 connection: close\r\ncontent-length: 102\r\n\r\n\
 {\"type\":\"/problems/busy\",\"status\":503,\"title\":\"Too much is in flight\",\"detail\":\"too many connections\"}";
 

@@ -462,6 +462,16 @@ impl Dispatcher {
             Reply::Error(line) => Outcome::Failed(line),
             _ => Outcome::Ok,
         };
+        let decisive = match reply {
+            Reply::Array(each) if call.entry.is_some_and(|entry| entry.name == "exec") => {
+                each.iter().find(|it| matches!(it, Reply::Error(_)))
+            }
+            _ => Some(reply),
+        };
+        match decisive {
+            Some(Reply::Error(line)) => self.gateway.stats.replies.error(line),
+            _ => self.gateway.stats.replies.served(),
+        }
         self.gateway.stats.record(call.entry.map(|e| (e.id, e.name)), took, outcome);
         if let (Some(entry), Outcome::Ok) = (call.entry, outcome) {
             self.gateway.stats.count_lookups(entry, reply, call.keys);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_common::UnixMillis;
+use tercet_common::symptom::Symptom;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::hub::Hub;
@@ -58,6 +59,8 @@ pub struct Gateway {
     pub latency: Monitor,
     pub pause: Pause,
     pub failover: Failover,
+    /// Those of all frontends that this one hears of. Its life cycle sets them.
+    pub symptoms: Mutex<Vec<Symptom>>,
     pub reshardings: Orders,
     pub senders: Senders,
     pub scripting: Scripting,
@@ -123,6 +126,7 @@ impl Gateway {
             latency: Monitor::default(),
             pause: Pause::default(),
             failover: Failover::default(),
+            symptoms: Mutex::default(),
             reshardings: Orders::default(),
             senders: Senders::default(),
             started_at: Instant::now(),

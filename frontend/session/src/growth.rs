@@ -1,4 +1,6 @@
-//! Which commands `maxmemory` and the search indexes refuse or hold up.
+//! Which commands `maxmemory`, full disks and the search indexes refuse or hold up.
+
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tercet_commands::{CommandError, Flag};
@@ -12,7 +14,17 @@ use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::routing::commands_of;
 
-pub(super) const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const DISKS_SHORT: &str = "OOM command not allowed when the workers' disks are full up to 'disk-reserve-bytes'; delete keys or add space";
+
+/// The error for a command that may add data, while there is no room for any.
+pub(super) fn refusal(gateway: &Gateway) -> Option<&'static str> {
+    let limit = gateway.hub().size_limit();
+    match limit.are_disks_short.load(Ordering::Relaxed) {
+        true => Some(DISKS_SHORT),
+        false => (limit.verdict() == Verdict::Refuse).then_some(OOM),
+    }
+}
 
 /// Whether code with these flags is refused as a whole. Code without flags is refused at its first
 /// write, if that may add data.
@@ -76,10 +88,9 @@ impl Session {
             entry.has(Flag::DenyOom)
                 || gateway.scripting.declared_flags(entry.name, words).is_some_and(refuses_code)
         };
-        match gateway.hub().size_limit().verdict() {
-            Verdict::Wait => Ok(!self.queues(entry) && any(&may_grow)),
-            Verdict::Refuse if any(&is_refused) => Err(self.refuse(&words[0], CommandError::text(OOM))),
-            Verdict::Proceed | Verdict::Refuse => Ok(false),
+        if let Some(refusal) = refusal(gateway).filter(|_| any(&is_refused)) {
+            return Err(self.refuse(&words[0], CommandError::text(refusal)));
         }
+        Ok(gateway.hub().size_limit().verdict() == Verdict::Wait && !self.queues(entry) && any(&may_grow))
     }
 }

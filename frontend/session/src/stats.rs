@@ -11,6 +11,7 @@ use tercet_common::metrics;
 
 use super::command::table::{CommandTable, Entry};
 use super::latency::Histogram;
+use super::replies::Replies;
 
 /// The label of commands that are in no table.
 const UNKNOWN: &str = "unknown";
@@ -114,6 +115,7 @@ impl CommandStats {
 pub struct Stats {
     commands: Box<[CommandStats]>,
     unknown: CommandStats,
+    pub replies: Replies,
     pub connections: AtomicU64,
     pub connections_rejected: AtomicU64,
     pub processed: AtomicU64,
@@ -151,6 +153,7 @@ impl Stats {
         Self {
             commands: table.entries().iter().map(|_| CommandStats::default()).collect(),
             unknown: CommandStats::default(),
+            replies: Replies::default(),
             connections: AtomicU64::new(0),
             connections_rejected: AtomicU64::new(0),
             processed: AtomicU64::new(0),
@@ -238,6 +241,7 @@ impl Stats {
     /// Called about once a second: INFO's `instantaneous_*` are the rates between the last two
     /// calls.
     pub fn sample(&self, now: Instant) {
+        self.replies.sample();
         let mut last = self.rate.lock();
         let seconds = now.saturating_duration_since(last.at).as_secs_f64().max(0.001);
         let processed = self.processed.load(Ordering::Relaxed);

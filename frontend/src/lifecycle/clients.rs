@@ -36,6 +36,7 @@ pub(super) struct Facts {
     pub(super) is_held_up: bool,
     /// Another frontend answers.
     pub(super) has_company: bool,
+    /// Enough of them for a quorum of some partition. The worker on its own machine alone serves nobody.
     pub(super) reaches_workers: bool,
     pub(super) is_stopping: bool,
     /// Another frontend could serve its clients.

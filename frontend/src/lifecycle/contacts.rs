@@ -93,6 +93,11 @@ impl Contacts {
         self.all.values().any(|contact| contact.suspicion.is_none() && contact.report.is_some())
     }
 
+    /// Whether the last poll of any of them has not failed, even if that one has lost its workers.
+    pub(super) fn has_answers(&self) -> bool {
+        self.all.values().any(|contact| !contact.is_gone)
+    }
+
     /// Returns whether the poll has brought news.
     pub(super) fn hear(
         &mut self,

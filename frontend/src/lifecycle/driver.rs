@@ -24,6 +24,7 @@ use super::clients::{Clients, Facts, Way};
 use super::contacts::{self, ANYBODY};
 use super::election::{PeerStatus, SILENCE, Workers};
 use super::gateways::Instance;
+use super::health::{self, Health};
 use super::hearsay::Hearsay;
 use super::keeping::OthersKeeping;
 use super::peers::{Peers, Upstream, polls};
@@ -51,9 +52,10 @@ pub(crate) struct Driver {
     pub(super) others_keeping: OthersKeeping,
     pub(super) workers: Workers,
     pub(super) peers: Peers,
-    upstream: Option<Upstream>,
+    pub(super) upstream: Option<Upstream>,
     pub(super) reconciler: Reconciler,
-    clients: Clients,
+    pub(super) clients: Clients,
+    pub(super) health: Health,
     pub(super) instance: Instance,
     /// All run under `instance`.
     pub(super) held: BTreeMap<Tenure, Held>,
@@ -93,6 +95,7 @@ impl Driver {
             upstream: None,
             reconciler: Reconciler::default(),
             clients: Clients::default(),
+            health: Health::default(),
             instance,
             held: BTreeMap::new(),
             proposal: None,
@@ -170,6 +173,8 @@ impl Driver {
 
     fn tick(&mut self) {
         let gateway = &self.instance.gateways.resp;
+        // Only a tenure can tell when the disks have room again.
+        gateway.hub().size_limit().are_disks_short.fetch_and(!self.held.is_empty(), Ordering::Relaxed);
         self.held.values_mut().for_each(|held| held.check(gateway, self.workers));
         gateway
             .admission
@@ -190,6 +195,10 @@ impl Driver {
         // One that does not know this cluster's identity could not take it over, and has no say in its settings.
         if !self.is_of_cluster(&report) {
             (report.has_workers, report.keeping) = (false, None);
+        }
+        // If this frontend does not hear its workers either, the broken network is its own.
+        if health::is_cut_off(&report) && self.running().any(|held| held.cluster.hears_majority()) {
+            report.has_workers = false;
         }
         if let Some((release, _)) = self.release.as_mut().filter(|(_, name)| *name == report.name) {
             // A standby may have been chosen under its previous incarnation.
@@ -263,6 +272,7 @@ impl Driver {
             self.agree_on_keeping(now);
         }
         self.serve_clients(now);
+        self.examine(now);
         self.publish();
         self.follow_setting();
     }
@@ -468,7 +478,7 @@ impl Driver {
             has_uplink,
             is_held_up: only > Some(Stage::Serving) || self.workers.are_slow && !self.is_stopping,
             has_company: self.peers.contacts.has_company() || self.peers.unwatched().next().is_some(),
-            reaches_workers: self.running().any(|held| held.is_linking() || held.cluster.reaches_a_worker()),
+            reaches_workers: self.running().any(|held| held.is_linking() || held.cluster.reaches_a_quorum()),
             is_stopping: self.is_stopping,
             has_successor: !self.shared.closing.is_cancelled()
                 && (follows || self.successors().next().is_some()),

@@ -13,9 +13,9 @@ use tercet_os::net::TcpListener;
 use tercet_os::thread;
 use tercet_resp::server::{self, Connected};
 use tercet_session::clients::{Peer, Port};
-use tercet_tls::Listener;
 use tokio::task::JoinSet;
 
+use super::descriptors::{resp_listener, rest_listener};
 use super::relay::{client, http};
 use super::{Route, Shared};
 
@@ -24,9 +24,10 @@ const CUT_OFF: &[u8] = b"-LOADING this frontend is cut off from the cluster; try
 /// Serves until the frontend closes, and then lets commands finish for a bounded time.
 pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Shared>) {
     let clients = Mutex::new(JoinSet::new());
-    let accept = server::accept(listener, &shared.config, |stream, peer| {
+    let accept = server::accept(resp_listener(listener, &shared), |stream, peer| {
         if *shared.is_cut_off.borrow() {
             metrics::CLIENTS_REFUSED.counter(&["cut_off"]).increment(1);
+            shared.count(|replies| replies.failed("LOADING"));
             return stream.refuse(CUT_OFF);
         }
         let mut clients = clients.lock();
@@ -60,16 +61,16 @@ pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Sh
 /// As [`serve_resp`].
 pub(crate) async fn serve_rest(listener: TcpListener, shared: Arc<Shared>) {
     let (config, closing) = (shared.config.clone(), shared.closing.clone());
+    let listener = rest_listener(listener, &shared);
     let handler = move |request| Box::pin(http::serve(shared.clone(), request)) as _;
-    tercet_rest::serve_with(Listener::new(listener, config.tls.clone()), &config, Box::new(handler), closing)
-        .await;
+    tercet_rest::serve_with(listener, &config, Box::new(handler), closing).await;
 }
 
 /// Accepts HTTP connections on the liveness thread while the command threads do not. `listener` is a
 /// duplicate of the one that [`serve_rest`] has.
 pub(crate) async fn serve_rest_in_stalls(listener: TcpListener, shared: Arc<Shared>) {
     let (config, closing) = (shared.config.clone(), shared.closing.clone());
-    let listener = Listener::new(listener, config.tls.clone()).gated(shared.commands.is_stalled.subscribe());
+    let listener = rest_listener(listener, &shared).gated(shared.commands.is_stalled.subscribe());
     let handler = move |request| Box::pin(answer_in_stall(shared.clone(), request)) as _;
     tercet_rest::serve_with(listener, &config, Box::new(handler), closing).await;
 }

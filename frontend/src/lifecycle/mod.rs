@@ -15,9 +15,11 @@
 
 mod clients;
 mod contacts;
+mod descriptors;
 mod driver;
 mod election;
 mod gateways;
+mod health;
 mod hearsay;
 mod keeping;
 pub(crate) mod listeners;
@@ -43,10 +45,12 @@ use tercet_config::Config;
 use tercet_coordinator::shards::Shards;
 use tercet_proto::frontends::{Placement, Report};
 use tercet_resp::server::drain_timeout;
+use tercet_session::replies::Replies;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::descriptors::fit_clients;
 pub(crate) use self::driver::Driver;
 use self::gateways::Gateways;
 use self::liveness::CommandThreads;
@@ -138,6 +142,13 @@ impl Shared {
     /// The identity of the cluster that this frontend serves, once it knows one.
     fn identity(&self) -> Option<ClusterIdentity> {
         self.report.borrow().cluster_identity.map(ClusterIdentity)
+    }
+
+    /// Counts what a client is told without a gateway.
+    fn count(&self, count: impl FnOnce(&Replies)) {
+        if let Some(gateways) = &*self.own.borrow() {
+            count(&gateways.resp.stats.replies);
+        }
     }
 
     /// `None` unless the cluster has several shards.

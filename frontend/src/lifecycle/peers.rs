@@ -68,12 +68,14 @@ pub(super) struct Upstream {
     pub(super) tenure: (Active, Epoch),
     connecting: Option<BoxFuture<'static, Result<Arc<Uplink>, Status>>>,
     uplink: Option<Arc<Uplink>>,
+    /// Why the last attempt to connect has failed, though that frontend says that it is active.
+    pub(super) error: Option<String>,
     is_handing_over: bool,
 }
 
 impl Upstream {
     pub(super) fn new(tenure: (Active, Epoch)) -> Self {
-        Self { tenure, connecting: None, uplink: None, is_handing_over: false }
+        Self { tenure, connecting: None, uplink: None, error: None, is_handing_over: false }
     }
 
     /// The uplink, while it takes clients.
@@ -84,7 +86,10 @@ impl Upstream {
     /// Returns when the uplink has come or gone. Cancel-safe.
     pub(super) async fn changed(&mut self) {
         tokio::select! {
-            connected = or_never(self.connecting.as_mut()) => (self.connecting, self.uplink) = (None, connected.ok()),
+            connected = or_never(self.connecting.as_mut()) => {
+                self.error = connected.as_ref().err().map(|status| status.message().to_owned());
+                (self.connecting, self.uplink) = (None, connected.ok());
+            }
             () = or_never(self.uplink.as_deref().map(Uplink::lost)) => self.uplink = None,
         }
     }
@@ -93,6 +98,7 @@ impl Upstream {
     pub(super) fn hear(&mut self, report: &Report, config: &Config) {
         let (Active { incarnation, address }, keeps_receipts) = (&self.tenure.0, report.keeps_receipts);
         self.is_handing_over = report.incarnation != incarnation.0 || report.phase() != Phase::Active;
+        self.error.take_if(|_| self.is_handing_over);
         self.uplink.iter().for_each(|uplink| uplink.set_keeps_receipts(keeps_receipts));
         if !self.is_handing_over && self.uplink.is_none() && self.connecting.is_none() {
             let peer = Peer::new(config, address)

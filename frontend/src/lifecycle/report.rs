@@ -59,6 +59,7 @@ impl Driver {
             keeping: Some(keeping::of(config)),
             clock_skew_seconds: self.membership.clock_skew(),
             cluster_identity: self.ring.as_ref().and_then(|ring| Some(ring.identity?.0)),
+            symptoms: tercet_proto::symptom::to_wire(&self.health.symptoms),
             tenures: tenures.collect(),
             ..Report::default()
         }

@@ -13,7 +13,7 @@ use tercet_proto::frontends::{
     Done, HttpPart, InputBatch, NameKeysReply, NameKeysRequest, OutputBatch, PollRequest, PublishRequest,
     ReadReply, ReadRequest, RefreshRequest, ReplaceReply, ReplaceRequest, Report, StatusReply, StatusRequest,
 };
-use tercet_proto::v1::{ScanReply, ScanRequest};
+use tercet_proto::v1::{Padding, ScanReply, ScanRequest};
 use tercet_proto::{MESSAGE_BYTES_MAX, life};
 use tercet_session::freshness::Cached;
 use tercet_session::gateway::Gateway;
@@ -59,6 +59,10 @@ impl Service {
 impl Frontend for Service {
     type RelayStream = BoxStream<'static, Result<OutputBatch, Status>>;
     type ForwardStream = BoxStream<'static, Result<HttpPart, Status>>;
+
+    async fn echo(&self, request: Request<Padding>) -> Result<Response<Padding>, Status> {
+        Ok(Response::new(request.into_inner()))
+    }
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         self.run(overview::serve(self.0.shards())).await.map(Response::new)

@@ -9,6 +9,7 @@ use super::TICK;
 const IDLE_MIN: Duration = Duration::from_secs(2);
 /// How long a shard may be stalled without a known cause. A flush may wait for 30 s.
 const UNEXPLAINED_MAX: Duration = Duration::from_secs(35);
+const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Watchdog {
@@ -34,6 +35,11 @@ impl Watchdog {
     /// Call it after each tick of a stall. `has_cause`: a new tenure would fare no better.
     pub(super) fn explain(&mut self, has_cause: bool) {
         self.unexplained = if has_cause { Duration::ZERO } else { self.unexplained + TICK };
+    }
+
+    /// Whether commands have waited for longer than most clients do, and none has succeeded.
+    pub(super) fn is_slow(&self) -> bool {
+        self.waited >= CLIENT_PATIENCE
     }
 
     pub(super) fn is_stuck(&self) -> bool {

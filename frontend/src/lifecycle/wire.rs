@@ -103,6 +103,7 @@ pub(super) fn summary(report: &Report, is_sharded: bool) -> Report {
         program_version: report.program_version.clone(),
         incarnation: report.incarnation,
         keeping: report.keeping,
+        symptoms: report.symptoms.clone(),
         clock_skew_seconds: report.clock_skew_seconds,
         has_workers: report.has_workers && !(is_sharded && report.address.is_empty()),
         is_stopping: report.is_stopping,

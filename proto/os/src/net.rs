@@ -12,6 +12,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 
+use crate::dns;
 #[cfg(feature = "simulation")]
 use crate::simulation;
 
@@ -119,7 +120,7 @@ impl TcpStream {
         if let Some(simulator) = simulation::installed() {
             return simulator.connect(address).await.map(Self::Simulated);
         }
-        tokio::net::TcpStream::connect(address).await.map(Self::Real)
+        tokio::net::TcpStream::connect(&dns::resolve(address).await?[..]).await.map(Self::Real)
     }
 
     pub async fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
@@ -127,8 +128,9 @@ impl TcpStream {
         poll_fn(|cx| either!(self, stream => stream.poll_peek(cx, &mut buf))).await
     }
 
+    /// Unlike tokio's, it also writes to a socket that has just been accepted and never polled.
     pub fn try_write(&self, buf: &[u8]) -> io::Result<usize> {
-        either!(self, stream => stream.try_write(buf))
+        either!(self, stream => SockRef::from(stream).send(buf), stream => stream.try_write(buf))
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -201,5 +203,5 @@ pub async fn resolve(address: &str) -> Option<std::net::IpAddr> {
     if simulation::installed().is_some() {
         return None;
     }
-    tokio::net::lookup_host(address).await.ok()?.min_by_key(SocketAddr::is_ipv6).map(|found| found.ip())
+    dns::resolve(address).await.ok()?.into_iter().min_by_key(SocketAddr::is_ipv6).map(|found| found.ip())
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::fs::File;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -66,8 +67,8 @@ pub(crate) struct Loaded {
     /// `None` without an identity.
     pub(crate) server: Option<Arc<ServerConfig>>,
     pub(crate) client: Arc<ClientConfig>,
-    /// When this side's certificate expires.
-    pub(crate) expires: Option<OffsetDateTime>,
+    /// When each of this side's certificates is valid, and the authority that lasts longest.
+    pub(crate) validities: Vec<(PathBuf, Range<OffsetDateTime>)>,
 }
 
 impl Files {
@@ -87,8 +88,12 @@ impl Files {
         let provider = Arc::new(ring::default_provider());
         let mut clients = WebPkiClientVerifier::no_client_auth();
         let mut servers = Verifier::new(verify, &provider);
+        let mut validities = Vec::new();
         if let Some(ca) = &self.ca {
             let trusted = certificates(ca, &contents.ca)?;
+            validities.extend(
+                trusted.iter().filter_map(validity).max_by_key(|it| it.end).map(|it| (ca.clone(), it)),
+            );
             let mut roots = RootCertStore::empty();
             for certificate in &trusted {
                 roots.add(certificate.clone()).map_err(|error| FileError::new(ca, error))?;
@@ -106,10 +111,10 @@ impl Files {
             .with_custom_certificate_verifier(Arc::new(servers));
         let Some(identity) = &self.identity else {
             let client = Arc::new(client.with_no_client_auth());
-            return Ok(Loaded { contents, server: None, client, expires: None });
+            return Ok(Loaded { contents, server: None, client, validities });
         };
         let own = identity.parse(&contents, &provider)?;
-        let expires = own.cert.first().and_then(expiry);
+        validities.extend(own.cert.iter().filter_map(validity).map(|it| (identity.cert.clone(), it)));
         let own = Arc::new(SingleCertAndKey::from(own));
         let server = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -117,7 +122,7 @@ impl Files {
             .with_client_cert_verifier(clients)
             .with_cert_resolver(own.clone());
         let client = Arc::new(client.with_client_cert_resolver(own));
-        Ok(Loaded { contents, server: Some(Arc::new(server)), client, expires })
+        Ok(Loaded { contents, server: Some(Arc::new(server)), client, validities })
     }
 }
 
@@ -174,6 +179,10 @@ pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
 }
 
 pub(crate) fn expiry(certificate: &CertificateDer<'_>) -> Option<OffsetDateTime> {
+    Some(validity(certificate)?.end)
+}
+
+fn validity(certificate: &CertificateDer<'_>) -> Option<Range<OffsetDateTime>> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    Some(parsed.validity().not_after.to_datetime())
+    Some(parsed.validity().not_before.to_datetime()..parsed.validity().not_after.to_datetime())
 }

@@ -31,6 +31,7 @@ pub struct Listener {
     tls: Option<Tls>,
     protocol: Protocol,
     gate: Option<watch::Receiver<bool>>,
+    admits: Box<dyn Fn(&TcpStream) -> bool + Send + Sync>,
     handshakes: JoinSet<Option<(Stream, SocketAddr)>>,
 }
 
@@ -45,7 +46,7 @@ struct Protocol {
 impl Listener {
     pub fn new(tcp: TcpListener, tls: Option<Tls>) -> Self {
         let protocol = Protocol { alpn: None, tls_required: b"", refused: Counter::noop() };
-        Self { tcp, tls, protocol, gate: None, handshakes: JoinSet::new() }
+        Self { tcp, tls, protocol, gate: None, admits: Box::new(|_| true), handshakes: JoinSet::new() }
     }
 
     /// Sends `tls_required` to peers that do not speak TLS, and counts them and failed handshakes.
@@ -57,6 +58,12 @@ impl Listener {
     /// Accepts only while `gate` is true, for a socket that another listener serves otherwise.
     pub fn gated(mut self, gate: watch::Receiver<bool>) -> Self {
         self.gate = Some(gate);
+        self
+    }
+
+    /// Closes the connections that `admits` rejects, before they can spend time on a handshake.
+    pub fn admitting(mut self, admits: impl Fn(&TcpStream) -> bool + Send + Sync + 'static) -> Self {
+        self.admits = Box::new(admits);
         self
     }
 
@@ -78,6 +85,9 @@ impl Listener {
                 },
                 accepted = accept(&self.tcp, self.gate.as_mut()), if has_capacity => accepted?,
             };
+            if !(self.admits)(&tcp) {
+                continue;
+            }
             let remote = canonical(remote);
             // Fails only if the peer is already gone, which the first read reports.
             let _ = tcp.set_nodelay(true);

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustls::{ClientConfig, ServerConfig};
+use tercet_common::symptom::{Name, Symptom};
 use time::OffsetDateTime;
 
 use crate::files::{FileError, Files, Loaded};
@@ -14,7 +15,7 @@ use crate::verify::Verify;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Anyone who reaches a port can fail a handshake, so warnings about that are rate-limited.
 const FAILURE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
-const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// A short-lived certificate gets a fifth of its life instead, since tools renew it with a third left.
 const EXPIRY_NOTICE: time::Duration = time::Duration::days(14);
 
 /// Whether plain connections are still used. A running cluster moves to TLS through these in order.
@@ -82,6 +83,23 @@ impl Tls {
         ClientConfig::clone(&self.shared.loaded.lock().client)
     }
 
+    /// The certificates in use that have expired, or will soon. Open connections would hide that.
+    pub fn symptoms(&self) -> Vec<Symptom> {
+        let (now, mut symptoms) = (OffsetDateTime::now_utc(), Vec::new());
+        for (file, valid) in &self.shared.loaded.lock().validities {
+            let (name, verb) = match valid.end - now {
+                left if left.is_negative() => (Name::CertificateExpired, "expired"),
+                left if left < EXPIRY_NOTICE.min((valid.end - valid.start) / 5) => {
+                    (Name::CertificateExpiring, "expires")
+                }
+                _ => continue,
+            };
+            let cause = format!("the certificate in {} {verb} on {}", file.display(), valid.end.date());
+            symptoms.push(Symptom::new(name, cause));
+        }
+        symptoms
+    }
+
     pub(crate) fn server_config(&self) -> Option<Arc<ServerConfig>> {
         self.shared.loaded.lock().server.clone()
     }
@@ -120,7 +138,7 @@ impl Shared {
 }
 
 fn watch(shared: &Weak<Shared>) {
-    let (mut last_error, mut expiry_warnings) = (None, Throttle::default());
+    let mut last_error = None;
     loop {
         std::thread::sleep(RELOAD_INTERVAL);
         let Some(shared) = shared.upgrade() else { return };
@@ -129,12 +147,6 @@ fn watch(shared: &Weak<Shared>) {
             tracing::warn!(%error, "cannot reload certificates; the previous ones stay in use");
         }
         last_error = error;
-        let expires = shared.loaded.lock().expires;
-        if let Some(expires) = expires.filter(|at| *at - OffsetDateTime::now_utc() < EXPIRY_NOTICE)
-            && expiry_warnings.allows(EXPIRY_WARNING_INTERVAL)
-        {
-            tracing::warn!(file = shared.name(), expires = %expires.date(), "certificate needs renewal");
-        }
     }
 }
 

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use tercet_common::{BodyId, Content, PARTITIONS, Piece, ReplicaRequest};
 use tokio::sync::{RwLock, RwLockWriteGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
 
 use super::Engine;
 use crate::replica::{Answer, Arrival};
@@ -152,9 +151,7 @@ impl Engine {
         let mut pause = SEARCH_EVERY;
         while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
             let began = Instant::now();
-            if let Err(error) = self.drop_bodies().await {
-                debug!(%error, "replaced values could not be deleted; will try again");
-            }
+            self.health.background.note("deleting replaced values", self.drop_bodies().await);
             pause = SEARCH_EVERY.max(began.elapsed() * PAUSE_FACTOR);
         }
     }

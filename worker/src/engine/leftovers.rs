@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Epoch, PartitionId};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tracing::info;
 
 use super::Engine;
 use crate::replica::{Membership, Role};
@@ -112,13 +112,7 @@ impl Engine {
         let outcome = self.store.drop_leftovers(partitions.clone(), ROWS_MAX).await;
         // Even a failed statement may have deleted rows.
         self.with(|replica| replica.dropped(&partitions));
-        match outcome {
-            Ok(rows) => (rows > 0 || is_all).then_some(rows),
-            Err(error) => {
-                debug!(%error, "leftovers could not be deleted; will try again");
-                None
-            }
-        }
+        self.health.background.note("deleting leftovers", outcome).filter(|rows| *rows > 0 || is_all)
     }
 }
 

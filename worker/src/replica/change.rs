@@ -225,10 +225,7 @@ impl Replica {
             }
             CommitOutcome::Aborted(error) => {
                 match error {
-                    StoreError::DiskFull(_) => {
-                        self.read_only = true;
-                        self.refuse_waiting_writes();
-                    }
+                    StoreError::DiskFull(_) => self.stop_writing(),
                     StoreError::Unreachable(_)
                     | StoreError::Refused(_)
                     | StoreError::Broken(_)

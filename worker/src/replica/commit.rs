@@ -252,10 +252,7 @@ impl Replica {
             CommitOutcome::Aborted(error) => {
                 match error {
                     // The waiting writes would fail as well.
-                    StoreError::DiskFull(_) => {
-                        self.read_only = true;
-                        self.refuse_waiting_writes();
-                    }
+                    StoreError::DiskFull(_) => self.stop_writing(),
                     StoreError::Unreachable(_)
                     | StoreError::Refused(_)
                     | StoreError::Broken(_)

@@ -3,6 +3,7 @@
 //! Every read checks for itself, so this list only says what needs repair, and which writes may replace it.
 //! What a restart forgets is found again.
 
+use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
 use tercet_common::damage::{Condition, Holes};
@@ -106,6 +107,23 @@ impl Replica {
                 || next.is_some_and(|next| *hash >= next)
                 || entries.binary_search_by_key(hash, |entry| entry.hash).is_ok()
         });
+    }
+
+    /// Drops cached rows that the store does not have, as after a DELETE by hand. Their repair would otherwise be
+    /// answered from the cache, and never be written.
+    pub(super) fn uncache_vanished(
+        &mut self,
+        partition: PartitionId,
+        asked: &[KeyHash],
+        stored: &[DigestEntry],
+    ) {
+        let stored: BTreeSet<_> = stored.iter().map(|entry| (entry.hash, entry.ballot)).collect();
+        for &hash in asked {
+            let row_id = RowId { partition, hash };
+            if matches!(self.cache.peek(&row_id), Some(Some(row)) if !stored.contains(&(hash, row.ballot))) {
+                self.cache.remove(&row_id);
+            }
+        }
     }
 
     pub fn holes(&self, id: PartitionId) -> &Holes {

@@ -260,7 +260,7 @@ enum Phase {
 pub struct Replica {
     limits: Limits,
     phase: Phase,
-    /// The disk is full: writes are refused until a probe commits.
+    /// The disk is full, or commits are not durable: writes are refused until a probe commits.
     read_only: bool,
     membership: Membership,
     partitions: Vec<Partition>,
@@ -423,6 +423,12 @@ impl Replica {
     /// Records the outcome of a test commit. Success ends read-only mode.
     pub fn on_probe(&mut self, committed: bool) {
         self.read_only &= !committed;
+    }
+
+    /// Refuses writes until the next test commit.
+    pub fn stop_writing(&mut self) {
+        self.read_only = true;
+        self.refuse_waiting_writes();
     }
 
     /// Takes the answers that are ready, in no particular order.

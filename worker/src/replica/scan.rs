@@ -91,7 +91,7 @@ enum About {
     Verify(PartitionId),
     CheckFiles,
     Summary(PartitionId),
-    Look(PartitionId),
+    Look(PartitionId, Vec<KeyHash>),
     /// With the number of hashes.
     Fetch(PartitionId, usize),
     Changes,
@@ -112,14 +112,14 @@ impl Replica {
             ScanJob::Verify { partition, .. } => About::Verify(*partition),
             ScanJob::CheckFiles(_) => About::CheckFiles,
             ScanJob::Summary { partition, .. } => About::Summary(*partition),
-            ScanJob::Look { partition, .. } => About::Look(*partition),
+            ScanJob::Look { partition, hashes } => About::Look(*partition, hashes.clone()),
             ScanJob::Fetch { partition, hashes } => About::Fetch(*partition, hashes.len()),
             ScanJob::Changes { .. } => About::Changes,
             ScanJob::Remember { .. } => About::Remember,
             ScanJob::Recall => About::Recall,
         };
         let holes = match about {
-            About::Digest(id, _) | About::Look(id) | About::Verify(id) => self.holes(id).clone(),
+            About::Digest(id, _) | About::Look(id, _) | About::Verify(id) => self.holes(id).clone(),
             _ => Holes::default(),
         };
         let id = ScanId(self.next_id());
@@ -160,7 +160,10 @@ impl Replica {
             (About::Verify(id), ScanResult::Stretch(Stretch { entries, next })) => {
                 self.digested(*id, entries, next, holes)
             }
-            (About::Look(id), ScanResult::Present(entries)) => self.digested(*id, entries, None, holes),
+            (About::Look(id, asked), ScanResult::Present(entries)) => {
+                self.uncache_vanished(*id, asked, &entries);
+                self.digested(*id, entries, None, holes)
+            }
             (About::CheckFiles, ScanResult::Checked) => SyncReply::Done,
             (About::Summary(id), ScanResult::Summed(summary)) => {
                 SyncReply::Summed(Summary { state: self.state(*id), ..summary })

@@ -15,6 +15,7 @@ pub mod memory;
 mod memtable;
 mod merge;
 mod postgres;
+mod reserve;
 mod size;
 #[cfg(test)]
 mod suite;
@@ -31,6 +32,7 @@ pub use postgres::examine::{Examined, examine};
 pub use postgres::inspect::{Inspection, inspect};
 pub use tercet_common::RowId;
 use tercet_common::damage::{Condition, Holes};
+use tercet_common::symptom::Symptom;
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{
     Ballot, Body, BodyId, Checksum, Content, Database, Databases, Epoch, Key, KeyFilter, KeyHash, ListedKey,
@@ -453,6 +455,10 @@ pub struct Usage {
     pub journal_seq: u64,
     /// How often this store has found its database [broken](StoreError::Broken).
     pub rebuilds: u64,
+    /// The data must not grow: see [`reserve`].
+    pub is_short_of_disk: bool,
+    /// Commits succeed, but might not survive a power cut.
+    pub lacks_durability: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -645,6 +651,14 @@ pub trait Store: Send + Sync + 'static {
     /// Cheap: it is called for every heartbeat.
     fn usage(&self) -> Usage {
         Usage::default()
+    }
+    /// What is wrong with the database, as of the last test commit. As cheap as [`Store::usage`].
+    fn symptoms(&self) -> Vec<Symptom> {
+        Vec::new()
+    }
+    /// Returns when the disk has become short, which cannot wait for the next heartbeat. Cancel-safe.
+    fn ran_short(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
     }
     /// Ends the connections in order. [`Store::open`] may follow.
     fn close(&self) -> BoxFuture<'_, ()>;

@@ -20,7 +20,7 @@ pub struct Frontend {
     pub address: SocketAddr,
     pub incarnation: String,
     ready: bool,
-    active: bool,
+    pub active: bool,
     /// Empty unless the cluster has several.
     #[serde(default)]
     shards: Vec<Shard>,

@@ -15,6 +15,15 @@ pub struct Status {
     partitions: Partitions,
     ring: Ring,
     pub frontends: Layout,
+    #[serde(default)]
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub struct Condition {
+    pub name: String,
+    pub part: String,
+    pub cause: String,
 }
 
 #[derive(Clone, Debug, Deserialize)]

@@ -82,7 +82,8 @@ impl Cluster {
         let filter = KeyFilter { database: Database::PAGES, ..KeyFilter::default() };
         let (mut from, mut listed, mut seen) = (RowId::start_of(first), Listed::new(), 0);
         loop {
-            let Ok(found) = list(self, from, LISTED_AT_ONCE, &filter).await else {
+            let found = list(self, from, LISTED_AT_ONCE, &filter).await;
+            let Some(found) = self.hub.background().note("looking for unused pages", found) else {
                 return (listed, PartitionId::new(from.partition.get() + 1));
             };
             seen += found.keys.len();

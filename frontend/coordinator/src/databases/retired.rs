@@ -120,9 +120,7 @@ impl Coordinator {
         let mut emptied = BTreeSet::new();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            if let Err(error) = self.reclaim(&mut emptied).await {
-                tracing::debug!(%error, "flushed databases could not be emptied; will try again");
-            }
+            self.hub().background().note("emptying flushed databases", self.reclaim(&mut emptied).await);
         }
     }
 

@@ -54,10 +54,10 @@ pub async fn run(coordinator: Coordinator) {
         let elsewhere = Elsewhere::new(&coordinator, settings);
         let enforce = async {
             while limit.settings() == settings {
-                match round(&coordinator, settings, &elsewhere, &mut candidates).await {
-                    Ok((counted, pause_min)) => until_due(limit, settings, counted, pause_min).await,
-                    Err(error) => {
-                        tracing::debug!(%error, "maxmemory cannot be enforced; will try again");
+                let outcome = round(&coordinator, settings, &elsewhere, &mut candidates).await;
+                match coordinator.hub().background().note("enforcing maxmemory", outcome) {
+                    Some((counted, pause_min)) => until_due(limit, settings, counted, pause_min).await,
+                    None => {
                         limit.suspend();
                         sleep(RETRY_INTERVAL).await;
                     }

@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{Call, EncodingLimits, Event, EventClasses, Lookup, Message, Notice, Server, Usage};
+use tercet_common::symptom::BackgroundWork;
 use tercet_common::{Key, UnixMillis};
 use tercet_config::EvictionOrder;
 
@@ -54,6 +55,7 @@ pub struct Hub {
 
 #[derive(Default)]
 struct Shared {
+    background: BackgroundWork,
     captures: Captures,
     channels: Channels,
     outboxes: Outboxes,
@@ -83,6 +85,10 @@ pub struct Caller {
 impl Hub {
     pub fn for_caller(self, caller: Caller) -> Self {
         Self { caller, ..self }
+    }
+
+    pub fn background(&self) -> &BackgroundWork {
+        &self.shared.background
     }
 
     pub fn captures(&self) -> &Captures {

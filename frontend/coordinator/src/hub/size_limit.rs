@@ -32,6 +32,8 @@ pub struct SizeLimit {
     ceiling: AtomicI64,
     /// The last count was above the limit, and found nothing to evict.
     is_stuck: AtomicBool,
+    /// Some partition has no quorum of workers with room on their disks.
+    pub are_disks_short: AtomicBool,
     pub evicted_keys: AtomicU64,
     /// `maxmemory-samples`: how many keys are looked at for each that is evicted.
     pub samples: AtomicU32,
@@ -118,6 +120,7 @@ impl Default for SizeLimit {
             own_ceiling: i64::MAX.into(),
             ceiling: i64::MAX.into(),
             is_stuck: false.into(),
+            are_disks_short: false.into(),
             evicted_keys: 0.into(),
             samples: 5.into(),
         }

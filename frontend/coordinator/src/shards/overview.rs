@@ -9,9 +9,9 @@ use tercet_proto::frontends::{StatusReply, StatusRequest};
 use tonic::Status;
 
 use super::{Neighbour, Shards};
-use crate::Coordinator;
 use crate::hub::size_limit::Holding;
 use crate::status::ClusterStatus;
+use crate::{Coordinator, health};
 
 /// A frontend that takes longer is left out.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -69,7 +69,10 @@ pub async fn serve(shards: Option<Arc<Shards>>) -> Result<StatusReply, Status> {
         .and_then(|shards| shards.map().own().next()?.1.coordinator.hub().size_limit().holding());
     let own = shards.and_then(|shards| shards.own_status());
     let own = own.ok_or_else(|| Status::not_found("this frontend has no shard"))?;
-    let json = serde_json::to_vec(&Answer { status: ClusterStatus { workers: Vec::new(), ..own }, holding });
+    // The caller hears the workers itself, but cannot know which of them this frontend does not reach.
+    let symptoms = own.workers.iter().filter_map(health::unreachable).collect();
+    let status = ClusterStatus { workers: Vec::new(), symptoms, ..own };
+    let json = serde_json::to_vec(&Answer { status, holding });
     Ok(StatusReply { json: json.map_err(|error| Status::internal(error.to_string()))?.into() })
 }
 
@@ -81,6 +84,7 @@ fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.partitions.owned += more.partitions.owned;
     all.partitions.unavailable = all.partitions.unavailable.max(more.partitions.unavailable);
     all.partitions.under_replicated = all.partitions.under_replicated.max(more.partitions.under_replicated);
+    all.partitions.unwritable = all.partitions.unwritable.max(more.partitions.unwritable);
     all.partitions.impaired = all.partitions.impaired.max(more.partitions.impaired);
     if let (Some(change), Some(more)) = (&mut all.ring.change, more.ring.change) {
         change.copies += more.copies;
@@ -97,6 +101,7 @@ fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.damaged.names.extend(more.damaged.names);
     all.archive = all.archive.into_iter().chain(more.archive).reduce(tercet_archive::shipper::Status::worst);
     all.indexes.extend(more.indexes);
+    all.symptoms.extend(more.symptoms);
     all.stalls.extend(more.stalls);
     all.start_obstacles.extend(more.start_obstacles);
     all.start_obstacles.sort();

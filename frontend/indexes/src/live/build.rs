@@ -7,6 +7,7 @@ use tercet_commands::quoted;
 use tercet_common::key::slot_of_prefix;
 use tercet_common::{Content, Key, KeyFilter, ListedKey, PartitionId, Partitions};
 use tercet_coordinator::engine::Fence;
+use tercet_coordinator::hub::Hub;
 use tercet_coordinator::hub::captures::Image;
 use tercet_coordinator::{OpError, RowId};
 use tokio::sync::{Semaphore, mpsc};
@@ -31,7 +32,7 @@ type Part<T> = (Vec<T>, f64);
 impl LiveIndex {
     pub(super) async fn build(&self, origin: Origin) -> Result<(), OpError> {
         let began = Instant::now();
-        let fence = retry(|| self.coordinator.fence()).await?;
+        let fence = retry(self.coordinator.hub(), || self.coordinator.fence()).await?;
         if !matches!(origin, Origin::Created { skips_scan: true }) {
             let ((listed, to_read), (read, to_insert)) = (mpsc::channel(1), mpsc::channel(1));
             let (list, read) = (self.list(fence.clone(), listed), self.read(fence, to_read, read));
@@ -49,11 +50,11 @@ impl LiveIndex {
         F: Future<Output = Result<T, OpError>>,
     {
         loop {
-            let output = retry(&step).await?;
+            let output = retry(self.coordinator.hub(), &step).await?;
             if fence() {
                 return Ok(output);
             }
-            *fence = retry(|| self.coordinator.fence()).await?;
+            *fence = retry(self.coordinator.hub(), || self.coordinator.fence()).await?;
         }
     }
 
@@ -160,12 +161,19 @@ fn share_before(place: RowId, partitions: Partitions) -> f64 {
 }
 
 /// Tries until it succeeds or the tenure ends. Searches time out by themselves meanwhile.
-async fn retry<T, F: Future<Output = Result<T, OpError>>>(attempt: impl Fn() -> F) -> Result<T, OpError> {
+async fn retry<T, F: Future<Output = Result<T, OpError>>>(
+    hub: &Hub,
+    attempt: impl Fn() -> F,
+) -> Result<T, OpError> {
     let mut pause = PAUSE_MIN;
     loop {
         match attempt().await {
-            ended @ (Ok(_) | Err(OpError::MOVING)) => return ended,
-            Err(error) => tracing::debug!(%error, "the build of a search index has to wait"),
+            moving @ Err(OpError::MOVING) => return moving,
+            outcome => {
+                if let Some(done) = hub.background().note("building a search index", outcome) {
+                    return Ok(done);
+                }
+            }
         }
         sleep(pause).await;
         pause = PAUSE_MAX.min(pause + pause / 2);

@@ -139,3 +139,13 @@ async fn cluster_clients_are_told_which_kinds_of_connection_a_port_takes() {
         );
     }
 }
+
+#[test]
+fn an_expired_certificate_is_a_symptom_until_it_is_renewed() {
+    let ours = Certificates::new();
+    let tls = Tls::load(ours.authority.issue_host("kv", &[], 0).unwrap()).unwrap();
+    assert_eq!(Vec::from_iter(tls.symptoms().iter().map(|it| it.name.as_str())), ["CertificateExpired"]);
+    ours.authority.issue_host("kv", &[], 1).unwrap();
+    tls.reload().unwrap();
+    assert_eq!(tls.symptoms(), []);
+}

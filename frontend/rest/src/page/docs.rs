@@ -1,21 +1,36 @@
 //! The page at `/docs`: the OpenAPI document for people.
 
 use axum::response::Response;
+use http::{HeaderMap, header};
 use serde_json::Value;
 
 use super::{Html, html};
+use crate::caller::Caller;
 use crate::openapi::DOCUMENT;
 use crate::problem::Kind;
 
-pub(crate) async fn serve() -> Response {
+/// The address by which the client has reached us, which a port mapping or a proxy may make differ from
+/// the listener's. It is only fit for examples, because the client chooses it.
+pub(crate) fn base_url(caller: &Caller, headers: &HeaderMap) -> String {
+    let config = &caller.app.gateway.config;
+    let is_tls = config.tls.is_some() || headers.get("x-forwarded-proto").is_some_and(|name| name == "https");
+    let scheme = if is_tls { "https" } else { "http" };
+    match headers.get(header::HOST).and_then(|host| host.to_str().ok()) {
+        Some(host) => format!("{scheme}://{host}"),
+        None => format!("{scheme}://{}", config.rest_listen),
+    }
+}
+
+pub(crate) async fn serve(caller: Caller, headers: HeaderMap) -> Response {
     let mut page = Html::default();
     let out = &mut page;
     html!(out, "<section class='card'><h1>REST API</h1><p>");
     prose(out, text(&DOCUMENT["info"]["description"]));
     html!(
         out,
-        "</p><pre>curl -X PUT -H 'Content-Type: text/plain' -d hello http://127.0.0.1:8080/v1/kv/greeting\n\
-         curl http://127.0.0.1:8080/v1/kv/greeting</pre><nav>"
+        "</p><pre>curl -X PUT -H 'Content-Type: text/plain' -d hello {0}/v1/kv/greeting\n\
+         curl {0}/v1/kv/greeting</pre><nav>",
+        base_url(&caller, &headers),
     );
     for name in items(&DOCUMENT["tags"]).map(|tag| text(&tag["name"])).chain(["Schemas", "Errors"]) {
         html!(out, "<a href='#{}'>{}</a>", anchor(name), name);

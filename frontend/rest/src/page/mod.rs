@@ -1,6 +1,9 @@
-//! Pages for browsers. Each is one self-contained document that works without script.
+//! Pages for browsers. Each is one self-contained document. Only live updates, the key browser and the
+//! command box need script.
 
+mod data;
 pub(super) mod docs;
+mod latency;
 mod lookup;
 pub(super) mod rates;
 mod ring;
@@ -17,7 +20,15 @@ use http::header;
 use sha2::{Digest, Sha256};
 
 const STYLE: &str = include_str!("style.css");
-const SCRIPT: &str = include_str!("refresh.js");
+/// The files share one scope, and each uses only those before it.
+const SCRIPT: &str = concat!(
+    include_str!("script/bytes.js"),
+    include_str!("script/shell.js"),
+    include_str!("script/refresh.js"),
+    include_str!("script/value.js"),
+    include_str!("script/keys.js"),
+    include_str!("script/command.js"),
+);
 
 /// Allows our style and script by their hashes. `'self'` would allow stored values as scripts.
 static POLICY: LazyLock<String> = LazyLock::new(|| {

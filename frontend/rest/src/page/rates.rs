@@ -6,16 +6,20 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::latency::Latency;
 use super::{Html, grouped, html};
 use crate::App;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const SAMPLES: usize = 60;
+pub(super) const SAMPLES: usize = 60;
 const TITLES: [&str; 3] = ["Redis commands", "HTTP requests", "Error replies"];
 
-/// Events per second in the order of [`TITLES`], the newest sample first.
 #[derive(Default)]
-pub(crate) struct Rates(Mutex<VecDeque<[u64; 3]>>);
+pub(crate) struct Rates {
+    /// Events per second in the order of [`TITLES`], the newest sample first.
+    samples: Mutex<VecDeque<[u64; 3]>>,
+    latency: Mutex<Latency>,
+}
 
 /// Never returns.
 pub(crate) async fn keep_sampling(app: &App) {
@@ -30,7 +34,8 @@ pub(crate) async fn keep_sampling(app: &App) {
         tokio::time::sleep(INTERVAL).await;
         let (after, seconds) = (totals(), started.elapsed().as_secs_f64());
         let rate = |i: usize| (after[i].saturating_sub(before[i]) as f64 / seconds).round() as u64;
-        let mut samples = app.rates.0.lock();
+        app.rates.latency.lock().sample(app);
+        let mut samples = app.rates.samples.lock();
         samples.push_front(std::array::from_fn(rate));
         samples.truncate(SAMPLES);
     }
@@ -38,17 +43,25 @@ pub(crate) async fn keep_sampling(app: &App) {
 
 impl Rates {
     pub(super) fn render(&self, out: &mut Html) {
-        let samples = self.0.lock().clone();
+        self.latency.lock().render(out);
+        let samples = self.samples.lock().clone();
         for (series, title) in TITLES.into_iter().enumerate() {
-            let rates = || samples.iter().map(|sample| sample[series]);
-            let (latest, peak) = (rates().next().unwrap_or(0), rates().max().unwrap_or(0));
+            let rates: Vec<u64> = samples.iter().map(|sample| sample[series]).collect();
+            let (latest, peak) = (rates.first().unwrap_or(&0), rates.iter().max().unwrap_or(&0));
             html!(out, "<div class='card'><h2>{}</h2><b>{}/s</b>", title, grouped(latest));
-            html!(out, "<svg viewBox='1 0 {} 100' preserveAspectRatio='none' aria-hidden='true'>", SAMPLES);
-            html!(out, "<polyline points='");
-            for (age, rate) in rates().enumerate() {
-                html!(out, "{},{} ", SAMPLES - age, 100 - rate * 100 / peak.max(1));
-            }
-            html!(out, "'/></svg><small>1 min peak {}/s</small></div>", grouped(peak));
+            sparkline(out, &rates);
+            html!(out, "<small>1 min peak {}/s</small></div>", grouped(peak));
         }
     }
+}
+
+/// Draws up to [`SAMPLES`] values, of which the newest is first.
+pub(super) fn sparkline(out: &mut Html, values: &[u64]) {
+    let peak = values.iter().copied().fold(1, u64::max);
+    html!(out, "<svg viewBox='1 0 {} 100' preserveAspectRatio='none' aria-hidden='true'>", SAMPLES);
+    html!(out, "<polyline points='");
+    for (age, value) in values.iter().enumerate() {
+        html!(out, "{},{} ", SAMPLES - age, 100 - value * 100 / peak);
+    }
+    html!(out, "'/></svg>");
 }

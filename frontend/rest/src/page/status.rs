@@ -5,10 +5,11 @@ use std::time::Instant;
 use axum::response::Response;
 use http::Uri;
 use tercet_common::{Key, UnixMillis, WorkerId};
-use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Pressure, Role, WorkerStatus};
+use tercet_coordinator::health::{Condition, Severity};
+use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 use tercet_session::slowlog::Slowlog;
 
-use super::{Html, duration, grouped, html, lookup, preview, ring, shards};
+use super::{Html, data, duration, grouped, html, lookup, preview, ring, shards};
 use crate::caller::Caller;
 use crate::problem::Problem;
 
@@ -24,10 +25,7 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
         Some(_) => app.coordinator.cluster_status().await,
         None => ClusterStatus::clone(&app.gateway.recent_status(Instant::now())),
     };
-    let status = crate::help::shown_to(
-        caller,
-        ClusterStatus { frontends: app.gateway.failover.frontends(), ..status },
-    );
+    let status = crate::help::shown_to(caller, status);
     let wanted = lookup::wanted(caller, target);
     let mut out = Html::default();
     html!(
@@ -35,12 +33,13 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
         "<p id='stale' class='card banner bad' role='alert' hidden>\
          The frontend does not answer. This is the last state that it reported.</p>"
     );
-    let headline = summary(&mut out, &status, &app.gateway.admission.pressure());
+    let headline = summary(&mut out, &status);
 
     html!(out, "<section id='tiles' class='tiles' data-live>");
     // Another active frontend takes over as well as a standby does.
     let has_standby = status.frontends.iter().skip(1).any(|frontend| frontend.ready);
     safety(&mut out, &status, has_standby);
+    data::size_tile(&mut out, &status);
     app.rates.render(&mut out);
     html!(out, "</section><div class='split'><section id='ring' class='card' data-live><h2>Ring</h2>");
     match app.coordinator.engine().inspect().and_then(|workers| workers.ring()) {
@@ -53,6 +52,7 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
     workers(&mut out, &status);
     html!(out, "</div>");
     shards::render(&mut out, &status);
+    data::tools(&mut out, app);
     lookup::render(&mut out, caller, &wanted).await;
     if caller.may("slowlog|get", None) {
         slow_commands(&mut out, &app.gateway.slowlog);
@@ -70,49 +70,27 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
 }
 
 /// Returns the headline.
-fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'static str {
-    let partitions = status.partitions;
-    let down: Vec<_> = status.workers.iter().filter(|w| !is_up(w)).map(|w| w.id.as_str()).collect();
-    let (tone, headline) = match status.ready {
-        false if status.epoch == 0 => ("warn", "Waiting for workers"),
-        false => ("bad", "Keys are unavailable"),
-        true if status.damaged.count > 0 => ("bad", "Keys are damaged"),
-        true if partitions.impaired > 0 => ("bad", "Keys are unavailable"),
-        true if status.damaged_workers().any(|(_, damage)| damage.is_unrepaired()) => {
-            ("warn", "Copies are damaged")
-        }
-        true if partitions.under_replicated > 0 => ("warn", "Copies are missing"),
-        true if !down.is_empty() => ("warn", "Serving with fewer workers"),
-        true if status.archive.iter().any(|archive| archive.problem.is_some()) => {
-            ("warn", "The archive is failing")
-        }
-        true if status.damaged_workers().next().is_some() => ("warn", "Damage was repaired"),
-        true => ("good", "Healthy"),
+fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
+    let (tone, headline) = match status.worst() {
+        Some(_) if status.epoch == 0 => ("warn", "Waiting for workers"),
+        Some(_) if !status.ready => ("bad", "Keys are unavailable"),
+        Some(Severity::Critical) => ("bad", "Needs attention now"),
+        Some(Severity::Problem) => ("warn", "Serving, but a part has failed"),
+        Some(Severity::Warning) => ("warn", "Serving, with warnings"),
+        None => ("good", "Healthy"),
     };
     html!(out, "<section id='summary' aria-live='polite' data-live>");
-    html!(out, "<div class='card banner {}'><h1>{}</h1><p>", tone, headline);
-    match status.ready {
-        true if partitions.impaired > 0 => html!(out, "Every partition has a quorum."),
-        true if status.damaged.count > 0 => html!(out, "Every other key can be read and written."),
-        true => html!(out, "Every key can be read and written."),
-        false => html!(
-            out,
-            "{} of {} partitions have no quorum.",
-            grouped(partitions.unavailable),
-            grouped(partitions.total)
-        ),
+    html!(out, "<div class='card banner {}'><h1>{}</h1>", tone, headline);
+    if status.worst() != Some(Severity::Critical) {
+        html!(out, "<p>Every key can be read and written.</p>");
     }
-    if !down.is_empty() {
-        html!(out, " Out of service: {}.", down.join(", "));
+    html!(out, "<ul class='conditions'>");
+    for Condition { name, severity, part, cause, remedy } in status.conditions() {
+        html!(out, "<li><span class='badge {}'>{}</span> ", tone_of(*severity), name);
+        html!(out, "<b>{}</b> {}<br><small>{}</small>", part, cause, remedy);
     }
-    html!(out, "</p>");
-    if status.damaged.count > 0 {
-        html!(out, "<p>{}. DEL or SET makes a damaged key usable again.</p>", status.damaged);
-    }
-    for (worker, damage) in status.damaged_workers() {
-        html!(out, "<p>Check the disk and memory of <b>{}</b>: {}.</p>", worker, damage);
-    }
-    for pressure in pressure.iter().filter(|pressure| pressure.limited_by.is_some()) {
+    html!(out, "</ul>");
+    for pressure in status.pressure.iter().filter(|pressure| pressure.limited_by.is_some()) {
         html!(out, "<p>Clients queue for {}.</p>", pressure);
     }
     for index in &status.indexes {
@@ -120,19 +98,6 @@ fn summary(out: &mut Html, status: &ClusterStatus, pressure: &[Pressure]) -> &'s
     }
     if let Some(archive) = &status.archive {
         html!(out, "<p>Archive: {}.</p>", archive);
-    }
-    for obstacle in status
-        .start_obstacles
-        .iter()
-        .chain(&status.stalls)
-        .cloned()
-        .chain(status.damage_obstacles())
-        .chain(status.refused_workers.iter().map(ToString::to_string))
-    {
-        html!(out, "<p>At present {}.</p>", obstacle);
-    }
-    for (part, finding) in status.wrong_clocks() {
-        html!(out, "<p>Look at {}: {}.</p>", part, finding);
     }
     if let Some(change) = &status.ring.change {
         html!(
@@ -199,24 +164,21 @@ fn safety(out: &mut Html, status: &ClusterStatus, has_standby: bool) {
     tile("One more failure costs", has_standby && affected == 0, cost, note);
 }
 
-fn is_up(worker: &WorkerStatus) -> bool {
-    state(worker).0 != "bad"
+fn tone_of(severity: Severity) -> &'static str {
+    if severity == Severity::Warning { "warn" } else { "bad" }
 }
 
-/// The tone and the text of a worker's badge.
-fn state(worker: &WorkerStatus) -> (&'static str, &'static str) {
-    match (worker.health, worker.role) {
-        (Health::Dead, _) => ("bad", "dead"),
-        (Health::Unknown, _) => ("bad", "not seen"),
-        _ if worker.database_commits == Some(false) => ("bad", "database down"),
-        (_, Role::Member) if worker.breaker != Breaker::Closed => ("bad", "unreachable"),
-        (_, Role::Replaced) => ("bad", "lost its data"),
-        (Health::Suspect, _) => ("warn", "suspect"),
-        _ if worker.damage.is_some_and(|damage| damage.is_unrepaired()) => ("warn", "damaged"),
-        (_, Role::Joining) => ("warn", "joining"),
-        (_, Role::Leaving) => ("warn", "leaving"),
-        (_, Role::Spare) => ("good", "spare"),
-        (_, Role::Member) => ("good", "alive"),
+fn is_up(worker: &WorkerStatus) -> bool {
+    worker.health == Health::Alive && (worker.breaker == Breaker::Closed || worker.partitions == 0)
+}
+
+/// The tone and the text of a worker's badge: its worst condition, or else its role.
+fn state<'a>(status: &'a ClusterStatus, worker: &WorkerStatus) -> (&'static str, &'a str) {
+    match (status.conditions().iter().find(|it| it.part == worker.id.as_str()), worker.role) {
+        (Some(worst), _) => (tone_of(worst.severity), &worst.name),
+        (None, Role::Leaving) => ("warn", "leaving"),
+        (None, Role::Spare) => ("good", "spare"),
+        (None, _) => ("good", "alive"),
     }
 }
 
@@ -235,7 +197,7 @@ fn workers(out: &mut Html, status: &ClusterStatus) {
     COLUMNS.iter().for_each(|column| html!(out, "<th>{}", column));
     html!(out, "<tbody>");
     for worker in &status.workers {
-        let (tone, text) = state(worker);
+        let (tone, text) = state(status, worker);
         html!(
             out,
             "<tr><td><span class='dot {}'></span><b>{}</b> <span class='badge {}'>{}</span><br><small>{} {}</small>",

@@ -148,10 +148,8 @@ pub(crate) async fn keep_sweeping(coordinator: &Coordinator) {
             }
         };
         evicted_before = evicted();
-        match sweep(coordinator, at_once).await {
-            Ok(records) => kept = records,
-            Err(error) => tracing::debug!(%error, "unused content types stay until the next sweep"),
-        }
+        let swept = sweep(coordinator, at_once).await;
+        kept = coordinator.hub().background().note("deleting unused content types", swept).unwrap_or(kept);
     }
 }
 

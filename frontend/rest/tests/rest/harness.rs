@@ -120,6 +120,8 @@ pub(crate) fn worker(
         zone: String::new(),
         health,
         breaker: Breaker::Closed,
+        link_error: None,
+        was_drained: false,
         heartbeat_age_ms: Some(1),
         last_heartbeat_ms,
         database_commits: Some(true),

@@ -167,11 +167,18 @@ async fn the_status_page_shows_trouble_and_keeps_text_as_text() {
     gateway.get("/config/set/slowlog-log-slower-than/0").await;
     gateway.get("/echo/%3Ci%3E").await;
     let page = gateway.send(Request::get("/?key=%27%3Ci%3E").header("accept", "text/html"), "").await;
-    for part in ["Copies are missing", "Out of service: w1", "700 partitions", "echo &#60;i", "'&#39;&#60;i"]
+    for part in
+        ["UnderReplicated", "WorkerGone</span> <b>w1", "700 partitions", "echo &#60;i", "'&#39;&#60;i"]
     {
         assert!(page.text().contains(part), "{part}");
     }
     assert!(!page.text().contains("<i>"));
+}
+
+#[tokio::test]
+async fn the_examples_in_the_docs_use_the_address_of_the_request() {
+    let docs = start().await.send(Request::get("/docs").header("host", "localhost:7001"), "").await;
+    assert!(docs.text().contains("curl http://localhost:7001/v1/kv/greeting"));
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use crate::acl::log;
 use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, search};
 use crate::gateway::Gateway;
-use crate::growth::{OOM, check_indexes};
+use crate::growth::check_indexes;
 use crate::keyspace::Keyspace;
 
 /// Limits the arguments of all writes and messages of one run, which are in memory until it ends.
@@ -39,7 +39,7 @@ pub(super) struct ScriptHost {
     pub(super) registration: Option<Registration>,
     is_read_only: bool,
     /// Ends at the first write, because a script that has begun to write must be able to finish.
-    refuses_growth: bool,
+    growth_refusal: Option<&'static str>,
     is_resp3: bool,
     written_bytes: usize,
     monitored_bytes: usize,
@@ -56,7 +56,7 @@ impl ScriptHost {
         scope: Arc<Scope>,
         registration: Option<Registration>,
         is_read_only: bool,
-        refuses_growth: bool,
+        growth_refusal: Option<&'static str>,
     ) -> Self {
         Self {
             gateway,
@@ -65,7 +65,7 @@ impl ScriptHost {
             scope,
             registration,
             is_read_only,
-            refuses_growth,
+            growth_refusal,
             is_resp3: false,
             written_bytes: 0,
             monitored_bytes: 0,
@@ -124,8 +124,8 @@ impl ScriptHost {
         if self.is_read_only && has_effects(entry) {
             return Err(CommandError::text("ERR Write commands are not allowed from read-only scripts."));
         }
-        if self.refuses_growth && entry.has(Flag::DenyOom) {
-            return Err(CommandError::text(OOM));
+        if let Some(refusal) = self.growth_refusal.filter(|_| entry.has(Flag::DenyOom)) {
+            return Err(CommandError::text(refusal));
         }
         // As with `maxmemory`, a script that has begun to write may finish.
         if self.written_bytes == 0 && self.database == Database::ZERO {
@@ -150,7 +150,7 @@ impl ScriptHost {
             Ok(entry) => entry,
             Err(error) => return refused(error),
         };
-        self.refuses_growth &= !entry.has(Flag::Write);
+        self.growth_refusal.take_if(|_| entry.has(Flag::Write));
         if has_effects(entry) {
             self.written_bytes += words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
             if self.written_bytes > WRITTEN_BYTES_MAX {

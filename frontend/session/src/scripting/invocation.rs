@@ -8,7 +8,6 @@ use tercet_commands::{Args, CommandError, Reply, parse_i64};
 use tercet_common::Database;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::activity::ACTIVITY;
-use tercet_coordinator::hub::size_limit::Verdict;
 use tercet_runner::atomic::Keys;
 use tercet_runner::program::{Halt, Program, Scope};
 use tercet_runner::{Failure, Pending, atomic};
@@ -25,7 +24,7 @@ use crate::Session;
 use crate::command::SessionContext;
 use crate::command::table::Entry;
 use crate::gateway::Gateway;
-use crate::growth::{OOM, refuses_code};
+use crate::growth::{self, refuses_code};
 
 /// How a command names its code.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,14 +100,14 @@ pub(crate) struct Invocation {
     /// The same for every run, so that a repeated run asks for the same keys.
     seed: u64,
     /// Whether `maxmemory` refused writes when the command started.
-    is_over_limit: bool,
+    growth_refusal: Option<&'static str>,
 }
 
 impl Invocation {
     pub(crate) fn new(context: &SessionContext<'_>, form: Form, mut args: Args) -> Self {
         let words = [form.name.into()].into_iter().chain(args.rest()).collect();
         let (gateway, session) = (context.gateway.clone(), context.session.fork());
-        let is_over_limit = gateway.hub().size_limit().verdict() == Verdict::Refuse;
+        let growth_refusal = growth::refusal(&gateway);
         let shard = context.coordinator.shards().map(|_| Box::new(context.coordinator.clone()));
         Self {
             gateway,
@@ -118,7 +117,7 @@ impl Invocation {
             form,
             words,
             seed: rand::random(),
-            is_over_limit,
+            growth_refusal,
         }
     }
 
@@ -148,8 +147,8 @@ impl Invocation {
             )
             .into());
         }
-        if self.is_over_limit && code.flags().is_some_and(refuses_code) {
-            return Err(CommandError::text(OOM).into());
+        if let Some(refusal) = self.growth_refusal.filter(|_| code.flags().is_some_and(refuses_code)) {
+            return Err(CommandError::text(refusal).into());
         }
         let is_slow = code.pace().skips_inline();
         let mut kept = None;
@@ -185,7 +184,7 @@ impl Invocation {
             scope.clone(),
             registration,
             is_read_only,
-            self.is_over_limit && code.flags().is_none(),
+            self.growth_refusal.filter(|_| code.flags().is_none()),
         );
         let (keys, args) = self.form.split(&self.words)?;
         scope.draft().foresee(args);

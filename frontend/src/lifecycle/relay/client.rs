@@ -98,7 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
                 Route::Relay(uplink) => self.relay(&uplink, shared.closing.child_token()).await?,
                 _ => Continue(()),
             };
-            if step.is_break() || self.wait(&mut routes, is_unavailable, &shared.closing).await?.is_break() {
+            if step.is_break() || self.wait(&mut routes, is_unavailable, shared).await?.is_break() {
                 break;
             }
         }
@@ -129,9 +129,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         &mut self,
         routes: &mut watch::Receiver<Route>,
         is_unavailable: bool,
-        closing: &CancellationToken,
+        shared: &Shared,
     ) -> Step {
-        let (mut changed, mut closing) = (pin!(routes.changed()), pin!(closing.cancelled()));
+        let (mut changed, mut closing) = (pin!(routes.changed()), pin!(shared.closing.cancelled()));
         poll_fn(|cx| {
             if changed.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Ok(Continue(())));
@@ -141,6 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             let Handover { doubtful, queued, .. } = self.handover;
             match self.handover.has_unanswered_input() {
                 true if is_unavailable => {
+                    shared.count(|replies| replies.failed("LOADING"));
                     self.output.buf.extend_from_slice(if doubtful > queued {
                         UNCERTAIN
                     } else {

@@ -111,6 +111,7 @@ async fn route(shared: &Arc<Shared>, request: Request) -> Response {
                 }
                 // If the route stays, only this call has failed, and would fail again.
                 if !is_repeatable || tokio::time::timeout(STEP_TIMEOUT, routes.changed()).await.is_err() {
+                    shared.count(|replies| replies.failed("UNCERTAIN"));
                     return api::lost(&head);
                 }
                 continue;

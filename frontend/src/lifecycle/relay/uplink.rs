@@ -32,6 +32,7 @@ impl Uplink {
         let batches = super::batches(queue).map(|frames| InputBatch { frames });
         let batches = batches.take_until(lost.clone().cancelled_owned());
         let replies = in_time(peer.client().relay(peer.request(batches))).await?.into_inner();
+        peer.echo().await?;
         let receivers = Arc::new(Mutex::new(Some(HashMap::new())));
         tokio::spawn(receive(replies, receivers.clone(), lost.clone()));
         Ok(Arc::new(Self {

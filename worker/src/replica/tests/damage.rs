@@ -88,3 +88,23 @@ pub(super) fn keys_in_a_hole_abstain_until_that_very_hole_is_closed() {
         assert_eq!(rig.ask(get("a")), answer);
     }
 }
+
+#[test]
+fn a_row_that_has_vanished_from_the_store_leaves_the_cache() {
+    let mut rig = Rig::new();
+    rig.submit(put("a", 1, 5));
+    rig.commit();
+    rig.submit(get("a"));
+    if let Some((id, _)) = rig.replica.next_read() {
+        rig.replica.on_read(id, Ok(vec![Some(row_at("a", term(1).ballot(5)))]));
+    }
+    assert_eq!(rig.replica.stats().cache_rows, 1);
+    rig.submit(sync(SyncRequest::Look {
+        partition: partition(),
+        epoch: Epoch(1),
+        hashes: vec![key("a").hash()],
+    }));
+    let (id, _) = rig.replica.next_scan().unwrap();
+    rig.replica.on_scan(id, Ok(crate::replica::ScanResult::Present(Vec::new())));
+    assert_eq!(rig.replica.stats().cache_rows, 0);
+}

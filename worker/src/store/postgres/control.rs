@@ -1,24 +1,25 @@
 //! Statements on the control connection: test commits, promises, leases, the ring register and the
 //! identity.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tercet_common::{PartitionId, Promise, Term};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Statement};
 
 use super::super::{RingRegister, StoreError};
-use super::Session;
 use super::columns::{PartitionColumns, signed};
 use super::commit::{Part, together};
 use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
 use super::journal::JournalRow;
+use super::{Session, monitor};
 
 /// Prepared once, so that a prepare of the protocol costs one round trip.
 pub(super) struct ControlStatements {
     prove: Statement,
+    pub(super) look: Statement,
     raise: Statement,
     keep_register: Statement,
     renew: Statement,
@@ -40,6 +41,7 @@ impl ControlStatements {
         let register = Part { name: "register", sql: KEEP_REGISTER.to_owned(), params: 6 };
         Ok(Self {
             prove: client.prepare(PROVE).await?,
+            look: client.prepare(monitor::LOOK).await?,
             raise: client.prepare(&with_journal_row(Part::raised())).await?,
             keep_register: client.prepare(&with_journal_row(register)).await?,
             renew: client.prepare(RENEW).await?,
@@ -48,6 +50,11 @@ impl ControlStatements {
 }
 
 pub(super) async fn probe_commit(session: &Session) -> Result<(), StoreError> {
+    let looked = on_control(session, session.control.query_one(&session.statements.look, &[])).await;
+    if let Some(row) = session.monitor.background.note("looking at PostgreSQL's locks and settings", looked) {
+        session.monitor.see(&row, Instant::now());
+    }
+    session.lost.check()?;
     on_control(session, session.control.execute(&session.statements.prove, &[])).await.map(drop)
 }
 
@@ -60,6 +67,7 @@ pub(super) async fn keep_promises(
 }
 
 pub(super) async fn keep_register(session: &Session, register: &RingRegister) -> Result<(), StoreError> {
+    session.monitor.check_durability()?;
     let numbers = |term: Term| Ok::<_, StoreError>([signed(term.n)?, signed(term.incarnation.0)?]);
     let ([promised_n, promised_by], [accepted_n, accepted_by]) =
         (numbers(register.promised)?, numbers(register.accepted)?);
@@ -73,6 +81,7 @@ pub(super) async fn keep_register(session: &Session, register: &RingRegister) ->
 /// Most clusters never run this statement, so it is not prepared ahead.
 pub(super) async fn keep_lease(session: &Session, length: Duration) -> Result<(), StoreError> {
     const KEEP_LEASE: &str = "UPDATE tercet.identity SET lease_micros = $1::bigint";
+    session.monitor.check_durability()?;
     let sql = with_journal_row(Part { name: "lease", sql: KEEP_LEASE.to_owned(), params: 1 });
     let statement = on_control(session, session.control.prepare(&sql)).await?;
     journaled(session, &statement, vec![&signed(length.as_micros() as u64)?]).await

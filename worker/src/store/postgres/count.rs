@@ -11,13 +11,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tercet_common::{Database, Databases, KeyHash, PARTITIONS, PartitionId, RowId, UnixMillis};
-use tokio_postgres::SimpleQueryMessage;
+use tokio_postgres::{Client, SimpleQueryMessage};
 
 use super::super::memo::{Sums, Tally};
 use super::super::size::size;
 use super::super::{Count, Counts, StoreError};
 use super::Session;
-use super::columns::{HashColumn, database_at, partition_id, smallint};
+use super::columns::{HashColumn, database_at, partition_id, smallint, unsigned};
 use super::connect::within;
 use super::purge::Purge;
 use super::read::{NOT_FLUSHED, query};
@@ -234,6 +234,26 @@ impl Recount {
         }
         Ok(tallies)
     }
+}
+
+/// The size of the keys in the table, with those that are expired or flushed and not deleted yet.
+pub(super) async fn stored_bytes(session: &Session) -> Result<u64, StoreError> {
+    let sql = format!(
+        "WITH changes AS (TABLE tercet.key_count_change) \
+         SELECT greatest(sum(bytes), 0)::bigint FROM (TABLE tercet.key_count UNION ALL {DELTAS}) AS c"
+    );
+    query(session, &sql, &[]).await?.first().map_or(Ok(0), |row| unsigned(row.get(0)))
+}
+
+/// Whether the partition with the most keys has fewer rows than its counters say. TRUNCATE fires no trigger.
+pub(super) async fn lacks_rows(client: &Client, timeout: Duration) -> Result<bool, StoreError> {
+    let sql = format!(
+        "WITH changes AS (TABLE tercet.key_count_change) SELECT FROM ( \
+           SELECT (counter / 2 % 1024)::smallint AS id, sum(keys) AS keys \
+           FROM (TABLE tercet.key_count UNION ALL {DELTAS}) AS c GROUP BY 1 ORDER BY 2 DESC LIMIT 1) AS p \
+         WHERE keys > (SELECT count(*) FROM tercet.entry WHERE partition = p.id AND kind > 0 AND database < 16384)"
+    );
+    Ok(!within(timeout, client.query(&sql, &[])).await?.is_empty())
 }
 
 /// Takes note of rows that the redo log has brought to the table.

@@ -13,7 +13,7 @@ use super::super::ledger::JournalCheckpoint;
 use super::super::memo::Moment;
 use super::columns::{Ballots, signed, smallint, unsigned};
 use super::connect::within;
-use super::{Session, purge, redo, vacuum};
+use super::{Session, disk, monitor, purge, redo, vacuum};
 
 /// Commits between two journal checkpoints. A restart replays at most about this many journal rows; a
 /// journal checkpoint writes to most partitions, and commits wait for a processor meanwhile.
@@ -82,7 +82,9 @@ pub(super) async fn run(session: Arc<Session>) {
         purge::run(&session),
         redo::run(&session),
         update_counts(&session),
-        keep_vacuuming(&session)
+        keep_vacuuming(&session),
+        disk::guard_reserve(&session),
+        monitor::watch_for_truncation(&session),
     );
 }
 
@@ -112,8 +114,7 @@ async fn keep_vacuuming(session: &Session) {
     let mut idle_tracker = IdleTracker::default();
     loop {
         idle_tracker.wait(session).await;
-        if let Err(error) = session.watch(vacuum::vacuum(session).await) {
-            tracing::debug!(%error, "vacuuming is left to autovacuum for a while");
+        if session.note("vacuuming", vacuum::vacuum(session).await).is_none() {
             tokio::time::sleep(VACUUM_RETRY_AFTER).await;
         }
     }
@@ -122,13 +123,9 @@ async fn keep_vacuuming(session: &Session) {
 async fn update_counts(session: &Session) {
     let mut idle_tracker = IdleTracker::default();
     loop {
-        if let Err(error) = session.watch(super::count::fold(session).await) {
-            tracing::debug!(%error, "the key counters could not be folded");
-        }
-        match estimate(session).await {
-            Ok(rows) => session.rows.store(rows, Ordering::Relaxed),
-            // The estimate is only informational, so a stale one will do.
-            Err(error) => tracing::debug!(%error, "the rows could not be estimated"),
+        session.note("adding up the key counters", super::count::fold(session).await);
+        if let Some(rows) = session.note("estimating the number of rows", estimate(session).await) {
+            session.rows.store(rows, Ordering::Relaxed);
         }
         tokio::select! {
             () = idle_tracker.wait(session) => {}
@@ -146,10 +143,8 @@ async fn estimate(session: &Session) -> Result<u64, StoreError> {
 async fn make_checkpoints(session: &Session) {
     loop {
         session.checkpoint_due.notified().await;
-        if let Err(error) = session.watch(pass(session, RETENTION).await) {
-            // The journal just grows until the next pass succeeds.
-            tracing::warn!(%error, "a rollup of the journal failed");
-        }
+        // The journal just grows until the next pass succeeds.
+        session.note("trimming the journal", pass(session, RETENTION).await);
     }
 }
 

@@ -37,6 +37,7 @@ mod leftovers;
 mod list;
 mod maintain;
 mod metrics;
+mod monitor;
 mod new_keys;
 mod open;
 mod peer_progress;
@@ -59,6 +60,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
+use tercet_common::symptom::Symptom;
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, BodyId, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
 use tokio::sync::{Notify, Semaphore};
@@ -70,6 +72,7 @@ use self::connect::{Lost, Role, Target, connect_within, set_up, within};
 use self::control::ControlStatements;
 use self::error::connect_error;
 use self::metrics::Metrics;
+use self::monitor::Monitor;
 use self::pool::Connections;
 use self::purge::Purge;
 use self::redo::Settle;
@@ -99,6 +102,7 @@ pub struct PostgresStore {
     metrics: Arc<Metrics>,
     opened: RwLock<Option<Opened>>,
     breakage: Arc<Breakage>,
+    monitor: Arc<Monitor>,
 }
 
 /// Outlives the session that has found the database [broken](StoreError::Broken).
@@ -194,6 +198,7 @@ struct Session {
     rows: AtomicU64,
     lost: Lost,
     breakage: Arc<Breakage>,
+    monitor: Arc<Monitor>,
     /// How long one statement may take, its answer included.
     timeout: Duration,
     /// The database's directory, if the worker can see it.
@@ -211,6 +216,7 @@ impl PostgresStore {
             metrics: Arc::new(Metrics::new()),
             opened: RwLock::new(None),
             breakage: Arc::default(),
+            monitor: Arc::new(Monitor::new(config.disk_reserve_bytes as u64)),
         })
     }
 
@@ -284,6 +290,7 @@ impl PostgresStore {
         }
         open::start_generation(&control, &self.owner, timeout).await?;
         open::end_other_backends(&control, timeout).await?;
+        self.monitor.check_table(&control, timeout).await?;
         let (loaded, ledger, applied) = open::load(&control, timeout).await?;
         redo::replay(&control, &applied, timeout).await?;
         let session = self.begin_session(control, lost, &loaded, ledger).await?;
@@ -328,6 +335,7 @@ impl PostgresStore {
             rows: AtomicU64::new(0),
             lost,
             breakage: self.breakage.clone(),
+            monitor: self.monitor.clone(),
             timeout,
             data_directory,
             metrics: self.metrics.clone(),
@@ -339,6 +347,17 @@ impl Session {
     /// Passes a result on. If it shows that the database is broken, the store is lost.
     fn watch<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         result.inspect_err(|error| self.failed(error))
+    }
+
+    /// Like [`Self::watch`], for an attempt of background work.
+    fn note<T>(&self, what: &'static str, result: Result<T, StoreError>) -> Option<T> {
+        let result = self.watch(result);
+        // A lost store is a condition of its own.
+        self.lost.check().ok()?;
+        if let Err(error) = &result {
+            tracing::warn!(%error, "{what} has failed; will try again");
+        }
+        self.monitor.background.note(what, result)
     }
 
     fn failed(&self, error: &StoreError) {
@@ -384,7 +403,7 @@ impl Session {
         }
         let keys = self.rows.load(Ordering::Relaxed);
         let journal_seq = self.ledger.lock().durable_seq();
-        Usage { disk, pool_in_use: in_use, pool_size: in_use + idle, keys, journal_seq, rebuilds: 0 }
+        Usage { disk, pool_in_use: in_use, pool_size: in_use + idle, keys, journal_seq, ..Usage::default() }
     }
 }
 
@@ -560,7 +579,20 @@ impl Store for PostgresStore {
 
     fn usage(&self) -> Usage {
         let usage = self.session().map(|session| session.usage()).unwrap_or_default();
-        Usage { rebuilds: self.breakage.count.load(Ordering::Relaxed), ..usage }
+        Usage {
+            rebuilds: self.breakage.count.load(Ordering::Relaxed),
+            is_short_of_disk: self.monitor.with_reserve(|reserve| reserve.is_short()),
+            lacks_durability: self.monitor.lacks_durability(),
+            ..usage
+        }
+    }
+
+    fn symptoms(&self) -> Vec<Symptom> {
+        self.monitor.symptoms()
+    }
+
+    fn ran_short(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.monitor.ran_short.notified())
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

@@ -63,13 +63,14 @@ pub(super) async fn lock(client: &Client, target: &Target, lock_timeout: Duratio
 }
 
 /// Ends every other backend of this role or of any worker in this database, and waits until they
-/// are gone, and with them their transactions. Sessions of other roles are left alone: no commit of
-/// a worker comes from them.
+/// are gone, and with them their transactions. A session of another role counts as a worker's only
+/// if it has a worker's name and may write.
 pub(super) async fn end_other_backends(client: &Client, timeout: Duration) -> Result<(), StoreError> {
     const END: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
          WHERE datname = current_database() AND pid <> pg_backend_pid() \
          AND coalesce(backend_type, 'client backend') = 'client backend' \
-         AND (usename = current_user OR starts_with(application_name, $1))";
+         AND (usename = current_user OR application_name ~ ('^' || $1 || ' [0-9a-f]{16} ') \
+           AND has_table_privilege(usesysid, to_regclass('tercet.journal'), 'INSERT') IS NOT FALSE)";
     let end = within(timeout, client.prepare(END)).await?;
     let deadline = Instant::now() + timeout;
     loop {

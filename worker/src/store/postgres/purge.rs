@@ -146,13 +146,10 @@ pub(super) async fn run(session: &Session) {
             tokio::time::sleep(START_AFTER).await;
             continue;
         }
-        match session.watch(walk(session).await) {
-            Ok(()) => tracing::debug!("deleted flushed rows"),
-            Err(_) if session.lost.check().is_err() => return,
-            Err(error) => {
-                tracing::warn!(%error, "flushed rows could not be deleted; will try again");
-                tokio::time::sleep(RETRY_AFTER).await;
-            }
+        match session.note("deleting flushed rows", walk(session).await) {
+            Some(()) => tracing::debug!("deleted flushed rows"),
+            None if session.lost.check().is_err() => return,
+            None => tokio::time::sleep(RETRY_AFTER).await,
         }
     }
 }

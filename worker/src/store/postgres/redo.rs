@@ -95,12 +95,11 @@ fn gone() -> StoreError {
 pub(super) async fn run(session: &Session) {
     let mut trimmed = 0;
     loop {
-        let outcome = session.watch(step(session, &mut trimmed).await);
+        let outcome = session.note("applying the redo log", step(session, &mut trimmed).await);
         if session.lost.check().is_err() {
             return;
         }
-        if let Err(error) = outcome {
-            tracing::warn!(%error, "cannot apply the redo log; will try again");
+        if outcome.is_none() {
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }

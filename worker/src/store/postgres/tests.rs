@@ -33,6 +33,7 @@ mod examine;
 mod formats;
 mod limits;
 mod memo;
+mod monitor;
 mod pooler;
 mod tls;
 

@@ -2,6 +2,8 @@
 //! redo log or a rewritten large value may have left a gigabyte behind. Waking it more often would be most
 //! of what an idle server does.
 
+use std::time::Duration;
+
 use super::super::StoreError;
 use super::Session;
 use super::connect::within;
@@ -26,4 +28,13 @@ pub(super) async fn vacuum(session: &Session) -> Result<(), StoreError> {
         within(session.timeout, client.batch_execute(&sql)).await?;
     }
     Ok(())
+}
+
+/// Makes the room of all deleted data reusable, however long that takes.
+pub(super) async fn vacuum_all(session: &Session) -> Result<(), StoreError> {
+    const TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+    // The connection does not go back to the pool with this setting.
+    let client = deadpool_postgres::Client::take(session.writers.get().await?);
+    within(session.timeout, client.batch_execute("SET statement_timeout = 0")).await?;
+    within(TIMEOUT, client.batch_execute("VACUUM (PARALLEL 0) tercet.entry, tercet.piece, tercet.redo")).await
 }

@@ -65,6 +65,7 @@ impl Worker {
             zone: String::new(),
             virtual_nodes,
             version: String::new(),
+            symptoms: Vec::new(),
             report: Report {
                 database_commits: true,
                 features: tercet_common::message::KNOWS_IDENTITY,

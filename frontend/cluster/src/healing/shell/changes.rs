@@ -294,6 +294,7 @@ impl Driver {
     fn decided(&mut self, outcome: Result<(), String>) {
         let Some(Deciding { change, held, starts, order, .. }) = self.deciding.take() else { return };
         let what = described(&change.what);
+        self.cluster.hub.background().note("deciding a ring change", outcome.as_ref());
         match &outcome {
             Ok(()) => {
                 self.last_change = Some(Instant::now());

@@ -66,7 +66,8 @@ async fn keep_comparing(cluster: Arc<Cluster>) {
     let compare = |partition: PartitionId| async move {
         let mut done = Compared::default();
         // The next round tries again.
-        let _ = in_doubt::settle_unknown(cluster, partition, &mut done).await;
+        let settled = in_doubt::settle_unknown(cluster, partition, &mut done).await;
+        cluster.hub.background().note("searching the replicas for uncertain writes", settled);
         instruments.repaired(&done);
         // Shorter pauses would be rounded up by the timer.
         let pause = Duration::from_secs_f64(done.rows as f64 / ROWS_PER_SECOND) * PARTITIONS_AT_ONCE;

@@ -379,6 +379,9 @@ impl Tasks {
             tracing::debug!(kind = kind.name(), work = ?task.work, %error, "a healing task failed; will try again");
         }
         let how = Ended::of(kind, &outcome);
+        if how != Ended::Obsolete {
+            self.cluster.hub.background().note_in(activity(kind), task.work.partition(), outcome.as_ref());
+        }
         match (found, task.work) {
             (Found::Copy(epoch), Work::Copy { partition, joining })
                 if how == Ended::Done && self.copied.insert((partition, epoch, joining)) =>
@@ -506,6 +509,17 @@ async fn run_delta(
     let outcome = delta::delta(&*cluster, &job, &mut done).await;
     instruments.delta(&done);
     Finished { task, outcome, found: Found::Delta(job.targets, done) }
+}
+
+/// What a task does, for operators.
+fn activity(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Copy => "copying partitions",
+        Kind::Damage | Kind::Scrub => "scrubbing",
+        Kind::Touched | Kind::Routine => "comparing replicas",
+        Kind::Delta => "the delta sync",
+        Kind::Collect => "collecting tombstones",
+    }
 }
 
 #[cfg(test)]

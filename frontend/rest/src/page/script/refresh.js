@@ -3,22 +3,21 @@ const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 10000;
 
 async function refresh() {
-  // Not `location.href`: fetch refuses an address with a password in it.
-  const response = await fetch(location.origin + location.pathname + location.search, {
+  const response = await request(location.search, {
     headers: { accept: "text/html" },
     signal: AbortSignal.timeout(TIMEOUT_MS),
   });
-  if (!response.ok) throw new Error(response.statusText);
   const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
   document.title = fresh.title;
   const selection = getSelection();
   for (const part of document.querySelectorAll("[data-live]")) {
     const next = fresh.getElementById(part.id);
-    const isSelected = !selection.isCollapsed && selection.containsNode(part, true);
+    const isSelected = selection && !selection.isCollapsed && selection.containsNode(part, true);
     if (next && !isSelected && !next.isEqualNode(part)) part.replaceChildren(...next.childNodes);
   }
 }
 
+/** @param {HTMLElement} warning */
 async function keepFresh(warning) {
   for (;;) {
     await new Promise((resolve) => setTimeout(resolve, INTERVAL_MS));

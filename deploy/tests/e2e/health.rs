@@ -1,0 +1,77 @@
+//! Half-dead parts on a real cluster: what clients get, and that every view of health names the same condition.
+
+use tercet_common::symptom::Name;
+
+use crate::support::cluster::{FREE_PORTS, directory};
+use crate::support::resp::Reply;
+use crate::support::{Cluster, eventually};
+
+async fn wait_for(cluster: &Cluster, name: Name, holds: bool) {
+    cluster
+        .wait_for_status(name.as_str(), |status| status.conditions().iter().any(|it| it.is(name)) == holds)
+        .await;
+}
+
+async fn is_shown_everywhere(cluster: &Cluster, name: Name) {
+    wait_for(cluster, name, true).await;
+    for path in ["/readyz", "/metrics"] {
+        assert!(cluster.rest().get(path).await.text().contains(&format!("\"{}\"", name.as_str())), "{path}");
+    }
+    for command in ["status", "doctor"] {
+        let text = String::from_utf8_lossy(&cluster.tercet(&[command]).await.stdout).into_owned();
+        assert!(text.contains(name.as_str()) && !text.contains("can be read and written"), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_makes_clients_fail_is_named_and_counted() {
+    let dir = directory();
+    let mut command = std::process::Command::new("sh");
+    command.args([
+        "-c",
+        r#"ulimit -n 256 && exec "$@""#,
+        "sh",
+        env!("CARGO_BIN_EXE_tercet"),
+        "up",
+        "--workers=3",
+    ]);
+    command.args(FREE_PORTS).arg("--data-dir").arg(dir.path()).env("TERCET_REQUEST_TIMEOUT", "5s");
+    let cluster = &Cluster::of_command(command).await.unwrap();
+    let mut client = cluster.client().await;
+    let mut fails = async |line| matches!(client.command(line).await, Reply::Error(_));
+
+    assert!(!fails("SET k v").await && fails("INCR k").await && !fails("CONFIG SET maxmemory 1").await);
+    is_shown_everywhere(cluster, Name::MaxmemoryReached).await;
+    assert!(fails("SET k w").await);
+    assert_eq!(cluster.rest().post("/api/kv/k", "w").await.status, 507);
+    let failed = async || cluster.rest().counter(r#"tercet_replies_total{result="failed"}"#).await;
+    assert_eq!(eventually("both are counted", async || Some(failed().await).filter(|it| *it >= 2)).await, 2);
+    assert!(!fails("CONFIG SET maxmemory 0").await);
+
+    let mut leaked = Vec::new();
+    for _ in 0..300 {
+        leaked.push(cluster.client().await);
+    }
+    assert_eq!(leaked[299].reply().await, Reply::Error("ERR max number of clients reached".into()));
+    wait_for(cluster, Name::TooManyClients, true).await;
+    cluster.node("kill", "w1").await;
+    cluster.node("start", "w1").await;
+    cluster.wait_until_whole().await;
+    drop(leaked);
+
+    let set = async |worker, value| {
+        let sql = cluster.sql(worker).await;
+        sql.batch_execute(&format!("ALTER SYSTEM SET fsync = {value}")).await.unwrap();
+        sql.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    };
+    set("w1", "off").await;
+    wait_for(cluster, Name::DurabilityOff, true).await;
+    assert!(!fails("SET k w").await);
+    set("w2", "off").await;
+    is_shown_everywhere(cluster, Name::WriteQuorumLost).await;
+    assert!(fails("SET other x").await);
+    eventually("reads go on", async || (!fails("GET k").await).then_some(())).await;
+    set("w2", "on").await;
+    wait_for(cluster, Name::WriteQuorumLost, false).await;
+    assert!(!fails("SET other x").await);
+}

@@ -1,0 +1,75 @@
+//! How bad each condition is, and what to do first. `deploy/prometheus/RUNBOOK.md` has the long form.
+
+use tercet_common::symptom::Name;
+
+use super::Severity::{self, Critical, Problem, Warning};
+
+pub(super) fn of(name: Name) -> (Severity, &'static str) {
+    match name {
+        Name::NotServing => (Critical, "bring missing workers back, and restart no frontend meanwhile"),
+        Name::QuorumLost => (Critical, "bring back any of the workers that other conditions name"),
+        Name::WriteQuorumLost => (Critical, "repair the databases that other conditions name"),
+        Name::ShardStalled => (Critical, "look at the workers' disks, and for a script that does not end"),
+        Name::CommandsFailing => {
+            (Critical, "look for another condition; BUSY alone means overload or a long script")
+        }
+        Name::MaxmemoryReached => {
+            (Critical, "delete keys, raise `maxmemory`, or choose a `maxmemory-policy` that evicts")
+        }
+        Name::GrowthRefused => (Critical, "enlarge the disks, or delete a tenth of the data"),
+        Name::TooManyClients => {
+            (Critical, "find the client that leaks connections with CLIENT LIST, or raise the limit")
+        }
+        Name::FrontendCutOff => (Critical, "check this machine's network, its MTU and its certificates"),
+        Name::FrontendDown => (Warning, "start it, or take it out of the workers' setting `frontends`"),
+        Name::SharedAddress => (Problem, "give each its own `resp-advertise`"),
+        Name::MemberDown => (Problem, "read its log, and run `tercet doctor worker` with its settings"),
+        Name::WorkerGone => (Warning, "start it, unless it was retired"),
+        Name::WorkerUnreachable => {
+            (Problem, "check the worker's setting `advertise`, and the network on the way there")
+        }
+        Name::WorkerNotVoting => {
+            (Warning, "keep all other workers running, so that they can verify or refill it")
+        }
+        Name::WorkerRefused => (Problem, "stop that process"),
+        Name::DatabaseFailing => (Problem, "read its PostgreSQL's log, and stop no other worker"),
+        Name::TableLocked => (Problem, "wait for that session or end it, and stop no other worker"),
+        Name::DurabilityOff => {
+            (Critical, "turn the setting on, reload PostgreSQL, and run `sync` on its machine")
+        }
+        Name::SlowCommits => (Warning, "check the load on its disk"),
+        Name::DiskFilling => (Warning, "enlarge the disk, or add a worker"),
+        Name::DiskNearlyFull => {
+            (Problem, "enlarge the disk, or delete data: PostgreSQL stops when it is full")
+        }
+        Name::VacuumBlocked => {
+            (Warning, "end that transaction or drop that slot, since the tables grow meanwhile")
+        }
+        Name::UnderReplicated => (Warning, "bring missing workers back, and stop no other one"),
+        Name::DamagedKeys => {
+            (Critical, "save the stored bytes as the runbook says, then DEL or SET each key")
+        }
+        Name::DamageBlocksKeys => (Critical, "bring missing workers back with their data"),
+        Name::DamageUnrepaired => (Problem, "keep all workers running, so that they can repair it"),
+        Name::DamageFound => (Warning, "check its disk and memory, and run `tercet scrub`"),
+        Name::SearchImpaired => {
+            (Critical, "raise `search-memory-bytes`, drop an index, or delete the damaged key")
+        }
+        Name::ArchiveBehind => {
+            (Problem, "run `tercet doctor frontend` with its settings; clients are not affected")
+        }
+        Name::ArchiveWithoutBase => (Warning, "wait for the base: new writes cannot be restored without it"),
+        Name::ClockSkew => (Problem, "run NTP on every machine"),
+        Name::SlowDns => {
+            (Warning, "repair this machine's name servers; remembered addresses serve meanwhile")
+        }
+        Name::CertificateExpiring => {
+            (Warning, "renew it, for example with `tercet certs`; no restart is needed")
+        }
+        Name::CertificateExpired => {
+            (Critical, "renew it before any restart or failover, since new connections fail")
+        }
+        Name::BackgroundWorkFailing => (Warning, "remove the cause; the work is tried again by itself"),
+        Name::MixedVersions => (Warning, "finish the upgrade"),
+    }
+}

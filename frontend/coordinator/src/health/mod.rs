@@ -1,0 +1,242 @@
+//! The one model of health. Pure: the facts of a [`ClusterStatus`] go in, a list of conditions comes out. Status,
+//! doctor, the page, `/readyz`, the log and the metric `tercet_condition` show that list, and judge nothing themselves.
+
+mod advice;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+
+use serde::{Deserialize, Serialize};
+use tercet_common::symptom::{Name, Symptom};
+
+use crate::status::{
+    Breaker, ChangeStatus, ClusterStatus, Health, Role, WorkerStatus, counted, shared_address,
+};
+
+/// The part of a condition that no single process is to blame for.
+pub const CLUSTER: &str = "cluster";
+
+/// The part of a frontend's conditions. Its name alone may be that of the worker on the same machine.
+pub fn frontend_part(name: &str) -> String {
+    if name.starts_with("frontend") { name.to_owned() } else { format!("frontend {name}") }
+}
+
+/// These make a cluster unready. A full one stays ready, so that clients can reach it to delete keys.
+const UNREADY: [Name; 4] = [Name::NotServing, Name::QuorumLost, Name::WriteQuorumLost, Name::ShardStalled];
+
+/// Something that is wrong at present. There is at most one for each name and part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Condition {
+    /// That of a [`Name`]. It is text, so that the command line can show those of a later release.
+    pub name: String,
+    pub severity: Severity,
+    pub part: String,
+    pub cause: String,
+    pub remedy: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Clients fail, or data is at risk.
+    Critical,
+    /// A part has failed, and clients are served.
+    Problem,
+    /// It may become a problem.
+    Warning,
+}
+
+impl Severity {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Problem => "problem",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+impl Condition {
+    pub fn is(&self, name: Name) -> bool {
+        self.name == name.as_str()
+    }
+
+    pub fn ends_readiness(&self) -> bool {
+        UNREADY.into_iter().any(|name| self.is(name))
+    }
+}
+
+impl Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({}): {}", self.name, self.part, self.cause)
+    }
+}
+
+impl ClusterStatus {
+    /// Adds the conditions, unless it has them.
+    #[must_use]
+    pub fn judged(mut self) -> Self {
+        if self.conditions.is_none() {
+            let mut all = Symptoms(std::mem::take(&mut self.symptoms));
+            all.of_service(&self);
+            all.of_data(&self);
+            all.of_frontends(&self);
+            self.workers.iter().for_each(|worker| all.of_worker(worker));
+            self.conditions = Some(conditions(all.0));
+            self.ready = !self.conditions().iter().any(Condition::ends_readiness);
+        }
+        self
+    }
+
+    /// Empty unless it is [judged](Self::judged).
+    pub fn conditions(&self) -> &[Condition] {
+        self.conditions.as_deref().unwrap_or_default()
+    }
+
+    pub fn worst(&self) -> Option<Severity> {
+        self.conditions().first().map(|condition| condition.severity)
+    }
+}
+
+/// Joins the symptoms of one name and part, and puts the worst first.
+pub fn conditions(symptoms: Vec<Symptom>) -> Vec<Condition> {
+    let mut grouped = BTreeMap::<_, Vec<_>>::new();
+    for Symptom { name, part, cause } in symptoms {
+        let causes = grouped.entry((advice::of(name).0, name, part)).or_default();
+        if !causes.contains(&cause) {
+            causes.push(cause);
+        }
+    }
+    let all = grouped.into_iter().map(|((severity, name, part), causes)| Condition {
+        name: name.as_str().to_owned(),
+        severity,
+        part,
+        cause: causes.join("; "),
+        remedy: advice::of(name).1.to_owned(),
+    });
+    all.collect()
+}
+
+/// The symptom of a voting worker that sends heartbeats, but answers no calls.
+pub(crate) fn unreachable(worker: &WorkerStatus) -> Option<Symptom> {
+    let is_asked = matches!(worker.role, Role::Member | Role::Leaving) && worker.partitions > 0;
+    let address = worker.address.as_ref().filter(|_| is_asked && worker.health == Health::Alive)?;
+    let cause = match (worker.breaker, &worker.link_error) {
+        (Breaker::Closed, _) => return None,
+        (_, Some(error)) => format!("the frontend gets no answers from {address}: {error}"),
+        (_, None) => format!("the frontend gets no answers from {address}"),
+    };
+    Some(Symptom::new(Name::WorkerUnreachable, cause).of(&worker.id))
+}
+
+struct Symptoms(Vec<Symptom>);
+
+impl Symptoms {
+    fn add(&mut self, name: Name, part: impl Display, cause: impl Display) {
+        self.0.push(Symptom::new(name, cause).of(part));
+    }
+
+    fn of_service(&mut self, status: &ClusterStatus) {
+        let partitions = status.partitions;
+        for (name, count, lack) in [
+            (Name::QuorumLost, partitions.unavailable, "have no reachable quorum"),
+            (Name::WriteQuorumLost, partitions.unwritable, "have no quorum that stores writes"),
+            (Name::UnderReplicated, partitions.under_replicated, "lack a replica"),
+        ] {
+            if count > 0 {
+                self.add(name, CLUSTER, format!("{count} of {} partitions {lack}", partitions.total));
+            }
+        }
+        status.stalls.iter().for_each(|stall| self.add(Name::ShardStalled, CLUSTER, stall));
+        if status.epoch == 0 && !status.ready {
+            let cause = "the cluster has not formed: workers have yet to register, or the active frontend cannot be reached";
+            self.add(Name::NotServing, CLUSTER, cause);
+        }
+        // What would keep the next frontend from starting need not stop this one.
+        let name = match status.ready {
+            true => Name::BackgroundWorkFailing,
+            false if partitions.unavailable > 0 => Name::QuorumLost,
+            false => Name::NotServing,
+        };
+        status.start_obstacles.iter().for_each(|obstacle| self.add(name, CLUSTER, obstacle));
+        if !status.ready && !self.0.iter().any(|it| UNREADY.contains(&it.name)) {
+            self.add(Name::NotServing, CLUSTER, "a frontend is taking over the partitions");
+        }
+        status.refused_workers.iter().for_each(|worker| self.add(Name::WorkerRefused, &worker.id, worker));
+    }
+
+    fn of_data(&mut self, status: &ClusterStatus) {
+        if status.damaged.count > 0 {
+            self.add(Name::DamagedKeys, "data", &status.damaged);
+        }
+        for (id, damage) in status.damaged_workers() {
+            self.add(
+                if damage.is_unrepaired() { Name::DamageUnrepaired } else { Name::DamageFound },
+                id,
+                damage,
+            );
+        }
+        if status.partitions.impaired > 0 {
+            let partitions = counted(status.partitions.impaired as u64, "partition", "partitions");
+            let cause = format!(
+                "some keys in {partitions} cannot be read: one replica is damaged and another is away"
+            );
+            self.add(Name::DamageBlocksKeys, "data", cause);
+        }
+        if let Some(obstacle) = status.ring.change.as_ref().and_then(ChangeStatus::obstacle) {
+            self.add(Name::DamageBlocksKeys, "data", obstacle);
+        }
+        if let count @ 1.. = status.indexes.iter().filter(|index| index.failure.is_some()).count() {
+            let indexes = counted(count as u64, "index", "indexes");
+            self.add(Name::SearchImpaired, "search", format!("{indexes} cannot be searched"));
+        }
+        match &status.archive {
+            Some(archive) if archive.problem.is_some() => self.add(Name::ArchiveBehind, "archive", archive),
+            Some(archive) if !archive.has_base => self.add(Name::ArchiveWithoutBase, "archive", archive),
+            _ => {}
+        }
+    }
+
+    fn of_frontends(&mut self, status: &ClusterStatus) {
+        for frontend in &status.frontends {
+            self.of_clock(frontend_part(&frontend.name), frontend.clock_skew_seconds);
+        }
+        if let Some(shared) = shared_address(&status.frontends).filter(|_| status.is_sharded()) {
+            self.add(Name::SharedAddress, "frontends", shared);
+        }
+        let versions = status.versions();
+        if versions.are_mixed() {
+            self.add(Name::MixedVersions, CLUSTER, format!("versions are {versions}"));
+        }
+    }
+
+    fn of_clock(&mut self, part: impl Display, skew_seconds: i64) {
+        if skew_seconds != 0 {
+            let cause = format!("its clock differs from the workers' majority by {skew_seconds:+} s");
+            self.add(Name::ClockSkew, part, cause);
+        }
+    }
+
+    fn of_worker(&mut self, worker: &WorkerStatus) {
+        let (id, is_alive) = (&worker.id, worker.health == Health::Alive);
+        match worker.role {
+            Role::Leaving if worker.partitions == 0 => return,
+            Role::Spare if worker.was_drained => return,
+            _ if worker.health == Health::Dead && worker.partitions == 0 => {
+                return self.add(Name::WorkerGone, id, "it is out of service, and holds no partition");
+            }
+            _ if worker.database_commits == Some(false) => {
+                self.add(Name::MemberDown, id, "its PostgreSQL does not commit")
+            }
+            _ if !is_alive => self.add(Name::MemberDown, id, "its heartbeats do not arrive"),
+            Role::Joining => self.add(Name::WorkerNotVoting, id, "its data has yet to be verified"),
+            Role::Replaced => self.add(Name::WorkerNotVoting, id, "it has lost its data"),
+            Role::Member | Role::Leaving | Role::Spare => self.0.extend(unreachable(worker)),
+        }
+        if worker.health != Health::Dead {
+            self.of_clock(id, worker.clock_skew_seconds);
+        }
+    }
+}

@@ -1,0 +1,55 @@
+use serde_json::json;
+
+use super::*;
+use crate::status::DamageStatus;
+
+fn healthy() -> ClusterStatus {
+    let worker = json!({"id": "w1", "address": "kv1:7380", "zone": "", "health": "alive", "breaker": "closed",
+        "partitions": 1024, "primary_partitions": 1024});
+    let workers = vec![serde_json::from_value(worker).unwrap()];
+    ClusterStatus { ready: true, epoch: 1, workers, ..ClusterStatus::default() }
+}
+
+/// The names and parts of the conditions after a change, and whether the cluster is ready.
+fn after(change: impl FnOnce(&mut ClusterStatus)) -> (String, bool) {
+    let mut status = healthy();
+    change(&mut status);
+    let status = status.judged();
+    let each = status.conditions().iter().map(|it| format!("{} {}", it.name, it.part));
+    (Vec::from_iter(each).join(", "), status.ready)
+}
+
+#[test]
+fn a_cluster_is_ready_unless_a_condition_says_why_not() {
+    assert_eq!(after(|_| {}), (String::new(), true));
+    assert_eq!(after(|it| it.ready = false), ("NotServing cluster".to_owned(), false));
+    assert_eq!(after(|it| it.partitions.unwritable = 1), ("WriteQuorumLost cluster".to_owned(), false));
+    assert_eq!(after(|it| it.damaged.count = 1), ("DamagedKeys data".to_owned(), true));
+    assert!(after(|it| it.start_obstacles.push("a flush is under way".to_owned())).1);
+}
+
+#[test]
+fn each_state_of_a_worker_has_one_condition() {
+    let of_worker = |change: fn(&mut WorkerStatus)| after(|it| change(&mut it.workers[0])).0;
+    assert_eq!(of_worker(|it| it.breaker = Breaker::Open), "WorkerUnreachable w1");
+    assert_eq!(of_worker(|it| (it.breaker, it.health) = (Breaker::Open, Health::Dead)), "MemberDown w1");
+    assert_eq!(of_worker(|it| (it.breaker, it.role) = (Breaker::Open, Role::Joining)), "WorkerNotVoting w1");
+    assert_eq!(of_worker(|it| (it.partitions, it.health) = (0, Health::Dead)), "WorkerGone w1");
+    assert_eq!(of_worker(|it| (it.partitions, it.health, it.role) = (0, Health::Dead, Role::Leaving)), "");
+    assert_eq!(of_worker(|it| (it.was_drained, it.health, it.role) = (true, Health::Dead, Role::Spare)), "");
+    assert_eq!(of_worker(|it| it.clock_skew_seconds = -9), "ClockSkew w1");
+    let damaged =
+        |it: &mut WorkerStatus| it.damage = Some(DamageStatus { partitions: 1, ..Default::default() });
+    assert_eq!(of_worker(damaged), "DamageUnrepaired w1");
+}
+
+#[test]
+fn the_worst_comes_first_and_a_repeated_cause_once() {
+    let symptoms =
+        [(Name::SlowDns, "a"), (Name::SlowDns, "b"), (Name::CertificateExpired, "c"), (Name::SlowDns, "a")];
+    let found = conditions(symptoms.map(|(name, cause)| Symptom::new(name, cause).of("w1")).into());
+    assert_eq!(
+        Vec::from_iter(found.iter().map(ToString::to_string)),
+        ["CertificateExpired (w1): c", "SlowDns (w1): a; b"]
+    );
+}

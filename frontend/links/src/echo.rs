@@ -1,0 +1,38 @@
+//! Tests a new connection with full packets. A network that drops those still carries handshakes, heartbeats and
+//! pings, so the connection would look well until each real message hangs it.
+
+use std::time::Duration;
+
+use tercet_proto::v1::Padding;
+use tonic::{Code, Response, Status};
+
+/// More than a jumbo frame, and less than TCP sends before its first acknowledgement.
+static PADDING: [u8; 10_000] = [0; _];
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) fn padding() -> Padding {
+    Padding { data: PADDING[..].into() }
+}
+
+/// Awaits the echo of [`padding`].
+pub(crate) async fn returns(
+    call: impl Future<Output = Result<Response<Padding>, Status>>,
+) -> Result<(), Status> {
+    match tokio::time::timeout(TIMEOUT, call).await {
+        // Release 0.4 and earlier cannot be tested.
+        Ok(Err(status)) if status.code() != Code::Unimplemented => Err(status),
+        Ok(_) => Ok(()),
+        Err(_) => Err(Status::deadline_exceeded("small messages arrive, but large ones do not")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_fails_and_an_earlier_release_passes() {
+        assert_eq!(returns(std::future::pending()).await.unwrap_err().code(), Code::DeadlineExceeded);
+        returns(async { Err(Status::unimplemented("")) }).await.unwrap();
+    }
+}

@@ -1,0 +1,31 @@
+//! The size of the data, and the tools for looking at it.
+
+use tercet_coordinator::status::ClusterStatus;
+
+use super::{Html, grouped, html};
+use crate::App;
+
+pub(super) fn size_tile(out: &mut Html, status: &ClusterStatus) {
+    let bytes: u64 = status.loads.iter().map(|load| load.bytes).sum();
+    let keys: u64 = status.loads.iter().map(|load| load.keys).sum();
+    let (value, note) = if status.loads.is_empty() {
+        ("–".to_owned(), "not counted yet".to_owned())
+    } else {
+        let scope = if status.is_sharded() { " in the shards that are served" } else { "" };
+        (size(bytes), format!("keys{scope}: {}", grouped(keys)))
+    };
+    html!(out, "<div class='card'><h2>Data size</h2><b>{}</b><small>{}</small></div>", value, note);
+}
+
+/// The key browser and the command box. Their script uses the ordinary routes, which check permissions.
+pub(super) fn tools(out: &mut Html, app: &App) {
+    out.append(format_args!(include_str!("tools.html"), last_database = app.coordinator.databases() - 1));
+}
+
+fn size(bytes: u64) -> String {
+    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
+    match units.into_iter().find(|(_, scale)| bytes as f64 >= *scale) {
+        Some((unit, scale)) => format!("{:.1} {unit}", bytes as f64 / scale),
+        None => format!("{bytes} bytes"),
+    }
+}

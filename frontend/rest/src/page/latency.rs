@@ -1,0 +1,124 @@
+//! How long commands and requests took in the last minute.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tercet_commands::Flag;
+use tercet_session::latency::Histogram;
+
+use super::rates::{SAMPLES, sparkline};
+use super::{Html, duration, html};
+use crate::App;
+
+const TITLES: [&str; 2] = ["Redis latency", "HTTP latency"];
+
+/// Numbers of durations, by a bound in microseconds that they are below.
+#[derive(Clone, Default)]
+struct Counts(BTreeMap<u64, u64>);
+
+impl Counts {
+    fn add(&mut self, bound: u64, count: u64) {
+        *self.0.entry(bound).or_default() += count;
+    }
+
+    fn of<'a>(histograms: impl IntoIterator<Item = &'a Histogram>) -> Self {
+        let mut counts = Self::default();
+        for histogram in histograms {
+            let mut counted = 0;
+            for (bound, total) in histogram.cumulative() {
+                counts.add(bound, total - counted);
+                counted = total;
+            }
+        }
+        counts
+    }
+
+    /// CONFIG RESETSTAT makes counts fall.
+    fn since(mut self, earlier: &Self) -> Self {
+        for (bound, count) in &mut self.0 {
+            *count = count.saturating_sub(earlier.0.get(bound).copied().unwrap_or(0));
+        }
+        self
+    }
+
+    fn percentile(&self, percent: u64) -> Option<u64> {
+        let rank = (self.0.values().sum::<u64>() * percent).div_ceil(100).max(1);
+        let mut seen = 0;
+        for (bound, count) in &self.0 {
+            seen += *count;
+            if seen >= rank {
+                return Some(*bound);
+            }
+        }
+        None
+    }
+}
+
+/// One series for each of [`TITLES`].
+#[derive(Default)]
+pub(super) struct Latency([Series; 2]);
+
+#[derive(Default)]
+struct Series {
+    total: Counts,
+    /// What each interval added, the newest first.
+    samples: VecDeque<Counts>,
+}
+
+impl Latency {
+    /// Leaves out commands that wait because their client asked them to.
+    pub(super) fn sample(&mut self, app: &App) {
+        let entries = app.gateway.table.entries().iter();
+        let commands = entries
+            .filter(|entry| !entry.has(Flag::Blocking) && !matches!(entry.name, "wait" | "waitaof"))
+            .filter_map(|entry| app.gateway.stats.command(entry.id).histogram());
+        let totals = [Counts::of(commands), Counts::of([&app.requests.latency])];
+        for (series, total) in self.0.iter_mut().zip(totals) {
+            series.samples.push_front(total.clone().since(&series.total));
+            series.samples.truncate(SAMPLES);
+            series.total = total;
+        }
+    }
+
+    pub(super) fn render(&self, out: &mut Html) {
+        for (series, title) in self.0.iter().zip(TITLES) {
+            let mut minute = Counts::default();
+            for (bound, count) in series.samples.iter().flat_map(|sample| &sample.0) {
+                minute.add(*bound, *count);
+            }
+            let (value, note) = match minute.percentile(99).zip(minute.percentile(50)) {
+                Some((p99, median)) => (below(p99), format!("1 min p99; median {}", below(median))),
+                None => ("–".to_owned(), "idle in the last minute".to_owned()),
+            };
+            let line: Vec<u64> =
+                series.samples.iter().map(|sample| sample.percentile(99).unwrap_or(0)).collect();
+            html!(out, "<div class='card'><h2>{}</h2><b>{}</b>", title, value);
+            sparkline(out, &line);
+            html!(out, "<small>{}</small></div>", note);
+        }
+    }
+}
+
+fn below(micros: u64) -> String {
+    if micros < 1000 { format!("< {micros} µs") } else { format!("< {}", duration(micros / 1000)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn percentiles_cover_all_commands_and_only_the_interval() {
+        let (get, set) = (Histogram::default(), Histogram::default());
+        set.record(Duration::from_secs(5));
+        let before = Counts::of([&get, &set]);
+        for _ in 0..9 {
+            get.record(Duration::from_micros(100));
+        }
+        set.record(Duration::from_millis(3));
+        let interval = Counts::of([&get, &set]).since(&before);
+        assert_eq!((interval.percentile(50), interval.percentile(99)), (Some(128), Some(4096)));
+        assert_eq!(before.clone().since(&before).percentile(99), None);
+    }
+}

@@ -1,0 +1,91 @@
+// Keys and values are bytes. This file converts between them and what people read and type.
+
+/** @typedef {string} Bytes One character for each byte, as `atob` returns them. */
+
+const DATA_URL = "data:;base64,";
+/** @type {Record<string, string | undefined>} */
+const ESCAPES = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
+/** What looks like a UTF-8 sequence of several bytes, or else one byte that is not ASCII. */
+const NOT_ASCII = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[\x80-\xff]/g;
+
+/** @type {(array: Uint8Array) => Bytes} */
+const bytesOfArray = (array) => Array.from(array, (byte) => String.fromCharCode(byte)).join("");
+
+/** @type {(text: string) => Bytes} */
+const bytesOfText = (text) => (/^\p{ASCII}*$/u.test(text) ? text : bytesOfArray(new TextEncoder().encode(text)));
+
+/** Decodes a string in the JSON of `/v1`. @type {(text: string) => Bytes} */
+const bytesOfJson = (text) => (text.startsWith(DATA_URL) ? atob(text.slice(DATA_URL.length)) : bytesOfText(text));
+
+/** @type {(prefix: string, bytes: Bytes) => string} */
+const hex = (prefix, bytes) => bytes.replace(/./gs, (byte) => prefix + byte.charCodeAt(0).toString(16).padStart(2, "0"));
+
+/** @type {(bytes: Bytes) => string} */
+const percentEncoded = (bytes) => bytes.replace(/[^\w.-]+/g, (run) => hex("%", run));
+
+/** Returns null unless the bytes are UTF-8. @param {Bytes} bytes */
+function textOf(bytes) {
+  try {
+    return decodeURIComponent(percentEncoded(bytes));
+  } catch {
+    return null;
+  }
+}
+
+/** Writes `\xNN` for bytes that are not text, and for characters that hide or reorder text. @param {Bytes} bytes */
+function readable(bytes) {
+  const text = bytes.replace(NOT_ASCII, (sequence) => textOf(sequence) ?? hex("\\x", sequence));
+  return text.replace(/(?![\n\t]|\r\n)[\p{Cc}\p{Cf}]/gu, (hidden) => hex("\\x", bytesOfText(hidden)));
+}
+
+/** As it would be typed between double quotes, so different bytes never look the same. @param {Bytes} bytes */
+function escaped(bytes) {
+  return readable(bytes.replace(/["\\\n\r\t]/g, (byte) => JSON.stringify(byte).slice(1, -1)));
+}
+
+/** @param {Bytes} typed */
+function unescaped(typed) {
+  return typed.replace(/\\(?:x([\da-fA-F]{2})|(.))/gs, (_, digits, other) =>
+    digits ? String.fromCharCode(parseInt(digits, 16)) : (ESCAPES[other] ?? other),
+  );
+}
+
+/** Splits a line by the quoting rules of redis-cli. @param {string} line @returns {Bytes[]} */
+function wordsOf(line) {
+  const word = /([^ \t"']*)(?:"((?:\\.|[^"\\])*)"|'((?:\\'|\\(?!')|[^'\\])*)')?(?:[ \t]+|$)/sy;
+  const typed = bytesOfText(line.trim());
+  const words = [];
+  while (word.lastIndex < typed.length) {
+    const match = word.exec(typed);
+    if (!match) throw new Error("A quote is not closed, or no space follows it.");
+    const [, bare, double = "", single = ""] = match;
+    words.push(bare + unescaped(double) + single.replaceAll("\\'", "'"));
+  }
+  return words;
+}
+
+/** Compiles a pattern like those of SCAN. All matches begin with `prefix`. @param {string} pattern */
+function glob(pattern) {
+  const tokens = bytesOfText(pattern).match(/\\x[\da-fA-F]{2}|\\.|\[(?:\\.|[^\]\\])*\]|./gs) ?? [];
+  const literal = (/** @type {Bytes} */ token) => hex("\\x", unescaped(token));
+  const source = (/** @type {Bytes} */ token) => {
+    if (token === "*") return token;
+    if (token === "?") return ".";
+    const set = /^\[(\^?)(.*)\]$/s.exec(token);
+    if (!set) return literal(token);
+    const members = set[2].replace(/(\\x[\da-fA-F]{2}|\\?.)(?:-(\\x[\da-fA-F]{2}|\\?.))?/gs, (_, from, to = from) =>
+      [literal(from), literal(to)].sort().join("-"),
+    );
+    return `[${set[1]}${members}]`;
+  };
+  const whole = tokens.map(source).join("");
+  const [first, ...rest] = whole.split("*");
+  // A lookahead is never retried, so many stars do not make matching exponential.
+  const later = rest.map((part, at) => (at === rest.length - 1 ? `.*${part}` : `(?=(.*?${part}))\\${at + 1}`));
+  const [start] = whole.split(/[*.[]/);
+  return {
+    prefix: unescaped(start),
+    isPrefixOnly: whole === `${start}*`,
+    matcher: new RegExp(`^${first}${later.join("")}$`, "s"),
+  };
+}

@@ -1,0 +1,108 @@
+// The command box, on the routes of Upstash's protocol. Only its form runs a command, never the page's address.
+
+const REPLIES_KEPT = 50;
+
+/** Returns the beginning of the reply, in RESP2. @param {Bytes[]} words @param {number} db @param {AbortSignal} signal */
+async function send(words, db, signal) {
+  /** @param {string} path @param {unknown} [json] */
+  const post = async (path, json) => {
+    const headers = { "upstash-response-format": "resp2" };
+    return beginningOf(await request(path, { method: "POST", headers, body: JSON.stringify(json), signal }), SHOWN_BYTES);
+  };
+  const texts = words.map(textOf);
+  if (texts.includes(null)) {
+    // JSON cannot carry these bytes. A path can, but it names no database, and loses `.` and `..`.
+    if (db !== 0 || words.some((word) => /^\.\.?$/.test(word))) {
+      throw new Error('Bytes that are not UTF-8 can only be sent to database 0, and not with an argument "." or "..".');
+    }
+    // No other route begins with an upper-case segment.
+    if (!/^[a-z][\w.-]*$/i.test(words[0])) throw new Error("ERR unknown command");
+    return post([words[0].toUpperCase(), ...words.slice(1)].map(percentEncoded).join("/"));
+  }
+  if (db === 0) return post("", texts);
+  // If SELECT fails, the command must not run in database 0. The first request finds out whether the
+  // database exists, and the transaction is dropped if SELECT is refused for another reason.
+  const selected = await post("", ["SELECT", db]);
+  const { bytes, isCut } = await post("multi-exec", [["SELECT", db], texts]);
+  return { bytes: bytes.startsWith(selected.bytes) ? bytes.slice(selected.bytes.length) : bytes, isCut };
+}
+
+/** Lays a reply out as redis-cli does. It may be cut off anywhere. @param {Bytes} resp */
+function formatReply(resp) {
+  /** The arrays around the next item. @type {{length: number, done: number}[]} */
+  const open = [];
+  const label = (/** @type {typeof open[0]} */ { length, done }) => `${done + 1}) `.padStart(`${length}) `.length);
+  let [text, at] = ["", 0];
+  for (let end; (end = resp.indexOf("\r\n", at)) >= 0; ) {
+    const [kind, line] = [resp[at], resp.slice(at + 1, end)];
+    const length = Number(line);
+    at = end + 2;
+    text += open.slice(-1).map(label).join("");
+    if (kind === "*" && length > 0) {
+      open.push({ length, done: 0 });
+      continue;
+    }
+    if (kind === "+") text += readable(line);
+    else if (kind === "-") text += `(error) ${readable(line)}`;
+    else if (kind === ":") text += `(integer) ${line}`;
+    else if (length < 0) text += "(nil)";
+    else if (kind === "*") text += "(empty array)";
+    else {
+      const bytes = resp.slice(at, at + length);
+      // Reports such as that of INFO keep their lines.
+      const isReport = open.length === 0 && bytes.endsWith("\n") && bytes.slice(0, -1).includes("\n");
+      text += isReport ? readable(bytes) : `"${escaped(bytes)}"`;
+      at += length + 2;
+    }
+    for (let last; (last = open.at(-1)) && ++last.done === last.length; ) open.pop();
+    text += `\n${" ".repeat(open.slice(0, -1).map(label).join("").length)}`;
+  }
+  return text.trimEnd();
+}
+
+/** @param {string} line */
+async function run(line) {
+  const [log, database, task] = [find("#replies"), field("#console", "db"), new AbortController()];
+  const db = database.valueAsNumber;
+  const waiting = element("p", button("Stop waiting", () => task.abort()));
+  log.append(element("div", element("code", `${db ? `[${db}]` : ""}> ${line}`), waiting));
+  if (log.childElementCount > REPLIES_KEPT) log.firstElementChild?.remove();
+  log.scrollTop = log.scrollHeight;
+  try {
+    const words = wordsOf(line);
+    const isSelect = /^select$/i.test(words[0]);
+    const { bytes, isCut } = await send(words, isSelect ? 0 : db, task.signal);
+    if (isSelect) database.value = words[1];
+    const note = isCut ? element("small", `Only the first ${SHOWN_BYTES / 1024} KiB are shown.`) : "";
+    waiting.replaceWith(element(bytes.startsWith("-") ? "pre.error" : "pre", formatReply(bytes)), note);
+  } catch (error) {
+    // This is how fetch reports a lost connection.
+    const isLost = error instanceof TypeError || task.signal.aborted;
+    waiting.replaceWith(failure(isLost ? "No reply arrived. The command may have run." : error));
+  }
+  log.scrollTop = log.scrollHeight;
+}
+
+if (document.getElementById("console")) {
+  const input = field("#console", "command");
+  // The last line is the one being typed. They are not stored, because commands may hold secrets.
+  const lines = [""];
+  let at = 0;
+  enable("#console", () => {
+    if (!input.value.trim()) return;
+    // One at a time, or a command could overtake the SELECT before it. A disabled button also blocks Enter.
+    const submit = find("#console form button");
+    submit.toggleAttribute("disabled", true);
+    run(input.value).finally(() => submit.removeAttribute("disabled"));
+    lines.splice(-1, 1, input.value, "");
+    [at, input.value] = [lines.length - 1, ""];
+  });
+  input.addEventListener("keydown", (event) => {
+    const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
+    if (!step || !(at + step in lines)) return;
+    event.preventDefault();
+    if (at === lines.length - 1) lines[at] = input.value;
+    at += step;
+    input.value = lines[at];
+  });
+}

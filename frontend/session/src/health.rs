@@ -1,0 +1,49 @@
+//! The facts that a gateway adds to the [model of health](tercet_coordinator::health).
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use tercet_common::symptom::{Name, Symptom};
+use tercet_coordinator::health::{self, CLUSTER, Condition};
+use tercet_coordinator::hub::size_limit::Verdict;
+use tercet_coordinator::status::ClusterStatus;
+
+use crate::gateway::Gateway;
+
+impl Gateway {
+    /// What its clients and its background work run into.
+    pub fn own_symptoms(&self) -> Vec<Symptom> {
+        let (mut all, limit) = (self.stats.replies.symptoms(), self.hub().size_limit());
+        if limit.verdict() == Verdict::Refuse {
+            let cause = "the data has reached maxmemory, and commands that add to it get OOM";
+            all.push(Symptom::new(Name::MaxmemoryReached, cause).of(CLUSTER));
+        }
+        if limit.are_disks_short.load(Ordering::Relaxed) {
+            let cause = "too many disks are nearly full, and commands that add data get OOM";
+            all.push(Symptom::new(Name::GrowthRefused, cause).of(CLUSTER));
+        }
+        if self.indexes.are_full() {
+            let cause = "the indexes are full, and commands that add documents get OOM";
+            all.push(Symptom::new(Name::SearchImpaired, cause).of("search"));
+        }
+        all.extend(self.hub().background().symptoms(Instant::now()));
+        all
+    }
+
+    /// Completes the coordinator's status, and judges it.
+    pub fn judge(&self, mut status: ClusterStatus) -> ClusterStatus {
+        status.symptoms.extend_from_slice(&self.symptoms.lock());
+        ClusterStatus { frontends: self.failover.frontends(), pressure: self.admission.pressure(), ..status }
+            .judged()
+    }
+
+    /// Those that this frontend knows of without asking another one. They name no key.
+    pub fn conditions(&self) -> Vec<Condition> {
+        if self.failover.is_standby() {
+            return health::conditions(self.symptoms.lock().clone());
+        }
+        let mut status = self.coordinator.frontend_status();
+        status.damaged.names.clear();
+        self.judge(status).conditions.unwrap_or_default()
+    }
+}

@@ -1,0 +1,58 @@
+//! Keeps file descriptors from clients, so that workers and other frontends can always connect.
+//!
+//! The system hands out the lowest free descriptor. So if no client keeps one above a certain number, all higher
+//! ones are the cluster's, however the clients are spread over ports, routes and handshakes.
+
+use std::sync::Arc;
+
+use nix::sys::resource::{Resource, getrlimit};
+use tercet_common::metrics;
+use tercet_config::Config;
+use tercet_os::net::TcpListener;
+use tercet_tls::Listener;
+
+use super::Shared;
+
+/// A quarter of the limit is reserved, and at most this many.
+const RESERVED_MAX: u64 = 2_048;
+/// HTTP gets this many of those, so that status and metrics work while a Redis client leaks connections.
+const FOR_HTTP: usize = 32;
+
+fn for_clients() -> usize {
+    let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
+    usize::try_from(limit - RESERVED_MAX.min(limit / 4)).unwrap_or(usize::MAX - FOR_HTTP)
+}
+
+/// Lowers `clients-max` to what the limit on open files allows, as Redis does.
+pub(crate) fn fit_clients(config: &mut Config) {
+    let possible = for_clients();
+    if config.clients_max > possible {
+        tracing::warn!(possible, "the limit on open files allows fewer clients than `clients-max`");
+        config.clients_max = possible;
+    }
+}
+
+pub(super) fn resp_listener(tcp: TcpListener, shared: &Arc<Shared>) -> Listener {
+    listener(tcp, shared.clone(), for_clients(), tercet_resp::server::TOO_MANY_CLIENTS)
+}
+
+pub(super) fn rest_listener(tcp: TcpListener, shared: &Arc<Shared>) -> Listener {
+    listener(tcp, shared.clone(), for_clients() + FOR_HTTP, tercet_rest::TOO_MANY_CLIENTS)
+}
+
+fn listener(
+    tcp: TcpListener,
+    shared: Arc<Shared>,
+    first_reserved: usize,
+    refusal: &'static [u8],
+) -> Listener {
+    Listener::new(tcp, shared.config.tls.clone()).admitting(move |stream| {
+        let is_reserved = usize::try_from(stream.descriptor()).is_ok_and(|it| it >= first_reserved);
+        if is_reserved {
+            metrics::CLIENTS_REFUSED.counter(&["limit"]).increment(1);
+            shared.count(|replies| replies.kept_out("its limit on open files"));
+            _ = stream.try_write(refusal);
+        }
+        !is_reserved
+    })
+}

@@ -1,0 +1,89 @@
+//! Gathers this frontend's symptoms for its reports and its gateways, and logs conditions as they come and go.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tercet_common::symptom::{Name, Symptom};
+use tercet_coordinator::health::{Condition, frontend_part};
+use tercet_proto::frontends::Report;
+use tercet_proto::symptom;
+use tercet_tls::Tls;
+
+use super::Driver;
+use super::clients::Way;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// To find the conditions costs a walk over all partitions.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Health {
+    pub(super) symptoms: Vec<Symptom>,
+    examined_at: Duration,
+    /// By name and part.
+    logged: BTreeSet<(String, String)>,
+    logged_at: Duration,
+}
+
+/// Whether a standby says that it cannot relay. It would be no better as the active frontend.
+pub(super) fn is_cut_off(report: &Report) -> bool {
+    report.symptoms.iter().any(|symptom| symptom.name == Name::FrontendCutOff.as_str())
+}
+
+impl Driver {
+    pub(super) fn examine(&mut self, now: Duration) {
+        // The end of being cut off is urgent, because a hand-over may wait for it.
+        if now < self.health.examined_at + INTERVAL && !is_cut_off(&self.shared.report.borrow()) {
+            return;
+        }
+        let (gateway, config) = (&self.instance.gateways.resp, &self.shared.config);
+        let mut own = gateway.own_symptoms();
+        for held in self.running().filter(|held| held.watchdog.is_slow()) {
+            own.push(Symptom::new(
+                Name::CommandsFailing,
+                format!("commands hang on slots {}", held.shard.partitions),
+            ));
+        }
+        own.extend(config.tls.iter().chain(&config.cluster_tls).flat_map(Tls::symptoms));
+        own.extend(tercet_os::dns::trouble().map(|cause| Symptom::new(Name::SlowDns, cause)));
+        own.extend(self.isolation().map(|cause| Symptom::new(Name::FrontendCutOff, cause)));
+        (self.health.symptoms, self.health.examined_at) = (own, now);
+
+        let of_report = |report: &Report| {
+            let part = frontend_part(&report.name);
+            symptom::from_wire(&report.symptoms).into_iter().map(move |it| it.of(&part))
+        };
+        let all = self.others().chain([&self.report()]).flat_map(of_report).collect();
+        *gateway.symptoms.lock() = all;
+        if now >= self.health.logged_at + LOG_INTERVAL {
+            self.health.log(gateway.conditions(), now);
+        }
+    }
+
+    /// Why this frontend can neither serve its clients nor pass them on, if the fault may be its own.
+    fn isolation(&self) -> Option<String> {
+        let error = self.upstream.as_ref().and_then(|upstream| upstream.error.as_ref());
+        let is_lost = self.clients.way == Way::Loading && self.claim.is_some() && !self.is_named();
+        match error {
+            Some(error) => Some(format!("it cannot relay clients to the active frontend: {error}")),
+            None if self.peers.contacts.has_answers() => None,
+            None if is_lost => Some("it cannot reach the active frontend".to_owned()),
+            None => self.shared.is_cut_off.borrow().then(|| "it reaches no quorum of workers".to_owned()),
+        }
+    }
+}
+
+impl Health {
+    fn log(&mut self, conditions: Vec<Condition>, now: Duration) {
+        let mut ended = std::mem::take(&mut self.logged);
+        for Condition { name, part, cause, .. } in conditions {
+            let id = (name, part);
+            if !ended.remove(&id) {
+                tracing::warn!(condition = id.0, part = id.1, cause, "a condition has begun");
+            }
+            self.logged.insert(id);
+        }
+        ended.iter().for_each(|(condition, part)| tracing::info!(condition, part, "a condition has ended"));
+        self.logged_at = now;
+    }
+}

@@ -1,0 +1,69 @@
+//! What the engine tells the heartbeats about its database.
+
+use parking_lot::Mutex;
+use tercet_common::symptom::{BackgroundWork, Name, Symptom};
+
+use super::Engine;
+use super::work::Work;
+use crate::store::{CommitOutcome, StoreError};
+
+#[derive(Default)]
+pub(super) struct Health {
+    pub(super) writes: Mutex<Work>,
+    pub(super) reads: Mutex<Work>,
+    pub(super) background: BackgroundWork,
+    /// Why the last attempt to reopen the store has failed, while it is closed.
+    pub(super) reopening: Mutex<Option<StoreError>>,
+}
+
+pub(super) trait Outcome {
+    fn error(&self) -> Option<&StoreError>;
+}
+
+impl Outcome for CommitOutcome {
+    fn error(&self) -> Option<&StoreError> {
+        if let Self::Aborted(error) | Self::Unknown(error) = self { Some(error) } else { None }
+    }
+}
+
+impl<T> Outcome for Result<T, StoreError> {
+    fn error(&self) -> Option<&StoreError> {
+        self.as_ref().err()
+    }
+}
+
+impl Engine {
+    /// Awaits a call of the store, and takes note of it. Not cancel-safe.
+    pub(super) async fn watched<T: Outcome>(&self, work: &Mutex<Work>, call: impl Future<Output = T>) -> T {
+        let began = self.started.elapsed();
+        work.lock().begin(began);
+        let outcome = call.await;
+        work.lock().end(began, outcome.error(), self.started.elapsed());
+        outcome
+    }
+
+    /// The symptoms of the database, and whether frontends should do without it where they can.
+    pub(crate) fn examine(&self) -> (Vec<Symptom>, bool) {
+        let (mut symptoms, now) = (self.store.symptoms(), self.started.elapsed());
+        let mut work_fails =
+            symptoms.iter().any(|it| matches!(it.name, Name::TableLocked | Name::DurabilityOff));
+        for (what, work) in [("writes", &self.health.writes), ("reads", &self.health.reads)] {
+            let work = work.lock();
+            work_fails |= work.fails(now);
+            symptoms.extend(
+                work.trouble(now).map(|it| Symptom::new(Name::DatabaseFailing, format!("its {what} {it}"))),
+            );
+        }
+        symptoms.extend(self.health.background.symptoms(self.started + now));
+        (symptoms, work_fails)
+    }
+
+    pub(crate) fn reopening_error(&self) -> Option<StoreError> {
+        self.health.reopening.lock().clone()
+    }
+
+    /// See [`crate::store::Store::ran_short`].
+    pub(crate) async fn ran_short(&self) {
+        self.store.ran_short().await;
+    }
+}

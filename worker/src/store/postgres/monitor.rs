@@ -1,0 +1,160 @@
+//! Looks for what a test commit does not show: what administrators and other sessions do to a running database.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tercet_common::symptom::{BackgroundWork, Name, Symptom};
+use tokio::sync::Notify;
+use tokio_postgres::Client;
+
+use super::super::StoreError;
+use super::super::reserve::Reserve;
+use super::connect::within;
+use super::{Session, count};
+
+/// A vacuum locks a table for a moment when it shortens it.
+const LOCKED_MIN: Duration = Duration::from_secs(1);
+const SNAPSHOT_AGE_MIN: Duration = Duration::from_secs(60);
+
+/// Takes no lock on our tables, and needs no privilege. Its columns: an unsafe setting; a lock that stops writes,
+/// also one that is only awaited; the oldest snapshot that holds back over 1,000 commits; the file of the rows.
+pub(super) const LOOK: &str = "WITH sessions AS ( \
+       SELECT pid, backend_xid, backend_xmin, format('backend %s of role %s (%s)', pid, usename, application_name) AS who \
+       FROM pg_stat_activity WHERE coalesce(datname = current_database(), true) AND usename IS NOT NULL \
+     ), snapshots (xid, who) AS ( \
+       SELECT coalesce(backend_xmin, backend_xid), who FROM sessions \
+         WHERE pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum) \
+       UNION ALL SELECT xmin, 'the replication slot ' || slot_name FROM pg_replication_slots \
+       UNION ALL SELECT transaction, 'the prepared transaction ' || gid FROM pg_prepared_xacts \
+         WHERE database = current_database() \
+     ) SELECT \
+       (SELECT min(name) FROM unnest('{fsync, full_page_writes}'::text[]) AS name WHERE current_setting(name) <> 'on'), \
+       (SELECT min(format('%s has locked tercet.%s', coalesce(s.who, 'a transaction'), c.relname)) \
+        FROM pg_locks AS l JOIN pg_class AS c ON c.oid = l.relation LEFT JOIN sessions AS s USING (pid) \
+        WHERE l.locktype = 'relation' AND c.relnamespace = 'tercet'::regnamespace AND c.relkind IN ('r', 'i') \
+          AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+          AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')), \
+       (SELECT format('%s holds a snapshot of transaction %s, so vacuum frees nothing', who, xid) \
+        FROM snapshots WHERE age(xid) > 1000 ORDER BY age(xid) DESC, who LIMIT 1), \
+       pg_relation_filenode('tercet.entry')";
+
+const ALL_IS_A_HOLE: &str = "INSERT INTO tercet.hole \
+     SELECT id, decode(repeat('00', 16), 'hex'), decode(repeat('ff', 16), 'hex') FROM tercet.partition";
+
+/// Outlives the sessions.
+pub(super) struct Monitor {
+    pub(super) background: BackgroundWork,
+    pub(super) ran_short: Notify,
+    reserve: Mutex<Reserve>,
+    seen: Mutex<Seen>,
+    /// The rows have moved to another file, by TRUNCATE or by VACUUM FULL.
+    rewritten: Notify,
+}
+
+#[derive(Default)]
+struct Seen {
+    unsafe_setting: Option<String>,
+    lock: Lasting,
+    snapshot: Lasting,
+    /// The file of the rows when it was last found not to be truncated.
+    file: Option<u32>,
+}
+
+/// A finding, with the first and the last time at which it was the same.
+#[derive(Default)]
+struct Lasting(Option<(String, Instant, Instant)>);
+
+impl Lasting {
+    fn see(&mut self, finding: Option<String>, now: Instant) {
+        let same = self.0.take().filter(|(last, ..)| Some(last) == finding.as_ref());
+        self.0 = finding.map(|finding| (finding, same.map_or(now, |(_, first, _)| first), now));
+    }
+
+    fn symptom(&self, name: Name, after: Duration) -> Option<Symptom> {
+        let (finding, first, last) = self.0.as_ref()?;
+        (*last - *first >= after).then(|| Symptom::new(name, finding))
+    }
+}
+
+impl Monitor {
+    pub(super) fn new(reserve_bytes: u64) -> Self {
+        Self {
+            background: BackgroundWork::default(),
+            ran_short: Notify::new(),
+            reserve: Mutex::new(Reserve::new(reserve_bytes)),
+            seen: Mutex::default(),
+            rewritten: Notify::new(),
+        }
+    }
+
+    pub(super) fn with_reserve<T>(&self, change: impl FnOnce(&mut Reserve) -> T) -> T {
+        let mut reserve = self.reserve.lock();
+        let (was_short, result) = (reserve.is_short(), change(&mut reserve));
+        if reserve.is_short() && !was_short {
+            self.ran_short.notify_one();
+        }
+        result
+    }
+
+    pub(super) fn lacks_durability(&self) -> bool {
+        self.seen.lock().unsafe_setting.is_some()
+    }
+
+    /// Call it before storing what another frontend will rely on after a failover.
+    pub(super) fn check_durability(&self) -> Result<(), StoreError> {
+        let setting = &self.seen.lock().unsafe_setting;
+        setting
+            .as_ref()
+            .map_or(Ok(()), |name| Err(StoreError::Failed(format!("{name} is off in PostgreSQL"))))
+    }
+
+    /// Treats a truncated table like one whose files are unreadable: the worker abstains until a scrub has refilled it.
+    pub(super) async fn check_table(&self, client: &Client, timeout: Duration) -> Result<(), StoreError> {
+        const FILE: &str =
+            "SELECT pg_relation_filenode('tercet.entry'), pg_relation_size('tercet.entry') = 0";
+        let row = within(timeout, client.query_one(FILE, &[])).await?;
+        let (file, is_empty): (u32, bool) = (row.get(0), row.get(1));
+        let is_suspect = is_empty || self.seen.lock().file.is_some_and(|checked| checked != file);
+        if is_suspect && count::lacks_rows(client, timeout).await? {
+            within(timeout, client.batch_execute(ALL_IS_A_HOLE)).await?;
+            return Err(StoreError::Broken("somebody has truncated tercet.entry".to_owned()));
+        }
+        self.seen.lock().file = Some(file);
+        Ok(())
+    }
+
+    pub(super) fn symptoms(&self) -> Vec<Symptom> {
+        let Seen { unsafe_setting, lock, snapshot, .. } = &*self.seen.lock();
+        let cause =
+            unsafe_setting.as_ref().map(|name| format!("{name} is off in PostgreSQL, so it refuses writes"));
+        let found = [
+            cause.map(|cause| Symptom::new(Name::DurabilityOff, cause)),
+            lock.symptom(Name::TableLocked, LOCKED_MIN),
+            snapshot.symptom(Name::VacuumBlocked, SNAPSHOT_AGE_MIN),
+        ];
+        found.into_iter().flatten().chain(self.background.symptoms(Instant::now())).collect()
+    }
+
+    /// Takes the result of [`LOOK`].
+    pub(super) fn see(&self, row: &tokio_postgres::Row, now: Instant) {
+        let mut seen = self.seen.lock();
+        seen.unsafe_setting = row.get(0);
+        seen.lock.see(row.get(1), now);
+        seen.snapshot.see(row.get(2), now);
+        if seen.file != row.get(3) {
+            self.rewritten.notify_one();
+        }
+    }
+}
+
+/// Runs until the session ends. After a failure, the next look asks for another check.
+pub(super) async fn watch_for_truncation(session: &Session) {
+    let check = async || {
+        let client = session.writers.get().await?;
+        session.monitor.check_table(&client, session.timeout).await
+    };
+    loop {
+        session.monitor.rewritten.notified().await;
+        session.note("checking the rewritten table", check().await);
+    }
+}
