@@ -193,7 +193,6 @@ impl Store for SlowStore {
         fn loose_bodies() -> Vec<(Place, BodyId)>;
         fn drop_body(place: Place, root: BodyId) -> ();
         fn keep_conflict(conflict: Conflict) -> bool;
-        fn probe_commit() -> ();
         fn keep_promises(promises: Vec<(PartitionId, Promise)>) -> ();
     }
 
@@ -205,6 +204,17 @@ impl Store for SlowStore {
                 self.disk.memory.skip_generations(random::within(0..1 << 32));
             }
             self.memory.open().await
+        })
+    }
+
+    /// As in PostgreSQL, it needs no new space.
+    fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async {
+            self.await_disk().await?;
+            match self.memory.probe_commit().await {
+                Err(StoreError::DiskFull(_)) => Ok(()),
+                outcome => outcome,
+            }
         })
     }
 

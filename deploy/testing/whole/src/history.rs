@@ -21,6 +21,7 @@ pub(crate) const DOCUMENTS: Range<usize> = 8..TAGS.len();
 
 /// After a long fault, dozens of commands end at once.
 const BUDGET: usize = 5_000_000;
+const OPEN_MAX: usize = 8;
 
 type History = Vec<Operation<Command, Vec<Numbers>>>;
 
@@ -77,6 +78,19 @@ impl Histories {
         let history = &mut self.groups.lock()[entry.group];
         history.push(Operation::uncertain(command, history[entry.index].called));
         Entry { index: history.len() - 1, ..entry }
+    }
+
+    /// How many more writes a group may get until a command is answered. Each order of uncertain writes gives
+    /// another list, so a dozen of them would exhaust the search.
+    pub(crate) fn room(&self, group: usize) -> usize {
+        let history = &self.groups.lock()[group];
+        let latest = history.iter().rev().take_while(|operation| operation.answer().is_none());
+        let open = latest.filter(|operation| matches!(operation.outcome, Outcome::Uncertain));
+        if (FIRST_QUEUE..DOCUMENTS.start).contains(&group) {
+            OPEN_MAX.saturating_sub(open.count())
+        } else {
+            usize::MAX
+        }
     }
 
     pub(crate) fn answered(&self) -> usize {

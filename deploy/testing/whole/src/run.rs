@@ -1,6 +1,6 @@
 //! One seed from beginning to end, and what its clients and faults share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, OnceLock};
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::lifetimes::Lifetimes;
-use crate::clients::{self, recovery};
+use crate::clients::{self, health, recovery};
 use crate::damage::Victim;
 use crate::disk::Disk;
 use crate::faults::foreign::{self, Foreigner};
@@ -58,6 +58,8 @@ pub(crate) enum Violation {
     NoRecovery,
     /// Then `/readyz` said one thing, and clients saw another.
     Readiness,
+    /// No condition named the fault while clients failed, or one stayed without a fault.
+    Health,
     /// A damaged copy stayed.
     Unrepaired,
     /// The disks have lost rows that no client deleted.
@@ -91,6 +93,8 @@ pub(crate) struct Run {
     pub(crate) open: Mutex<BTreeMap<u64, String>>,
     /// When a client last got MOVED, by frontend and slot.
     pub(crate) moved_at: Mutex<BTreeMap<(usize, u16), Duration>>,
+    /// The machines that a fault has struck so far.
+    pub(crate) struck: Mutex<BTreeSet<usize>>,
     /// Cancelled when the last fault has ended.
     pub(crate) calm: CancellationToken,
     /// The first of each kind.
@@ -104,6 +108,7 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) fn act(&self, machine: usize, action: Action) {
+        self.struck.lock().insert(machine);
         self.actions.send((machine, action)).expect("the world outlives its clients");
     }
 
@@ -214,6 +219,7 @@ impl Run {
         let scenario = &self.scenario;
         let staging = scenario.faults.iter().filter(|fault| fault.is_staged()).count();
         self.rounds.send_replace(Rounds { until: clock::now() + scenario.length, staging });
+        self.struck.lock().clear();
         let subscribers = clients::start(&self);
         let faults: JoinSet<_> = scenario.faults.iter().map(|fault| fault.repeat(self.clone())).collect();
         sleep(scenario.length).await;
@@ -230,6 +236,7 @@ impl Run {
             self.report(Violation::Deleted, why);
         }
         recovery::check(&self, &subscribers).await;
+        health::check_calm(&self).await;
         foreign::check_disks(&self);
     }
 }
@@ -268,6 +275,7 @@ pub(crate) fn simulate(seed: u64, only: Option<Vec<Fault>>) -> Outcome {
         violations: Mutex::default(),
         actions,
         moved_at: Mutex::default(),
+        struck: Mutex::default(),
         out_of_reach_until: Mutex::default(),
         events: Notify::new(),
         last_number: AtomicU64::new(0),

@@ -239,8 +239,13 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
         // Only database 0 is indexed.
         let place @ (frontend, database) =
             (routes[group], usize::from(run.scenario.clients.swap && groups != DOCUMENTS && chance(0.4)));
-        let requests =
+        let mut requests =
             Request::draw_pipeline(&run, || if chance(0.8) { group } else { within(groups.clone()) }, role);
+        for (nth, request) in requests.iter_mut().enumerate() {
+            if nth >= run.histories.room(request.group) {
+                (request.form, request.steps) = (Form::Plain, vec![Step::Range(0)]);
+            }
+        }
         let patience = if requests.iter().any(|request| request.form == Form::Blocking) {
             millis(20.0, 1_000.0)
         } else {

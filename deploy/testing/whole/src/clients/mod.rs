@@ -5,6 +5,7 @@ mod crowds;
 mod data;
 mod databases;
 mod functions;
+pub(crate) mod health;
 pub(crate) mod http;
 mod indexes;
 pub(crate) mod lifetimes;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use self::data::Role;
 use self::messages::Subscribers;
 use crate::history::{DOCUMENTS, FIRST_QUEUE};
+use crate::os::random::within;
 use crate::run::Run;
 
 /// Starts those that the scenario has. They begin nothing new once the faults have ended.
@@ -57,5 +59,6 @@ pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
     if clients.change_functions {
         functions::start(run);
     }
+    tokio::spawn(health::watch(run.clone(), within(0..run.scenario.frontends)));
     messages::start(run)
 }

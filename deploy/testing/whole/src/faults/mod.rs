@@ -41,6 +41,8 @@ pub(crate) enum Fault {
     OneWayCut,
     StalledDisk,
     AllDisksStalled,
+    /// Rows and promises do not fit on one or two disks, though the test commit does.
+    FullDisks,
     DatabaseRestart,
     Failover,
     Resharding,
@@ -83,7 +85,9 @@ impl Fault {
             Self::Failover | Self::Resharding => 1.6,
             Self::Crash | Self::Pause | Self::AllDisksStalled => 1.2,
             Self::Sigterm | Self::CutOff | Self::OneWayCut | Self::Damage => 0.8,
-            Self::PowerLoss | Self::StalledDisk | Self::DatabaseRestart | Self::Drain => 0.5,
+            Self::PowerLoss | Self::StalledDisk | Self::FullDisks | Self::DatabaseRestart | Self::Drain => {
+                0.5
+            }
             Self::ForeignWorker | Self::Clones | Self::ClockStep => 0.4,
             Self::ForeignFrontend | Self::Move | Self::RestoredDisk => 0.25,
         }
@@ -132,6 +136,13 @@ impl Fault {
             }
             Self::StalledDisk => (Some(worker), vec![stall(worker)]),
             Self::AllDisksStalled => (None, scenario.worker_machines().map(stall).collect()),
+            Self::FullDisks => {
+                let fill = |worker| (worker, Action::FillDisk, Action::FreeDisk);
+                match chance(0.7) {
+                    true => (Some(worker), vec![fill(worker)]),
+                    false => (None, vec![fill(worker), fill(within(scenario.worker_machines()))]),
+                }
+            }
             Self::Move => {
                 (Some(worker), vec![(worker, Action::Move { is_silent: chance(0.5) }, Action::Start)])
             }
@@ -186,7 +197,7 @@ impl Fault {
         match within(0.0..1.0) {
             ..0.02 => millis(15_000.0, 40_000.0),
             ..0.1 => millis(4_000.0, 15_000.0),
-            ..0.5 if self == Self::AllDisksStalled => millis(4_000.0, 15_000.0),
+            ..0.5 if matches!(self, Self::AllDisksStalled | Self::FullDisks) => millis(4_000.0, 15_000.0),
             // The others have to happen meanwhile.
             _ if self == Self::Clones => millis(600.0, 8_000.0),
             ..0.7 => millis(600.0, 4_000.0),

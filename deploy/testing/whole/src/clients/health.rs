@@ -1,0 +1,90 @@
+//! Whether the conditions tell the truth: one names the fault while clients fail, and none stays afterwards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_harness::status::{Condition, Status};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::connection::{Reply, call_once, with_patience};
+use super::{http, recovery};
+use crate::faults::Fault;
+use crate::run::{Run, Violation};
+use crate::scenario::frontend_name;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(2);
+const FAILING_MAX: Duration = Duration::from_secs(10);
+/// A worker that has flapped waits before it gets its share again.
+const FADING_TIME: Duration = Duration::from_secs(150);
+
+/// `None` if the frontend does not answer, which monitoring notices by itself.
+async fn conditions(frontend: usize) -> Option<Vec<Condition>> {
+    let (_, body) = timeout(PATIENCE, http::request(frontend, "GET", "/admin/status")).await.ok()??;
+    Some(serde_json::from_str::<Status>(&body).ok()?.conditions)
+}
+
+/// Whether a write succeeds. `None` if no frontend takes the connection.
+async fn write(run: Arc<Run>, mut frontend: usize) -> Option<bool> {
+    for _ in 0..2 {
+        match call_once(run.clone(), frontend, "INCR canary".to_owned()).await {
+            reply if reply.moved_to().is_some() => frontend = reply.moved_to()?,
+            Reply::Refused(why) if why == "no connection" => return None,
+            reply => return Some(reply.numbers().is_some()),
+        }
+    }
+    Some(false)
+}
+
+/// Writes at one frontend until the faults end. If that has failed for long, it asks the same frontend why.
+pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
+    let (mut served_at, mut was_silent) = (Instant::now(), false);
+    while run.calm.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
+        if with_patience(PATIENCE, write(run.clone(), frontend)).await.is_some_and(|it| it != Some(false)) {
+            (served_at, was_silent) = (Instant::now(), false);
+        } else if served_at.elapsed() >= FAILING_MAX {
+            let told = conditions(frontend).await.filter(|told| !names_culprit(&run, told));
+            // One look may have come just as the fault ended.
+            if std::mem::replace(&mut was_silent, told.is_some()) && was_silent {
+                run.report(
+                    Violation::Health,
+                    format!("writes at {} fail, and it says {told:?}", frontend_name(frontend)),
+                );
+            }
+        }
+    }
+}
+
+/// A frontend that has failed cannot speak, and the others know only its address, so any condition will do for it.
+fn names_culprit(run: &Run, told: &[Condition]) -> bool {
+    let struck = run.struck.lock();
+    let workers_only = !struck.is_empty() && struck.iter().all(|machine| *machine >= run.scenario.frontends);
+    told.iter().any(|it| !workers_only || struck.iter().any(|machine| run.scenario.name(*machine) == it.part))
+}
+
+/// Waits until the conditions have ended, except for those whose cause is still there.
+pub(crate) async fn check_calm(run: &Run) {
+    let scenario = &run.scenario;
+    let is_true = |condition: &Condition| match &*condition.name {
+        "DamageFound" => scenario.has(Fault::Damage),
+        "WorkerRefused" => scenario.has_foreigners(),
+        // These machines of the earlier cluster have been seen, and have been switched off since.
+        "WorkerGone" => condition.part.starts_with("old-"),
+        "FrontendDown" => {
+            scenario.frontend_addresses(true).pop().is_some_and(|it| condition.part.ends_with(&it))
+        }
+        _ => false,
+    };
+    let none_is_left = || async {
+        for frontend in 0..scenario.frontends {
+            let told = conditions(frontend).await;
+            if !told.as_ref().is_some_and(|told| told.iter().all(is_true)) {
+                return Err(format!("the faults have ended, but {} says {told:?}", frontend_name(frontend)));
+            }
+        }
+        Ok(())
+    };
+    if let Err(why) = recovery::retry(Instant::now() + FADING_TIME, none_is_left).await {
+        run.report(Violation::Health, why);
+    }
+}
