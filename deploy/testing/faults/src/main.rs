@@ -17,6 +17,7 @@ mod archive;
 mod cli;
 mod cluster;
 mod faults;
+mod health;
 mod judge;
 mod load;
 mod pressure;

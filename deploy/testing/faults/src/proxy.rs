@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const CHUNK: usize = 64 * 1024;
+const PACKET: usize = 1_400;
 
 /// The treatment of bytes in one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub(crate) enum Condition {
     Flows,
     /// Each chunk waits so long. There is no reordering.
     Slow(Duration),
+    /// A connection hangs at its first chunk that would fill a packet.
+    SmallOnly,
     /// Nothing arrives.
     Cut,
 }
@@ -124,7 +127,7 @@ async fn accept(listener: TcpListener, target: SocketAddr, ways: impl Fn(&TcpStr
 async fn connection(client: TcpStream, target: SocketAddr, there: Direction, back: Direction) {
     let (mut to, mut from) = (there.0.subscribe(), back.0.subscribe());
     // No handshake passes a cut.
-    if !pass(&mut to).await || !pass(&mut from).await {
+    if !pass(&mut to, 0).await || !pass(&mut from, 0).await {
         return;
     }
     let Ok(server) = TcpStream::connect(target).await else { return };
@@ -144,7 +147,7 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut state: wat
     let mut chunk = vec![0; CHUNK];
     loop {
         let read = from.read(&mut chunk).await;
-        if !pass(&mut state).await {
+        if !pass(&mut state, *read.as_ref().unwrap_or(&0)).await {
             return;
         }
         match read {
@@ -159,7 +162,7 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut state: wat
 }
 
 /// Waits as the condition demands; false if the connection died meanwhile.
-async fn pass(state: &mut watch::Receiver<State>) -> bool {
+async fn pass(state: &mut watch::Receiver<State>, bytes: usize) -> bool {
     let met = *state.borrow_and_update();
     match met.condition {
         Condition::Flows => true,
@@ -167,8 +170,9 @@ async fn pass(state: &mut watch::Receiver<State>) -> bool {
             tokio::time::sleep(delay).await;
             true
         }
-        Condition::Cut => {
-            let flows = state.wait_for(|now| now.condition != Condition::Cut).await;
+        Condition::SmallOnly if bytes < PACKET => true,
+        Condition::Cut | Condition::SmallOnly => {
+            let flows = state.wait_for(|now| now.condition != met.condition).await;
             flows.is_ok_and(|now| now.life == met.life)
         }
     }
@@ -215,9 +219,9 @@ mod tests {
     async fn nothing_passes_a_cut_until_it_heals() {
         let direction = Direction::new();
         let mut state = direction.0.subscribe();
-        assert!(pass(&mut state).await);
+        assert!(pass(&mut state, 0).await);
         direction.set(Condition::Cut);
-        let mut held = std::pin::pin!(pass(&mut state));
+        let mut held = std::pin::pin!(pass(&mut state, 0));
         assert!(futures_util::poll!(&mut held).is_pending());
         direction.heal(false);
         assert!(held.await, "and then it is delivered");
@@ -228,11 +232,11 @@ mod tests {
         let direction = Direction::new();
         let mut state = direction.0.subscribe();
         direction.set(Condition::Cut);
-        let mut held = std::pin::pin!(pass(&mut state));
+        let mut held = std::pin::pin!(pass(&mut state, 0));
         assert!(futures_util::poll!(&mut held).is_pending());
         direction.heal(true);
         assert!(!held.await);
-        assert!(pass(&mut direction.0.subscribe()).await, "later connections live");
+        assert!(pass(&mut direction.0.subscribe(), 0).await, "later connections live");
     }
 
     #[tokio::test]

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::cluster::binary::Binary;
 use crate::faults::{Kind, Needs};
+use crate::health;
 use crate::judge::{history_of, judge};
 use crate::load::{Load, Tally};
 use crate::replicas::{Comparison, Difference, rows_of, wait_until_equal};
@@ -130,7 +131,9 @@ async fn rounds(
         let what = format!("{}: {} for {} ms", kind.name, fault.says(), hold.as_millis());
         progress.at(begun.elapsed(), format!("{what}, {} acked", load.acked()));
         progress.say(&format!("{what} ({} acked)", load.acked()));
-        tokio::time::sleep(hold).await;
+        if let Err(error) = health::hold(&*fault, hold, cluster, load).await {
+            report.violations.push(Violation::new(Class::Untrue, format!("{}: {error:#}", fault.says())));
+        }
         fault.heal(cluster).await.with_context(|| format!("undoing {}", fault.says()))?;
         load.end_hit();
         report.rounds += 1;
@@ -168,6 +171,8 @@ async fn finish(
     cluster.heal().await.context("healing in the end")?;
     if let Err(error) = cluster.wait_until_whole(HEAL_DEADLINE).await {
         report.violations.push(Violation::new(Class::Unhealed, format!("in the end: {error:#}")));
+    } else if let Err(error) = health::wait_until_calm(cluster).await {
+        report.violations.push(Violation::new(Class::Untrue, format!("{error:#}")));
     }
     let finished = load.finish().await?;
     let already_unequal = report.count(|class| class == Class::Unequal) > 0;

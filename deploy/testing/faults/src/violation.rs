@@ -17,6 +17,8 @@ pub(crate) enum Class {
     Failed,
     /// The cluster was not whole in time after a fault.
     Unhealed,
+    /// No condition named the fault, or one stayed without a fault.
+    Untrue,
     /// The fault could not be injected or undone, so the run proves nothing.
     Broken,
 }

@@ -26,13 +26,13 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn cut(&self, frontend: &str, from_workers: bool, from_frontends: bool) {
+    pub(crate) fn cut(&self, frontend: &str, from_workers: bool, from_frontends: bool, how: Condition) {
         if from_workers {
-            self.to_workers[frontend].set(Condition::Cut);
+            self.to_workers[frontend].set(how);
         }
         for (ends, switch) in &self.between_frontends {
             if from_frontends && ends.iter().any(|end| end == frontend) {
-                switch.set(Condition::Cut);
+                switch.set(how);
             }
         }
     }

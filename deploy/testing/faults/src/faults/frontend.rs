@@ -11,6 +11,7 @@ use tercet_harness::layout::{Frontend, Layout};
 use super::Fault;
 use crate::cluster::{Cluster, processes};
 use crate::load::Hit;
+use crate::proxy::Condition;
 
 #[derive(Clone, Copy)]
 enum Way {
@@ -41,7 +42,7 @@ impl Way {
             Self::Hang => processes::signal(&cluster.pids(victim).await?, Signal::SIGSTOP),
             Self::HandOver => drop(cluster.up.tercet(&["failover"]).await?),
             Self::Cut { from_workers, from_frontends, .. } => {
-                cluster.network()?.cut(victim, from_workers, from_frontends)
+                cluster.network()?.cut(victim, from_workers, from_frontends, Condition::Cut)
             }
         }
         Ok(())

@@ -3,12 +3,14 @@
 //! A kind draws a fault for every round: which worker, which way. To add one, write its file and
 //! its line here.
 
+mod administrator;
 mod corrupt;
 mod data;
 mod frontend;
 mod full;
 mod hang;
 mod kill;
+mod limits;
 mod pair;
 mod partition;
 mod power;
@@ -34,6 +36,10 @@ pub(crate) trait Fault {
     fn says(&self) -> String;
     /// With [`Needs::Frontends`]: chooses the target of this round, and returns who may notice.
     fn aim(&mut self, _layout: &Layout, _round: usize) -> Option<Hit> {
+        None
+    }
+    /// The name and the part of the condition that has to show. The fault lasts at least until then.
+    fn condition(&self) -> Option<(&'static str, String)> {
         None
     }
     async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()>;
@@ -242,6 +248,82 @@ static KINDS: &[Kind] = &[
         needs: Needs::SmallDisks,
         hold: 2_000..20_000,
         draw: full::log,
+        ..PLAIN
+    },
+    Kind {
+        name: "disks-nearly-full",
+        does: "every disk is filled up to its reserve",
+        undone: "there is room again",
+        needs: Needs::SmallDisks,
+        fails_commands: true,
+        draw: limits::disks,
+        ..PLAIN
+    },
+    Kind {
+        name: "maxmemory",
+        does: "maxmemory is set below the size of the data",
+        undone: "the limit is lifted",
+        needs: Needs::NoOtherFault,
+        fails_commands: true,
+        draw: limits::maxmemory,
+        ..PLAIN
+    },
+    Kind {
+        name: "failing-writes",
+        does: "a worker's PostgreSQL refuses its writes, but not its test commit",
+        undone: "it takes them again",
+        needs: Needs::NoOtherFault,
+        draw: administrator::fail_writes,
+        ..PLAIN
+    },
+    Kind {
+        name: "lock-table",
+        does: "a session locks a worker's table, as VACUUM FULL does",
+        undone: "the session ends",
+        needs: Needs::NoOtherFault,
+        draw: administrator::lock_table,
+        ..PLAIN
+    },
+    Kind {
+        name: "fsync-off",
+        does: "a worker's PostgreSQL gets fsync = off by a reload",
+        undone: "it is on again",
+        needs: Needs::NoOtherFault,
+        draw: administrator::fsync_off,
+        ..PLAIN
+    },
+    Kind {
+        name: "open-snapshot",
+        does: "a session keeps a snapshot of a worker's database open",
+        undone: "the session ends",
+        needs: Needs::NoOtherFault,
+        draw: administrator::open_snapshot,
+        ..PLAIN
+    },
+    Kind {
+        name: "truncate",
+        does: "a running worker's table is truncated",
+        undone: "it is refilled by itself",
+        needs: Needs::NoOtherFault,
+        loses_data: true,
+        draw: administrator::truncate,
+        ..PLAIN
+    },
+    Kind {
+        name: "large-packets",
+        does: "only small messages pass between a worker and the frontend",
+        undone: "what was held arrives late, or connections die",
+        needs: Needs::Links,
+        draw: partition::large_packets,
+        ..PLAIN
+    },
+    Kind {
+        name: "standby-large-packets",
+        does: "only small messages pass between the standby and the other parts",
+        undone: "connections die",
+        needs: Needs::Frontends { has_standby: true, has_proxies: true },
+        fails_commands: true,
+        draw: partition::standby,
         ..PLAIN
     },
     Kind {

@@ -1,7 +1,7 @@
 //! The clients that run during faults. They record each command's call time, return time and
 //! outcome.
 //!
-//! A normal reply means that the command took effect. NOREPLICAS, BUSY and LOADING (and CLUSTERDOWN
+//! A normal reply means that the command took effect. NOREPLICAS, BUSY, OOM and LOADING (and CLUSTERDOWN
 //! for an unserved slot or a command that may only read) mean that it did not and never will. After UNCERTAIN or a lost
 //! connection it may have taken effect, or may do so later.
 

@@ -97,7 +97,7 @@ pub(super) fn judge_error(error: &RedisError, may_only_read: bool) -> Ended {
     // The error of a pipeline wraps those of its commands.
     let errors = error.clone().into_server_errors();
     match errors.as_deref().and_then(<[_]>::first).map(|(_, first)| first.code()) {
-        Some("NOREPLICAS" | "BUSY" | "LOADING") => Ended::Refused(error.to_string()),
+        Some("NOREPLICAS" | "BUSY" | "LOADING" | "OOM") => Ended::Refused(error.to_string()),
         Some("CLUSTERDOWN") if may_only_read => Ended::Refused(error.to_string()),
         Some("CLUSTERDOWN") if error.to_string().contains("Hash slot not served") => {
             Ended::Refused(error.to_string())
