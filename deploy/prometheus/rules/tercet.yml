@@ -2,10 +2,29 @@
 #
 # critical: clients feel it, or one more failure will make them. warning: look today.
 groups:
-  # The objective: 99.9 % of operations succeed. Ratios over several windows, as in the Site Reliability Workbook,
+  # The objective: 99.9 % of commands succeed. Ratios over several windows, as in the Site Reliability Workbook,
   # chapter 5: a long window so that a blip does not wake anyone, a short one so that the alert ends when the trouble does.
   - name: tercet-objective
     rules:
+      - record: tercet:reply_errors:ratio_rate5m
+        expr: |
+          sum by (cluster, job) (rate(tercet_replies_total{result="failed"}[5m]))
+            / sum by (cluster, job) (rate(tercet_replies_total[5m]))
+      - record: tercet:reply_errors:ratio_rate30m
+        expr: |
+          sum by (cluster, job) (rate(tercet_replies_total{result="failed"}[30m]))
+            / sum by (cluster, job) (rate(tercet_replies_total[30m]))
+      - record: tercet:reply_errors:ratio_rate1h
+        expr: |
+          sum by (cluster, job) (rate(tercet_replies_total{result="failed"}[1h]))
+            / sum by (cluster, job) (rate(tercet_replies_total[1h]))
+      - record: tercet:reply_errors:ratio_rate6h
+        expr: |
+          sum by (cluster, job) (rate(tercet_replies_total{result="failed"}[6h]))
+            / sum by (cluster, job) (rate(tercet_replies_total[6h]))
+
+      # The same for operations on single keys. No alert uses these: an operation can carry many commands,
+      # and a command can fail without one.
       - record: tercet:operation_errors:ratio_rate5m
         expr: |
           sum by (cluster, job) (rate(tercet_operations_total{outcome!="ok"}[5m]))
@@ -26,23 +45,23 @@ groups:
       - alert: HighErrorRatio
         # 14.4 times the budget's rate spends 2 % of a month's budget in an hour.
         expr: |
-          tercet:operation_errors:ratio_rate1h > 14.4 * 0.001
-            and tercet:operation_errors:ratio_rate5m > 14.4 * 0.001
+          tercet:reply_errors:ratio_rate1h > 14.4 * 0.001
+            and tercet:reply_errors:ratio_rate5m > 14.4 * 0.001
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value | humanizePercentage }} of operations fail"
+          summary: "{{ $value | humanizePercentage }} of commands fail"
           description: "Measured over an hour and over five minutes; the objective allows 0.1 %."
           runbook: deploy/prometheus/RUNBOOK.md#higherrorratio
       - alert: HighErrorRatio
         # 6 times the budget's rate spends 5 % of it in six hours.
         expr: |
-          tercet:operation_errors:ratio_rate6h > 6 * 0.001
-            and tercet:operation_errors:ratio_rate30m > 6 * 0.001
+          tercet:reply_errors:ratio_rate6h > 6 * 0.001
+            and tercet:reply_errors:ratio_rate30m > 6 * 0.001
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of operations fail"
+          summary: "{{ $value | humanizePercentage }} of commands fail"
           description: "Measured over six hours and over half an hour; the objective allows 0.1 %."
           runbook: deploy/prometheus/RUNBOOK.md#higherrorratio
       - alert: SlowWrites
@@ -57,6 +76,36 @@ groups:
           summary: "One write in a hundred takes {{ $value | humanizeDuration }} or longer"
           description: "A write needs two of three replicas to commit; above 0.5 s, one of the two is slow most of the time."
           runbook: deploy/prometheus/RUNBOOK.md#slowwrites
+
+  # What the frontends themselves find wrong. A condition that has an alert of the same name is left to that alert.
+  - name: tercet-conditions
+    rules:
+      - alert: ConditionHolds
+        expr: |
+          max by (cluster, condition, part) (tercet_condition{
+            severity="critical",
+            condition!~"ArchiveBehind|ClockSkew|DamagedKeys|DamageFound|DamageUnrepaired|DiskFilling|MemberDown|QuorumLost|ShardStalled|UnderReplicated|WorkerRefused"
+          })
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.condition }} holds for {{ $labels.part }}"
+          description: "`tercet status` gives the cause and the remedy, and the runbook has a section {{ $labels.condition }}."
+          runbook: deploy/prometheus/RUNBOOK.md#conditionholds
+      - alert: ConditionHolds
+        expr: |
+          max by (cluster, condition, part) (tercet_condition{
+            severity!="critical",
+            condition!~"ArchiveBehind|ClockSkew|DamagedKeys|DamageFound|DamageUnrepaired|DiskFilling|MemberDown|QuorumLost|ShardStalled|UnderReplicated|WorkerRefused"
+          })
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.condition }} holds for {{ $labels.part }}"
+          description: "`tercet status` gives the cause and the remedy, and the runbook has a section {{ $labels.condition }}."
+          runbook: deploy/prometheus/RUNBOOK.md#conditionholds
 
   - name: tercet-replicas
     rules:
@@ -265,7 +314,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} refuses writes because its disk is full"
+          summary: "{{ $labels.instance }} refuses writes because its disk is full or its commits are not durable"
           description: "Its partitions stand on two replicas for writes."
           runbook: deploy/prometheus/RUNBOOK.md#workerreadonly
       - alert: PoolExhausted

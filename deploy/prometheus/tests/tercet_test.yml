@@ -14,8 +14,8 @@ tests:
       - { series: 'tercet_worker_health{cluster="t",worker="w2"}', values: '2x400' }
       - { series: 'tercet_partitions_unavailable{cluster="t"}', values: '0x400' }
       - { series: 'tercet_partitions_under_replicated{cluster="t"}', values: '0x400' }
-      - { series: 'tercet_operations_total{cluster="t",job="f",kind="read",outcome="ok"}', values: '0+10000x400' }
-      - { series: 'tercet_operations_total{cluster="t",job="f",kind="read",outcome="uncertain"}', values: '0+10x400' }
+      - { series: 'tercet_replies_total{cluster="t",job="f",result="served"}', values: '0+10000x400' }
+      - { series: 'tercet_replies_total{cluster="t",job="f",result="failed"}', values: '0+10x400' }
       - { series: 'tercet_operation_duration_seconds_bucket{cluster="t",job="f",kind="blind",le="0.1"}', values: '0+100x400' }
       - { series: 'tercet_operation_duration_seconds_bucket{cluster="t",job="f",kind="blind",le="+Inf"}', values: '0+100x400' }
       - { series: 'tercet_clock_conflicts_total{cluster="t"}', values: '0x400' }
@@ -32,6 +32,7 @@ tests:
       - { eval_time: 1h30m, alertname: UnderReplicated }
       - { eval_time: 1h30m, alertname: ClockConflict }
       - { eval_time: 1h30m, alertname: HighErrorRatio }
+      - { eval_time: 1h30m, alertname: ConditionHolds }
       - { eval_time: 1h30m, alertname: SlowWrites }
       - { eval_time: 1h30m, alertname: DiskFilling }
       - { eval_time: 1h30m, alertname: DiskUnwatched }
@@ -120,36 +121,36 @@ tests:
               description: Without the frontend's metrics the other alerts are blind.
               runbook: deploy/prometheus/RUNBOOK.md#targetdown
 
-  - name: one operation in ten fails
+  - name: one command in ten fails
     interval: 1m
     input_series:
-      - { series: 'tercet_operations_total{cluster="t",job="f",kind="read",outcome="ok"}', values: '0+900x90' }
-      - { series: 'tercet_operations_total{cluster="t",job="f",kind="blind",outcome="no_quorum"}', values: '0+100x90' }
+      - { series: 'tercet_replies_total{cluster="t",job="f",result="served"}', values: '0+900x90' }
+      - { series: 'tercet_replies_total{cluster="t",job="f",result="failed"}', values: '0+100x90' }
     alert_rule_test:
       - eval_time: 1h10m
         alertname: HighErrorRatio
         exp_alerts:
           - exp_labels: { severity: critical, cluster: t, job: f }
             exp_annotations:
-              summary: 10% of operations fail
+              summary: 10% of commands fail
               description: Measured over an hour and over five minutes; the objective allows 0.1 %.
               runbook: deploy/prometheus/RUNBOOK.md#higherrorratio
           - exp_labels: { severity: warning, cluster: t, job: f }
             exp_annotations:
-              summary: 10% of operations fail
+              summary: 10% of commands fail
               description: Measured over six hours and over half an hour; the objective allows 0.1 %.
               runbook: deploy/prometheus/RUNBOOK.md#higherrorratio
 
   - name: a blip that is over does not alert
     interval: 1m
     input_series:
-      - { series: 'tercet_operations_total{cluster="t",job="f",kind="read",outcome="ok"}', values: '0+1000x400' }
-      - { series: 'tercet_operations_total{cluster="t",job="f",kind="read",outcome="busy"}', values: '0x59 0+600x2 1200x340' }
+      - { series: 'tercet_replies_total{cluster="t",job="f",result="served"}', values: '0+1000x400' }
+      - { series: 'tercet_replies_total{cluster="t",job="f",result="failed"}', values: '0x59 0+600x2 1200x340' }
     alert_rule_test:
       # The long windows' ratios are above the thresholds, the short ones' are not.
       - { eval_time: 1h40m, alertname: HighErrorRatio }
     promql_expr_test:
-      - expr: tercet:operation_errors:ratio_rate1h > bool 14.4 * 0.001
+      - expr: tercet:reply_errors:ratio_rate1h > bool 14.4 * 0.001
         eval_time: 1h40m
         exp_samples:
           - { labels: '{cluster="t",job="f"}', value: 1 }
@@ -216,7 +217,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, cluster: t, instance: low }
             exp_annotations:
-              summary: low refuses writes because its disk is full
+              summary: low refuses writes because its disk is full or its commits are not durable
               description: Its partitions stand on two replicas for writes.
               runbook: deploy/prometheus/RUNBOOK.md#workerreadonly
 
@@ -479,3 +480,80 @@ tests:
               summary: The clock of f2 differs from the workers' majority by 1m 30s
               description: This frontend deletes nothing by a clock that the others dispute, and comes last in a failover.
               runbook: deploy/prometheus/RUNBOOK.md#clockskew
+
+  - name: operations that fail are recorded, and alert only if commands fail
+    interval: 15s
+    input_series:
+      - { series: 'tercet_operations_total{cluster="t",job="f",kind="read",outcome="ok"}', values: '0+100x40' }
+      - { series: 'tercet_operations_total{cluster="t",job="f",kind="read",outcome="busy"}', values: '0+100x40' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: HighErrorRatio }
+    promql_expr_test:
+      - expr: count({__name__=~"tercet:operation_errors:ratio_rate(5m|30m|1h|6h)"} == 0.5)
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{}', value: 4 }
+
+  - name: a critical condition alerts quickly, and once for all frontends
+    interval: 15s
+    input_series:
+      - { series: 'tercet_condition{cluster="t",instance="f1",condition="MaxmemoryReached",severity="critical",part="cluster"}', values: '1x30 stale' }
+      - { series: 'tercet_condition{cluster="t",instance="f2",condition="MaxmemoryReached",severity="critical",part="cluster"}', values: '1x30 stale' }
+    alert_rule_test:
+      - { eval_time: 0s, alertname: ConditionHolds }
+      - eval_time: 15s
+        alertname: ConditionHolds
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t, condition: MaxmemoryReached, part: cluster }
+            exp_annotations:
+              summary: MaxmemoryReached holds for cluster
+              description: "`tercet status` gives the cause and the remedy, and the runbook has a section MaxmemoryReached."
+              runbook: deploy/prometheus/RUNBOOK.md#conditionholds
+      - eval_time: 7m
+        alertname: ConditionHolds
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t, condition: MaxmemoryReached, part: cluster }
+            exp_annotations:
+              summary: MaxmemoryReached holds for cluster
+              description: "`tercet status` gives the cause and the remedy, and the runbook has a section MaxmemoryReached."
+              runbook: deploy/prometheus/RUNBOOK.md#conditionholds
+      - { eval_time: 8m, alertname: ConditionHolds }
+
+  - name: other conditions warn if they last, even across a failover
+    interval: 15s
+    input_series:
+      - { series: 'tercet_condition{cluster="t",instance="f1",condition="TableLocked",severity="problem",part="w2"}', values: '1x10 stale' }
+      - { series: 'tercet_condition{cluster="t",instance="f2",condition="TableLocked",severity="problem",part="w2"}', values: '_x11 1x30' }
+      - { series: 'tercet_condition{cluster="t",instance="f2",condition="CertificateExpiring",severity="warning",part="frontend f2"}', values: '1x40' }
+      - { series: 'tercet_condition{cluster="t",instance="f2",condition="SlowCommits",severity="problem",part="w1"}', values: '1x8 stale' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: ConditionHolds }
+      - eval_time: 6m
+        alertname: ConditionHolds
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t, condition: TableLocked, part: w2 }
+            exp_annotations:
+              summary: TableLocked holds for w2
+              description: "`tercet status` gives the cause and the remedy, and the runbook has a section TableLocked."
+              runbook: deploy/prometheus/RUNBOOK.md#conditionholds
+          - exp_labels: { severity: warning, cluster: t, condition: CertificateExpiring, part: frontend f2 }
+            exp_annotations:
+              summary: CertificateExpiring holds for frontend f2
+              description: "`tercet status` gives the cause and the remedy, and the runbook has a section CertificateExpiring."
+              runbook: deploy/prometheus/RUNBOOK.md#conditionholds
+
+  - name: a condition with an alert of its own does not alert twice
+    interval: 15s
+    input_series:
+      - { series: 'tercet_condition{cluster="t",instance="f",condition="QuorumLost",severity="critical",part="cluster"}', values: '1x40' }
+      - { series: 'tercet_condition{cluster="t",instance="f",condition="MemberDown",severity="problem",part="w2"}', values: '1x40' }
+      - { series: 'tercet_condition{cluster="t",instance="f",condition="WriteQuorumLost",severity="critical",part="cluster"}', values: '1x40' }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ConditionHolds
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: t, condition: WriteQuorumLost, part: cluster }
+            exp_annotations:
+              summary: WriteQuorumLost holds for cluster
+              description: "`tercet status` gives the cause and the remedy, and the runbook has a section WriteQuorumLost."
+              runbook: deploy/prometheus/RUNBOOK.md#conditionholds

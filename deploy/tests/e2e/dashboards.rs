@@ -18,7 +18,10 @@ use crate::support::load::Load;
 use crate::support::{Cluster, DEADLINE, alone, within};
 
 /// Panels and annotations with a query that this run leaves empty, and why.
-const MAY_BE_EMPTY: &[(&str, &str)] = &[("Firing alerts", "alerts fire only after 15 seconds or more")];
+const MAY_BE_EMPTY: &[(&str, &str)] = &[
+    ("Firing alerts", "alerts fire only after 15 seconds or more"),
+    ("Limits in use", "maxmemory is not set"),
+];
 
 /// One of each kind of command that a panel shows.
 const COMMANDS: &[&str] = &[
@@ -66,6 +69,7 @@ async fn every_panel_variable_and_rule_has_an_answer() {
     for alert in ["TargetDown", "OneMoreFailureLosesQuorum"] {
         prometheus.wait_for(&format!("last_over_time(ALERTS{{alertname='{alert}'}}[5m])")).await;
     }
+    prometheus.wait_for("last_over_time(tercet_condition[5m])").await;
     // At once: after six seconds the ring would change, which takes long.
     cluster.node("start", "w2").await;
     load.finish().await;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tercet_common::metrics::{ALL, Kind};
+use tercet_common::symptom::Name;
 
 use crate::promql::mentions;
 
@@ -30,6 +31,7 @@ const PROCESS: [&str; 8] = [
 ];
 /// Made by Prometheus itself.
 const PROMETHEUS: [&str; 2] = ["up", "ALERTS"];
+const ALERT_LABELS: [&str; 3] = ["alertname", "alertstate", "severity"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -125,7 +127,7 @@ fn exported() -> BTreeMap<String, BTreeSet<&'static str>> {
         }
     }
     for name in PROCESS.into_iter().chain(PROMETHEUS) {
-        exported.insert(name.to_owned(), TARGET_LABELS.into_iter().chain(["alertstate"]).collect());
+        exported.insert(name.to_owned(), TARGET_LABELS.into_iter().chain(ALERT_LABELS).collect());
     }
     for rule in rules().into_iter().filter(|rule| rule.kind == "record") {
         exported.insert(rule.name, TARGET_LABELS.into_iter().collect());
@@ -235,6 +237,25 @@ fn dashboards_can_be_provisioned() {
 }
 
 #[test]
+fn the_overview_fits_one_screen() {
+    let overview = dashboards().into_iter().find(|it| it["uid"] == "tercet-overview").unwrap();
+    for panel in panels(&overview) {
+        let side = |name: &str| panel["gridPos"][name].as_u64().unwrap();
+        assert!(side("y") + side("h") <= 20, "{} belongs on the dashboard of its topic", panel["title"]);
+    }
+}
+
+#[test]
+fn panels_leave_out_the_processes_of_other_programs() {
+    for expression in dashboards().iter().flat_map(panels).flat_map(expressions) {
+        let metrics = mentions(expression).metrics;
+        if PROCESS.iter().any(|name| metrics.contains(*name)) {
+            assert!(metrics.contains("tercet_build_info"), "{expression}");
+        }
+    }
+}
+
+#[test]
 fn panels_lie_side_by_side() {
     for dashboard in dashboards() {
         let mut taken = BTreeSet::new();
@@ -251,7 +272,7 @@ fn panels_lie_side_by_side() {
 }
 
 #[test]
-fn every_alert_has_a_severity_a_summary_and_a_section_in_the_runbook() {
+fn alerts_are_complete_and_the_runbook_has_each_alert_and_condition() {
     let runbook = fs::read_to_string(root().join("deploy/prometheus/RUNBOOK.md")).unwrap();
     let sections: BTreeSet<_> = runbook.lines().filter_map(|line| line.strip_prefix("## ")).collect();
     let tests = fs::read_to_string(root().join("deploy/prometheus/tests/tercet_test.yml")).unwrap();
@@ -271,7 +292,11 @@ fn every_alert_has_a_severity_a_summary_and_a_section_in_the_runbook() {
             "{name} is never seen to fire"
         );
     }
-    assert_eq!(alerts.iter().map(|alert| alert.name.as_str()).collect::<BTreeSet<_>>(), sections);
+    let conditions = Name::ALL.iter().map(|name| name.as_str());
+    assert_eq!(
+        alerts.iter().map(|alert| alert.name.as_str()).chain(conditions).collect::<BTreeSet<_>>(),
+        sections
+    );
     for name in [
         "MemberDown",
         "OneMoreFailureLosesQuorum",
