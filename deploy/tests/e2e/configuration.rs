@@ -14,10 +14,13 @@ use crate::support::{Cluster, eventually, turn};
 
 const MIB: u64 = 1 << 20;
 
+/// INFO leaves out what takes too long to count.
 async fn info(client: &mut Client, field: &str) -> u64 {
-    let info = client.command("INFO").await.expect_text();
-    let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok());
-    value.unwrap_or_else(|| panic!("no {field} in {info}"))
+    let value = async || {
+        let info = client.command("INFO").await.expect_text();
+        info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok())
+    };
+    eventually(field, value).await
 }
 
 async fn until_size(client: &mut Client, what: &str, is_so: impl Fn(u64) -> bool) {

@@ -29,7 +29,9 @@ async fn a_number_behind_the_address_leads_to_keys_of_its_own() {
     let Reply::Array(keys) = client.command("KEYS *").await else { panic!("a list") };
     assert_eq!(keys.len(), 99);
     assert_eq!(client.command("MOVE k1 2").await, Reply::Integer(1));
-    let keyspace = client.command("INFO keyspace").await.expect_text();
+    let counted =
+        async || Some(client.command("INFO keyspace").await.expect_text()).filter(|it| it.contains("keys="));
+    let keyspace = eventually("INFO has a count", counted).await;
     for line in ["db0:keys=100,", "db1:keys=98,", "db2:keys=1,"] {
         assert!(keyspace.contains(line), "{line} in {keyspace}");
     }

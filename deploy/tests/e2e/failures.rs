@@ -132,9 +132,11 @@ async fn listing_and_flushing_do_not_wait_for_a_hung_worker() {
         drop(hung);
         cluster.wait_until_whole().await;
     }
-    let _hung = Hung::new(cluster.part_pid("w2").await);
+    let hung = Hung::new(cluster.part_pid("w2").await);
     assert_eq!(client.command("FLUSHALL").await, Reply::ok());
     assert_eq!(client.command("KEYS *").await, Reply::Array(Vec::new()));
+    drop(hung);
+    cluster.wait_until_whole().await;
 }
 
 /// A worker survives its PostgreSQL's death, and recovers when the database is back.

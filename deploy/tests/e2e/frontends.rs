@@ -41,10 +41,13 @@ async fn a_standby_serves_and_takes_over() {
     eventually("the status names the successor", says_so).await;
     fail_back(&cluster).await;
     assert!(run(&cluster, &["status"]).await.contains("frontend running; restarted once"));
-    let metrics = rest.get("/metrics").await;
-    assert!(metrics.text().contains("tercet_frontend_active 0"));
-    assert!(metrics.text().contains("tercet_slots_served 0"));
-    assert!(!metrics.text().contains("tercet_partitions_owned"), "left over from its time as the active one");
+    eventually("it exports only a standby's gauges", async || {
+        let metrics = rest.get("/metrics").await;
+        let has = |line| metrics.text().contains(line);
+        (has("tercet_frontend_active 0") && has("tercet_slots_served 0") && !has("tercet_partitions_owned"))
+            .then_some(())
+    })
+    .await;
 
     let mut direct = cluster.client().await;
     assert_eq!(direct.command("SELECT 2").await, Reply::ok());

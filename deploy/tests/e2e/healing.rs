@@ -50,7 +50,8 @@ async fn a_worker_is_ready_for_the_next_restart_only_once_it_has_caught_up() {
     cluster.node("kill", "w2").await;
     cluster.node("kill", "frontend").await;
     cluster.node("start", "w2").await;
-    assert!(is_caught_up(&cluster, "w1").await, "it needs no frontend to stay ready");
+    // It needs no frontend to stay ready.
+    caught_up("w1").await;
     assert!(!is_caught_up(&cluster, "w2").await);
     cluster.node("start", "frontend").await;
     caught_up("w2").await;
@@ -83,7 +84,7 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     let _turn = turn().await;
     let cluster = Cluster::start(&[]).await;
     let rest = cluster.rest();
-    let stored = rest.post("/api/kv/story", "Persistent Data").await;
+    let stored = rest.store_on_three("/api/kv/story", "Persistent Data").await;
     let replicas = acknowledgement("Stored", stored.text());
     let primary = replicas.synchronous[0].clone();
     let all = ["w1", "w2", "w3", "w4"];
@@ -98,13 +99,13 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
     assert_eq!(read.status, 200, "{}", read.text());
     assert_eq!(value_and_source(read.text()).0, "Persistent Data");
 
+    let left: Vec<&str> = all.into_iter().filter(|id| *id != primary).collect();
+    cluster.wait_for_ring(&left).await;
     eventually("the spare worker holds the key", async || {
         let held = listing(&cluster, spare).await?;
         (held["story"] == "Persistent Data").then_some(())
     })
     .await;
-    let left: Vec<&str> = all.into_iter().filter(|id| *id != primary).collect();
-    cluster.wait_for_ring(&left).await;
     let log = std::fs::read_to_string(cluster.data_dir().join("logs/frontend.log")).unwrap();
     assert!(log.contains("starting proactive re-replication"), "{log}");
     load.proceed(STRETCH).await;

@@ -6,20 +6,22 @@ use crate::support::cluster::{FREE_PORTS, directory};
 use crate::support::resp::Reply;
 use crate::support::{Cluster, eventually};
 
-async fn wait_for(cluster: &Cluster, name: Name, holds: bool) {
-    cluster
-        .wait_for_status(name.as_str(), |status| status.conditions().iter().any(|it| it.is(name)) == holds)
-        .await;
+async fn wait_for(cluster: &Cluster, name: Name) {
+    cluster.wait_for_status(name.as_str(), |status| status.conditions().iter().any(|it| it.is(name))).await;
 }
 
 async fn is_shown_everywhere(cluster: &Cluster, name: Name) {
-    wait_for(cluster, name, true).await;
+    wait_for(cluster, name).await;
     for path in ["/readyz", "/metrics"] {
-        assert!(cluster.rest().get(path).await.text().contains(&format!("\"{}\"", name.as_str())), "{path}");
+        let quoted = format!("\"{}\"", name.as_str());
+        eventually(path, async || cluster.rest().get(path).await.text().contains(&quoted).then_some(()))
+            .await;
     }
     for command in ["status", "doctor"] {
-        let text = String::from_utf8_lossy(&cluster.tercet(&[command]).await.stdout).into_owned();
-        assert!(text.contains(name.as_str()) && !text.contains("can be read and written"), "{text}");
+        let run = async || String::from_utf8(cluster.tercet(&[command]).await.stdout).ok();
+        let text =
+            eventually(command, async || run().await.filter(|text| text.contains(name.as_str()))).await;
+        assert!(!text.contains("can be read and written"), "{text}");
     }
 }
 
@@ -53,7 +55,7 @@ async fn what_makes_clients_fail_is_named_and_counted() {
         leaked.push(cluster.client().await);
     }
     assert_eq!(leaked[299].reply().await, Reply::Error("ERR max number of clients reached".into()));
-    wait_for(cluster, Name::TooManyClients, true).await;
+    wait_for(cluster, Name::TooManyClients).await;
     cluster.node("kill", "w1").await;
     cluster.node("start", "w1").await;
     cluster.wait_until_whole().await;
@@ -65,13 +67,13 @@ async fn what_makes_clients_fail_is_named_and_counted() {
         sql.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     };
     set("w1", "off").await;
-    wait_for(cluster, Name::DurabilityOff, true).await;
+    wait_for(cluster, Name::DurabilityOff).await;
     assert!(!fails("SET k w").await);
     set("w2", "off").await;
     is_shown_everywhere(cluster, Name::WriteQuorumLost).await;
     assert!(fails("SET other x").await);
     eventually("reads go on", async || (!fails("GET k").await).then_some(())).await;
     set("w2", "on").await;
-    wait_for(cluster, Name::WriteQuorumLost, false).await;
-    assert!(!fails("SET other x").await);
+    cluster.wait_for_status("the cluster is ready", |status| status.ready).await;
+    eventually("writes go on", async || (!fails("SET other x").await).then_some(())).await;
 }

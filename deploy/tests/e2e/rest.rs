@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::support::http::{self, Rest, acknowledgement, value_and_source};
 use crate::support::resp::{Client, Reply};
-use crate::support::{alone, eventually, shared, tercet};
+use crate::support::{alone, shared, tercet};
 
 const WORKERS: [&str; 4] = ["w1", "w2", "w3", "w4"];
 
@@ -14,7 +14,7 @@ const WORKERS: [&str; 4] = ["w1", "w2", "w3", "w4"];
 async fn the_original_texts_to_the_letter() {
     let cluster = shared().await;
     let rest = cluster.rest();
-    let stored = rest.post("/api/kv/greeting", "Hello Distributed World").await;
+    let stored = rest.store_on_three("/api/kv/greeting", "Hello Distributed World").await;
     assert_eq!(stored.status, 200);
     let replicas = acknowledgement("Stored", stored.text());
     assert_eq!(replicas.synchronous.len(), 2, "{}", stored.text());
@@ -173,7 +173,7 @@ async fn health_metrics_and_help() {
 async fn a_write_without_its_third_replica_says_so() {
     let cluster = alone().await;
     let rest = cluster.rest();
-    let first = acknowledgement("Stored", rest.post("/api/kv/third", "one").await.text());
+    let first = acknowledgement("Stored", rest.store_on_three("/api/kv/third", "one").await.text());
     let dead = first.asynchronous.expect("a whole cluster has a third replica");
     cluster.node("kill", &dead).await;
     cluster.wait_for_status("the frontend knows", |status| status.partitions.under_replicated > 0).await;
@@ -198,12 +198,8 @@ async fn a_failed_read_is_never_not_found() {
     let rest = cluster.rest();
     let mut lost = Vec::new();
     for i in 0..KEYS {
-        // The answer does not name a replica that is left out for being slow.
-        let store = async || {
-            let stored = rest.post(&format!("/api/kv/lost:{i}"), i.to_string()).await;
-            Some(acknowledgement("Stored", stored.text())).filter(|it| it.asynchronous.is_some())
-        };
-        let replicas = eventually("all three replicas are named", store).await;
+        let stored = rest.store_on_three(&format!("/api/kv/lost:{i}"), &i.to_string()).await;
+        let replicas = acknowledgement("Stored", stored.text());
         let ids = replicas.synchronous.iter().chain(&replicas.asynchronous);
         lost.push(ids.filter(|id| ["w3", "w4"].contains(&id.as_str())).count() == 2);
     }

@@ -30,7 +30,7 @@ async fn data_goes_in_and_out_with_any_number_of_shards() {
 
     let mut marks = Vec::new();
     for shards in ["3", "2", "1"] {
-        run(&["shards", shards]).await;
+        cluster.reshard(shards).await;
         let line = |n| {
             format!("{}\n", value!({ "db": 0, "key": format!("k{n}"), "type": "list", "value": [shards] }))
         };
@@ -48,7 +48,7 @@ async fn data_goes_in_and_out_with_any_number_of_shards() {
 
     cluster.client().await.command("FLUSHALL").await;
     put_typed(&cluster, "text/plain").await;
-    run(&["shards", "4"]).await;
+    cluster.reshard("4").await;
     assert_eq!(json(&[&["restore", &backup], &at[..]].concat()).await, None, "one shard is not empty");
     for (moment, keys) in &marks {
         run(&["restore", &archive, "--merge", "--at", &format!("@{}.{:03}", moment / 1000, moment % 1000)])
@@ -57,9 +57,9 @@ async fn data_goes_in_and_out_with_any_number_of_shards() {
     }
     run(&["restore", &backup, "--merge"]).await;
     assert_eq!(export().await, marks[0].1);
-    run(&["shards", "1"]).await;
+    cluster.reshard("1").await;
     assert_eq!(cluster.rest().get("/v1/kv/typed").await.header("content-type"), Some("text/csv"));
-    run(&["shards", "2"]).await;
+    cluster.reshard("2").await;
     let last_write = UnixMillis::now().0;
     run(&["import", &file]).await;
     cluster.stop().await;

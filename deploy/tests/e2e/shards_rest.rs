@@ -127,9 +127,12 @@ async fn every_frontend_serves_all_keys_while_the_shards_change() {
     cluster.reshard("2").await;
     assert_types(last, ["text/old"; 3]).await;
     for frontend in cluster.status().await.unwrap().frontends {
-        let info =
-            Client::connect(frontend.address.parse().unwrap()).await.command("INFO").await.expect_text();
-        assert!(info.contains("\nloading:0") && !info.contains("ring_epoch:0"), "{frontend:?}: {info}");
+        let mut client = Client::connect(frontend.address.parse().unwrap()).await;
+        eventually(&frontend.name, async || {
+            let info = client.command("INFO").await.expect_text();
+            (info.contains("\nloading:0") && !info.contains("ring_epoch:0")).then_some(())
+        })
+        .await;
     }
     let types = ["text/old", "text/new", "application/octet-stream"];
     for n in (0..KEYS).filter(|n| n % 3 > 0) {

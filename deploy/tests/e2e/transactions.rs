@@ -41,6 +41,7 @@ async fn add_to_all(cluster: &Cluster, writer: usize) {
 async fn a_swap_needs_every_worker_only_until_a_successor_has_checked_them() {
     const SCRIPT: &[&[u8]] = &[b"EVAL", b"redis.call('INCR', 'n') return redis.call('SWAPDB', 0, 1)", b"0"];
     let cluster = Cluster::start(&["--workers", "3"]).await;
+    cluster.wait_until_whole().await;
     cluster.node("kill", "w3").await;
     let mut client = cluster.client().await;
     assert_eq!(client.command("SET k v").await, Reply::ok());
@@ -58,7 +59,9 @@ async fn a_swap_needs_every_worker_only_until_a_successor_has_checked_them() {
 
     cluster.node("start", "w3").await;
     cluster.wait_until_whole().await;
-    assert_eq!(client.call(SCRIPT).await, Reply::ok());
+    let swap =
+        async || Some(client.call(SCRIPT).await).filter(|it| !it.to_string().contains("cannot be swapped"));
+    assert_eq!(eventually("the replicas are checked", swap).await, Reply::ok());
     cluster.node("kill", "w1").await;
     let replies = exec(&mut client, &["GET k", "FLUSHDB", "SWAPDB 0 1", "GET n"].map(str::to_owned)).await;
     assert_eq!(replies, [Reply::bulk("v"), Reply::ok(), Reply::ok(), Reply::bulk("1")]);

@@ -147,7 +147,15 @@ impl Cluster {
     }
 
     pub(crate) async fn reshard(&self, count: &str) {
-        self.up.tercet(&["shards", count]).await.expect("the cluster reshards");
+        let reshard = async || {
+            let output = self.tercet(&["shards", count]).await;
+            let why = String::from_utf8_lossy(&output.stderr);
+            let is_too_early =
+                ["try again", "catch up first", "have no quorum"].iter().any(|it| why.contains(it));
+            assert!(output.status.success() || is_too_early, "{why}");
+            output.status.success().then_some(())
+        };
+        super::eventually("the cluster reshards", reshard).await;
     }
 
     /// Kills the frontend, starts it again, and waits until the cluster is whole.

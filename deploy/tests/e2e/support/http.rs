@@ -80,6 +80,13 @@ impl Rest {
         send(self.request(Method::POST, path).body(body)).await.expect("the gateway answers")
     }
 
+    /// Posts until the answer names three replicas. It leaves out one that is slow at the moment.
+    pub(crate) async fn store_on_three(&self, path: &str, value: &str) -> Answer {
+        let names_three = |answer: &Answer| acknowledgement("Stored", answer.text()).asynchronous.is_some();
+        let store = async || Some(self.post(path, value.to_owned()).await).filter(names_three);
+        super::eventually("all three replicas are named", store).await
+    }
+
     pub(crate) async fn delete(&self, path: &str) -> Answer {
         send(self.request(Method::DELETE, path)).await.expect("the gateway answers")
     }

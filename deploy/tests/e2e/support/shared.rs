@@ -40,8 +40,8 @@ pub(crate) async fn alone() -> Alone {
     Alone { cluster: Some(cluster().await), _turn: turn }
 }
 
-/// Exclusive use of the machine, for tests whose own clusters keep it busy. No other cluster's test
-/// runs meanwhile.
+/// Exclusive use of the machine, for tests whose own clusters keep it busy. Neither another such test nor one
+/// of the shared cluster runs meanwhile.
 pub(crate) async fn turn() -> RwLockWriteGuard<'static, ()> {
     TURN.write().await
 }
@@ -54,6 +54,7 @@ async fn cluster() -> Arc<Cluster> {
     // On a slow machine, a worker that a test has stopped would be replaced, and its return would take
     // minutes. The tests of healing have clusters of their own for that.
     let cluster = Arc::new(Cluster::start_with_env(&[], &[("TERCET_HEARTBEAT_TIMEOUT", "60s")]).await);
+    cluster.wait_until_whole().await;
     *slot = Arc::downgrade(&cluster);
     cluster
 }
