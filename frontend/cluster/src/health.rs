@@ -11,6 +11,8 @@ use super::{Cluster, Formed};
 
 /// A commit may take this long before its worker is left out.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(2);
+/// For so long the room of a silent worker still counts, so that a restart beside one short disk stops no writes.
+const RESTART_TIME_MAX: Duration = Duration::from_secs(120);
 
 impl Cluster {
     /// Leaves out a database that does not commit. One that is slow, or fails at its real work, is left out unless
@@ -44,8 +46,15 @@ impl Cluster {
         }
 
         let is_short = |worker| report(worker).is_some_and(|report| report.is_short_of_disk);
-        // An absent worker counts by its last report, so that a restart beside one short disk stops no writes.
-        let lacks_room = |id| !ring.group(id).is_quorum(|worker| !is_short(worker));
+        let is_gone = |worker| {
+            let seen = peer(worker).and_then(|peer| members.get(&peer.id)?.seen.as_ref());
+            seen.map_or(self.origin.elapsed(), |seen| seen.age) > RESTART_TIME_MAX
+        };
+        let lacks_room = |id| {
+            let group = ring.group(id);
+            group.is_quorum(|worker| !is_gone(worker))
+                && !group.is_quorum(|worker| !is_gone(worker) && !is_short(worker))
+        };
         let are_short = peers.iter().any(|peer| is_short(peer.ix)) && PartitionId::all().any(lacks_room);
         self.hub.size_limit().are_disks_short.store(are_short, Ordering::Relaxed);
     }
