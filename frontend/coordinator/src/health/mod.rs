@@ -155,12 +155,15 @@ impl Symptoms {
             self.add(Name::NotServing, CLUSTER, cause);
         }
         // What would keep the next frontend from starting need not stop this one.
-        let name = match status.ready {
-            true => Name::BackgroundWorkFailing,
-            false if partitions.unavailable > 0 => Name::QuorumLost,
-            false => Name::NotServing,
-        };
-        status.start_obstacles.iter().for_each(|obstacle| self.add(name, CLUSTER, obstacle));
+        for obstacle in &status.start_obstacles {
+            match status.ready {
+                true => {
+                    self.add(Name::BackgroundWorkFailing, CLUSTER, format!("{obstacle}, so restart none"))
+                }
+                false if partitions.unavailable > 0 => self.add(Name::QuorumLost, CLUSTER, obstacle),
+                false => self.add(Name::NotServing, CLUSTER, obstacle),
+            }
+        }
         if !status.ready && !self.0.iter().any(|it| UNREADY.contains(&it.name)) {
             self.add(Name::NotServing, CLUSTER, "a frontend is taking over the partitions");
         }

@@ -45,6 +45,7 @@ const COMPLETE_EVERY: Duration = Duration::from_secs(5);
 /// the new epoch determines their outcome.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
+const DECIDING: &str = "deciding a ring change";
 /// How long a configuration may take to be decided.
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -167,6 +168,8 @@ impl Driver {
             return;
         }
         self.adopted = true;
+        // A proposal that has timed out may have been decided after all.
+        self.cluster.hub.background().note(DECIDING, Ok::<_, &str>(()));
         self.config = config;
         self.healer.placed();
         let progress = &self.cluster.healing.progress;
@@ -294,7 +297,7 @@ impl Driver {
     fn decided(&mut self, outcome: Result<(), String>) {
         let Some(Deciding { change, held, starts, order, .. }) = self.deciding.take() else { return };
         let what = described(&change.what);
-        self.cluster.hub.background().note("deciding a ring change", outcome.as_ref());
+        self.cluster.hub.background().note(DECIDING, outcome.as_ref());
         match &outcome {
             Ok(()) => {
                 self.last_change = Some(Instant::now());

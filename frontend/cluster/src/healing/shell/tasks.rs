@@ -379,9 +379,10 @@ impl Tasks {
             tracing::debug!(kind = kind.name(), work = ?task.work, %error, "a healing task failed; will try again");
         }
         let how = Ended::of(kind, &outcome);
-        if how != Ended::Obsolete {
-            self.cluster.hub.background().note_in(activity(kind), task.work.partition(), outcome.as_ref());
-        }
+        let failure = outcome.as_ref().err().filter(|_| how != Ended::Obsolete);
+        // Copies are given up together, and the next change may never get to the same partition.
+        let partition = task.work.partition().filter(|_| kind != Kind::Copy);
+        self.cluster.hub.background().note_in(activity(kind), partition, failure.map_or(Ok(()), Err));
         match (found, task.work) {
             (Found::Copy(epoch), Work::Copy { partition, joining })
                 if how == Ended::Done && self.copied.insert((partition, epoch, joining)) =>
