@@ -4,7 +4,9 @@ use std::time::Instant;
 
 use tercet_common::symptom::Name;
 
+use super::super::Monitor;
 use super::*;
+use crate::store::RingRegister;
 
 /// The symptoms if the database stays as it is for an hour.
 async fn lasting(store: &PostgresStore) -> Vec<Name> {
