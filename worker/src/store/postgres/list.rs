@@ -1,7 +1,7 @@
 //! Listings of live keys, in the order of (partition, hash).
 //!
-//! They walk the primary key, and deleted rows on the way are skipped by the database. An index of
-//! live rows alone would spare that, but every new key and every deletion would have to pay for it.
+//! They walk the primary key, and deleted rows on the way are skipped by the database. The keys of a rare
+//! prefix come from [their own index](prefixes).
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use super::columns::{
     HashColumn, TOMBSTONE, ballot_at, database_column, has_damaged_header, key_at, place_at, smallint,
 };
 use super::read::{Reading, query};
-use super::{Session, excerpts};
+use super::{Session, excerpts, prefixes};
 
 /// The most rows per statement.
 const STEP_ROWS_MAX: usize = 10_000;
@@ -28,9 +28,12 @@ const SHORT_KEY_BYTES: usize = 512;
 const PAGE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// In database 0: by the primary key.
-pub(super) static LIST: LazyLock<String> = LazyLock::new(|| list_statement("true"));
+pub(super) static LIST: LazyLock<String> = LazyLock::new(|| list_statement("tercet.entry", "true"));
 /// In any other one: by an index that has none of database 0.
-pub(super) static LIST_NUMBERED: LazyLock<String> = LazyLock::new(|| list_statement("e.database <> 0"));
+pub(super) static LIST_NUMBERED: LazyLock<String> =
+    LazyLock::new(|| list_statement("tercet.entry", "e.database <> 0"));
+pub(super) static LIST_RARE: LazyLock<String> =
+    LazyLock::new(|| list_statement(&prefixes::rows_under("$5::smallint", "$7::bytea"), "true"));
 
 /// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows, `$5` database, `$6`
 /// type and `$7` how the key begins (NULL: any), `$8` milestones.
@@ -38,12 +41,12 @@ pub(super) static LIST_NUMBERED: LazyLock<String> = LazyLock::new(|| list_statem
 /// `$8` of every 256 unwanted rows are returned anyway, as **milestones**. They count towards the
 /// limit, so the statement ends soon even if everything is deleted, and its last row shows where to
 /// continue.
-fn list_statement(among: &str) -> String {
+fn list_statement(rows: &str, among: &str) -> String {
     let damaged = has_damaged_header();
     format!(
         "SELECT e.partition, e.key_hash, e.key, e.kind, e.expires_at, e.epoch, e.n, e.incarnation, e.seq, \
            e.database, {damaged} \
-         FROM tercet.entry AS e \
+         FROM {rows} AS e \
          WHERE (e.partition, e.key_hash) >= ($1::smallint, $2::bytea) AND e.partition <= $3::smallint AND {among} \
            AND (e.kind <> 0 AND e.database = $5::smallint AND ($6::smallint IS NULL OR e.kind = $6 OR (e.kind, $6) = (7, 1)) \
                AND ($7::bytea IS NULL OR substring(e.key FROM 1 FOR octet_length($7)) = $7) \
@@ -60,13 +63,18 @@ pub(super) async fn list(
     if let Some(listing) = excerpts::list(session, from, &options).await? {
         return Ok(listing);
     }
+    let sql = match options.filter.database {
+        _ if prefixes::is_rare(session, &options.filter).await? => &LIST_RARE,
+        Database::ZERO => &LIST,
+        _ => &LIST_NUMBERED,
+    };
     let began = Instant::now();
     let mut lister = Lister::new(options);
     let (mut at, mut seen) = ((from.partition, from.hash), Seen::default());
     loop {
         let limit = seen.next_step(lister.missing());
         let reading = Reading::begin(session).await;
-        let stored = query_step(session, at, &lister.options, limit).await?;
+        let stored = query_step(session, sql, at, &lister.options, limit).await?;
         let last = stored.last().filter(|_| stored.len() == limit).map(|row| place_at(row, 0)).transpose()?;
         let next = last.and_then(behind);
         let mut table = Vec::with_capacity(stored.len());
@@ -92,12 +100,12 @@ pub(super) async fn list(
 
 async fn query_step(
     session: &Session,
+    sql: &str,
     (partition, hash): Place,
     options: &ListOptions,
     limit: usize,
 ) -> Result<Vec<Stored>, StoreError> {
     let KeyFilter { database, prefix, data_type } = &options.filter;
-    let sql = if *database == Database::ZERO { &LIST } else { &LIST_NUMBERED };
     let (partition, hash) = (smallint(partition), HashColumn(hash.0));
     let last = smallint(options.last_partition);
     let kind = data_type.map(|data_type| i16::from(data_type.code()));

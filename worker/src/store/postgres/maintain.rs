@@ -13,7 +13,7 @@ use super::super::ledger::JournalCheckpoint;
 use super::super::memo::Moment;
 use super::columns::{Ballots, signed, smallint, unsigned};
 use super::connect::within;
-use super::{Session, disk, monitor, purge, redo, vacuum};
+use super::{Session, disk, monitor, prefixes, purge, redo, vacuum};
 
 /// Commits between two journal checkpoints. A restart replays at most about this many journal rows; a
 /// journal checkpoint writes to most partitions, and commits wait for a processor meanwhile.
@@ -83,6 +83,7 @@ pub(super) async fn run(session: Arc<Session>) {
         redo::run(&session),
         update_counts(&session),
         keep_vacuuming(&session),
+        prefixes::build_when_needed(&session),
         disk::guard_reserve(&session),
         monitor::watch_for_truncation(&session),
     );

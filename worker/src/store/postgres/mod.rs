@@ -42,6 +42,7 @@ mod new_keys;
 mod open;
 mod peer_progress;
 mod pool;
+mod prefixes;
 mod purge;
 mod read;
 mod rebuild;
@@ -196,6 +197,7 @@ struct Session {
     counters_turn: tokio::sync::Mutex<()>,
     /// An estimate of the rows.
     rows: AtomicU64,
+    common_prefixes: Mutex<prefixes::CommonPrefixes>,
     lost: Lost,
     breakage: Arc<Breakage>,
     monitor: Arc<Monitor>,
@@ -333,6 +335,7 @@ impl PostgresStore {
             fold_due: Notify::new(),
             counters_turn: tokio::sync::Mutex::new(()),
             rows: AtomicU64::new(0),
+            common_prefixes: Mutex::default(),
             lost,
             breakage: self.breakage.clone(),
             monitor: self.monitor.clone(),
@@ -538,6 +541,7 @@ impl Store for PostgresStore {
     fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>> {
         self.call(move |session| async move {
             records::check_files(&session, share).await?;
+            prefixes::check(&session, share.partition).await?;
             count::correct(&session, share.partition).await
         })
     }

@@ -35,6 +35,7 @@ mod limits;
 mod memo;
 mod monitor;
 mod pooler;
+mod prefixes;
 mod tls;
 
 struct OnPostgres {

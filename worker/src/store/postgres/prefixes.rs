@@ -1,0 +1,138 @@
+//! The prefix index, with which a listing of few keys costs what it finds.
+//!
+//! Listings are in the order of hashes, so each page sorts all keys with its prefix. If those are many, the walk over
+//! the primary key is cheaper. The index is no part of the stored format: everything works without it.
+
+use std::collections::VecDeque;
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tercet_common::{Database, KeyFilter, PartitionId};
+use tokio::time::sleep;
+
+use super::super::StoreError;
+use super::Session;
+use super::columns::{database_column, has_damaged_header, smallint, wrong_index};
+use super::connect::within;
+use super::read::query;
+
+/// A smaller table is quick to walk, and gets no index.
+const TABLE_ROWS_MIN: u64 = 10_000;
+/// A prefix is rare if it has fewer keys than this, and than an eighth of the table.
+const RARE_KEYS_MAX: u64 = 20_000;
+/// So many common prefixes are remembered for so long, which spares the further pages of a scan the counting.
+const COMMON_MAX: usize = 64;
+const COMMON_FOR: Duration = Duration::from_secs(10);
+/// The keys of one partition that a scrub looks up. A page of the index has keys of many partitions.
+const CHECKED_KEYS_MAX: usize = 2_000;
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(300);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+
+/// How much of a key the index has.
+const HEAD_BYTES: usize = 128;
+/// The live keys of clients. No other statement has this cast, so the planner gives none of them this index.
+const IS_INDEXED: &str = "kind::int::boolean AND database < 16384";
+const IS_BUILT: &str =
+    "EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('tercet.entry_prefix') AND indisvalid)";
+
+/// The oldest first, each with the time at which it was counted.
+pub(super) type CommonPrefixes = VecDeque<(Instant, Database, Bytes)>;
+
+fn head_of(bytes: &str) -> String {
+    format!("substr({bytes}, 1, {HEAD_BYTES})")
+}
+
+/// A subquery for the live rows whose keys may begin with `prefix`.
+pub(super) fn rows_under(database: &str, prefix: &str) -> String {
+    let (head, low) = (head_of("key"), head_of(prefix));
+    format!(
+        "(SELECT * FROM tercet.entry WHERE {IS_INDEXED} AND database = {database} \
+          AND {head} BETWEEN {low} AND {low} || decode(repeat('ff', {HEAD_BYTES}), 'hex') ORDER BY {head} OFFSET 0)"
+    )
+}
+
+/// `$1` database, `$2` prefix, `$3` keys. Has a row if the index is built.
+pub(super) static HAS_MORE: LazyLock<String> = LazyLock::new(|| {
+    let rows = rows_under("$1::smallint", "$2::bytea");
+    format!("SELECT EXISTS (SELECT FROM {rows} AS e OFFSET $3::bigint) WHERE {IS_BUILT}")
+});
+
+/// Whether a listing should use the index.
+pub(super) async fn is_rare(
+    session: &Session,
+    KeyFilter { database, prefix, .. }: &KeyFilter,
+) -> Result<bool, StoreError> {
+    let (rows, prefix) = (session.rows.load(Ordering::Relaxed), &prefix[..prefix.len().min(HEAD_BYTES)]);
+    let is_known_as_common = || {
+        let common = session.common_prefixes.lock();
+        common
+            .iter()
+            .any(|(at, of, other)| of == database && other.starts_with(prefix) && at.elapsed() < COMMON_FOR)
+    };
+    if rows < TABLE_ROWS_MIN || prefix.is_empty() || database.is_hidden() || is_known_as_common() {
+        return Ok(false);
+    }
+    let keys_max = RARE_KEYS_MAX.min(rows / 8) as i64;
+    let found = query(session, &HAS_MORE, &[&database_column(*database), &prefix, &keys_max]).await?;
+    let has_more = found.first().map(|row| row.get(0));
+    if has_more == Some(true) {
+        let mut common = session.common_prefixes.lock();
+        if common.len() == COMMON_MAX {
+            common.pop_front();
+        }
+        common.push_back((Instant::now(), *database, Bytes::copy_from_slice(prefix)));
+    }
+    Ok(has_more == Some(false))
+}
+
+/// Builds the index beside the writes, once the table needs it and the disk has room.
+pub(super) async fn build_when_needed(session: &Session) {
+    loop {
+        if session.rows.load(Ordering::Relaxed) < TABLE_ROWS_MIN
+            || session.monitor.with_reserve(|it| it.is_reached())
+        {
+            sleep(LOOK_INTERVAL).await;
+        } else if session.note("building the prefix index", build(session).await).is_none() {
+            sleep(RETRY_AFTER).await;
+        } else {
+            return;
+        }
+    }
+}
+
+async fn build(session: &Session) -> Result<(), StoreError> {
+    if !query(session, &format!("SELECT WHERE {IS_BUILT}"), &[]).await?.is_empty() {
+        return Ok(());
+    }
+    let head = head_of("key");
+    // The connection does not go back to the pool with these settings.
+    let client = deadpool_postgres::Client::take(session.writers.get().await?);
+    for sql in [
+        "SET statement_timeout = 0; SET lock_timeout = 0; SET max_parallel_maintenance_workers = 0; SET client_min_messages = error",
+        // An interrupted build leaves one that is not valid.
+        "DROP INDEX CONCURRENTLY IF EXISTS tercet.entry_prefix",
+        &format!(
+            "CREATE INDEX CONCURRENTLY entry_prefix ON tercet.entry (database, {head}, (partition::int)) WHERE {IS_INDEXED}"
+        ),
+    ] {
+        within(BUILD_TIMEOUT, client.batch_execute(sql)).await?;
+    }
+    tracing::info!("built the prefix index");
+    Ok(())
+}
+
+/// Fails if the index lacks keys of this partition, so that it is rebuilt before another replica's loses them too.
+pub(super) async fn check(session: &Session, partition: PartitionId) -> Result<(), StoreError> {
+    let (head, damaged) = (head_of("key"), has_damaged_header());
+    let sql = format!(
+        "SELECT FROM (SELECT database, {head} AS head, count(*) AS keys \
+           FROM (SELECT * FROM tercet.entry WHERE partition = $1::smallint LIMIT {CHECKED_KEYS_MAX}) AS e \
+           WHERE {IS_INDEXED} AND NOT {damaged} GROUP BY 1, 2) AS g \
+         WHERE {IS_BUILT} AND keys > (SELECT count(*) FROM tercet.entry \
+           WHERE {IS_INDEXED} AND database = g.database AND {head} = g.head AND partition::int = $1::int) LIMIT 1"
+    );
+    if query(session, &sql, &[&smallint(partition)]).await?.is_empty() { Ok(()) } else { Err(wrong_index()) }
+}

@@ -1,0 +1,73 @@
+//! Listings through the prefix index.
+
+use std::collections::BTreeSet;
+
+use tercet_common::{KeyFilter, PartitionId, RowId};
+
+use super::super::prefixes;
+use super::*;
+
+fn filter(prefix: &[u8]) -> KeyFilter {
+    KeyFilter { prefix: prefix.to_vec().into(), ..KeyFilter::default() }
+}
+
+async fn listed(store: &PostgresStore, prefix: &[u8]) -> BTreeSet<Vec<u8>> {
+    let options = ListOptions {
+        last_partition: PartitionId::MAX,
+        limit: 2,
+        bytes_max: 1 << 20,
+        now: UnixMillis(0),
+        filter: filter(prefix),
+    };
+    let (mut keys, mut next) = (BTreeSet::new(), Some(RowId::start_of(PartitionId::MIN)));
+    while let Some(from) = next {
+        let page = store.list(from, options.clone()).await.unwrap();
+        keys.extend(page.keys.iter().map(|listed| listed.key.key.as_bytes().to_vec()));
+        next = page.next.map(|(partition, hash)| RowId { partition, hash });
+    }
+    keys
+}
+
+#[tokio::test]
+async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    let (session, long) = (store.session().unwrap(), [b'r'; 5_000]);
+    let rare: [&[u8]; 8] = [b"r", b"r\0", b"r:1", b"r\xff\xff", b"s", &[0xff; 200], &long[..129], &long];
+    let named =
+        |name: &[u8]| Row { key: Key::new(Database::ZERO, name.to_vec()).unwrap(), ..row("", 1, "v") };
+    let rows = (0..12_000).map(|n| row(&format!("common:{n}"), 1, "v")).chain(rare.map(named));
+    assert!(matches!(store.commit(batch(rows)).await, CommitOutcome::Committed { .. }));
+    put(&store, Row { content: Content::Tombstone, ..row("r:deleted", 1, "") }).await;
+    until("the rows are in the table", async || count(&admin, "entry").await == 12_009).await;
+    admin.batch_execute("ANALYZE tercet.entry").await.unwrap();
+    until("the index is built", async || prefixes::is_rare(&session, &filter(b"r")).await == Ok(true)).await;
+
+    assert_eq!(prefixes::is_rare(&session, &filter(b"common:")).await, Ok(false));
+    assert_eq!(prefixes::is_rare(&session, &filter(b"common:99")).await, Ok(true));
+    for prefix in rare.into_iter().chain([&b"\xff"[..], b"q", &long[..130]]) {
+        let expected = rare.iter().filter(|key| key.starts_with(prefix)).map(|key| key.to_vec());
+        assert_eq!(listed(&store, prefix).await, expected.collect());
+    }
+    let reader = session.readers.get().await.unwrap();
+    for (name, sql, arguments) in [
+        ("has_more", &*prefixes::HAS_MORE, "0, 'r', 9"),
+        ("list", &*list::LIST_RARE, "0, '', 1023, 9, 0, NULL, 'r', 1"),
+    ] {
+        reader.batch_execute(&format!("PREPARE {name} AS {sql}")).await.unwrap();
+        let plan = reader.query(&format!("EXPLAIN EXECUTE {name} ({arguments})"), &[]).await.unwrap();
+        let plan: String = plan.iter().map(|line| line.get::<_, &str>(0).to_owned() + "\n").collect();
+        assert!(plan.contains("Index Scan using entry_prefix"), "{plan}");
+    }
+    drop(reader);
+
+    let lost = row("r:lost", 1, "v");
+    let partition = lost.key.partition();
+    assert_eq!(prefixes::check(&session, partition).await, Ok(()));
+    let takes_rows = "UPDATE pg_index SET indisready = $1 WHERE indexrelid = 'tercet.entry_prefix'::regclass";
+    admin.execute(takes_rows, &[&false]).await.unwrap();
+    put(&store, lost).await;
+    until("the row is in the table", async || count(&admin, "entry").await == 12_010).await;
+    admin.execute(takes_rows, &[&true]).await.unwrap();
+    assert!(matches!(prefixes::check(&session, partition).await, Err(StoreError::Broken(_))));
+}
