@@ -49,9 +49,7 @@ impl Coordinator {
         F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
     {
         let ticket = self.snapshots().ticket();
-        let needs_old_version =
-            || self.hub().needs_old_version() || self.hub().captures().cover(std::slice::from_ref(&key));
-        let value_detail = if value_detail == ValueDetail::Blind && needs_old_version() {
+        let value_detail = if value_detail == ValueDetail::Blind && self.hub().needs_old_version_of(&key) {
             ValueDetail::Outline
         } else {
             value_detail
@@ -116,7 +114,8 @@ where
             self.announcement.resizes_last(current, content);
             self.announcement.tell_watchers();
             let changes = self.announcement.changed.iter().map(|key| (key, current, content));
-            self.recorded = self.announcement.hub().captures().record(changes);
+            self.recorded =
+                self.announcement.hub().captures().record(changes, self.value_detail != ValueDetail::Blind);
         }
         self.out = Some(out);
         change

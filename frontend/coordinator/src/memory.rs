@@ -119,7 +119,8 @@ impl MemoryEngine {
         self.frozen_now.store(now.0, Ordering::SeqCst);
     }
 
-    /// Makes all later operations fail with this error, or with `None` succeed again.
+    /// Makes all later operations fail with this error, or with `None` succeed again. As with real
+    /// workers, [`OpError::Abstained`] spares a transaction that reads nothing.
     pub fn fail_with(&self, failure: Option<OpError>) {
         *self.failure.lock() = failure;
     }

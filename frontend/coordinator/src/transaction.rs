@@ -124,6 +124,8 @@ pub struct Transaction {
     keys: KeyList,
     /// By the places of the keys. Those of `requested` keys are missing.
     rows: Vec<Option<Arc<Row>>>,
+    /// If not, its keys are shown as absent, whatever they hold.
+    is_read: bool,
     requested: Option<BoxFuture<'static, Result<Versions, CommitError>>>,
     locks: Box<dyn Locks>,
     reservation: Option<Reservation>,
@@ -283,6 +285,7 @@ impl Transaction {
             written
                 .iter()
                 .map(|KeyChange { key, content, .. }| (key, self.get(key).map(Arc::as_ref), content)),
+            self.is_read,
         );
         let Self { locks, mut announcement, reservation, ticket, shares, renaming, waiting, writes, .. } =
             self;
@@ -415,7 +418,25 @@ impl Coordinator {
         &self,
         names: Vec<Key>,
         need: Need,
+        intent: Intent,
+    ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
+        self.lock_with(names, need, intent, Need::Outline)
+    }
+
+    /// For overwriting keys that cannot be read. Searches that need their old versions begin again.
+    pub fn lock_unread(
+        &self,
+        names: Vec<Key>,
+    ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
+        self.lock_with(names, Need::Nothing, Intent::Write, Need::Nothing)
+    }
+
+    fn lock_with(
+        &self,
+        names: Vec<Key>,
+        need: Need,
         mut intent: Intent,
+        need_of_captures: Need,
     ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
         let mut keys = KeyList::default();
         if let Intent::Squash { required: required @ 2.., .. } = &mut intent {
@@ -432,9 +453,9 @@ impl Coordinator {
         let (need, intent) = match intent {
             Intent::Peek => (need, Intent::Read),
             _ if !self.hub().captures().cover(&names) => (need, intent),
-            Intent::Read | Intent::Write => (need.max(Need::Outline), Intent::Write),
+            Intent::Read | Intent::Write => (need.max(need_of_captures), Intent::Write),
             Intent::Squash { required, .. } => {
-                (need.max(Need::Outline), Intent::Squash { required, only_reads: false })
+                (need.max(need_of_captures), Intent::Squash { required, only_reads: false })
             }
         };
         let (engine, databases) = (self.engine.clone(), databases_of(&names));
@@ -460,6 +481,7 @@ impl Coordinator {
                 now,
                 keys,
                 rows,
+                is_read: need != Need::Nothing,
                 requested: None,
                 locks,
                 reservation,

@@ -111,6 +111,8 @@ impl Keys {
         match self.fetch(coordinator).await {
             // An earlier command may have held the key.
             Err(Failure::Op(OpError::Busy(_))) => Ok(()),
+            // This command or an earlier one may overwrite it.
+            Err(Failure::Op(OpError::Damaged | OpError::Abstained)) => Ok(()),
             fetched => fetched,
         }
     }
@@ -230,7 +232,13 @@ pub(super) async fn execute_after<T: Send + 'static>(
     if this.program.keys.names.len() > INLINE_KEYS_MAX {
         return this.on_thread(Start::Unlocked).await;
     }
-    let transaction = this.lock().await?;
+    let transaction = match this.lock().await {
+        // Only an index or an event has asked for the old versions.
+        Err(Failure::Op(OpError::Damaged | OpError::Abstained)) if this.program.keys.is_blind => {
+            Box::pin(this.coordinator.lock_unread(this.program.keys.names.clone())).await?
+        }
+        locked => locked?,
+    };
     match this.run(transaction, None)? {
         Ran::Executed(executed) => Ok(executed),
         ran => Box::pin(this.go_on(ran)).await,

@@ -177,7 +177,9 @@ impl Sequence {
             [] if !call.is_slow => Way::DirectRead,
             [used] => match used.access {
                 Access::Overwrite
-                    if (!self.is_pipelined || self.is_unordered) && !coordinator.waiters().has(&used.key) =>
+                    if (!self.is_pipelined || self.is_unordered)
+                        && !coordinator.waiters().has(&used.key)
+                        && !coordinator.hub().needs_old_version_of(&used.key) =>
                 {
                     Way::DirectWrite
                 }

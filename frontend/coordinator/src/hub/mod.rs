@@ -164,6 +164,11 @@ impl Hub {
         classes.selects(Event::NEW) || classes.selects(Event::EXPIRED)
     }
 
+    /// Like [`Self::needs_old_version`], but it also asks the search indexes.
+    pub fn needs_old_version_of(&self, key: &Key) -> bool {
+        self.needs_old_version() || self.captures().cover(std::slice::from_ref(key))
+    }
+
     /// Whether the caller may cache what it reads.
     pub fn is_caching(&self) -> bool {
         self.caller.caches

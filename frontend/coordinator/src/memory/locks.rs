@@ -71,7 +71,8 @@ impl MemoryEngine {
         for key in keys.iter().collect::<std::collections::BTreeSet<_>>() {
             locks.push(self.clone().lock_key(key.clone()).await?);
         }
-        if let Some(failure) = self.failure.lock().clone() {
+        let is_met = |failure: &OpError| *failure != OpError::Abstained || need != Need::Nothing;
+        if let Some(failure) = self.failure.lock().clone().filter(is_met) {
             return Err(failure);
         }
         let (now, mut state) = (self.now(), self.state.lock());
@@ -138,7 +139,7 @@ impl MemoryEngine {
     }
 
     fn commit(&self, flushes: u64, changes: Vec<(Key, Content)>) -> Result<(), CommitError> {
-        if let Some(failure) = self.failure.lock().clone() {
+        if let Some(failure) = self.failure.lock().clone().filter(|it| *it != OpError::Abstained) {
             return Err(failure.into());
         }
         let changes: Vec<_> = changes.into_iter().map(|(key, content)| (key, content.packed())).collect();

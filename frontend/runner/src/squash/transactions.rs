@@ -187,6 +187,8 @@ impl Squash {
         let locked = self.coordinator.lock(keys.names, need, intent);
         match self.fetching_from(1, locked).await {
             Ok(transaction) => self.transact(transaction, keys.is_blind, writer, len),
+            // Alone, it may do without the old version.
+            Err(OpError::Damaged | OpError::Abstained) => self.separate(1),
             Err(error) => self.refuse_first(atomic::failure(error, first_only_reads)),
         }
     }

@@ -70,18 +70,23 @@ impl Captures {
     }
 
     /// Records a write before anybody can see it, while its keys are locked. Each change is a key, its live
-    /// version and its next content.
+    /// version if the keys `are_read`, and its next content.
     pub(crate) fn record<'a>(
         &self,
         changes: impl Iterator<Item = (&'a Key, Option<&'a Row>, &'a Content)> + Clone,
+        are_read: bool,
     ) -> Recorded {
         self.push(|capture| {
             let covered = changes.clone().filter(|(key, ..)| capture.covers(key));
-            Vec::from_iter(covered.map(|(key, before, after)| Change {
-                key: key.clone(),
-                before: capture.image(before.map_or(&Content::Tombstone, |row| &row.content)),
-                after: capture.image(after),
-            }))
+            Vec::from_iter(
+                covered.map(|(key, before, after)| Change {
+                    key: key.clone(),
+                    before: capture
+                        .image(before.map_or(&Content::Tombstone, |row| &row.content))
+                        .filter(|_| are_read),
+                    after: capture.image(after),
+                }),
+            )
         })
     }
 
