@@ -87,7 +87,7 @@ metrics! {
     PUBSUB_DELIVERIES = Counter "tercet_pubsub_deliveries_total" [] "Messages handed to subscribers.";
     TRACKED_KEYS = Gauge "tercet_tracked_keys" [] "Keys tracked for client-side caching.";
     BLOCKED_CLIENTS = Gauge "tercet_blocked_clients" [] "Clients that wait in a blocking command.";
-    SEARCH_INDEXES = Gauge "tercet_search_indexes" ["state"] "Search indexes, by state (ready, building, failed).";
+    SEARCH_INDEXES = Gauge "tercet_search_indexes" ["state"] "Search indexes, by state (ready, building, failed; on a standby, copying and warm).";
     SEARCH_DOCUMENTS = Gauge "tercet_search_documents" [] "Documents in all search indexes.";
     SEARCH_BYTES = Gauge "tercet_search_bytes" [] "Memory that search indexes take.";
     SEARCH_LIMIT_BYTES = Gauge "tercet_search_limit_bytes" [] "The setting search-memory-bytes.";

@@ -271,6 +271,20 @@ mutants! {
     LeaseRecordLowered => "lease-record-lowered",
     /// A worker renews a lease on a partition that it has promised to another frontend.
     RenewalPastClaim => "renewal-past-claim",
+    /// A standby's mirror of an index is searched as it is.
+    MirrorAsIs => "mirror-as-is",
+    /// A mirror gets a bookmark although it lacks documents or changes.
+    BookmarkWhileBehind => "bookmark-while-behind",
+    /// The changes after a bookmark leave out those that only the transaction log holds.
+    BookmarkSkipsLogged => "bookmark-skips-logged",
+    /// One journal is enough to name the changes after a bookmark.
+    BookmarkFromOne => "bookmark-from-one",
+    /// A journal is read only up to its first commit that is under way.
+    BookmarkShortRead => "bookmark-short-read",
+    /// A bookmark counts after a flush or a swap.
+    BookmarkOverFlush => "bookmark-over-flush",
+    /// A bookmark counts after a ring change.
+    BookmarkOverEpochs => "bookmark-over-epochs",
 }
 
 #[cfg(any(test, feature = "mutants"))]

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::support::cluster::directory;
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, eventually, turn};
 
 /// The slot of `{a}` is in the second of two shards, and the definitions are in the first.
 const CREATE: &str = "FT.CREATE notes PREFIX 1 {a} SCHEMA n NUMERIC text TEXT";
@@ -29,6 +29,7 @@ async fn assert_found(client: &mut Client, total: i64, highest: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn searches_stay_complete_through_a_failover_a_resharding_and_a_restore() {
+    let _turn = turn().await;
     let cluster = Cluster::start(&["--workers", "3", "--frontends", "2"]).await;
     cluster.wait_for_status("there is a standby", |status| status.frontends.len() == 2).await;
     let frontends = cluster.status().await.expect("a status").frontends;
@@ -42,9 +43,15 @@ async fn searches_stay_complete_through_a_failover_a_resharding_and_a_restore() 
     assert_eq!(cluster.rest().delete("/v1/kv/%7Ba%7D1").await.status, 204);
     assert_found(client, 300, 301).await;
 
+    let metrics = cluster.rest_of(standby).await;
+    let is_warm =
+        async || metrics.get("/metrics").await.text().contains(r#"tercet_search_indexes{state="warm"} 1"#);
+    eventually("the standby has a mirror", async || is_warm().await.then_some(())).await;
     change(client, "HSET {a}2 text hay").await;
     cluster.node("kill", active).await;
     assert_found(client, 299, 301).await;
+    let log = std::fs::read_to_string(cluster.data_dir().join(format!("logs/{standby}.log"))).expect("a log");
+    assert!(log.contains("mirror=true"), "{log}");
     cluster.node("start", active).await;
     cluster.wait_for_status("the standby is back", |status| status.frontends.len() == 2).await;
     assert_eq!(cluster.status().await.expect("a status").indexes[0].documents, 300);

@@ -9,6 +9,7 @@ use tercet_common::{
     Ballot, KeyHash, Member, PartitionId, Refusal, ReplicaReply, ReplicaRequest, RingConfig, Row, SyncReply,
     SyncRequest,
 };
+use tercet_coordinator::OpError;
 use tercet_coordinator::inspect::{Inspect, KeyNames};
 use tercet_core::WorkerIx;
 
@@ -82,6 +83,11 @@ impl Inspect for Cluster {
         Some(seen.journal_seq.max(link.journal_seq()))
     }
 
+    fn answered_end(&self, worker: &Member) -> Option<u64> {
+        let link = self.formed()?.roster.get(self.find_worker(&worker.id, &worker.uuid)?)?.link;
+        Some(link.journal_seq()).filter(|seq| *seq > 0)
+    }
+
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>> {
         Box::pin(async move {
             let request = SyncRequest::Changes { since, limit: SYNC_ENTRIES_MAX as u32 };
@@ -105,5 +111,9 @@ impl Inspect for Cluster {
 
     fn names(&self) -> &KeyNames {
         &self.key_names
+    }
+
+    fn checkpoint(&self) -> BoxFuture<'_, Result<(), OpError>> {
+        Box::pin(self.transactor.applied())
     }
 }

@@ -9,6 +9,8 @@ use tercet_common::cache::{Cache, Footprint};
 use tercet_common::sync::Changes;
 use tercet_common::{Key, KeyHash, Member, PartitionId, RingConfig, Row, WorkerId};
 
+use crate::OpError;
+
 /// Enough for the names of about 200,000 short keys.
 const NAMES_BYTES_MAX: usize = 32 << 20;
 
@@ -18,6 +20,8 @@ pub trait Inspect: Send + Sync {
     fn ring(&self) -> Option<Arc<RingConfig>>;
     /// The last seq of a worker's journal that this frontend has heard of. Sends no request.
     fn journal_end(&self, worker: &Member) -> Option<u64>;
+    /// The last seq that was durable at the worker's latest answer on the present connection.
+    fn answered_end(&self, worker: &Member) -> Option<u64>;
     /// One page of a worker's journal after `since`.
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>>;
     /// The worker's rows for the first of these hashes: at least one, and few if values are large.
@@ -28,6 +32,8 @@ pub trait Inspect: Send + Sync {
         hashes: &'a [KeyHash],
     ) -> BoxFuture<'a, Option<Vec<Option<Row>>>>;
     fn names(&self) -> &KeyNames;
+    /// Waits until the journals name every write that only the transaction log has at the call.
+    fn checkpoint(&self) -> BoxFuture<'_, Result<(), OpError>>;
 }
 
 /// One replica's version of a key.

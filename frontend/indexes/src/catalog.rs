@@ -49,9 +49,7 @@ impl Catalog {
         let stored = (bytes.len() <= BYTES_MAX).then(|| Stored::decode(bytes).ok()).flatten();
         let mut catalog = Self::default();
         for StoredIndex { arguments, aliases } in stored.ok_or_else(damaged)?.indexes {
-            let Ok(Request::Create(definition)) = Request::parse("ft.create", &arguments) else {
-                return Err(damaged());
-            };
+            let definition = definition_of(&arguments).ok_or_else(damaged)?;
             catalog.aliases.extend(aliases.into_iter().map(|alias| (alias, definition.name().clone())));
             catalog.define(definition);
         }
@@ -110,6 +108,15 @@ impl Catalog {
 
     pub(crate) fn check_slots(&self) -> Result<(), CommandError> {
         self.definitions.values().try_for_each(|definition| slot_of(definition).map(drop))
+    }
+}
+
+/// The reverse of [`Definition::arguments`].
+pub(crate) fn definition_of(arguments: &[Bytes]) -> Option<Definition> {
+    if let Ok(Request::Create(definition)) = Request::parse("ft.create", arguments) {
+        Some(definition)
+    } else {
+        None
     }
 }
 

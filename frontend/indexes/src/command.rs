@@ -118,10 +118,11 @@ impl Command {
     async fn query(&self, name: &[u8], query: &Query, deadline: Instant) -> Result<Reply, Failure> {
         let began = Instant::now();
         let searched = self.read(name, |live| async move {
-            let snapshot = live.snapshot(deadline).await?;
+            let answering = live.answering(query);
+            let snapshot = answering.snapshot(deadline).await?;
             let limit = Limit::new(query, self.indexes.config.slow_timeout);
             let classes = &self.indexes.size_classes;
-            Ok((search(classes, &live, snapshot, query, limit, self.client.is_resp3()).await?, live))
+            Ok((search(classes, &answering, snapshot, query, limit, self.client.is_resp3()).await?, live))
         });
         let ((answer, _permit), live) = searched.await?;
         Ok(self.reply(&live, answer, began)?)

@@ -5,6 +5,7 @@
 //! catalog       the stored definitions and aliases
 //! registry      one live index for each definition in this frontend's shards
 //! live          an index, and the task that builds it and applies the captured writes
+//! mirror        a standby's copy of an index, from which its own build begins
 //! search        snapshot ─▶ query ─▶ documents as of the snapshot ─▶ reply
 //! admission     bounds the memory of all queries together
 //! command       finds a command's index, runs it, and confirms the catalog
@@ -20,6 +21,7 @@ mod cursors;
 mod gauges;
 mod live;
 mod memory;
+mod mirror;
 mod registry;
 mod search;
 mod shard;

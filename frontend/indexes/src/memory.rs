@@ -28,6 +28,10 @@ impl Memory {
         self.used.load(Relaxed) > self.limit
     }
 
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        self.used.load(Relaxed).saturating_add(bytes) <= self.limit
+    }
+
     /// Whether an index that grows has to be given up. The margin lets full indexes be built again after a
     /// failover.
     pub(crate) fn is_exhausted(&self) -> bool {

@@ -21,9 +21,11 @@ use crate::admission::{SizeClasses, size_classes};
 use crate::catalog::{self, Catalog, is_within};
 use crate::cursors::Cursors;
 use crate::gauges::Gauges;
-use crate::live::{LiveIndex, OUTDATED, Origin};
+use crate::live::{LiveIndex, OUTDATED, Origin, Running};
 use crate::memory::Memory;
+use crate::mirror::Mirror;
 use crate::shard::Shard;
+use crate::work;
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
@@ -31,7 +33,7 @@ pub struct Indexes {
     pub(crate) config: Arc<Config>,
     /// Of the whole frontend. It reaches the catalog in any shard.
     pub(crate) coordinator: Coordinator,
-    memory: Arc<Memory>,
+    pub(crate) memory: Arc<Memory>,
     pub(crate) size_classes: SizeClasses,
     pub(crate) cursors: Arc<Cursors>,
     known: Mutex<Known>,
@@ -39,6 +41,10 @@ pub struct Indexes {
     refreshing: tokio::sync::Mutex<()>,
     /// Tells the tenures that they may lack an index.
     changed: Arc<Notify>,
+    /// By the names of their indexes, while this frontend is a standby.
+    pub(crate) mirrors: Mutex<BTreeMap<Bytes, Mirror>>,
+    /// Held by the one task that changes them.
+    pub(crate) mirroring: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -49,15 +55,6 @@ struct Known {
     version: Option<Ballot>,
     /// Each has its definition in `catalog`.
     live: BTreeMap<Bytes, Running>,
-}
-
-/// Dropping it ends the index.
-struct Running(Arc<LiveIndex>);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.coordinator.hub().captures().remove(&self.0.capture);
-    }
 }
 
 /// Dropping it ends the indexes of a tenure.
@@ -71,7 +68,7 @@ impl Drop for Tenure<'_> {
 
 impl Indexes {
     pub fn new(config: Arc<Config>, coordinator: Coordinator) -> Arc<Self> {
-        let (cursors, known, refreshing, changed) = Default::default();
+        let (cursors, known, refreshing, changed, mirrors, mirroring) = Default::default();
         // The metrics exist without an index, too.
         drop(Gauges::new());
         let memory = Memory::new(config.search_memory_bytes);
@@ -84,6 +81,8 @@ impl Indexes {
             known,
             refreshing,
             changed,
+            mirrors,
+            mirroring,
         })
     }
 
@@ -112,7 +111,12 @@ impl Indexes {
                 self.live(definition, shard).await?;
             }
         }
+        std::mem::take(&mut *self.mirrors.lock()).into_values().for_each(work::drop_on_thread);
         Ok(())
+    }
+
+    pub(crate) fn all_live(&self) -> Vec<Arc<LiveIndex>> {
+        self.known.lock().live.values().map(|Running(live)| live.clone()).collect()
     }
 
     /// The catalog as it was last read.
@@ -146,8 +150,8 @@ impl Indexes {
         self.cursors.retain(is_current);
         let mut known = self.known.lock();
         (known.catalog, known.version) = (catalog.clone(), row.map(|row| row.ballot));
-        known.live.retain(|_, Running(live)| is_current(&live.definition));
         then(&mut known);
+        known.live.retain(|_, Running(live)| is_current(&live.definition));
         self.changed.notify_waiters();
         Ok(catalog)
     }
@@ -186,10 +190,17 @@ impl Indexes {
         origin: Origin,
     ) -> Option<Arc<LiveIndex>> {
         let definition = known.catalog.definitions.get(definition.name()).filter(|it| *it == definition)?;
+        let mirror = self.mirrors.lock().remove(definition.name()).filter(|it| it.definition == *definition);
+        let is_altered = |Running(old): &Running| {
+            definition.extends(&old.definition) && old.coordinator.is_same_tenure(shard)
+        };
+        let altered = known.live.remove(definition.name()).filter(is_altered);
         let live = LiveIndex::start(
             definition.clone(),
             shard.clone(),
             origin,
+            mirror,
+            altered.map(Running::into_predecessor),
             self.memory.clone(),
             self.changed.clone(),
         );

@@ -20,12 +20,12 @@ use crate::search::{Limit, key};
 impl Command {
     /// Waits for the index to be built, which cannot go on during the transaction. That reports any failure.
     pub async fn await_index(&self, deadline: Instant) {
-        if let Request::Query { index, .. } = &self.request
+        if let Request::Query { index, query } = &self.request
             && self.indexes.coordinator.shards().is_none()
             && let Ok(catalog) = self.indexes.confirm().await
             && let Ok((live, _)) = self.open(&catalog, index).await
         {
-            let _ = live.snapshot(deadline).await;
+            let _ = live.answering(query).snapshot(deadline).await;
         }
     }
 
@@ -57,11 +57,18 @@ impl Command {
         let catalog = self.catalog_in(scope)?;
         let (live, mut index) = scope.wait(async {
             let (live, _) = self.open(&catalog, name).await?;
-            if live.is_building().await {
-                return Err(Failure::from(OpError::Loading(Loading::Index)));
+            let deadline = Instant::now() + self.indexes.config.request_timeout;
+            loop {
+                let answering = live.answering(query);
+                if answering.is_building().await {
+                    return Err(Failure::from(OpError::Loading(Loading::Index)));
+                }
+                let snapshot = answering.snapshot(deadline).await;
+                // A predecessor ends when its successor is built.
+                if snapshot.is_ok() || Arc::ptr_eq(&answering, &live.answering(query)) {
+                    return Ok((live, snapshot?.index));
+                }
             }
-            let snapshot = live.snapshot(Instant::now() + self.indexes.config.request_timeout).await?;
-            Ok((live, snapshot.index))
         })??;
         // All clients of the database are waiting.
         let (mut draft, limit) = (scope.draft(), Limit::new(query, self.indexes.config.request_timeout));
@@ -74,7 +81,7 @@ impl Command {
         let mut found = draft.with_pages(|draft| {
             for key in &written {
                 match draft.look_at(key)?.and_then(|entry| {
-                    live.definition.document(key.as_bytes(), &entry.value, entry.expires_at, now)
+                    index.definition().document(key.as_bytes(), &entry.value, entry.expires_at, now)
                 }) {
                     Some(document) => index.insert(key.as_bytes(), &document),
                     None => index.remove(key.as_bytes()),

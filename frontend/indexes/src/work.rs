@@ -72,3 +72,8 @@ pub(crate) fn value_of(content: &Content) -> Result<Option<Cow<'_, Value>>, Dama
         Content::Large { .. } => Err(Damaged),
     }
 }
+
+/// Freeing a large index would hold up other clients.
+pub(crate) fn drop_on_thread(value: impl Send + 'static) {
+    tokio::spawn(on_thread(&UPKEEP, || drop(value)));
+}

@@ -187,11 +187,13 @@ pub(super) fn render_metrics(app: &App) -> Result<Response, Problem> {
 /// A standby's gauges about the cluster would repeat those of the active frontend, or be left over
 /// from when it was active itself.
 fn without_cluster_gauges(text: &str) -> String {
-    const OWN: [&str; 5] = [
+    const OWN: [&str; 7] = [
         "tercet_build_info",
         "tercet_clients",
         "tercet_clock_skew",
         "tercet_frontend_active",
+        "tercet_search_bytes",
+        "tercet_search_indexes",
         "tercet_slots_served",
     ];
     let is_about_cluster = |line: &str| {

@@ -29,7 +29,7 @@ use super::hearsay::Hearsay;
 use super::keeping::OthersKeeping;
 use super::peers::{Peers, Upstream, polls};
 use super::tenure::Held;
-use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, or_never, wire};
+use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, mirrors, or_never, wire};
 
 /// A frontend that has not polled for this long is forgotten.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -430,6 +430,12 @@ impl Driver {
         if uplink.is_some() && self.clients.way == Way::Loading {
             self.replace_instance();
         }
+        self.instance.mirroring = self.upstream.as_ref().filter(|_| uplink.is_some()).and_then(|upstream| {
+            let running = self.instance.mirroring.take();
+            running.or_else(|| {
+                mirrors::follow(&upstream.tenure.0, self.instance.gateways.resp.clone(), &self.shared)
+            })
+        });
         self.ring.iter().for_each(|ring| self.update_map(ring));
         let facts = self.facts(uplink.is_some());
         let can_inherit =

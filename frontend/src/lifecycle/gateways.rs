@@ -143,6 +143,8 @@ pub(super) struct Instance {
     /// Whether [`Self::open`] has been called.
     pub(super) is_open: bool,
     pub(super) began: Instant,
+    /// Runs while it has an uplink.
+    pub(super) mirroring: Option<AbortOnDropHandle<()>>,
     /// Goes on while the gateways close, because their last commands may still publish.
     _neighbours: AbortOnDropHandle<()>,
 }
@@ -176,7 +178,7 @@ impl Instance {
             let shared = shared.clone();
             gateways.spawn(gateways.load_users().map(move |()| shared.changed.notify_one()));
         }
-        Self { gateways, cluster, is_open: false, began: Instant::now(), _neighbours }
+        Self { gateways, cluster, is_open: false, began: Instant::now(), mirroring: None, _neighbours }
     }
 
     /// `None` unless it is for several shards.
@@ -236,7 +238,8 @@ impl Instance {
     }
 
     /// Waits until the clients have moved on or closed, and cuts off those that take too long.
-    pub(super) fn retire(self, shared: Arc<Shared>) -> impl Future<Output = ()> {
+    pub(super) fn retire(mut self, shared: Arc<Shared>) -> impl Future<Output = ()> {
+        self.mirroring = None;
         // The map and the coordinators of its shards hold each other.
         self.shards().inspect(|shards| shards.set(ShardMap::default()));
         async move {

@@ -25,6 +25,7 @@ mod keeping;
 pub(crate) mod listeners;
 mod liveness;
 mod map;
+mod mirrors;
 mod orders;
 mod peers;
 mod relay;

@@ -10,8 +10,9 @@ use tercet_coordinator::shards::{overview, remote};
 use tercet_membership::check_secret;
 use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
 use tercet_proto::frontends::{
-    Done, HttpPart, InputBatch, NameKeysReply, NameKeysRequest, OutputBatch, PollRequest, PublishRequest,
-    ReadReply, ReadRequest, RefreshRequest, ReplaceReply, ReplaceRequest, Report, StatusReply, StatusRequest,
+    Done, HttpPart, InputBatch, MirrorReply, MirrorRequest, NameKeysReply, NameKeysRequest, OutputBatch,
+    PollRequest, PublishRequest, ReadReply, ReadRequest, RefreshRequest, ReplaceReply, ReplaceRequest,
+    Report, StatusReply, StatusRequest,
 };
 use tercet_proto::v1::{Padding, ScanReply, ScanRequest};
 use tercet_proto::{MESSAGE_BYTES_MAX, life};
@@ -25,7 +26,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::election::POLL_INTERVAL;
 use super::peers::within_window;
 use super::relay::{http, port};
-use super::{Route, Shared};
+use super::{Route, Shared, mirrors};
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
     let accepted = shared.config.accepted_cluster_secrets();
@@ -120,6 +121,11 @@ impl Frontend for Service {
 
     async fn replace(&self, request: Request<ReplaceRequest>) -> Result<Response<ReplaceReply>, Status> {
         self.run(remote::serve_replace(self.0.shards(), request.into_inner())).await.map(Response::new)
+    }
+
+    async fn mirror(&self, request: Request<MirrorRequest>) -> Result<Response<MirrorReply>, Status> {
+        let route = self.0.route.borrow().clone();
+        self.run(mirrors::serve(route, request.into_inner())).await.map(Response::new)
     }
 
     async fn relay(

@@ -138,6 +138,13 @@ const DIRECTED: &[Mutant] = &[
     Mutant::LeaseUnrecorded,
     Mutant::LeaseRecordLowered,
     Mutant::RenewalPastClaim,
+    Mutant::MirrorAsIs,
+    Mutant::BookmarkWhileBehind,
+    Mutant::BookmarkSkipsLogged,
+    Mutant::BookmarkFromOne,
+    Mutant::BookmarkShortRead,
+    Mutant::BookmarkOverFlush,
+    Mutant::BookmarkOverEpochs,
 ];
 
 #[test]

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use nix::sys::resource::{Resource, setrlimit};
 use parking_lot::Mutex;
+use tercet_common::mutants::{self, Mutant};
 
 use crate::faults::Fault;
 
@@ -54,6 +55,9 @@ struct Arguments {
     /// Give every seed these kinds of faults, and no others
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',', conflicts_with = "without_faults")]
     only: Vec<Fault>,
+    /// Break this rule of docs/protocol.md, to see whether a seed notices
+    #[arg(long, value_name = "NAME", value_parser = mutant_named)]
+    mutant: Option<Mutant>,
     /// Show the logs, the faults and the clients' traffic of this seed
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,
@@ -73,6 +77,10 @@ impl Arguments {
     }
 }
 
+fn mutant_named(name: &str) -> Result<Mutant, &'static str> {
+    Mutant::ALL.iter().copied().find(|mutant| mutant.name() == name).ok_or("there is no such mutant")
+}
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -85,13 +93,13 @@ fn main() -> ExitCode {
         trace::switch_on(&arguments.log);
     }
     let has_passed = match arguments.trace.or(arguments.seed) {
-        Some(seed) => run_here(seed, arguments.faults()),
+        Some(seed) => run_here(seed, arguments.faults(), arguments.mutant),
         None => run_many(&arguments),
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn run_here(seed: u64, only: Option<Vec<Fault>>) -> bool {
+fn run_here(seed: u64, only: Option<Vec<Fault>>, mutant: Option<Mutant>) -> bool {
     // A lower limit that is in force already serves as well.
     _ = setrlimit(Resource::RLIMIT_CPU, PROCESSOR_SECONDS_MAX, PROCESSOR_SECONDS_MAX);
     // tokio would catch the panic of a task, and go on.
@@ -103,7 +111,11 @@ fn run_here(seed: u64, only: Option<Vec<Fault>>) -> bool {
     }));
     // A new thread has drawn no keys for hash maps yet, and its stack does not depend on the arguments.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-    let thread = thread.spawn(move || run::simulate(seed, only)).expect("a thread");
+    let simulate = move || {
+        mutants::switch(mutant);
+        run::simulate(seed, only)
+    };
+    let thread = thread.spawn(simulate).expect("a thread");
     let outcome = thread.join().expect("a panic ends the process");
     for (violation, text) in &outcome.violations {
         println!("{VIOLATION}{violation:?}: {text}");
@@ -120,6 +132,7 @@ fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     for fault in arguments.only.iter().filter_map(Fault::to_possible_value) {
         child.args(["--only", fault.get_name()]);
     }
+    child.args(arguments.mutant.map(|mutant| format!("--mutant={}", mutant.name())));
     let output = child.output().expect("this program can be started");
     let report = String::from_utf8_lossy(&output.stdout);
     let mut violations: Vec<_> =

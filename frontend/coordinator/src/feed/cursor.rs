@@ -13,7 +13,7 @@ const DEPARTED_MAX: usize = 4;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Cursor {
     /// The ring's epoch when the feed last caught up.
-    epoch: u64,
+    pub(super) epoch: u64,
     positions: Vec<(JournalId, u64)>,
 }
 

@@ -15,6 +15,7 @@
 //! Journals know nothing of shards. A feed reads them over the links of any one shard, and asks the others
 //! for their keys.
 
+pub mod bookmark;
 mod cursor;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,8 @@ const SNAPSHOT_PAGE_KEYS: usize = 1_000;
 /// Versions remembered in order to leave out duplicates.
 const REPORTED_MAX: usize = 16_384;
 
+type Hashes = BTreeMap<PartitionId, BTreeSet<KeyHash>>;
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The key's current version. A large value comes without its bytes.
@@ -54,6 +57,14 @@ pub enum Event {
     Reset,
     /// All changes up to this cursor have been reported.
     Checkpoint(Cursor),
+}
+
+/// What some journal entries are about.
+#[derive(Default)]
+pub struct Changed {
+    pub keys: Vec<Key>,
+    /// No replica has a row for these any more. They are hashes of keys as stored, in any database.
+    pub nameless: BTreeSet<KeyHash>,
 }
 
 /// One client's feed.
@@ -150,7 +161,7 @@ impl Feed {
     async fn read_journals(&mut self, ring: &RingConfig) -> Result<bool, OpError> {
         let pages = join_all(ring.members.iter().map(|worker| self.page(worker))).await;
         let mut cursor = self.cursor.clone();
-        let mut named = BTreeMap::<PartitionId, BTreeSet<KeyHash>>::new();
+        let mut named = Hashes::new();
         let (mut silent, mut more) = (0, false);
         for (worker, page) in ring.members.iter().zip(pages) {
             // Its position stays. Meanwhile the other replicas' journals name the same writes.
@@ -173,13 +184,9 @@ impl Feed {
         if !more && silent < majority(ring.replicas) {
             cursor.caught_up(ring);
         }
-        let lookups: Vec<_> =
-            named.into_iter().map(|(partition, hashes)| self.names(ring, partition, hashes)).collect();
-        let keys: Vec<_> = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).try_collect().await?;
-        if keys.contains(&None) {
-            return Ok(false);
-        }
-        self.unread = keys.into_iter().flatten().flatten().collect();
+        let changed = self.all_names(ring, named).await?.filter(|changed| changed.nameless.is_empty());
+        let Some(Changed { keys, .. }) = changed else { return Ok(false) };
+        self.unread = keys;
         (self.checkpoint_due, self.is_idle) = (cursor != self.cursor, !more);
         self.cursor = cursor;
         Ok(true)
@@ -194,13 +201,26 @@ impl Feed {
         }
     }
 
-    /// The keys behind these hashes that the client wants. `None` if nobody knows one of them.
+    /// [`Self::names`] in several partitions.
+    async fn all_names(&self, ring: &RingConfig, hashes: Hashes) -> Result<Option<Changed>, OpError> {
+        let lookups =
+            Vec::from_iter(hashes.into_iter().map(|(partition, hashes)| self.names(ring, partition, hashes)));
+        let parts: Vec<_> = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).try_collect().await?;
+        Ok(parts.into_iter().try_fold(Changed::default(), |mut all, part| {
+            let Changed { keys, nameless } = part?;
+            all.keys.extend(keys);
+            all.nameless.extend(nameless);
+            Some(all)
+        }))
+    }
+
+    /// The keys behind these hashes that the client wants. `None` if others may have changed too.
     async fn names(
         &self,
         ring: &RingConfig,
         partition: PartitionId,
         mut unknown: BTreeSet<KeyHash>,
-    ) -> Result<Option<Vec<Key>>, OpError> {
+    ) -> Result<Option<Changed>, OpError> {
         let (names, mut keys) = (self.workers.names(), Vec::new());
         unknown.retain(|hash| names.get(*hash).map(|key| keys.push(key)).is_none());
         let mut silent = 0;
@@ -232,8 +252,9 @@ impl Feed {
         let is_zero = numbering.stored(self.filter.database) == Database::ZERO;
         // A shard of any earlier division may have begun at this partition.
         let shard = Names { partitions: Partitions { first: partition, last: partition } };
-        if keys.contains(&Names::UNSHARDED.numbering())
-            || is_zero && [Names::UNSHARDED, shard].iter().any(|names| keys.contains(&names.flushed()))
+        let has_changed = |key: Key| keys.contains(&key) || unknown.contains(&key.hash());
+        if has_changed(Names::UNSHARDED.numbering())
+            || is_zero && [Names::UNSHARDED, shard].iter().any(|names| has_changed(names.flushed()))
         {
             // Databases were swapped or flushed.
             return Ok(None);
@@ -243,7 +264,7 @@ impl Feed {
         keys.retain(|key| key.database() == *database && key.as_bytes().starts_with(prefix));
         // A probe may leave a tombstone, which no client has caused.
         keys.retain(|key| !names::is_probe(key));
-        Ok(unknown.is_empty().then_some(keys))
+        Ok((unknown.is_empty() || silent == 0).then_some(Changed { keys, nameless: unknown }))
     }
 }
 

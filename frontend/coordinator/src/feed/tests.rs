@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_commands::Random;
+use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Epoch, VectorClock, WorkerId};
 
 use super::*;
@@ -16,6 +17,8 @@ struct Workers {
     ring: Mutex<Arc<RingConfig>>,
     disks: Mutex<[Disk; 3]>,
     names: KeyNames,
+    /// A deletion that only the transaction log has.
+    logged: Mutex<Option<Key>>,
 }
 
 #[derive(Default)]
@@ -43,6 +46,7 @@ impl Workers {
             ring,
             disks: Mutex::default(),
             names: KeyNames::default(),
+            logged: Mutex::default(),
         })
     }
 
@@ -73,6 +77,20 @@ impl Inspect for Workers {
 
     fn journal_end(&self, worker: &Member) -> Option<u64> {
         self.ask(worker, |disk| disk.journal.len() as u64)
+    }
+
+    fn answered_end(&self, worker: &Member) -> Option<u64> {
+        self.journal_end(worker)
+    }
+
+    fn checkpoint(&self) -> BoxFuture<'_, Result<(), OpError>> {
+        let logged = self.logged.lock().take();
+        Box::pin(async move {
+            if let Some(key) = logged {
+                self.write(key, None).await;
+            }
+            Ok(())
+        })
     }
 
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>> {
@@ -272,5 +290,47 @@ fn a_malformed_cursor_is_refused() {
     let long = format!("1{}", ".1-1".repeat(10_000));
     for text in ["", "x", "-1", "1.", "1.2", "1.2-", "1.2--3", "1.2-8000000000000000", &long] {
         assert_eq!(Cursor::parse(text), None, "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_journals_name_every_change_after_a_bookmark_or_say_that_they_cannot() {
+    let changed_after = async |fault: fn(&Workers)| {
+        let workers = Workers::new();
+        workers.write(key("before"), Some(1)).await;
+        let bookmark = bookmark::place(&*workers).unwrap();
+        workers.write(key("after"), Some(1)).await;
+        *workers.logged.lock() = Some(key("logged"));
+        Arc::make_mut(&mut workers.ring.lock()).epoch.0 += 1;
+        fault(&workers);
+        let changed = bookmark::changed_since(&workers.coordinator, workers.clone(), &bookmark).await;
+        changed.unwrap().map(|it| BTreeSet::from_iter(it.keys.iter().map(Key::hash).chain(it.nameless)))
+    };
+    let both = Some([key("after").hash(), key("logged").hash()].into());
+    assert_eq!(changed_after(|_| {}).await, both);
+    assert_eq!(changed_after(|it| it.disks.lock().iter_mut().for_each(|it| it.keys.clear())).await, both);
+    assert_eq!(changed_after(|it| it.disks.lock()[0].is_down = true).await, both);
+    assert_eq!(
+        changed_after(|it| it.disks.lock()[..2].iter_mut().for_each(|it| it.is_down = true)).await,
+        None
+    );
+    assert_eq!(changed_after(|it| it.disks.lock()[..2].iter_mut().for_each(|it| it.pruned = 2)).await, None);
+    assert_eq!(changed_after(|it| it.disks.lock().iter_mut().for_each(|it| it.unsettled = 1)).await, None);
+    assert_eq!(changed_after(|it| it.disks.lock()[1].journal.push(None)).await, None);
+    assert_eq!(changed_after(|it| *it.logged.lock() = Some(Names::UNSHARDED.numbering())).await, None);
+    assert_eq!(changed_after(|it| Arc::make_mut(&mut it.ring.lock()).epoch.0 += 1).await, None);
+}
+
+#[test]
+fn each_rule_of_bookmarks_is_needed() {
+    for mutant in [
+        Mutant::BookmarkSkipsLogged,
+        Mutant::BookmarkFromOne,
+        Mutant::BookmarkShortRead,
+        Mutant::BookmarkOverFlush,
+        Mutant::BookmarkOverEpochs,
+    ] {
+        let test = the_journals_name_every_change_after_a_bookmark_or_say_that_they_cannot;
+        assert!(mutants::fails_without(mutant, test), "{mutant:?}");
     }
 }

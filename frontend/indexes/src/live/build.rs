@@ -1,24 +1,33 @@
 //! Fills an index from the stored keys, while clients write.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_commands::quoted;
 use tercet_common::key::slot_of_prefix;
-use tercet_common::{Content, Key, KeyFilter, ListedKey, PartitionId, Partitions};
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Partitions};
 use tercet_coordinator::engine::Fence;
+use tercet_coordinator::feed::Changed;
 use tercet_coordinator::hub::Hub;
 use tercet_coordinator::hub::captures::Image;
 use tercet_coordinator::{OpError, RowId};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
+use super::LiveIndex;
 use super::batch_size::BatchSize;
 use super::intake::Intake;
-use super::state::Stage;
-use super::{LiveIndex, Origin};
+use super::state::{Stage, State};
+use crate::mirror::Lag;
+use crate::mirror::bookmark::Reading;
+use crate::search::key;
+use crate::work::{self, UPKEEP};
 
 const PAGE_KEYS: usize = 10_000;
+/// More than one slice of documents can add to an index.
+const ROOM_MIN: usize = 64 * 1024 * 1024;
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -30,18 +39,65 @@ static READERS: Semaphore = Semaphore::const_new(4);
 type Part<T> = (Vec<T>, f64);
 
 impl LiveIndex {
-    pub(super) async fn build(&self, origin: Origin) -> Result<(), OpError> {
-        let began = Instant::now();
-        let fence = retry(self.coordinator.hub(), || self.coordinator.fence()).await?;
-        if !matches!(origin, Origin::Created { skips_scan: true }) {
-            let ((listed, to_read), (read, to_insert)) = (mpsc::channel(1), mpsc::channel(1));
-            let (list, read) = (self.list(fence.clone(), listed), self.read(fence, to_read, read));
-            tokio::try_join!(list, read, self.insert(to_insert))?;
-        }
+    /// With a `lag`, the index has a mirror's documents already.
+    pub(super) async fn build(&self, lag: Option<Lag>) -> Result<(), OpError> {
+        let (began, is_from_mirror, name) = (Instant::now(), lag.is_some(), quoted(self.definition.name()));
+        let (fence, only) = match lag {
+            Some(Lag { mut skipped, bookmark }) => {
+                let Reading { fence, changed } =
+                    retry(self.coordinator.hub(), || bookmark.read(&self.coordinator)).await?;
+                let Some(changed) = changed else {
+                    tracing::info!(index = %name, "the journals cannot tell what a mirror lacks, so its index is built anew");
+                    self.capture.closed.cancel();
+                    return Ok(());
+                };
+                if !mutants::on(Mutant::MirrorAsIs) {
+                    skipped.extend(changed.keys.iter().filter(|key| self.capture.covers(key)).cloned());
+                    skipped.extend(self.nameless_keys(changed).await?);
+                }
+                (fence, Some(Vec::from_iter(skipped)))
+            }
+            None => (
+                retry(self.coordinator.hub(), || self.coordinator.fence()).await?,
+                self.skips_scan.then(Vec::new),
+            ),
+        };
+        let ((listed, to_read), (read, to_insert)) = (mpsc::channel(1), mpsc::channel(1));
+        let (list, read) = (self.list(fence.clone(), only, listed), self.read(fence, to_read, read));
+        tokio::try_join!(list, read, self.insert(to_insert))?;
         let end = self.capture.end();
-        self.change(false, move |state| state.stage = Stage::Built(end)).await?;
-        tracing::info!(index = %quoted(self.definition.name()), took = ?began.elapsed(), "a search index is built");
+        let predecessor = self.predecessor();
+        let switch = move |state: &mut State| {
+            predecessor.inspect(|old| old.capture.closed.cancel());
+            state.stage = Stage::Built(end);
+        };
+        self.change(false, switch).await?;
+        self.end_predecessor();
+        tracing::info!(index = %name, took = ?began.elapsed(), is_from_mirror, "a search index is built");
         Ok(())
+    }
+
+    /// The documents that the journals know only by their hashes.
+    async fn nameless_keys(&self, changed: Arc<Changed>) -> Result<Vec<Key>, OpError> {
+        if changed.nameless.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (index, stored) =
+            (self.state.lock().await.index.clone(), self.coordinator.numbering().stored(Database::ZERO));
+        let is_nameless = move |key: &Key| changed.nameless.contains(&key.clone().within(stored).hash());
+        work::on_thread(&UPKEEP, move || {
+            index.keys_by_number(0, u32::MAX).0.map(key).filter(is_nameless).collect()
+        })
+        .await
+    }
+
+    /// Frees the memory of the predecessor before this index is given up for the lack of it.
+    async fn make_room(&self) {
+        if !self.state.lock().await.charge.memory.has_room_for(ROOM_MIN)
+            && let Some(old) = self.end_predecessor()
+        {
+            work::drop_on_thread(old.state.lock().await.take_contents());
+        }
     }
 
     /// Repeats a step until only fenced replicas can have answered it.
@@ -58,7 +114,17 @@ impl LiveIndex {
         }
     }
 
-    async fn list(&self, mut fence: Fence, listed: mpsc::Sender<Part<ListedKey>>) -> Result<(), OpError> {
+    /// Names the keys to read: `only` these, or else all documents.
+    async fn list(
+        &self,
+        mut fence: Fence,
+        only: Option<Vec<Key>>,
+        listed: mpsc::Sender<Part<Key>>,
+    ) -> Result<(), OpError> {
+        if let Some(keys) = only {
+            let _ = listed.send((keys, 0.0)).await;
+            return Ok(());
+        }
         let mut prefixes: Vec<Bytes> = self.definition.prefixes().to_vec();
         prefixes.sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
@@ -75,7 +141,8 @@ impl LiveIndex {
                     .await?;
                 page.keys.retain(|listed| types.contains(&Some(listed.data_type)));
                 let progress = (nth as f64 + share_before(from, partitions)) / prefixes.len() as f64;
-                next = listed.send((page.keys, progress)).await.ok().and(page.next);
+                let keys = page.keys.into_iter().map(|listed| listed.key).collect();
+                next = listed.send((keys, progress)).await.ok().and(page.next);
             }
         }
         Ok(())
@@ -84,7 +151,7 @@ impl LiveIndex {
     async fn read(
         &self,
         mut fence: Fence,
-        mut listed: mpsc::Receiver<Part<ListedKey>>,
+        mut listed: mpsc::Receiver<Part<Key>>,
         read: mpsc::Sender<Part<(Key, Image)>>,
     ) -> Result<(), OpError> {
         let mut size = BatchSize::new();
@@ -109,11 +176,10 @@ impl LiveIndex {
     }
 
     /// The reads are linearizable, so each shows a durable version.
-    async fn read_batch(&self, keys: &[ListedKey]) -> Result<Vec<(Key, Image)>, OpError> {
+    pub(crate) async fn read_batch(&self, keys: &[Key]) -> Result<Vec<(Key, Image)>, OpError> {
         let _permit = READERS.acquire().await;
-        let reads = Vec::from_iter(
-            keys.iter().map(|ListedKey { key, .. }| (key.clone(), self.coordinator.outline(key.clone()))),
-        );
+        let reads =
+            Vec::from_iter(keys.iter().map(|key| (key.clone(), self.coordinator.outline(key.clone()))));
         let mut images = Vec::with_capacity(keys.len());
         for (key, read) in reads {
             let found = match read.await {
@@ -137,6 +203,7 @@ impl LiveIndex {
         while let Some((images, reached)) = read.recv().await {
             let mut intake = Intake::new(&self.definition, images);
             while !intake.is_done() {
+                self.make_room().await;
                 let (entries, is_long) = intake.next_slice().await;
                 self.change(is_long, move |state| {
                     entries.into_iter().for_each(|(key, entry)| state.apply_scanned(key, entry));

@@ -14,7 +14,7 @@ use crate::work::{self, UPKEEP};
 /// A slice ends with the document that takes it beyond this size.
 const SLICE_BYTES: usize = 2 * 1024 * 1024;
 
-pub(super) struct Intake<'a> {
+pub(crate) struct Intake<'a> {
     definition: &'a Definition,
     keys: VecDeque<Key>,
     /// Of the same keys. They are lost if the work on them fails.
@@ -22,16 +22,16 @@ pub(super) struct Intake<'a> {
 }
 
 impl<'a> Intake<'a> {
-    pub(super) fn new(definition: &'a Definition, images: Vec<(Key, Image)>) -> Self {
+    pub(crate) fn new(definition: &'a Definition, images: Vec<(Key, Image)>) -> Self {
         Self { definition, keys: images.iter().map(|(key, _)| key.clone()).collect(), images: images.into() }
     }
 
-    pub(super) fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.keys.is_empty()
     }
 
     /// At least one entry, unless it is done. Also returns whether inserting them takes long.
-    pub(super) async fn next_slice(&mut self) -> (Vec<(Key, Entry)>, bool) {
+    pub(crate) async fn next_slice(&mut self) -> (Vec<(Key, Entry)>, bool) {
         let (definition, now) = (self.definition.clone(), UnixMillis::now());
         let state = (std::mem::take(&mut self.images), Vec::<Entry>::new(), 0_usize);
         let made = work::run(&UPKEEP, state, move |(images, entries, bytes)| {
@@ -74,18 +74,14 @@ fn entry(definition: &Definition, key: &Key, image: &Image, now: UnixMillis) -> 
 mod tests {
     use tercet_commands::testing::{Store, words};
     use tercet_common::Content;
-    use tercet_search::Request;
 
     use super::*;
+    use crate::catalog::definition_of;
 
     #[tokio::test]
     async fn a_slice_is_bounded_by_what_its_documents_grow_to() {
         let fields = String::from_iter((0..300).map(|nth| format!(" t as t{nth} tag noindex")));
-        let Ok(Request::Create(definition)) =
-            Request::parse("ft.create", &words(&format!("i schema{fields}")))
-        else {
-            panic!("no definition")
-        };
+        let definition = definition_of(&words(&format!("i schema{fields}"))).unwrap();
         let mut store = Store::default();
         store.run(&words(&format!("hset k t {}", "x".repeat(4_000))));
         let (key, stored) = store.entries.iter().next().unwrap();

@@ -20,13 +20,18 @@ use tercet_commands::{CommandError, quoted};
 use tercet_common::UnixMillis;
 use tercet_coordinator::hub::captures::{Capture, UndoLog};
 use tercet_coordinator::{Busy, Coordinator, Loading, OpError};
+use tercet_proto::frontends::MirrorCursor;
 use tercet_runner::Failure;
-use tercet_search::{Definition, Index};
+use tercet_search::{Definition, Index, Query};
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::intake::Intake;
+pub(crate) use self::state::Entry;
 use self::state::{Stage, State};
 use crate::memory::Memory;
+use crate::mirror::recent::{Recent, Step};
+use crate::mirror::{Lag, Mirror};
 use crate::work::{self, UPKEEP};
 
 /// How long an index that did not fit into memory is not built again.
@@ -55,6 +60,27 @@ pub(crate) struct LiveIndex {
     state: Arc<Mutex<State>>,
     changed: Notify,
     pub(crate) uses: AtomicU64,
+    /// It lacks the documents that are older than itself.
+    pub(crate) skips_scan: bool,
+    /// The index that FT.ALTER has replaced with this one. It ends before any search can see this one.
+    predecessor: parking_lot::Mutex<Option<Running>>,
+}
+
+/// Dropping it ends the index.
+pub(crate) struct Running(pub(crate) Arc<LiveIndex>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.coordinator.hub().captures().remove(&self.0.capture);
+    }
+}
+
+impl Running {
+    /// The index that can serve while its successor is built.
+    pub(crate) fn into_predecessor(self) -> Self {
+        let earlier = self.0.predecessor.lock().take();
+        earlier.unwrap_or(self)
+    }
 }
 
 /// An index, and the way to its documents, as of one moment.
@@ -70,6 +96,8 @@ impl LiveIndex {
         definition: Definition,
         coordinator: Coordinator,
         origin: Origin,
+        mirror: Option<Mirror>,
+        predecessor: Option<Running>,
         memory: Arc<Memory>,
         ended: Arc<Notify>,
     ) -> Arc<Self> {
@@ -80,17 +108,27 @@ impl LiveIndex {
         state.show(&mut capture.status.lock());
         coordinator.hub().captures().add(capture.clone());
         let (state, changed, uses) = (Arc::new(Mutex::new(state)), Notify::new(), AtomicU64::new(0));
-        let live = Arc::new(Self { definition, coordinator, capture, state, changed, uses });
-        tokio::spawn(live.clone().run(origin, ended));
+        let live = Arc::new(Self {
+            definition,
+            coordinator,
+            capture,
+            state,
+            changed,
+            uses,
+            skips_scan: matches!(origin, Origin::Created { skips_scan: true }),
+            predecessor: predecessor.into(),
+        });
+        tokio::spawn(live.clone().run(mirror, ended));
         live
     }
 
-    async fn run(self: Arc<Self>, origin: Origin, ended: Arc<Notify>) {
+    async fn run(self: Arc<Self>, mirror: Option<Mirror>, ended: Arc<Notify>) {
         // Even after a panic, no writer may wait for this task.
         let closing = self.capture.closed.clone().drop_guard();
         let work = async {
+            let lag = self.adopt(mirror).await;
             tokio::try_join!(
-                self.build(origin),
+                self.build(lag),
                 self.follow(),
                 self.settle(),
                 self.expire(),
@@ -101,12 +139,45 @@ impl LiveIndex {
             tracing::warn!(index = %quoted(self.definition.name()), %error, "a search index is discarded");
         }
         drop(closing);
+        self.end_predecessor();
         let mut state = self.state.lock().await;
         let contents = state.take_contents();
         state.show(&mut self.capture.status.lock());
         drop(state);
         ended.notify_waiters();
-        let _ = work::on_thread(&UPKEEP, || drop(contents)).await;
+        work::drop_on_thread(contents);
+    }
+
+    /// Takes the documents of a mirror. No write may have been applied yet.
+    async fn adopt(&self, mirror: Option<Mirror>) -> Option<Lag> {
+        let (index, lag) = mirror?.take().await?;
+        self.state.lock().await.index = index;
+        Some(lag)
+    }
+
+    fn predecessor(&self) -> Option<Arc<Self>> {
+        self.predecessor.lock().as_ref().map(|Running(old)| old.clone())
+    }
+
+    fn end_predecessor(&self) -> Option<Arc<Self>> {
+        let predecessor = self.predecessor.lock().take()?;
+        Some(predecessor.0.clone())
+    }
+
+    /// The index that answers this query: its predecessor for as long as that will do.
+    pub(crate) fn answering(self: &Arc<Self>, query: &Query) -> Arc<Self> {
+        let will_do = |old: &Arc<Self>| {
+            !old.capture.closed.is_cancelled()
+                && !query.may_use_added_fields(&old.definition, &self.definition)
+        };
+        self.predecessor().filter(will_do).unwrap_or_else(|| self.clone())
+    }
+
+    /// See [`Recent::step`]. The index must be built. `None` if it has ended.
+    pub(crate) async fn step_mirror(&self, cursor: &mut MirrorCursor, count: usize) -> Option<Step> {
+        let State { index, recent, .. } = &mut *self.state.lock().await;
+        let recent = recent.get_or_insert_with(|| Recent::new(rand::random()));
+        (!self.capture.closed.is_cancelled()).then(|| recent.step(index, cursor, count))
     }
 
     /// Changes the state in one step, on a thread if that `is_long`.

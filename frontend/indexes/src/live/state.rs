@@ -13,16 +13,17 @@ use tokio::time::Instant;
 use super::Origin;
 use crate::gauges::Gauges;
 use crate::memory::{Charge, Memory};
+use crate::mirror::recent::Recent;
 
 /// What a key holds, as far as an index is concerned.
-pub(super) enum Entry {
+pub(crate) enum Entry {
     Document(Document),
     Absent,
     Unknown(Unknown),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unknown {
+pub(crate) enum Unknown {
     /// Until the key has been written again.
     InDoubt,
     Damaged,
@@ -47,7 +48,9 @@ pub(super) struct State {
     pub(super) is_torn: bool,
     pub(super) unknown: BTreeMap<Key, Unknown>,
     pub(super) stage: Stage,
-    charge: Charge,
+    /// Kept from the first question of a standby on.
+    pub(super) recent: Option<Recent>,
+    pub(super) charge: Charge,
     gauges: Gauges,
 }
 
@@ -59,6 +62,7 @@ impl State {
             is_torn: false,
             unknown: BTreeMap::new(),
             stage: Stage::Building { written: HashSet::new(), written_bytes: 0, progress: 0.0, origin },
+            recent: None,
             charge: Charge::new(memory),
             gauges: Gauges::new(),
         }
@@ -70,6 +74,7 @@ impl State {
         {
             *written_bytes += size_of::<Key>() + key.as_bytes().len();
         }
+        self.recent.iter_mut().for_each(|recent| recent.push(&key));
         self.set(key, entry);
     }
 
@@ -113,6 +118,7 @@ impl State {
         // A build may wait through a long outage, while keys come and go.
         let extra = if let Stage::Building { written_bytes, .. } = self.stage { written_bytes } else { 0 };
         let has_grown = self.charge.set(self.index.memory() + extra);
+        self.recent.iter_mut().for_each(|recent| recent.trim(self.index.memory()));
         let is_over = match self.stage {
             Stage::Building { origin: Origin::Created { .. } | Origin::Unproven, .. } => {
                 self.charge.memory.is_full()

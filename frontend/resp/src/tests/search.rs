@@ -138,12 +138,31 @@ async fn no_command_shows_a_part_of_an_index_that_is_built_again() {
         } else {
             server.gateway.hub().captures().close(Partitions::ALL);
         }
-        for command in ["FT.INFO i", ALL, "FT.AGGREGATE i *", "FT.TAGVALS i t", "FT.DROPINDEX i DD"] {
+        for command in [
+            "FT.INFO i",
+            "FT.SEARCH i @t:{x}",
+            "FT.AGGREGATE i * GROUPBY 1 @t",
+            "FT.TAGVALS i t",
+            "FT.DROPINDEX i DD",
+        ] {
             client.play(&format!("{command} => -LOADING…")).await;
         }
         go_on();
         assert!(client.answer("FT.INFO i").await.contains(" num_docs 2 "));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_old_fields_can_be_searched_while_added_ones_are_built() {
+    let server = TestServer::new();
+    let (mut client, mut writer) = (indexed(&server).await, server.connect());
+    let go_on = hold(&server, &mut writer, "SET other 1").await;
+    client.ok("FT.ALTER i SCHEMA ADD t TAG").await;
+    client.ok("FT.ALTER i SCHEMA ADD u TAG").await;
+    client.play(&format!("{ALL} => {BOTH}\nHSET d:a n 3 t x => 1\n{ALL} NOCONTENT => [2 d:b d:a]")).await;
+    go_on();
+    client.play("FT.SEARCH i @t:{x} NOCONTENT => [1 d:a]").await;
+    assert_eq!(server.gateway.hub().captures().statuses(Partitions::ALL).len(), 1);
 }
 
 #[tokio::test]
@@ -455,4 +474,17 @@ async fn large_queries_wait_for_each_other_and_hold_up_no_small_one() {
         assert_eq!(other.next_answer().await, "[1 [other 1]]");
     }
     assert_eq!(client.next_answer().await, "[1 [count 1]]");
+}
+
+#[tokio::test]
+async fn a_key_that_cannot_be_read_can_be_overwritten_whoever_wants_its_old_version() {
+    let server = TestServer::new();
+    let mut client = indexed(&server).await;
+    client.ok("CONFIG SET notify-keyspace-events En").await;
+    server.engine.inner.fail_with(Some(OpError::Abstained));
+    client.play("HSET d:a n 3 => -CLUSTERDOWN…\nSET d:a text => OK\nMSET d:c text other text => OK").await;
+    client.send("SET d:d text\r\nSET d:e text\r\n").await;
+    assert_eq!([client.next_answer().await, client.next_answer().await], ["OK", "OK"]);
+    server.engine.inner.fail_with(None);
+    assert_eq!(client.answer(ALL).await, "[1 d:b [n 2]]");
 }

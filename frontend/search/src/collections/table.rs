@@ -53,6 +53,10 @@ impl<V: Clone + Default> Table<V> {
         &self.entries[number].name
     }
 
+    pub(crate) fn contains(&self, number: u32) -> bool {
+        self.entries.get(number).is_some()
+    }
+
     pub(crate) fn find(&self, name: &[u8]) -> Option<u32> {
         let hash = self.hasher.hash_one(name) as u32;
         let mut number = *self.heads.get(self.bucket(hash))?;

@@ -71,6 +71,12 @@ impl Definition {
         }
     }
 
+    /// Whether it is `old` with more fields.
+    pub fn extends(&self, old: &Self) -> bool {
+        let added = self.0.arguments.strip_prefix(&old.0.arguments[..]);
+        added.is_some_and(|added| old.altered(&Addition(added.to_vec())).is_ok())
+    }
+
     /// The arguments of an FT.CREATE that makes an equal definition: the form in which it is stored.
     /// SKIPINITIALSCAN is not among them, because it concerns only the first build.
     pub fn arguments(&self) -> Vec<Bytes> {

@@ -144,6 +144,17 @@ impl Index {
         self.as_of(now).documents.visible.iter().map(name).collect()
     }
 
+    /// The keys of the documents with `count` numbers from `first` on, also of those that cannot be found, and the
+    /// number to go on with. A document keeps its number until it is removed.
+    pub fn keys_by_number(&self, first: u32, count: u32) -> (impl Iterator<Item = Bytes>, Option<u32>) {
+        let (keys, end) = (&self.documents.keys, first.saturating_add(count));
+        let numbers = (first..end)
+            .take_while(|number| *number <= keys.number_max())
+            .filter(|number| keys.contains(*number));
+        let names = numbers.map(|number| Bytes::copy_from_slice(keys.name(number)));
+        (names, (end <= keys.number_max()).then_some(end))
+    }
+
     /// The background work that the graphs of vectors have left. Answers are complete without it.
     pub fn backlog(&self) -> usize {
         self.columns

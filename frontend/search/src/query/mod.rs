@@ -28,6 +28,22 @@ pub(crate) struct Parsed {
     nearest: Option<usize>,
 }
 
+impl Parsed {
+    /// Whether it looks for a word in this field or a later one.
+    pub(crate) fn seeks_words_from(&self, first: usize) -> bool {
+        let mut nodes = vec![&self.root];
+        while let Some(Node { clause, .. }) = nodes.pop() {
+            if let Clause::Stem { fields, .. } | Clause::Words { fields, .. } = clause
+                && fields.iter().any(|field| *field >= first)
+            {
+                return true;
+            }
+            nodes.extend(clause.parts());
+        }
+        false
+    }
+}
+
 struct Node {
     clause: Clause,
     weight: Option<f64>,
@@ -90,13 +106,19 @@ pub(crate) struct Probe {
     is_exact: bool,
 }
 
+impl Clause {
+    fn parts(&self) -> &[Node] {
+        match self {
+            Self::And(parts, _) | Self::Or(parts) => parts,
+            Self::Not(part) | Self::Optional(part) => std::slice::from_ref(part),
+            _ => &[],
+        }
+    }
+}
+
 impl From<Clause> for Node {
     fn from(clause: Clause) -> Self {
-        let parts = match &clause {
-            Clause::And(parts, _) | Clause::Or(parts) => &parts[..],
-            Clause::Not(part) | Clause::Optional(part) => std::slice::from_ref(&**part),
-            _ => &[],
-        };
+        let parts = clause.parts();
         let height = parts.iter().map(|part| part.height + 1).max().unwrap_or(0);
         let has_words = matches!(clause, Clause::Stem { .. } | Clause::Words { .. })
             || parts.iter().any(|part| part.has_words);

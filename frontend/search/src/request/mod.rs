@@ -1,5 +1,6 @@
 //! The commands, as far as they can be parsed without their index.
 
+mod added_fields;
 mod aggregate;
 mod hybrid;
 mod search;
@@ -37,9 +38,9 @@ pub enum Request {
     CursorDelete { index: Bytes, cursor: u64 },
 }
 
-/// FT.SEARCH, FT.AGGREGATE, FT.HYBRID or FT.TAGVALS. Cheap to clone.
+/// FT.SEARCH, FT.AGGREGATE, FT.HYBRID or FT.TAGVALS, and its arguments after the index. Cheap to clone.
 #[derive(Clone)]
-pub struct Query(pub(crate) Arc<Question>);
+pub struct Query(pub(crate) Arc<Question>, Arc<[Bytes]>);
 
 pub(crate) enum Question {
     Search(Selection, Search),
@@ -54,7 +55,8 @@ impl Request {
         check_limit(args.len(), ARGUMENTS_MAX, "arguments")?;
         let mut words = Words(args);
         let mut next = || words.next().cloned().ok_or_else(|| wrong_arity(name));
-        let query = |index, question| Self::Query { index, query: Query(Arc::new(question)) };
+        let query =
+            |index, question| Self::Query { index, query: Query(Arc::new(question), args[1..].into()) };
         let request = match name {
             "ft.create" => return Definition::parse(args).map(Self::Create),
             "ft.alter" => Self::Alter { index: next()?, addition: parse_addition(&mut words)? },

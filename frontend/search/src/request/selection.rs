@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 
 use crate::Result;
 use crate::errors::{about, bad_value, check_limit, unsupported};
@@ -39,6 +39,11 @@ impl Selection {
 
     pub(crate) fn parameter(&self, name: &[u8]) -> Result<&Bytes> {
         self.parameters.get(name).ok_or_else(|| about("No such parameter `{}`", name))
+    }
+
+    /// Tells the parameters' values from other arguments with the same bytes.
+    pub(super) fn parameter_addresses(&self) -> HashSet<*const u8> {
+        self.parameters.values().filter(|value| !value.is_empty()).map(|value| value.as_ptr()).collect()
     }
 
     pub(super) fn parse_option(&mut self, word: &[u8], words: &mut Words) -> Result<()> {

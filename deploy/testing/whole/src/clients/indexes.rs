@@ -1,4 +1,4 @@
-//! An administrator who gives each group of documents a search index, and now and then drops one.
+//! An administrator who gives each group of documents a search index, and now and then alters or drops one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,10 @@ pub(super) async fn administer(run: Arc<Run>) {
                 .await;
             }
             with_patience(millis(100.0, 1_000.0), create(run.clone(), group)).await;
+            if chance(0.1) {
+                let alter = format!("FT.ALTER {} SCHEMA ADD added TAG", TAGS[group]);
+                with_patience(millis(100.0, 1_000.0), call_owner(run.clone(), alter)).await;
+            }
         }
         run.dawdle(Duration::from_secs(1)).await;
     }

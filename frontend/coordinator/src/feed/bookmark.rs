@@ -1,0 +1,95 @@
+//! Tells a new active frontend which keys have changed since a moment of its predecessor's tenure. The rules:
+//! `docs/protocol.md#mirrors`.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::quorum::majority;
+use tercet_common::{KeyFilter, KeyHash, Member, PartitionId};
+use tokio::time::{sleep, timeout};
+
+use super::{Changed, Cursor, Feed, Hashes};
+use crate::inspect::Inspect;
+use crate::{Coordinator, OpError};
+
+/// The limits on reading one journal.
+const ENTRIES_MAX: usize = 500_000;
+const TIMEOUT: Duration = Duration::from_secs(5);
+const COMMIT_POLL: Duration = Duration::from_millis(2);
+
+/// A place in the journals before every put that begins after this call. It sends no request.
+pub fn place(workers: &dyn Inspect) -> Option<Cursor> {
+    let (ring, mut cursor) = (workers.ring()?, Cursor::default());
+    for worker in &ring.members {
+        if let Some(end) = workers.journal_end(worker) {
+            cursor.advance(worker, end);
+        }
+    }
+    cursor.caught_up(&ring);
+    Some(cursor)
+}
+
+/// The keys of database 0 that may have been written after a [bookmark](place), or `None` if the journals cannot
+/// tell. Like a listing, it counts only behind a [fence](Coordinator::fence).
+pub async fn changed_since(
+    coordinator: &Coordinator,
+    workers: Arc<dyn Inspect>,
+    bookmark: &Cursor,
+) -> Result<Option<Changed>, OpError> {
+    if !mutants::on(Mutant::BookmarkSkipsLogged) {
+        workers.checkpoint().await?;
+    }
+    let ring = workers.ring().ok_or(OpError::STARTING)?;
+    // The one configuration since then is this frontend's claim.
+    let has_same_replicas =
+        ring.epoch.0 == bookmark.epoch + 1 && PartitionId::all().all(|id| !ring.assignment(id).is_joint());
+    if !has_same_replicas && !mutants::on(Mutant::BookmarkOverEpochs) {
+        return Ok(None);
+    }
+    let reads = ring.members.iter().map(|worker| timeout(TIMEOUT, read_to_end(&*workers, worker, bookmark)));
+    // So many include one of every quorum.
+    let enough = ring.members.len() + 1 - majority(ring.replicas.min(ring.members.len()));
+    let read = FuturesUnordered::from_iter(reads).filter_map(|read| ready(read.ok().flatten()));
+    let journals: Vec<_> = read.take(enough).collect().await;
+    if journals.len() < enough && !mutants::on(Mutant::BookmarkFromOne)
+        || journals.iter().any(|journal| journal.has_flush) && !mutants::on(Mutant::BookmarkOverFlush)
+    {
+        return Ok(None);
+    }
+    let mut hashes = Hashes::new();
+    for (partition, hash) in journals.into_iter().flat_map(|journal| journal.entries) {
+        hashes.entry(partition).or_default().insert(hash);
+    }
+    let feed = Feed::open(coordinator.clone(), workers, KeyFilter::default(), Some(bookmark.clone())).await?;
+    feed.all_names(&ring, hashes).await
+}
+
+#[derive(Default)]
+struct Journal {
+    entries: Vec<(PartitionId, KeyHash)>,
+    has_flush: bool,
+}
+
+/// All that the worker has committed between the bookmark and this call, or `None`.
+async fn read_to_end(workers: &dyn Inspect, worker: &Member, bookmark: &Cursor) -> Option<Journal> {
+    let mut page = workers.journal(worker, bookmark.position(worker)?).await?;
+    // That answer has brought the end up to date, unless its connection is gone.
+    let (end, mut journal) = (workers.answered_end(worker)?, Journal::default());
+    while !page.pruned && journal.entries.len() < ENTRIES_MAX {
+        journal.entries.extend(page.entries);
+        journal.has_flush |= !page.flushed.is_empty();
+        if page.upto >= end || !page.more && mutants::on(Mutant::BookmarkShortRead) {
+            return Some(journal);
+        }
+        // A page ends before a commit that is under way, though later ones may have been acknowledged.
+        if !page.more {
+            sleep(COMMIT_POLL).await;
+        }
+        page = workers.journal(worker, page.upto).await?;
+    }
+    None
+}

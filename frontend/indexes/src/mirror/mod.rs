@@ -1,0 +1,133 @@
+//! A standby's copies of the active frontend's indexes. No search sees one: it only spares the standby's first
+//! build most of its reads. The rules: `docs/protocol.md#mirrors`.
+//!
+//! ```text
+//! active    index ─▶ recent keys ─▶ source ─┐ documents, and a bookmark in the journals
+//! standby                           mirror ◀┘ ─failover─▶ build: reads what the journals name after the bookmark
+//! ```
+
+pub(crate) mod bookmark;
+pub(crate) mod recent;
+mod source;
+mod standby;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tercet_common::Key;
+use tercet_common::metrics::{SEARCH_BYTES, SEARCH_INDEXES, Share};
+use tercet_coordinator::OpError;
+use tercet_proto::frontends::MirrorCursor;
+use tercet_search::{Definition, Index};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use self::bookmark::Bookmark;
+use crate::live::Entry;
+use crate::memory::{Charge, Memory};
+use crate::work::{self, UPKEEP};
+
+/// Clones share their contents.
+#[derive(Clone)]
+pub(crate) struct Mirror {
+    pub(crate) definition: Definition,
+    /// The contents have at least what lies before it.
+    cursor: MirrorCursor,
+    begun_at: Instant,
+    /// `None` once a build has taken them, or they have outgrown the memory.
+    contents: Arc<Mutex<Option<Contents>>>,
+}
+
+struct Contents {
+    index: Index,
+    skipped: BTreeSet<Key>,
+    /// The index is exact, but for the skipped keys and those that the journals name after this.
+    bookmark: Option<Arc<Bookmark>>,
+    charge: Charge,
+    copying: Share,
+    warm: Share,
+    bytes: Share,
+}
+
+/// The keys that a build still has to read if it begins from a mirror.
+pub(crate) struct Lag {
+    pub(crate) skipped: BTreeSet<Key>,
+    pub(crate) bookmark: Arc<Bookmark>,
+}
+
+impl Mirror {
+    fn new(definition: Definition, memory: Arc<Memory>) -> Self {
+        let contents = Contents {
+            index: Index::new(definition.clone()),
+            skipped: BTreeSet::new(),
+            bookmark: None,
+            charge: Charge::new(memory),
+            copying: SEARCH_INDEXES.share(&["copying"]),
+            warm: SEARCH_INDEXES.share(&["warm"]),
+            bytes: SEARCH_BYTES.share(&[]),
+        };
+        Self {
+            definition,
+            cursor: MirrorCursor::default(),
+            begun_at: Instant::now(),
+            contents: Arc::new(Mutex::new(Some(contents))),
+        }
+    }
+
+    /// `None` if it has never been complete.
+    pub(crate) async fn take(self) -> Option<(Index, Lag)> {
+        let Contents { index, skipped, bookmark, .. } = self.contents.lock().await.take()?;
+        match bookmark {
+            Some(bookmark) => Some((index, Lag { skipped, bookmark })),
+            None => {
+                work::drop_on_thread(index);
+                None
+            }
+        }
+    }
+
+    async fn has(&self, property: impl FnOnce(&Index) -> bool) -> bool {
+        self.contents.lock().await.as_ref().is_some_and(|contents| property(&contents.index))
+    }
+
+    /// Changes the contents, on a thread if that `is_long`. A change that panics loses them.
+    async fn change(
+        &self,
+        is_long: bool,
+        change: impl FnOnce(&mut Contents) + Send + 'static,
+    ) -> Result<(), OpError> {
+        let mut place = self.contents.clone().lock_owned().await;
+        let work = move || {
+            let Some(mut contents) = place.take() else { return };
+            change(&mut contents);
+            *place = contents.check_memory().then_some(contents);
+        };
+        work::run_once(&UPKEEP, is_long, work).await
+    }
+}
+
+impl Contents {
+    fn set(&mut self, key: Key, entry: Entry) {
+        self.skipped.remove(&key);
+        match entry {
+            Entry::Document(document) => self.index.insert(key.as_bytes(), &document),
+            Entry::Absent => self.index.remove(key.as_bytes()),
+            Entry::Unknown(_) => _ = self.skipped.insert(key.detached()),
+        }
+    }
+
+    /// Brings the metrics up to date, and returns whether it fits.
+    fn check_memory(&mut self) -> bool {
+        let bytes = self.index.memory();
+        self.bytes.set(bytes as u64);
+        self.copying.set(self.bookmark.is_none().into());
+        self.warm.set(self.bookmark.is_some().into());
+        let is_over = self.charge.set(bytes) && self.charge.memory.is_exhausted();
+        if is_over {
+            tracing::warn!(
+                "the mirror of a search index does not fit into this standby's search-memory-bytes"
+            );
+        }
+        !is_over
+    }
+}

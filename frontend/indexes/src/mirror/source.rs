@@ -1,0 +1,101 @@
+//! The active frontend's answers to its standbys. It keeps nothing about any one of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tercet_common::{Ballot, Content, Key, Row, VectorClock};
+use tercet_coordinator::feed::bookmark;
+use tercet_coordinator::hub::captures::Image;
+use tercet_coordinator::{OpError, with_pages};
+use tercet_proto::frontends::{MirrorCursor, MirrorReply, MirrorRequest, MirrorUpdate};
+use tercet_runner::Failure;
+use tokio::time::Instant;
+
+use crate::Indexes;
+use crate::live::LiveIndex;
+
+/// How long a reply waits for indexes that have writes under way, or keys in doubt.
+const EXACT_TIMEOUT: Duration = Duration::from_millis(500);
+const KEYS_AT_ONCE: usize = 512;
+/// At this weight of a reply, each index gets only one step. At the next, its documents are skipped.
+const REPLY_WEIGHT: usize = 2 * 1024 * 1024;
+const REPLY_WEIGHT_MAX: usize = 16 * REPLY_WEIGHT;
+/// What a key weighs beside its bytes. It stands for the work of reading it.
+const KEY_WEIGHT: usize = 512;
+/// Each change sends its whole document, so a larger one is left for the failover to read.
+const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
+
+impl Indexes {
+    pub async fn update_mirrors(&self, request: MirrorRequest) -> Result<MirrorReply, Failure> {
+        let mut all = self.all_live();
+        // Its mirror would pass for that of a complete index with the same definition.
+        all.retain(|live| !live.skips_scan);
+        // The bookmark comes first, so that it lies before every write that the indexes lack.
+        let workers = self.coordinator.engine().inspect().filter(|_| !all.is_empty());
+        let Some(bookmark) = workers.and_then(|workers| bookmark::place(&*workers)) else {
+            return Ok(MirrorReply::default());
+        };
+        let mut cursors = BTreeMap::from_iter(request.cursors.into_iter().map(|it| (it.index.clone(), it)));
+        let (deadline, mut weight, mut updates) = (Instant::now() + EXACT_TIMEOUT, 0, Vec::new());
+        let exact = all.iter().map(|live| is_exact(live, deadline));
+        for (is_exact, live) in join_all(exact).await.into_iter().zip(&all) {
+            let index = live.definition.name().clone();
+            let mut cursor =
+                cursors.remove(&index).unwrap_or(MirrorCursor { index, ..MirrorCursor::default() });
+            let update = if is_exact && weight < REPLY_WEIGHT_MAX / 2 {
+                update(live, &mut cursor, &mut weight).await?
+            } else {
+                MirrorUpdate::default()
+            };
+            updates.push(MirrorUpdate { cursor: Some(cursor), ..update });
+        }
+        // A deposed frontend hears of its successor's journal entries, but not of its writes.
+        self.confirm().await?;
+        Ok(MirrorReply { updates, bookmark: bookmark.to_string(), has_more: weight >= REPLY_WEIGHT })
+    }
+}
+
+async fn is_exact(live: &LiveIndex, deadline: Instant) -> bool {
+    !live.is_building().await && live.snapshot(deadline).await.is_ok()
+}
+
+/// It takes at least one step, so that a busy index does not keep the others from their bookmarks.
+async fn update(
+    live: &LiveIndex,
+    cursor: &mut MirrorCursor,
+    weight: &mut usize,
+) -> Result<MirrorUpdate, OpError> {
+    let (mut update, mut images) = (MirrorUpdate::default(), BTreeMap::<Key, Image>::new());
+    while let Some(step) = live.step_mirror(cursor, KEYS_AT_ONCE).await {
+        if step.begins_anew {
+            update.definition = live.definition.arguments();
+            images.clear();
+        }
+        for (key, image) in live.read_batch(&step.keys).await? {
+            let image =
+                match image.filter(|it| it.data_len() <= DOCUMENT_BYTES_MAX && *weight < REPLY_WEIGHT_MAX) {
+                    Some(content) if content.is_paged() => with_pages(|| content.packed()).await.ok(),
+                    image => image.map(Content::packed),
+                };
+            *weight += KEY_WEIGHT + key.as_bytes().len() + image.as_ref().map_or(0, Content::data_len);
+            images.insert(key, image);
+        }
+        update.is_complete = step.is_last;
+        if step.is_last || *weight >= REPLY_WEIGHT {
+            break;
+        }
+    }
+    for (key, image) in images {
+        match image {
+            None => update.skipped_keys.push(key.bytes().clone()),
+            Some(Content::Tombstone) => update.deleted_keys.push(key.bytes().clone()),
+            Some(content) => {
+                let row =
+                    Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
+                update.documents.push(row.into());
+            }
+        }
+    }
+    Ok(update)
+}

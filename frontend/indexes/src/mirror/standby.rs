@@ -1,0 +1,131 @@
+//! Keeps a standby's mirrors current.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_common::{Content, Database, Key, Row, UnixMillis};
+use tercet_proto::frontends::{MirrorReply, MirrorRequest, MirrorUpdate};
+use tokio::time::sleep;
+
+use super::bookmark::Bookmark;
+use super::{Contents, Mirror};
+use crate::catalog::definition_of;
+use crate::live::Intake;
+use crate::{Indexes, work};
+
+/// A failover has to read the writes of about this time.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Without an index, and after a failure.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A mirror that has lost its contents begins anew at most this often.
+const GIVEN_UP_FOR: Duration = Duration::from_secs(600);
+/// One turn of upkeep, for which a failover may have to wait.
+const EXPIRED_AT_ONCE: usize = 256;
+const GRAPH_STEPS_AT_ONCE: usize = 16;
+
+impl Indexes {
+    /// Follows the active frontend for as long as it is polled. `ask` calls its [`Self::update_mirrors`].
+    pub async fn keep_mirrors<F>(&self, ask: impl Fn(MirrorRequest) -> F)
+    where
+        F: Future<Output = Result<MirrorReply, String>>,
+    {
+        let _alone = self.mirroring.lock().await;
+        let follow = async {
+            loop {
+                let cursors = self.mirrors.lock().values().map(|mirror| mirror.cursor.clone()).collect();
+                let pause = match ask(MirrorRequest { cursors }).await {
+                    Ok(reply) => {
+                        self.apply_reply(reply).await.ok_or_else(|| "an update cannot be applied".to_owned())
+                    }
+                    Err(error) => Err(error),
+                };
+                let pause = self.coordinator.hub().background().note("mirroring the search indexes", pause);
+                sleep(pause.unwrap_or(IDLE_INTERVAL)).await;
+            }
+        };
+        tokio::join!(follow, self.maintain_mirrors());
+    }
+
+    /// Returns when to ask again.
+    async fn apply_reply(
+        &self,
+        MirrorReply { updates, bookmark, has_more }: MirrorReply,
+    ) -> Option<Duration> {
+        let names =
+            BTreeSet::from_iter(updates.iter().filter_map(|it| Some(it.cursor.as_ref()?.index.clone())));
+        self.mirrors.lock().extract_if(.., |name, _| !names.contains(name)).for_each(work::drop_on_thread);
+        if updates.is_empty() {
+            return Some(IDLE_INTERVAL);
+        }
+        let bookmark = Bookmark::parse(&bookmark)?;
+        for update in updates {
+            self.apply_update(update, bookmark.clone()).await?;
+        }
+        Some(if has_more { Duration::ZERO } else { INTERVAL })
+    }
+
+    /// If it is cut short, the cursor stays, and the same keys come again.
+    async fn apply_update(&self, update: MirrorUpdate, bookmark: Arc<Bookmark>) -> Option<()> {
+        let MirrorUpdate { cursor, definition, documents, deleted_keys, skipped_keys, is_complete } = update;
+        let mut cursor = cursor?;
+        if !definition.is_empty() {
+            let mirror = Mirror::new(definition_of(&definition)?, self.memory.clone());
+            work::drop_on_thread(self.mirrors.lock().insert(mirror.definition.name().clone(), mirror));
+        }
+        let Some(mirror) = self.mirrors.lock().get(&cursor.index).cloned() else { return Some(()) };
+        if !mirror.has(|_| true).await && mirror.begun_at.elapsed() >= GIVEN_UP_FOR {
+            self.mirrors.lock().remove(&cursor.index);
+            return Some(());
+        }
+        let mut images = Vec::new();
+        for document in documents {
+            let Row { key, content, .. } = document.try_into().ok()?;
+            images.push((key, Some(content)));
+        }
+        for (names, image) in [(deleted_keys, Some(Content::Tombstone)), (skipped_keys, None)] {
+            for name in names {
+                images.push((Key::new(Database::ZERO, name).ok()?, image.clone()));
+            }
+        }
+        let mut intake = Intake::new(&mirror.definition, images);
+        while !intake.is_done() {
+            let (entries, is_long) = intake.next_slice().await;
+            let insert = |contents: &mut Contents| {
+                entries.into_iter().for_each(|(key, entry)| contents.set(key, entry))
+            };
+            mirror.change(is_long, insert).await.ok()?;
+        }
+        if is_complete {
+            mirror.change(false, |contents| contents.bookmark = Some(bookmark)).await.ok()?;
+        }
+        // The name that has come would keep the whole reply in memory.
+        cursor.index = mirror.definition.name().clone();
+        self.mirrors.lock().get_mut(mirror.definition.name())?.cursor = cursor;
+        Some(())
+    }
+
+    /// Drops expired documents, and links vectors into their graphs. A write that postpones an expiry brings its
+    /// whole document again.
+    async fn maintain_mirrors(&self) {
+        loop {
+            let (mirrors, now) = (Vec::from_iter(self.mirrors.lock().values().cloned()), UnixMillis::now());
+            let mut is_idle = true;
+            for mirror in mirrors {
+                let turn = move |Contents { index, .. }: &mut Contents| {
+                    index.expire(now, EXPIRED_AT_ONCE);
+                    for _ in 0..GRAPH_STEPS_AT_ONCE {
+                        let Some(step) = index.plan() else { break };
+                        index.apply(step);
+                    }
+                };
+                if mirror.has(|index| index.has_expired(now) || index.backlog() > 0).await {
+                    is_idle &= mirror.change(true, turn).await.is_err();
+                }
+            }
+            if is_idle {
+                sleep(IDLE_INTERVAL).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Carries the mirrors of the search indexes from the active frontend to a standby.
+
+use std::sync::Arc;
+
+use tercet_common::ring_config::Active;
+use tercet_links::peer::Peer;
+use tercet_proto::frontends::{MirrorReply, MirrorRequest};
+use tercet_session::gateway::Gateway;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{Code, Status};
+
+use super::{Route, Shared};
+
+/// It has a connection of its own, so that relayed clients do not wait behind documents.
+pub(super) fn follow(
+    active: &Active,
+    gateway: Arc<Gateway>,
+    shared: &Shared,
+) -> Option<AbortOnDropHandle<()>> {
+    let peer = Peer::new(&shared.config, &active.address).ok()?.in_cluster(shared.identity());
+    let task = shared
+        .commands
+        .runtime
+        .spawn(async move { gateway.indexes.keep_mirrors(|request| ask(&peer, request)).await });
+    Some(AbortOnDropHandle::new(task))
+}
+
+async fn ask(peer: &Peer, request: MirrorRequest) -> Result<MirrorReply, String> {
+    match peer.client().mirror(peer.request(request)).await {
+        Ok(reply) => Ok(reply.into_inner()),
+        // Release 0.4 and earlier give no mirrors.
+        Err(status) if status.code() == Code::Unimplemented => Ok(MirrorReply::default()),
+        Err(status) => Err(status.message().to_owned()),
+    }
+}
+
+/// The other end of [`follow`].
+pub(super) async fn serve(route: Route, request: MirrorRequest) -> Result<MirrorReply, Status> {
+    match route {
+        Route::Local(gateways) if gateways.resp.coordinator.shards().is_none() => gateways
+            .resp
+            .indexes
+            .update_mirrors(request)
+            .await
+            .map_err(|failure| Status::unavailable(failure.line())),
+        _ => Err(Status::unavailable("this frontend does not have the only shard")),
+    }
+}
