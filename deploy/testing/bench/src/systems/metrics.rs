@@ -42,6 +42,11 @@ impl Metrics {
         self.waiting() == 0.0 && self.sum("tercet_healing_tasks_under_way ") == 0.0
     }
 
+    /// The indexes of which a standby has a complete copy.
+    pub(crate) fn warm_indexes(&self) -> f64 {
+        self.sum("tercet_search_indexes{state=\"warm\"}")
+    }
+
     pub(crate) fn archive_gaps(&self) -> f64 {
         self.sum("tercet_archive_gaps_total ")
     }

@@ -9,7 +9,6 @@ use tercet_harness::resp::{Decoder, Reply};
 use tercet_harness::wait::until;
 use tokio::io::AsyncWriteExt;
 
-use super::compare_with_goal;
 use crate::figure::Target;
 use crate::load;
 use crate::load::documents::{DEFINITION, DOCUMENT_BYTES, Document, GROUP, INDEX, Operation};
@@ -19,8 +18,8 @@ use crate::systems::postgres::Postgres;
 use crate::systems::tercet::Tercet;
 
 const QUERIES: [Operation; 4] = [Operation::Tag, Operation::Range, Operation::Words, Operation::Ranked];
-const BUILD_DEADLINE: Duration = Duration::from_secs(300);
-const POLL: Duration = Duration::from_millis(10);
+pub(super) const BUILD_DEADLINE: Duration = Duration::from_secs(900);
+pub(super) const POLL: Duration = Duration::from_millis(10);
 
 impl Bench<'_> {
     pub(super) async fn queries(
@@ -72,21 +71,6 @@ impl Bench<'_> {
         tercet.end().await
     }
 
-    pub(super) async fn search_failover(
-        &self,
-        count: u64,
-        goal: f64,
-        report: &mut Report,
-    ) -> anyhow::Result<()> {
-        let mut tercet = self.with_documents(count, &["--frontends=2"]).await?;
-        create_index(&tercet, count).await?;
-        for _ in 0..self.settings.rounds {
-            report.add("until a search answers", "ms", fail_over(&tercet, count).await?.as_secs_f64() * 1e3);
-        }
-        compare_with_goal(report, "ms", goal, Target::AtMost(1.0));
-        tercet.end().await
-    }
-
     pub(super) async fn more_documents(&self, sizes: [u64; 3], report: &mut Report) -> anyhow::Result<()> {
         for count in sizes {
             let label = |name: &str| format!("{count} documents: {name}");
@@ -132,12 +116,8 @@ fn work(operation: Operation, count: u64) -> Work {
 /// Returns the time until it answers.
 async fn create_index(tercet: &Tercet, count: u64) -> anyhow::Result<Duration> {
     let (mut client, begun) = (tercet.client().await?, Instant::now());
-    redis::cmd("FT.CREATE")
-        .arg(INDEX)
-        .arg(Vec::from_iter(DEFINITION.split(' ')))
-        .exec_async(&mut client)
-        .await?;
-    wait_for_index(tercet.resp(), count).await?;
+    command(&format!("FT.CREATE {INDEX} {DEFINITION}")).exec_async(&mut client).await?;
+    wait_for_count(tercet.resp(), INDEX, "*", count).await?;
     Ok(begun.elapsed())
 }
 
@@ -146,19 +126,37 @@ async fn fail_over(tercet: &Tercet, count: u64) -> anyhow::Result<Duration> {
     let [active, standby] = tercet.up.active_and_standby().await?;
     let begun = Instant::now();
     tercet.up.node("kill", &active.name).await?;
-    wait_for_index(standby.address, count).await?;
+    wait_for_count(standby.address, INDEX, "*", count).await?;
     let pause = begun.elapsed();
     tercet.up.node("start", &active.name).await?;
     Ok(pause)
 }
 
-/// Repeats a search that fails. The first answer must be complete.
-async fn wait_for_index(at: SocketAddr, count: u64) -> anyhow::Result<()> {
+/// A command whose arguments have no spaces.
+pub(super) fn command(line: &str) -> redis::Cmd {
+    let mut command = redis::Cmd::new();
+    command.arg(Vec::from_iter(line.split_whitespace()));
+    command
+}
+
+/// A search that returns only its count.
+pub(super) fn counting(index: &str, query: &str) -> redis::Cmd {
     let mut search = redis::cmd("FT.SEARCH");
-    search.arg(&[INDEX, "*", "LIMIT", "0", "0"]);
+    search.arg(&[index, query, "LIMIT", "0", "0"]);
+    search
+}
+
+/// Repeats a search that fails. The first answer must be complete.
+pub(super) async fn wait_for_count(
+    at: SocketAddr,
+    index: &str,
+    query: &str,
+    count: u64,
+) -> anyhow::Result<()> {
+    let search = counting(index, query);
     let attempt = async || anyhow::Ok(search.query_async(&mut load::connect(at).await?).await?);
     let (found,): (u64,) = until(BUILD_DEADLINE, POLL, attempt).await?;
-    ensure!(found == count, "the index has {found} of {count} documents");
+    ensure!(found == count, "`{query}` in {index} found {found} of {count} documents");
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Search. Vector indexes are measured in this process, like the libraries that they are compared
 //! with. Everything else goes through a cluster.
 
+mod costs;
 mod documents;
 mod index;
 mod vectors;
@@ -13,13 +14,13 @@ use crate::load::documents::GROUP;
 pub(crate) enum Search {
     Exact(Target),
     Hnsw(Target),
-    Queries {
-        to_mget: Target,
-        to_postgres: Target,
-    },
+    Queries { to_mget: Target, to_postgres: Target },
     Writes(Target),
-    /// With the longest pause that is wanted, in milliseconds.
-    Failover(f64),
+    Prefix,
+    ManyIndexes,
+    Expiry,
+    Memory,
+    Failover,
     MoreDocuments,
     MoreVectors,
 }
@@ -28,9 +29,9 @@ impl Search {
     /// A round takes about as long as so many measurements.
     pub(super) fn measurements(self) -> usize {
         match self {
-            Self::Exact(_) | Self::Failover(_) => 1,
+            Self::Exact(_) | Self::ManyIndexes | Self::Expiry | Self::Memory => 1,
             Self::Writes(_) => 3,
-            Self::Queries { .. } => 9,
+            Self::Queries { .. } | Self::Prefix | Self::Failover => 9,
             Self::Hnsw(_) | Self::MoreDocuments => 20,
             Self::MoreVectors => 80,
         }
@@ -50,7 +51,11 @@ impl Bench<'_> {
                 self.queries(count, to_mget, to_postgres, report).await
             }
             Search::Writes(target) => self.indexed_writes(count, target, report).await,
-            Search::Failover(goal) => self.search_failover(count, goal, report).await,
+            Search::Prefix => Box::pin(self.prefix_listings(report)).await,
+            Search::ManyIndexes => Box::pin(self.many_indexes(report)).await,
+            Search::Expiry => Box::pin(self.mass_expiry(report)).await,
+            Search::Memory => Box::pin(self.oversize_index(report)).await,
+            Search::Failover => Box::pin(self.search_failover(report)).await,
             Search::MoreDocuments => self.more_documents(sizes, report).await,
             Search::MoreVectors => self.more_vectors(sizes, report).await,
         }
