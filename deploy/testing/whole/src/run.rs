@@ -218,9 +218,11 @@ impl Run {
         }
         let scenario = &self.scenario;
         let staging = scenario.faults.iter().filter(|fault| fault.is_staged()).count();
-        self.rounds.send_replace(Rounds { until: clock::now() + scenario.length, staging });
+        self.rounds
+            .send_replace(Rounds { until: clock::now() + scenario.lead_time() + scenario.length, staging });
         self.struck.lock().clear();
         let subscribers = clients::start(&self);
+        sleep(scenario.lead_time()).await;
         let faults: JoinSet<_> = scenario.faults.iter().map(|fault| fault.repeat(self.clone())).collect();
         sleep(scenario.length).await;
         faults.join_all().await;

@@ -164,6 +164,14 @@ impl Scenario {
         }
     }
 
+    /// For how long clients work before the first fault. A standby needs that time to mirror their indexes.
+    pub(crate) fn lead_time(&self) -> Duration {
+        let fails_over =
+            [Fault::Failover, Fault::Crash, Fault::Pause].into_iter().any(|fault| self.has(fault));
+        let has_mirrors = self.frontends > 1 && self.shards == 1 && self.clients.of_documents > 0;
+        Duration::from_millis(if fails_over && has_mirrors { 1_200 } else { 0 })
+    }
+
     pub(crate) fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
     }

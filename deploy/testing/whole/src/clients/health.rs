@@ -15,6 +15,8 @@ use crate::scenario::frontend_name;
 const INTERVAL: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(2);
 const FAILING_MAX: Duration = Duration::from_secs(10);
+/// Writes may fail for so long after their cause has gone, until links and take-overs are tried again.
+const AFTERMATH: Duration = Duration::from_secs(5);
 /// A worker that has flapped waits before it gets its share again.
 const FADING_TIME: Duration = Duration::from_secs(150);
 
@@ -38,14 +40,15 @@ async fn write(run: Arc<Run>, mut frontend: usize) -> Option<bool> {
 
 /// Writes at one frontend until the faults end. If that has failed for long, it asks the same frontend why.
 pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
-    let (mut served_at, mut was_silent) = (Instant::now(), false);
+    let (mut served_at, mut silent_since) = (Instant::now(), None);
     while run.calm.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
         if with_patience(PATIENCE, write(run.clone(), frontend)).await.is_some_and(|it| it != Some(false)) {
-            (served_at, was_silent) = (Instant::now(), false);
+            (served_at, silent_since) = (Instant::now(), None);
         } else if served_at.elapsed() >= FAILING_MAX {
             let told = conditions(frontend).await.filter(|told| !names_culprit(&run, told));
-            // One look may have come just as the fault ended.
-            if std::mem::replace(&mut was_silent, told.is_some()) && was_silent {
+            silent_since = told.as_ref().map(|_| silent_since.unwrap_or_else(Instant::now));
+            let grace = if told.as_ref().is_some_and(Vec::is_empty) { INTERVAL } else { AFTERMATH };
+            if silent_since.is_some_and(|since| since.elapsed() >= grace) {
                 run.report(
                     Violation::Health,
                     format!("writes at {} fail, and it says {told:?}", frontend_name(frontend)),
