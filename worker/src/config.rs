@@ -49,6 +49,8 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// The data stops growing when only this much of the disk is free, or a quarter of a small disk.
     pub disk_reserve_bytes: usize,
+    /// Whether a large table gets an index for listings by prefix.
+    pub prefix_index: bool,
     pub value_bytes_max: usize,
     pub virtual_nodes: u32,
     pub zone: String,
@@ -83,6 +85,7 @@ impl Config {
             connect_timeout: Duration::from_secs(3),
             heartbeat_interval: Duration::from_secs(2),
             disk_reserve_bytes: 1 << 30,
+            prefix_index: true,
             value_bytes_max: 64 * 1024 * 1024,
             virtual_nodes: 128,
             zone: String::new(),

@@ -7,7 +7,9 @@ use tercet_worker::Config;
 
 use super::frontend::{cluster_id, value_bytes, virtual_nodes};
 use super::process::Process;
-use super::{Environment, Flags, Problems, Reader, Role, Setting, count, list, name, size, timeout, tls};
+use super::{
+    Environment, Flags, Problems, Reader, Role, Setting, count, list, name, size, timeout, tls, yes_no,
+};
 use crate::address;
 
 /// More connections than this to one PostgreSQL make it slower, not faster.
@@ -71,6 +73,12 @@ impl Role for WorkerRole {
             "Free space at which the data stops growing; at most a quarter of the disk",
         ),
         Setting::new(
+            "prefix-index",
+            "YES|NO",
+            "yes",
+            "Index the keys' names, which makes scans by prefix quick and new keys dearer",
+        ),
+        Setting::new(
             "queue-bytes-max",
             "SIZE",
             "256MiB",
@@ -122,6 +130,7 @@ pub(crate) fn read(
     r.apply("readers", &mut c.readers, connections);
     r.apply("cache-bytes", &mut c.cache_bytes, crate::units::bytes);
     r.apply("disk-reserve-bytes", &mut c.disk_reserve_bytes, crate::units::bytes);
+    r.apply("prefix-index", &mut c.prefix_index, yes_no);
     r.apply("queue-bytes-max", &mut c.queue_bytes_max, size);
     r.apply("queue-len-max", &mut c.queue_len_max, count);
     r.apply("statement-timeout", &mut c.statement_timeout, timeout);
@@ -213,6 +222,7 @@ mod tests {
             ("readers", "5"),
             ("cache-bytes", "0"),
             ("disk-reserve-bytes", "0"),
+            ("prefix-index", "no"),
             ("queue-bytes-max", "1GiB"),
             ("queue-len-max", "9"),
             ("statement-timeout", "1s"),

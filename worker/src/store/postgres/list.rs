@@ -1,7 +1,7 @@
 //! Listings of live keys, in the order of (partition, hash).
 //!
 //! They walk the primary key, and deleted rows on the way are skipped by the database. The keys of a rare
-//! prefix come from [their own index](prefixes).
+//! prefix are found in [quicker ways](prefixes).
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -16,8 +16,9 @@ use super::super::{
 use super::columns::{
     HashColumn, TOMBSTONE, ballot_at, database_column, has_damaged_header, key_at, place_at, smallint,
 };
+use super::prefixes::{self, Access};
 use super::read::{Reading, query};
-use super::{Session, excerpts, prefixes};
+use super::{Session, excerpts};
 
 /// The most rows per statement.
 const STEP_ROWS_MAX: usize = 10_000;
@@ -32,8 +33,11 @@ pub(super) static LIST: LazyLock<String> = LazyLock::new(|| list_statement("terc
 /// In any other one: by an index that has none of database 0.
 pub(super) static LIST_NUMBERED: LazyLock<String> =
     LazyLock::new(|| list_statement("tercet.entry", "e.database <> 0"));
-pub(super) static LIST_RARE: LazyLock<String> =
-    LazyLock::new(|| list_statement(&prefixes::rows_under("$5::smallint", "$7::bytea"), "true"));
+
+/// For a rare prefix.
+pub(super) fn list_by(access: Access) -> String {
+    list_statement(&access.rows("$5::smallint", "$7::bytea"), "true")
+}
 
 /// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows, `$5` database, `$6`
 /// type and `$7` how the key begins (NULL: any), `$8` milestones.
@@ -63,11 +67,12 @@ pub(super) async fn list(
     if let Some(listing) = excerpts::list(session, from, &options).await? {
         return Ok(listing);
     }
-    let sql = match options.filter.database {
-        _ if prefixes::is_rare(session, &options.filter).await? => &LIST_RARE,
-        Database::ZERO => &LIST,
-        _ => &LIST_NUMBERED,
-    };
+    let rare = prefixes::access(session, &options.filter).await?.map(list_by);
+    let sql = rare.as_ref().unwrap_or(if options.filter.database == Database::ZERO {
+        &LIST
+    } else {
+        &LIST_NUMBERED
+    });
     let began = Instant::now();
     let mut lister = Lister::new(options);
     let (mut at, mut seen) = ((from.partition, from.hash), Seen::default());

@@ -83,7 +83,7 @@ pub(super) async fn run(session: Arc<Session>) {
         redo::run(&session),
         update_counts(&session),
         keep_vacuuming(&session),
-        prefixes::build_when_needed(&session),
+        prefixes::follow_setting(&session),
         disk::guard_reserve(&session),
         monitor::watch_for_truncation(&session),
     );

@@ -4,7 +4,6 @@
 //! the primary key is cheaper. The index is no part of the stored format: everything works without it.
 
 use std::collections::VecDeque;
-use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -30,6 +29,11 @@ const CHECKED_KEYS_MAX: usize = 2_000;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(300);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+const BUILD_SETTINGS: &str = "SET statement_timeout = 0; SET lock_timeout = 0; \
+    SET max_parallel_maintenance_workers = 0; SET client_min_messages = error";
+/// A sequential scan cannot be split into steps, and other reads may have to wait for it.
+const IS_SMALL: &str = "pg_relation_size('tercet.entry') < 1 << 30";
+const SCAN_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How much of a key the index has.
 const HEAD_BYTES: usize = 128;
@@ -45,26 +49,44 @@ fn head_of(bytes: &str) -> String {
     format!("substr({bytes}, 1, {HEAD_BYTES})")
 }
 
-/// A subquery for the live rows whose keys may begin with `prefix`.
-pub(super) fn rows_under(database: &str, prefix: &str) -> String {
-    let (head, low) = (head_of("key"), head_of(prefix));
-    format!(
-        "(SELECT * FROM tercet.entry WHERE {IS_INDEXED} AND database = {database} \
-          AND {head} BETWEEN {low} AND {low} || decode(repeat('ff', {HEAD_BYTES}), 'hex') ORDER BY {head} OFFSET 0)"
-    )
+/// How the keys of a rare prefix are found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Index,
+    /// In the order of the table's blocks, and without the checksums of other keys.
+    SequentialScan,
 }
 
-/// `$1` database, `$2` prefix, `$3` keys. Has a row if the index is built.
-pub(super) static HAS_MORE: LazyLock<String> = LazyLock::new(|| {
-    let rows = rows_under("$1::smallint", "$2::bytea");
-    format!("SELECT EXISTS (SELECT FROM {rows} AS e OFFSET $3::bigint) WHERE {IS_BUILT}")
-});
+impl Access {
+    /// A subquery for the live rows whose keys may begin with `prefix`.
+    pub(super) fn rows(self, database: &str, prefix: &str) -> String {
+        let (head, low) = (head_of("key"), head_of(prefix));
+        let condition = match self {
+            Self::Index => format!(
+                "{IS_INDEXED} AND {head} BETWEEN {low} AND {low} || decode(repeat('ff', {HEAD_BYTES}), 'hex') ORDER BY {head}"
+            ),
+            Self::SequentialScan => {
+                format!("kind <> 0 AND key >= {prefix} AND position({prefix} IN key) = 1")
+            }
+        };
+        format!("(SELECT * FROM tercet.entry WHERE database = {database} AND {condition} OFFSET 0)")
+    }
 
-/// Whether a listing should use the index.
-pub(super) async fn is_rare(
+    /// `$1` database, `$2` prefix, `$3` keys. It has no row if this way is not open.
+    pub(super) fn has_more(self) -> String {
+        let is_open = if self == Self::Index { IS_BUILT } else { IS_SMALL };
+        format!(
+            "SELECT EXISTS (SELECT FROM {} AS e OFFSET $3::bigint) WHERE {is_open}",
+            self.rows("$1::smallint", "$2::bytea")
+        )
+    }
+}
+
+/// `None` if a listing should walk the primary key.
+pub(super) async fn access(
     session: &Session,
     KeyFilter { database, prefix, .. }: &KeyFilter,
-) -> Result<bool, StoreError> {
+) -> Result<Option<Access>, StoreError> {
     let (rows, prefix) = (session.rows.load(Ordering::Relaxed), &prefix[..prefix.len().min(HEAD_BYTES)]);
     let is_known_as_common = || {
         let common = session.common_prefixes.lock();
@@ -73,29 +95,40 @@ pub(super) async fn is_rare(
             .any(|(at, of, other)| of == database && other.starts_with(prefix) && at.elapsed() < COMMON_FOR)
     };
     if rows < TABLE_ROWS_MIN || prefix.is_empty() || database.is_hidden() || is_known_as_common() {
-        return Ok(false);
+        return Ok(None);
     }
-    let keys_max = RARE_KEYS_MAX.min(rows / 8) as i64;
-    let found = query(session, &HAS_MORE, &[&database_column(*database), &prefix, &keys_max]).await?;
-    let has_more = found.first().map(|row| row.get(0));
-    if has_more == Some(true) {
-        let mut common = session.common_prefixes.lock();
-        if common.len() == COMMON_MAX {
-            common.pop_front();
+    let (began, keys_max) = (Instant::now(), RARE_KEYS_MAX.min(rows / 8) as i64);
+    // The walk of any other database leaves out database 0 already.
+    let scan = (*database == Database::ZERO).then_some(Access::SequentialScan);
+    for access in [Access::Index].into_iter().chain(scan) {
+        let found =
+            query(session, &access.has_more(), &[&database_column(*database), &prefix, &keys_max]).await?;
+        match found.first().map(|row| row.get(0)) {
+            Some(false) if access == Access::Index || began.elapsed() < SCAN_TIME_MAX => {
+                return Ok(Some(access));
+            }
+            Some(_) => break,
+            None => {}
         }
-        common.push_back((Instant::now(), *database, Bytes::copy_from_slice(prefix)));
     }
-    Ok(has_more == Some(false))
+    let mut common = session.common_prefixes.lock();
+    if common.len() == COMMON_MAX {
+        common.pop_front();
+    }
+    common.push_back((Instant::now(), *database, Bytes::copy_from_slice(prefix)));
+    Ok(None)
 }
 
-/// Builds the index beside the writes, once the table needs it and the disk has room.
-pub(super) async fn build_when_needed(session: &Session) {
-    loop {
-        if session.rows.load(Ordering::Relaxed) < TABLE_ROWS_MIN
+/// Builds the index beside the writes, once the table needs it and the disk has room. Drops one that is not wanted.
+pub(super) async fn follow_setting(session: &Session) {
+    let has_to_wait = || {
+        session.rows.load(Ordering::Relaxed) < TABLE_ROWS_MIN
             || session.monitor.with_reserve(|it| it.is_reached())
-        {
+    };
+    loop {
+        if session.wants_prefix_index && has_to_wait() {
             sleep(LOOK_INTERVAL).await;
-        } else if session.note("building the prefix index", build(session).await).is_none() {
+        } else if session.note("building or dropping the prefix index", change(session).await).is_none() {
             sleep(RETRY_AFTER).await;
         } else {
             return;
@@ -103,24 +136,25 @@ pub(super) async fn build_when_needed(session: &Session) {
     }
 }
 
-async fn build(session: &Session) -> Result<(), StoreError> {
-    if !query(session, &format!("SELECT WHERE {IS_BUILT}"), &[]).await?.is_empty() {
+async fn change(session: &Session) -> Result<(), StoreError> {
+    if session.wants_prefix_index
+        && !query(session, &format!("SELECT WHERE {IS_BUILT}"), &[]).await?.is_empty()
+    {
         return Ok(());
     }
-    let head = head_of("key");
     // The connection does not go back to the pool with these settings.
     let client = deadpool_postgres::Client::take(session.writers.get().await?);
-    for sql in [
-        "SET statement_timeout = 0; SET lock_timeout = 0; SET max_parallel_maintenance_workers = 0; SET client_min_messages = error",
-        // An interrupted build leaves one that is not valid.
-        "DROP INDEX CONCURRENTLY IF EXISTS tercet.entry_prefix",
-        &format!(
-            "CREATE INDEX CONCURRENTLY entry_prefix ON tercet.entry (database, {head}, (partition::int)) WHERE {IS_INDEXED}"
-        ),
-    ] {
-        within(BUILD_TIMEOUT, client.batch_execute(sql)).await?;
+    within(session.timeout, client.batch_execute(BUILD_SETTINGS)).await?;
+    // An interrupted build leaves one that is not valid.
+    within(BUILD_TIMEOUT, client.batch_execute("DROP INDEX CONCURRENTLY IF EXISTS tercet.entry_prefix"))
+        .await?;
+    if session.wants_prefix_index {
+        let columns = format!("database, {}, (partition::int)", head_of("key"));
+        let create =
+            format!("CREATE INDEX CONCURRENTLY entry_prefix ON tercet.entry ({columns}) WHERE {IS_INDEXED}");
+        within(BUILD_TIMEOUT, client.batch_execute(&create)).await?;
+        tracing::info!("built the prefix index");
     }
-    tracing::info!("built the prefix index");
     Ok(())
 }
 

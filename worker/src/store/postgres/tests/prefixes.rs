@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tercet_common::{KeyFilter, PartitionId, RowId};
 
-use super::super::prefixes;
+use super::super::prefixes::{self, Access};
 use super::*;
 
 fn filter(prefix: &[u8]) -> KeyFilter {
@@ -41,18 +41,20 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     put(&store, Row { content: Content::Tombstone, ..row("r:deleted", 1, "") }).await;
     until("the rows are in the table", async || count(&admin, "entry").await == 12_009).await;
     admin.batch_execute("ANALYZE tercet.entry").await.unwrap();
-    until("the index is built", async || prefixes::is_rare(&session, &filter(b"r")).await == Ok(true)).await;
-
-    assert_eq!(prefixes::is_rare(&session, &filter(b"common:")).await, Ok(false));
-    assert_eq!(prefixes::is_rare(&session, &filter(b"common:99")).await, Ok(true));
-    for prefix in rare.into_iter().chain([&b"\xff"[..], b"q", &long[..130]]) {
-        let expected = rare.iter().filter(|key| key.starts_with(prefix)).map(|key| key.to_vec());
-        assert_eq!(listed(&store, prefix).await, expected.collect());
-    }
+    let finds_rare_keys_by = async |store: &PostgresStore, way| {
+        let access = async |prefix: &[u8]| prefixes::access(&store.session().unwrap(), &filter(prefix)).await;
+        until("the setting is followed", async || access(b"r").await == Ok(Some(way))).await;
+        assert_eq!(access(b"common:").await, Ok(None));
+        for prefix in rare.into_iter().chain([&b"\xff"[..], b"q", &long[..130]]) {
+            let expected = rare.iter().filter(|key| key.starts_with(prefix)).map(|key| key.to_vec());
+            assert_eq!(listed(store, prefix).await, expected.collect());
+        }
+    };
+    finds_rare_keys_by(&store, Access::Index).await;
     let reader = session.readers.get().await.unwrap();
     for (name, sql, arguments) in [
-        ("has_more", &*prefixes::HAS_MORE, "0, 'r', 9"),
-        ("list", &*list::LIST_RARE, "0, '', 1023, 9, 0, NULL, 'r', 1"),
+        ("has_more", Access::Index.has_more(), "0, 'r', 9"),
+        ("list", list::list_by(Access::Index), "0, '', 1023, 9, 0, NULL, 'r', 1"),
     ] {
         reader.batch_execute(&format!("PREPARE {name} AS {sql}")).await.unwrap();
         let plan = reader.query(&format!("EXPLAIN EXECUTE {name} ({arguments})"), &[]).await.unwrap();
@@ -61,7 +63,7 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     }
     drop(reader);
 
-    let lost = row("r:lost", 1, "v");
+    let lost = row("lost", 1, "v");
     let partition = lost.key.partition();
     assert_eq!(prefixes::check(&session, partition).await, Ok(()));
     let takes_rows = "UPDATE pg_index SET indisready = $1 WHERE indexrelid = 'tercet.entry_prefix'::regclass";
@@ -70,4 +72,9 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     until("the row is in the table", async || count(&admin, "entry").await == 12_010).await;
     admin.execute(takes_rows, &[&true]).await.unwrap();
     assert!(matches!(prefixes::check(&session, partition).await, Err(StoreError::Broken(_))));
+
+    drop(session);
+    let store = PostgresStore { wants_prefix_index: false, ..store };
+    store.open().await.unwrap();
+    finds_rare_keys_by(&store, Access::SequentialScan).await;
 }
