@@ -166,7 +166,9 @@ impl Connection {
 
     fn publish_open(&self) {
         let mut open = self.run.open.lock();
-        match self.open.front().filter(|_| !self.is_closed()) {
+        // A forgotten frontend that has never met the earlier cluster joins this one, and may be paused for good.
+        let has_to_answer = !self.is_closed() && self.frontend < self.run.scenario.frontends;
+        match self.open.front().filter(|_| has_to_answer) {
             Some((command, sent)) => open.insert(self.id, format!("`{command}` to {self} at {sent:.4?}")),
             None => open.remove(&self.id),
         };
