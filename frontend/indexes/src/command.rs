@@ -25,7 +25,7 @@ use crate::work::{self, SEARCHES};
 
 /// FT.CREATE waits this long for the build, so that a small index is complete when it answers.
 const BUILD_WAIT: Duration = Duration::from_secs(1);
-const RETRY_AFTER: Duration = Duration::from_millis(1);
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(1);
 
 /// The session that has sent a command.
 pub trait Client: Send + Sync {

@@ -10,22 +10,25 @@ use tercet_core::transactions::names;
 use tercet_runner::Failure;
 use tercet_runner::program::{Halt, Scope};
 use tercet_search::{QUERY_BYTES_MAX, Query, Request};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::Command;
 use crate::catalog::Catalog;
+use crate::command::RETRY_AFTER;
 use crate::live::OUTDATED;
 use crate::search::{Limit, key};
 
 impl Command {
     /// Waits for the index to be built, which cannot go on during the transaction. That reports any failure.
     pub async fn await_index(&self, deadline: Instant) {
-        if let Request::Query { index, query } = &self.request
+        while let Request::Query { index, query } = &self.request
             && self.indexes.coordinator.shards().is_none()
             && let Ok(catalog) = self.indexes.confirm().await
             && let Ok((live, _)) = self.open(&catalog, index).await
+            && live.answering(query).snapshot(deadline).await.err() == Some(OUTDATED)
+            && Instant::now() < deadline
         {
-            let _ = live.answering(query).snapshot(deadline).await;
+            sleep(RETRY_AFTER).await;
         }
     }
 

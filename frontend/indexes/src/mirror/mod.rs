@@ -14,8 +14,8 @@ mod standby;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tercet_common::Key;
 use tercet_common::metrics::{SEARCH_BYTES, SEARCH_INDEXES, Share};
+use tercet_common::{Key, UnixMillis};
 use tercet_coordinator::OpError;
 use tercet_proto::frontends::MirrorCursor;
 use tercet_search::{Definition, Index};
@@ -27,6 +27,9 @@ use crate::live::Entry;
 use crate::memory::{Charge, Memory};
 use crate::work::{self, UPKEEP};
 
+/// The time that the workers confirm may go back by this many milliseconds without anybody being wrong.
+const TIME_JITTER: i64 = 500;
+
 /// Clones share their contents.
 #[derive(Clone)]
 pub(crate) struct Mirror {
@@ -34,7 +37,7 @@ pub(crate) struct Mirror {
     /// The contents have at least what lies before it.
     cursor: MirrorCursor,
     begun_at: Instant,
-    /// `None` once a build has taken them, or they have outgrown the memory.
+    /// `None` once a build has taken them, they have outgrown the memory, or the time has gone back.
     contents: Arc<Mutex<Option<Contents>>>,
 }
 
@@ -43,6 +46,8 @@ struct Contents {
     skipped: BTreeSet<Key>,
     /// The index is exact, but for the skipped keys and those that the journals name after this.
     bookmark: Option<Arc<Bookmark>>,
+    /// The latest time by which documents and fields may have been left out as expired.
+    judged_at: UnixMillis,
     charge: Charge,
     copying: Share,
     warm: Share,
@@ -61,6 +66,7 @@ impl Mirror {
             index: Index::new(definition.clone()),
             skipped: BTreeSet::new(),
             bookmark: None,
+            judged_at: UnixMillis::now(),
             charge: Charge::new(memory),
             copying: SEARCH_INDEXES.share(&["copying"]),
             warm: SEARCH_INDEXES.share(&["warm"]),
@@ -76,8 +82,10 @@ impl Mirror {
 
     /// `None` if it has never been complete.
     pub(crate) async fn take(self) -> Option<(Index, Lag)> {
-        let Contents { index, skipped, bookmark, .. } = self.contents.lock().await.take()?;
-        match bookmark {
+        let mut contents = self.contents.lock().await.take()?;
+        let is_sound = contents.check_time();
+        let Contents { index, skipped, bookmark, .. } = contents;
+        match bookmark.filter(|_| is_sound) {
             Some(bookmark) => Some((index, Lag { skipped, bookmark })),
             None => {
                 work::drop_on_thread(index);
@@ -100,7 +108,7 @@ impl Mirror {
         let work = move || {
             let Some(mut contents) = place.take() else { return };
             change(&mut contents);
-            *place = contents.check_memory().then_some(contents);
+            *place = (contents.check_time() && contents.check_memory()).then_some(contents);
         };
         work::run_once(&UPKEEP, is_long, work).await
     }
@@ -116,6 +124,13 @@ impl Contents {
         }
     }
 
+    /// Returns `false` if the time was ahead. No journal names the documents that have expired too early.
+    fn check_time(&mut self) -> bool {
+        let now = UnixMillis::now();
+        self.judged_at = self.judged_at.max(now);
+        self.judged_at.0 - now.0 <= TIME_JITTER
+    }
+
     /// Brings the metrics up to date, and returns whether it fits.
     fn check_memory(&mut self) -> bool {
         let bytes = self.index.memory();
@@ -129,5 +144,25 @@ impl Contents {
             );
         }
         !is_over
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_commands::testing::words;
+
+    use super::*;
+    use crate::catalog::definition_of;
+
+    #[tokio::test]
+    async fn a_mirror_is_taken_only_if_it_was_complete_and_the_time_has_not_gone_back() {
+        for (bookmark, was_ahead_by, is_taken) in [("1", 0, true), ("", 0, false), ("1", 3_600_000, false)] {
+            let mirror = Mirror::new(definition_of(&words("i schema n tag")).unwrap(), Memory::new(1 << 20));
+            if let Some(contents) = &mut *mirror.contents.lock().await {
+                contents.bookmark = Bookmark::parse(bookmark);
+                contents.judged_at.0 += was_ahead_by;
+            }
+            assert_eq!(mirror.take().await.is_some(), is_taken);
+        }
     }
 }

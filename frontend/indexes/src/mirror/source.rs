@@ -29,8 +29,8 @@ const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 impl Indexes {
     pub async fn update_mirrors(&self, request: MirrorRequest) -> Result<MirrorReply, Failure> {
         let mut all = self.all_live();
-        // Its mirror would pass for that of a complete index with the same definition.
-        all.retain(|live| !live.skips_scan);
+        // The mirror of one that skips its scan would pass for complete. That of an earlier build would pass for warm.
+        all.retain(|live| !live.skips_scan && live.capture.status.lock().progress.is_none());
         // The bookmark comes first, so that it lies before every write that the indexes lack.
         let workers = self.coordinator.engine().inspect().filter(|_| !all.is_empty());
         let Some(bookmark) = workers.and_then(|workers| bookmark::place(&*workers)) else {
@@ -57,7 +57,7 @@ impl Indexes {
 }
 
 async fn is_exact(live: &LiveIndex, deadline: Instant) -> bool {
-    !live.is_building().await && live.snapshot(deadline).await.is_ok()
+    live.snapshot(deadline).await.is_ok()
 }
 
 /// It takes at least one step, so that a busy index does not keep the others from their bookmarks.
