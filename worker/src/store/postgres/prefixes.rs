@@ -34,6 +34,8 @@ const BUILD_SETTINGS: &str = "SET statement_timeout = 0; SET lock_timeout = 0; \
 /// A sequential scan cannot be split into steps, and other reads may have to wait for it.
 const IS_SMALL: &str = "pg_relation_size('tercet.entry') < 1 << 30";
 const SCAN_TIME_MAX: Duration = Duration::from_secs(1);
+/// Each further step of a listing would scan the table again.
+const SCANNED_KEYS_MAX: i64 = 999;
 
 /// How much of a key the index has.
 const HEAD_BYTES: usize = 128;
@@ -97,12 +99,20 @@ pub(super) async fn access(
     if rows < TABLE_ROWS_MIN || prefix.is_empty() || database.is_hidden() || is_known_as_common() {
         return Ok(None);
     }
-    let (began, keys_max) = (Instant::now(), RARE_KEYS_MAX.min(rows / 8) as i64);
+    let began = Instant::now();
     // The walk of any other database leaves out database 0 already.
-    let scan = (*database == Database::ZERO).then_some(Access::SequentialScan);
-    for access in [Access::Index].into_iter().chain(scan) {
-        let found =
-            query(session, &access.has_more(), &[&database_column(*database), &prefix, &keys_max]).await?;
+    let scan = (*database == Database::ZERO).then_some((Access::SequentialScan, SCANNED_KEYS_MAX));
+    for (access, keys_max) in [(Access::Index, RARE_KEYS_MAX.min(rows / 8) as i64)].into_iter().chain(scan) {
+        let found = match query(
+            session,
+            &access.has_more(),
+            &[&database_column(*database), &prefix, &keys_max],
+        )
+        .await
+        {
+            Err(StoreError::Timeout(_)) => break,
+            found => found?,
+        };
         match found.first().map(|row| row.get(0)) {
             Some(false) if access == Access::Index || began.elapsed() < SCAN_TIME_MAX => {
                 return Ok(Some(access));
