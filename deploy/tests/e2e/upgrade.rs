@@ -1,4 +1,4 @@
-//! Opens the clusters that releases left after a crash. `deploy/testing/upgrade/crashed/make` made
+//! Opens the clusters that releases left after a crash. `testing/upgrade/crashed/make` made
 //! the dumps, and shows what was written.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use crate::support::cluster::{command, sql};
 use crate::support::resp::{Client, Reply};
 use crate::support::{eventually, tercet};
 
-const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testing/upgrade/crashed");
+const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/upgrade/crashed");
 /// One word of each write that only the log holds.
 const LOGGED: [&str; 7] = [
     "logged-field",

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! `members`, `ring_manager`, `witnesses`, `beat`, `clocks`, `sightings` and the proposer
-//! (`tercet_common::ring_proposer`) are pure, and the simulation (`deploy/testing/sim`) runs them
+//! (`tercet_common::ring_proposer`) are pure, and the simulation (`testing/sim`) runs them
 //! unchanged. Configuration number 1 comes from the frontend's settings. From then on the workers'
 //! copy is authoritative. The frontend stores nothing: after a restart it asks each worker once.
 //!

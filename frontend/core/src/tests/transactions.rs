@@ -1,4 +1,4 @@
-//! Each rule of transactions, in the schedule that needs it. `deploy/testing/sim` has the random ones.
+//! Each rule of transactions, in the schedule that needs it. `testing/sim` has the random ones.
 
 mod closing;
 mod counts;

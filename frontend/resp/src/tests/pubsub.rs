@@ -1,4 +1,4 @@
-//! Pub/Sub, and when keyspace events are sent. `deploy/testing/differential` compares their names with
+//! Pub/Sub, and when keyspace events are sent. `testing/differential` compares their names with
 //! Redis.
 
 use tercet_coordinator::OpError;

@@ -1,4 +1,4 @@
-//! Upstash's protocol. `deploy/testing/clients` tests it with the published libraries.
+//! Upstash's protocol. `testing/clients` tests it with the published libraries.
 
 use http::Request;
 use serde_json::json;

@@ -1,7 +1,7 @@
 """Kills the master ten times in a row under cluster and Sentinel clients, which must follow each time.
 
-    TERCET=target/debug/tercet deploy/testing/clients/run --failovers tercet PORT
-    deploy/testing/clients/run --failovers redis PORT
+    TERCET=target/debug/tercet testing/clients/run --failovers tercet PORT
+    testing/clients/run --failovers redis PORT
 
 Clients connect to PORT and PORT + 1. Tercet also takes the next two ports, and Redis those 10,000 higher.
 `redis` is for comparison: a Redis Cluster of one shard, whose replica this program promotes.

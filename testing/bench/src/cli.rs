@@ -89,7 +89,7 @@ pub(crate) struct Args {
     /// Where servers keep their data, which must be a disk except for scale-idle [default: the temporary directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Where the vector rows keep embeddings and Python libraries [default: deploy/testing/bench/search/data]
+    /// Where the vector rows keep embeddings and Python libraries [default: testing/bench/search/data]
     #[arg(long, value_name = "DIR")]
     pub(crate) search_dir: Option<PathBuf>,
     /// The program under test [default: the one of this workspace, built first if cargo runs this]

@@ -1,6 +1,6 @@
 """Tests three shards with cluster clients.
 
-    TERCET=target/debug/tercet deploy/testing/clients/run --shards replies|moves|scans|load PORT
+    TERCET=target/debug/tercet testing/clients/run --shards replies|moves|scans|load PORT
 
 `replies` compares the replies to shards.txt with those of a Redis Cluster, which needs `redis-server` 8 on the PATH.
 It also runs Redis's tools, and the commands that redis-py sends to all masters.
