@@ -15,6 +15,8 @@ pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
 pub const KNOWS_SHARDS: u32 = 7;
 /// It stores its cluster's identity, and answers at once when a second process claims its place.
 pub const KNOWS_IDENTITY: u32 = 8;
+/// It stores rows of the type [`crate::DataType::Bloom`].
+pub const KNOWS_BLOOM_FILTERS: u32 = 9;
 
 pub const COUNT_EXCEPTIONS_MAX: usize = 16 * 1024;
 

@@ -285,6 +285,7 @@ pub enum DataType {
     /// The root of a string in pages. Only stored rows have this type: see [`Self::shown`].
     PagedString = 7,
     Json = 8,
+    Bloom = 9,
 }
 
 impl DataType {
@@ -310,6 +311,7 @@ impl DataType {
             Self::SortedSet => "zset",
             Self::Stream => "stream",
             Self::Json => "ReJSON-RL",
+            Self::Bloom => "MBbloom--",
         }
     }
 
@@ -323,6 +325,7 @@ impl DataType {
             6 => Some(Self::Stream),
             7 => Some(Self::PagedString),
             8 => Some(Self::Json),
+            9 => Some(Self::Bloom),
             _ => None,
         }
     }

@@ -155,4 +155,4 @@ def test_slow_commands_and_memory(client):
     assert stats["keys.count"] == 1 and stats["total.allocated"] > stats["clients.normal"] > 0
     assert "No client" in client.execute_command("MEMORY", "DOCTOR")
     assert client.acl_whoami() == "default"
-    assert [module["name"] for module in client.module_list()] == ["ReJSON", "search"]
+    assert [module["name"] for module in client.module_list()] == ["ReJSON", "search", "bf"]

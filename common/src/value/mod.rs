@@ -12,6 +12,7 @@
 //! Only each type knows what its elements mean. It keeps them in trees, which are cheap to clone
 //! and are stored in pages once they are large ([`crate::pages`]).
 
+mod bloom;
 mod edits;
 mod elements;
 mod hash;
@@ -28,6 +29,7 @@ mod stream;
 
 use bytes::Bytes;
 
+pub use self::bloom::{Bloom, BloomError};
 use self::edits::Edits;
 pub use self::edits::{EDITS_BYTES_MAX, record_long_edits};
 use self::elements::{Collection, decode};
@@ -59,6 +61,7 @@ pub enum Value {
     /// Boxed, because every command moves a value around, and a stream is by far the largest.
     Stream(Box<Stream>),
     Json(Json),
+    Bloom(Bloom),
 }
 
 impl Value {
@@ -71,6 +74,7 @@ impl Value {
             Self::SortedSet(_) => DataType::SortedSet,
             Self::Stream(_) => DataType::Stream,
             Self::Json(_) => DataType::Json,
+            Self::Bloom(_) => DataType::Bloom,
         }
     }
 
@@ -93,6 +97,7 @@ impl Value {
             Self::SortedSet(set) => Some(set),
             Self::Stream(stream) => Some(&**stream),
             Self::Json(json) => Some(json),
+            Self::Bloom(bloom) => Some(bloom),
         }
     }
 
@@ -106,6 +111,7 @@ impl Value {
             Self::SortedSet(set) => Some(set),
             Self::Stream(stream) => Some(&mut **stream),
             Self::Json(json) => Some(json),
+            Self::Bloom(bloom) => Some(bloom),
         }
     }
 
@@ -165,6 +171,7 @@ impl Value {
             DataType::SortedSet => Self::SortedSet(decode(data)?),
             DataType::Stream => Self::Stream(Box::new(decode(data)?)),
             DataType::Json => Self::Json(decode(data)?),
+            DataType::Bloom => Self::Bloom(decode(data)?),
         })
     }
 
@@ -178,6 +185,7 @@ impl Value {
             DataType::SortedSet => Self::SortedSet(SortedSet::from_root(header, trees)?),
             DataType::Stream => Self::Stream(Stream::from_root(header, trees)?.into()),
             DataType::Json => Self::Json(Json::from_root(header, trees)?),
+            DataType::Bloom => Self::Bloom(Bloom::from_root(header, trees)?),
         })
     }
 
@@ -185,7 +193,7 @@ impl Value {
     /// fields have all expired.
     pub fn is_gone(&self, now: UnixMillis) -> bool {
         match self {
-            Self::String(_) | Self::Rope(_) | Self::Stream(_) | Self::Json(_) => false,
+            Self::String(_) | Self::Rope(_) | Self::Stream(_) | Self::Json(_) | Self::Bloom(_) => false,
             Self::Hash(hash) => hash.is_empty(now),
             Self::List(list) => list.is_empty(),
             Self::Set(set) => set.is_empty(),

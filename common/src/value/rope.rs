@@ -14,7 +14,7 @@ use crate::encoding::Record;
 use crate::pages::{Tree, spend};
 
 /// A changed bit is stored with its whole chunk, so chunks are short.
-const CHUNK_BYTES: usize = 126;
+pub(super) const CHUNK_BYTES: usize = 126;
 /// Above any limit that can be set for a string.
 const LEN_MAX: usize = 1 << 30;
 

@@ -49,6 +49,9 @@ pub(super) fn in_pieces(record: &Record, now: UnixMillis) -> Commands<'_> {
             Box::new(batched("HSET", key, fields).chain(expiries))
         }
         Value::Stream(stream) => stream_pieces(key, stream),
+        Value::Bloom(bloom) => {
+            Box::new(bloom.pieces().map(move |(cursor, piece)| on("BF.LOADCHUNK", key, (cursor, &piece[..]))))
+        }
         Value::Json(json) => Box::new(std::iter::once(on("JSON.SET", key, ("$", json.to_text().as_bytes())))),
     };
     let expiry = record.expires_at.map(|at| on("PEXPIREAT", key, at.0));

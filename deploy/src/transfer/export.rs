@@ -8,10 +8,12 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use serde::Serialize;
+use tercet_common::Value;
+use tercet_coordinator::status::describe_key;
 
 use super::rdb_writer::Writer;
 use super::snapshot::{Sink, Snapshot, left_out, moments};
-use super::{json, keys_bar, write_whole};
+use super::{Record, json, keys_bar, write_whole};
 use crate::client::{Client, ClusterAt};
 use crate::output;
 
@@ -34,6 +36,9 @@ pub(super) struct Exported {
     /// The keys that were left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     damaged: Vec<String>,
+    /// The keys that were left out because Redis cannot load them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    not_exported: Vec<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     left_out: BTreeMap<&'static str, u64>,
 }
@@ -47,6 +52,9 @@ impl fmt::Display for Exported {
             moments(&self.moment, self.last_moment.as_deref()),
             left_out(&self.damaged)
         )?;
+        for key in &self.not_exported {
+            write!(f, "\nNOT EXPORTED, because Redis cannot load a Bloom filter of Tercet: {key}")?;
+        }
         self.left_out.iter().try_for_each(|(what, count)| {
             write!(f, "\nNOT EXPORTED: {what}: {count} (an .rdb file holds them)")
         })
@@ -67,12 +75,34 @@ pub(super) fn export(client: &mut Client, path: &Path) -> anyhow::Result<Exporte
         Some("rdb") => write_whole(path, |file| {
             let mut writer = Writer::new(file)?;
             client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
-            let exported = copy(client, &mut writer)?;
-            writer.finish()?;
-            Ok(exported)
+            let mut sink = ForRedis { writer, not_exported: Vec::new() };
+            let exported = copy(client, &mut sink)?;
+            sink.writer.finish()?;
+            let keys = exported.keys - sink.not_exported.len() as u64;
+            Ok(Exported { keys, not_exported: sink.not_exported, ..exported })
         }),
         Some("jsonl" | "ndjson" | "json") => write_whole(path, |file| json_lines(client, file)),
         _ => bail!("the file's name must end in .rdb or .jsonl, which chooses the format"),
+    }
+}
+
+/// Leaves out Bloom filters, since one of them would make Redis refuse the whole file.
+struct ForRedis {
+    writer: Writer,
+    not_exported: Vec<String>,
+}
+
+impl Sink for ForRedis {
+    fn record(&mut self, record: &Record) -> io::Result<()> {
+        if matches!(record.value, Value::Bloom(_)) {
+            self.not_exported.push(describe_key(record.database, &record.key));
+            return Ok(());
+        }
+        self.writer.record(record)
+    }
+
+    fn media_type(&mut self, record: &[u8]) -> io::Result<()> {
+        self.writer.media_type(record)
     }
 }
 
@@ -102,6 +132,7 @@ fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
         moment: snapshot.moment,
         last_moment: snapshot.last_moment,
         damaged: snapshot.damaged,
+        not_exported: Vec::new(),
         left_out: BTreeMap::new(),
     })
 }

@@ -91,6 +91,7 @@ impl Serialize for Contents<'_> {
                 score if score.is_finite() => json!([Text(&member), score]),
                 score => json!([Text(&member), double::format(score)]),
             })),
+            Value::Bloom(bloom) => out.collect_seq(bloom.pieces().map(|(_, piece)| json!(Text(&piece)))),
             Value::Json(json) => {
                 serde_json::from_slice::<&serde_json::value::RawValue>(json.to_text().as_bytes())
                     .map_err(serde::ser::Error::custom)?

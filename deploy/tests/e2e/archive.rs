@@ -49,6 +49,8 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
         &["HEXPIREAT", "hash", "4000000000", "FIELDS", "2", "a", "b"],
         &["JSON.SET", "document", "$", &document],
         &["JSON.NUMINCRBY", "document", "$.n", "2"],
+        &["BF.RESERVE", "filter", "0.01", "70000000"],
+        &["EVAL", "for n = 1, 200 do redis.call('BF.ADD', 'filter', n) end", "0"],
     ] {
         assert!(!matches!(client.call(command).await, Reply::Error(_)), "{}", command[0]);
     }
@@ -60,6 +62,7 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
         "HEXPIREAT hash 4000000001 FIELDS 1 c",
         "JSON.ARRAPPEND document $.list 2",
         "JSON.DEL document $.gone",
+        "BF.ADD filter last",
         "FLUSHALL",
         "FUNCTION FLUSH",
         "ACL DELUSER ann",
@@ -84,7 +87,10 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     let report = json(&[&restore[..], &["--merge"]].concat()).await.unwrap();
     assert_eq!(report[0]["extras"], serde_json::json!(["function library later", "user bob"]));
     for (line, expected) in [
-        ("DBSIZE", 1107),
+        ("DBSIZE", 1108),
+        ("BF.CARD filter", 201),
+        ("BF.EXISTS filter 1", 1),
+        ("BF.EXISTS filter last", 1),
         ("LLEN list", 2),
         ("STRLEN large", 1_100_000),
         ("PERSIST plain", 1),

@@ -8,6 +8,7 @@
 
 mod architecture;
 mod archive;
+mod bloom;
 mod changes;
 mod collections;
 mod commands;

@@ -143,6 +143,7 @@ impl Cluster {
         };
         let features = ring.config.members.iter().map(features_of).min().unwrap_or(u32::MAX);
         self.features.store(features, Ordering::Relaxed);
+        self.hub.set_worker_features(features);
         if self.leads() {
             self.membership.set_caught_up(gather::caught_up(self, &ring, &members));
         }

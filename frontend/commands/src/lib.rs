@@ -19,6 +19,7 @@
 
 mod args;
 pub mod bits;
+pub mod bloom;
 mod call;
 pub mod decimal;
 pub mod double;
@@ -74,4 +75,5 @@ pub static GROUPS: &[&[Command]] = &[
     geo::COMMANDS,
     sort::COMMANDS,
     json::COMMANDS,
+    bloom::COMMANDS,
 ];

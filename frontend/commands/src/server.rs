@@ -40,6 +40,11 @@ pub trait Server {
     }
 
     fn set_raw(&self, _key: &Key, _is_raw: bool) {}
+
+    /// Whether some worker is of a release that cannot store them.
+    fn refuses_bloom_filters(&self) -> bool {
+        false
+    }
 }
 
 /// The server of a view that was given none.

@@ -1,5 +1,6 @@
 //! A running command's view: its keys, the time, random numbers.
 
+mod bloom;
 mod json;
 mod notices;
 mod strings;

@@ -210,5 +210,6 @@ fn read_command(data_type: Option<DataType>) -> &'static str {
         Some(DataType::SortedSet) => "zrange",
         Some(DataType::Stream) => "xrange",
         Some(DataType::Json) => "json.get",
+        Some(DataType::Bloom) => "bf.scandump",
     }
 }

@@ -7,6 +7,7 @@
 //! | sorted set | `{"member":1.5,…}`, the lowest score first; an infinite one is `"inf"` or `"-inf"` |
 //! | stream | `[{"id":"1-0","fields":[["field","value"],…]},…]` |
 //! | JSON | the document |
+//! | Bloom filter | `{"capacity":100,"error_rate":0.01,"expansion":2,"filters":1,"items":0,"size":252}` |
 //!
 //! Bytes that are not UTF-8 are written as [`Text`] says.
 
@@ -63,6 +64,15 @@ impl Serialize for Json<'_> {
                 }
                 seq.end()
             }
+            Value::Bloom(bloom) => serde_json::json!({
+                "capacity": bloom.capacity(),
+                "error_rate": bloom.error_rate(),
+                "expansion": bloom.expansion(),
+                "filters": bloom.layer_count(),
+                "items": bloom.item_count(),
+                "size": bloom.reserved_bytes(),
+            })
+            .serialize(out),
             Value::Json(json) => {
                 let text = json.to_text();
                 serde_json::from_slice::<&RawValue>(text.as_bytes()).map_err(S::Error::custom)?.serialize(out)

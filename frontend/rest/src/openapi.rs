@@ -97,6 +97,7 @@ fn other_schemas() -> Value {
                 {"type": "object", "additionalProperties": schema("Score")},
                 {"type": "array", "items": schema("StreamEntry")},
                 {"description": "Any JSON, for the type ReJSON-RL."},
+                {"type": "object", "description": "A Bloom filter's settings and counts. It cannot be stored."},
             ],
         },
         "Items": array(schema("Text")),

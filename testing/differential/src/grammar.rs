@@ -371,10 +371,13 @@ mod tests {
         lines.iter().for_each(|line| drop(parse(line)));
         let words: Vec<_> = lines.iter().flat_map(|line| line.split([' ', '(', '|', ')'])).collect();
         // A run sends transactions, scripts and flushes itself. PFSELFTEST takes seconds. Redis 7
-        // has no JSON or search. RESTORE-ASKING is another name of RESTORE, and has an example.
+        // has no JSON, search or Bloom filters. RESTORE-ASKING is another name of RESTORE, and has an example.
         let drawn = TABLE.commands().filter(|entry| {
             entry.is_data()
-                && !matches!(entry.spec.group, "transactions" | "scripting" | "pubsub" | "json" | "search")
+                && !matches!(
+                    entry.spec.group,
+                    "transactions" | "scripting" | "pubsub" | "json" | "search" | "bf"
+                )
                 && !matches!(entry.name, "flushall" | "flushdb" | "pfselftest" | "restore-asking")
         });
         let names = drawn.map(|entry| entry.name.to_uppercase());

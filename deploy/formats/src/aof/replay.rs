@@ -127,6 +127,13 @@ impl Replay {
                 Vec::from_iter(before.iter().cloned().map(|(key, entry)| Slot::whole(key, entry)));
             let view = View::new(&mut slots, now, &mut self.random, limits(self.value_bytes_max));
             match call.run(&mut view.with_others(&others)) {
+                // Redis has other false positives, so its filter may have taken more items.
+                Ok(commands::Reply::Array(replies))
+                    if row.group == commands::bloom::MODULE_NAME
+                        && matches!(replies.last(), Some(commands::Reply::Error(_))) =>
+                {
+                    return Err("it is a Bloom filter that has no room for all its items".to_owned());
+                }
                 Ok(_) => break slots,
                 Err(CommandError::Undeclared(keys)) => {
                     let found =

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tercet_commands::double;
-use tercet_common::value::{Field, Hash, Json, List, Score, SortedSet, Stream, StreamEntry, json};
+use tercet_common::value::{Bloom, Field, Hash, Json, List, Score, SortedSet, Stream, StreamEntry, json};
 use tercet_common::{UnixMillis, Value, text};
 
 use self::stream::Id;
@@ -155,8 +155,18 @@ fn value(data_type: &str, json: &str, state: Option<StreamState>) -> anyhow::Res
         "ReJSON-RL" => {
             Value::Json(Json::new(json::Text::parse(json).map_err(|error| anyhow!(cause(&error)))?))
         }
+        "MBbloom--" => {
+            Value::Bloom(bloom(&parse::<Vec<Text>>(json)?).context("it is no Bloom filter of Tercet")?)
+        }
         other => bail!("the type {} is unknown", shown(other.as_bytes())),
     })
+}
+
+fn bloom(pieces: &[Text]) -> Option<Bloom> {
+    let (header, rest) = pieces.split_first()?;
+    let mut bloom = Bloom::from_header(&header.0).ok()?;
+    rest.iter().try_for_each(|piece| bloom.load(&piece.0)).ok()?;
+    Some(bloom)
 }
 
 fn sorted_set(json: &str) -> anyhow::Result<SortedSet> {

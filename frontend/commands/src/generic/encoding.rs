@@ -51,7 +51,7 @@ impl EncodingLimits {
         match value {
             Value::String(text) if parse_i64(text).is_some() => "int",
             Value::String(text) if text.len() <= EMBSTR_BYTES_MAX => "embstr",
-            Value::String(_) | Value::Rope(_) | Value::Json(_) => "raw",
+            Value::String(_) | Value::Rope(_) | Value::Json(_) | Value::Bloom(_) => "raw",
             Value::Hash(hash) if self.is_small_hash(hash) => "listpack",
             Value::List(list) if self.is_small_list(list) => "listpack",
             Value::List(_) => "quicklist",

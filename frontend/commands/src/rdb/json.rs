@@ -18,11 +18,11 @@ const ENCODING_BITS: u32 = 10;
 const TEXT_ENCODING: u64 = 3;
 
 /// Each field of a module's value begins with one of these.
-const END: u64 = 0;
+pub(super) const END: u64 = 0;
 const SIGNED: u64 = 1;
 const UNSIGNED: u64 = 2;
 const DOUBLE: u64 = 4;
-const STRING: u64 = 5;
+pub(super) const STRING: u64 = 5;
 
 /// Whether a module's id names JSON, in an encoding that can be read.
 pub(super) fn is_known(module_id: u64) -> bool {
@@ -69,7 +69,10 @@ pub(super) fn read(module_id: u64, input: &mut Reader<'_>) -> Result<Json, Resto
 }
 
 /// Checks the type of the next field.
-fn field<'r, 'a>(input: &'r mut Reader<'a>, expected: u64) -> Result<&'r mut Reader<'a>, RestoreError> {
+pub(super) fn field<'r, 'a>(
+    input: &'r mut Reader<'a>,
+    expected: u64,
+) -> Result<&'r mut Reader<'a>, RestoreError> {
     if input.number()? == expected { Ok(input) } else { Err(RestoreError::Format) }
 }
 

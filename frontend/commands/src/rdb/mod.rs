@@ -12,6 +12,7 @@
 //! to 9.1 write are read ([`read`]); the plainest is written ([`write`]), which the most versions
 //! read. The format is described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
 
+mod bloom;
 mod cbor;
 mod codec;
 pub mod file;
@@ -69,9 +70,9 @@ pub fn dump(value: &Value) -> Bytes {
     seal(payload, version)
 }
 
-/// Whether a payload claims to hold the value of a module, such as a JSON document.
+/// Whether a payload may hold the value of a module, such as a JSON document.
 pub(crate) fn is_of_module(payload: &[u8]) -> bool {
-    payload.first() == Some(&kind::MODULE)
+    matches!(payload.first(), Some(&(kind::MODULE | kind::KEY_METADATA)))
 }
 
 fn seal(mut payload: Vec<u8>, version: u16) -> Bytes {

@@ -8,7 +8,7 @@ use super::codec::Reader;
 use super::file::FileError;
 use super::foreign::{self, Foreign};
 use super::{
-    BEFORE_ALL, RestoreError, VERSION_VALKEY, intset, json, kind, listpack, stream, ziplist, zipmap,
+    BEFORE_ALL, RestoreError, VERSION_VALKEY, bloom, intset, json, kind, listpack, stream, ziplist, zipmap,
 };
 use crate::{double, parse_i64};
 
@@ -78,6 +78,9 @@ pub(super) fn value(
 fn module_value(input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, RestoreError> {
     let id = input.number()?;
     let name = foreign::module_type_name(id);
+    if id == bloom::MODULE_ID {
+        return Ok(Ok(Value::Bloom(bloom::read(input)?)));
+    }
     if json::is_known(id) {
         return Ok(Ok(Value::Json(json::read(id, input)?)));
     }

@@ -4,7 +4,7 @@ use tercet_common::Value;
 use tercet_common::value::Hash;
 
 use super::codec::{push_number, push_string};
-use super::{BEFORE_ALL, json, kind, stream};
+use super::{BEFORE_ALL, bloom, json, kind, stream};
 
 /// Redis 5, 7.0, 7.4, 8.6 and 8.8.
 pub(super) const VERSION_9: u16 = 9;
@@ -27,7 +27,7 @@ pub(super) fn form(value: &Value) -> (u8, u16) {
             kind::STREAM_4 => (kind::STREAM_4, VERSION_13),
             kind => (kind, VERSION_10),
         },
-        Value::Json(_) => (kind::MODULE, VERSION_9),
+        Value::Json(_) | Value::Bloom(_) => (kind::MODULE, VERSION_9),
     }
 }
 
@@ -54,6 +54,7 @@ pub(super) fn value(value: &Value, out: &mut Vec<u8>) {
         Value::Hash(hash) => push_hash(out, hash),
         Value::Stream(stream) => stream::write(stream, out),
         Value::Json(document) => json::write(document, out),
+        Value::Bloom(filter) => bloom::write(filter, out),
     }
 }
 

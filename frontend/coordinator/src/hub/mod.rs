@@ -24,11 +24,12 @@ pub mod usage;
 pub mod watches;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{Call, EncodingLimits, Event, EventClasses, Lookup, Message, Notice, Server, Usage};
+use tercet_common::message::KNOWS_BLOOM_FILTERS;
 use tercet_common::symptom::BackgroundWork;
 use tercet_common::{Key, UnixMillis};
 use tercet_config::EvictionOrder;
@@ -69,6 +70,7 @@ struct Shared {
     inbox_limits: Arc<InboxLimits>,
     event_classes: AtomicU16,
     encoding_limits: Mutex<EncodingLimits>,
+    refuses_bloom_filters: AtomicBool,
 }
 
 /// The client whose command runs with a handle. The default suits all clients without tracking.
@@ -125,6 +127,11 @@ impl Hub {
 
     pub fn size_limit(&self) -> &SizeLimit {
         &self.shared.size_limit
+    }
+
+    /// Notes the feature level that all workers have.
+    pub fn set_worker_features(&self, features: u32) {
+        self.shared.refuses_bloom_filters.store(features < KNOWS_BLOOM_FILTERS, Ordering::Relaxed);
     }
 
     /// Changes `maxmemory` or its policy.
@@ -233,6 +240,10 @@ impl Hub {
 }
 
 impl Server for Hub {
+    fn refuses_bloom_filters(&self) -> bool {
+        self.shared.refuses_bloom_filters.load(Ordering::Relaxed)
+    }
+
     fn event_classes(&self) -> EventClasses {
         EventClasses(self.shared.event_classes.load(Ordering::Relaxed))
     }

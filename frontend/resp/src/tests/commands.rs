@@ -233,7 +233,8 @@ async fn what_is_not_there_is_refused_clearly() {
     let module =
         "$4\r\nname\r\n$6\r\nReJSON\r\n$3\r\nver\r\n:80800\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n";
     let search = module.replace("ReJSON", "search").replace("80800", "21005");
-    client.ask("MODULE LIST", &format!("*2\r\n*8\r\n{module}*8\r\n{search}")).await;
+    let bloom = module.replace("$6\r\nReJSON", "$2\r\nbf").replace("80800", "80000");
+    client.ask("MODULE LIST", &format!("*3\r\n*8\r\n{module}*8\r\n{search}*8\r\n{bloom}")).await;
     client.ask("ACL WHOAMI", "$7\r\ndefault\r\n").await;
     client.ask("ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n").await;
     client.ask("WAIT 1 0", ":1\r\n").await;

@@ -29,6 +29,8 @@ pub(super) enum Type {
     Stream,
     #[serde(rename = "ReJSON-RL", alias = "json")]
     Json,
+    #[serde(rename = "MBbloom--", alias = "bloom")]
+    Bloom,
 }
 
 impl From<DataType> for Type {
@@ -41,6 +43,7 @@ impl From<DataType> for Type {
             DataType::SortedSet => Self::Zset,
             DataType::Stream => Self::Stream,
             DataType::Json => Self::Json,
+            DataType::Bloom => Self::Bloom,
         }
     }
 }
@@ -55,6 +58,7 @@ impl From<Type> for DataType {
             Type::Zset => Self::SortedSet,
             Type::Stream => Self::Stream,
             Type::Json => Self::Json,
+            Type::Bloom => Self::Bloom,
         }
     }
 }
@@ -96,6 +100,7 @@ impl NewValue {
                     .map_err(|e| Problem::bad_request(format!("unexpected JSON: {e}")))?;
                 return Ok(Self::Json(checked.into_bytes()));
             }
+            Type::Bloom => return Err(Problem::bad_request("a Bloom filter is created with BF.RESERVE")),
             Type::List => ("rpush", vec![members()?]),
             Type::Set => ("sadd", vec![members()?]),
             Type::Hash => {

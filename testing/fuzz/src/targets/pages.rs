@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use tercet_common::pages::{self, MemorySource, PageName, Pager, Sweep};
 use tercet_common::value::json::{Child, Json, Kind, Text};
-use tercet_common::value::{Field, Hash, List, Open, Rope, Score, Stream, StreamEntry, StreamId};
+use tercet_common::value::{Bloom, Field, Hash, List, Open, Rope, Score, Stream, StreamEntry, StreamId};
 use tercet_common::{DataType, Database, Incarnation, Key, UnixMillis, Value};
 
 /// A sparse string may really be this long, but reading it would only measure the allocator.
@@ -26,7 +26,7 @@ fn key() -> Key {
     Key::new(Database::ZERO, "k").expect("a short key")
 }
 
-static VALUES: LazyLock<[Stored; 7]> = LazyLock::new(|| {
+static VALUES: LazyLock<[Stored; 8]> = LazyLock::new(|| {
     // Names that do not fit a root give the trees an index page.
     let names = || (1..=6_u8).map(|n| Bytes::from(vec![n; 17_000])).chain((7..40).map(|n| vec![n].into()));
     let (mut hash, mut list, mut stream) = (Hash::default(), List::default(), Stream::default());
@@ -48,6 +48,8 @@ static VALUES: LazyLock<[Stored; 7]> = LazyLock::new(|| {
             value: Text::container(Kind::Array, [Child { name: None, value: name }]),
         }
     };
+    let mut bloom = Bloom::new(0.01, 1_000_000, 2).expect("a valid size");
+    (0..200).for_each(|item| _ = bloom.insert(&[item]));
     let rope = Value::Rope(Rope::from(&[1; 20_000][..]));
     [
         Value::Hash(hash),
@@ -57,6 +59,7 @@ static VALUES: LazyLock<[Stored; 7]> = LazyLock::new(|| {
         sorted,
         rope,
         Value::Json(Json::new(Text::container(Kind::Object, names().map(member)))),
+        Value::Bloom(bloom),
     ]
     .map(store)
 });

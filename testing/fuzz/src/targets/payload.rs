@@ -41,7 +41,7 @@ pub(super) fn fuzz(input: &[u8]) {
 }
 
 /// The key as each type; all but one of the replies are errors.
-fn read(store: &Store) -> [Reply; 7] {
+fn read(store: &Store) -> [Reply; 8] {
     [
         "GET k",
         "HGETALL k",
@@ -50,6 +50,7 @@ fn read(store: &Store) -> [Reply; 7] {
         "ZRANGE k 0 -1 WITHSCORES",
         "XRANGE k - +",
         "JSON.GET k",
+        "BF.SCANDUMP k 1",
     ]
     .map(|line| store.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()))
 }

@@ -41,7 +41,8 @@ async function advance(search, signal) {
   for (const { key, type, expires_at_ms = Infinity } of page.keys) {
     const name = bytesOfJson(key);
     if (!pattern.matcher.test(name)) continue;
-    search.found.push({ name, db, type: type === "ReJSON-RL" ? "json" : type, expiresAt: expires_at_ms + skew });
+    const shown = type.replace("ReJSON-RL", "json").replace("MBbloom--", "bloom");
+    search.found.push({ name, db, type: shown, expiresAt: expires_at_ms + skew });
   }
   search.found.sort((a, b) => (a.name < b.name ? -1 : 1));
   search.examined += page.keys.length;

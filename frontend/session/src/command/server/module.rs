@@ -1,7 +1,7 @@
 //! MODULE LIST. Tercet loads no modules. It names those of Redis whose commands it has, because clients look
 //! for them there.
 
-use tercet_commands::{Args, CommandError, Flag, Reply, json};
+use tercet_commands::{Args, CommandError, Flag, Reply, bloom, json};
 use tercet_runner::Pending;
 
 use super::{HELP, ROW};
@@ -15,9 +15,10 @@ pub(super) struct Module {
     pub(super) group: &'static str,
 }
 
-pub(super) const MODULES: [Module; 2] = [
+pub(super) const MODULES: [Module; 3] = [
     Module { name: json::MODULE_NAME, version: json::MODULE_VERSION, group: "json" },
     Module { name: tercet_search::MODULE_NAME, version: tercet_search::MODULE_VERSION, group: search::GROUP },
+    Module { name: bloom::MODULE_NAME, version: bloom::MODULE_VERSION, group: bloom::MODULE_NAME },
 ];
 
 pub(super) const MODULE: Spec = Spec {

@@ -106,6 +106,7 @@ pub(crate) const CATEGORIES: &[&str] = &[
     "scripting",
     "json",
     "search",
+    "bloom",
 ];
 
 /// ACL categories, without their `@`, in the order in which Redis names them.
@@ -150,6 +151,7 @@ pub(crate) fn categories(entry: &Entry) -> Vec<&'static str> {
         ("scripting", spec.group == "scripting" && !is_container),
         ("json", spec.group == "json" && !is_container),
         ("search", spec.group == "search"),
+        ("bloom", spec.group == "bf"),
     ]
     .into_iter()
     .filter_map(|(category, is_one)| is_one.then_some(category))

@@ -1,0 +1,53 @@
+//! Bloom filters, with the commands and replies of Redis 8.
+
+mod add;
+mod dump;
+mod read;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+
+use super::{Command, CommandError, Flag, Keys};
+
+/// The name under which Redis lists the module that has these commands, and their group.
+pub const MODULE_NAME: &str = "bf";
+/// The release of that module whose commands these are: 8.0.0.
+pub const MODULE_VERSION: i64 = 80_000;
+
+/// The rows of this group.
+pub const COMMANDS: &[Command] = &[
+    add::RESERVE,
+    add::ADD,
+    add::MADD,
+    add::INSERT,
+    read::EXISTS,
+    read::MEXISTS,
+    read::CARD,
+    read::INFO,
+    dump::SCANDUMP,
+    dump::LOADCHUNK,
+];
+
+/// Defaults for the rows of read commands.
+const READ: Command = Command {
+    name: "",
+    arity: 3,
+    flags: &[Flag::ReadOnly, Flag::Fast],
+    keys: Keys::FIRST,
+    group: MODULE_NAME,
+    summary: "",
+    since: "8.0.0",
+    complexity: "O(L) for each item, where L is the number of layers.",
+    notes: "",
+    subcommands: &[],
+    run: None,
+};
+const WRITE: Command = Command { flags: &[Flag::Write, Flag::DenyOom], ..READ };
+
+const fn error(text: &'static str) -> CommandError {
+    CommandError::Text(Cow::Borrowed(text))
+}
+
+const NOT_FOUND: CommandError = error("ERR not found");
+const KEY_EXISTS: CommandError = error("ERR item exists");
