@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::{Collection, Damaged};
-use crate::encoding::{put_record, record_len, take_record};
+use crate::encoding::{Record, put_record, record_len, take_record};
 
 /// A zero in two bytes, with which no record begins.
 const RANGE: &[u8] = &[0x80, 0];
@@ -70,6 +70,17 @@ impl Edits {
         self.push(RANGE, first, Some(last));
     }
 
+    /// Records edits that were made elsewhere.
+    pub(super) fn append(&mut self, edits: &[u8]) -> Result<(), Damaged> {
+        for edit in parse(edits) {
+            match edit? {
+                Edit::Element(name, data) => self.push(&[], name, data),
+                Edit::Range(first, last) => self.remove_range(first, last),
+            }
+        }
+        Ok(())
+    }
+
     fn push(&mut self, prefix: &[u8], name: &[u8], data: Option<&[u8]>) {
         let start = self.len;
         self.len += prefix.len() + record_len(name, data.unwrap_or_default());
@@ -110,24 +121,50 @@ impl PartialEq for Edits {
     }
 }
 
+#[derive(Clone, Copy)]
+pub(super) enum Edit<'a> {
+    /// A name with its new data, or with `None` for a removal.
+    Element(&'a [u8], Option<&'a [u8]>),
+    /// The first and the last key of a removed range.
+    Range(&'a [u8], &'a [u8]),
+}
+
+/// Items after an error mean nothing.
+pub(super) fn parse(mut edits: &[u8]) -> impl Iterator<Item = Result<Edit<'_>, Damaged>> {
+    std::iter::from_fn(move || (!edits.is_empty()).then(|| take_edit(&mut edits)))
+}
+
+fn take_edit<'a>(edits: &mut &'a [u8]) -> Result<Edit<'a>, Damaged> {
+    let range = edits.strip_prefix(RANGE);
+    *edits = range.unwrap_or(*edits);
+    let (name, data) = take_record(edits)?;
+    Ok(if range.is_some() { Edit::Range(name, data.ok_or(Damaged)?) } else { Edit::Element(name, data) })
+}
+
 /// Replays edits, without recording them again.
-pub(super) fn apply(collection: &mut dyn Collection, mut edits: &[u8]) -> Result<(), Damaged> {
+pub(super) fn apply(collection: &mut dyn Collection, edits: &[u8]) -> Result<(), Damaged> {
     let mut run = Vec::new();
-    while !edits.is_empty() {
-        if let Some(range) = edits.strip_prefix(RANGE) {
-            edits = range;
-            let (first, last) = take_record(&mut edits)?;
-            collection.drop_range(first, last.ok_or(Damaged)?)?;
-        }
-        while !edits.is_empty() && !edits.starts_with(RANGE) && run.len() < REPLAYED_AT_ONCE {
-            run.push(take_record(&mut edits)?);
-        }
-        collection.prefetch_edits(&run);
-        for (name, data) in run.drain(..) {
-            match data {
-                Some(data) => collection.put(name, data)?,
-                None => collection.drop(name),
+    for edit in parse(edits) {
+        match edit? {
+            Edit::Element(name, data) => run.push((name, data)),
+            Edit::Range(first, last) => {
+                apply_run(collection, &mut run)?;
+                collection.drop_range(first, last)?;
             }
+        }
+        if run.len() == REPLAYED_AT_ONCE {
+            apply_run(collection, &mut run)?;
+        }
+    }
+    apply_run(collection, &mut run)
+}
+
+fn apply_run(collection: &mut dyn Collection, run: &mut Vec<Record<'_>>) -> Result<(), Damaged> {
+    collection.prefetch_edits(run);
+    for (name, data) in run.drain(..) {
+        match data {
+            Some(data) => collection.put(name, data)?,
+            None => collection.drop(name),
         }
     }
     Ok(())

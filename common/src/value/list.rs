@@ -10,7 +10,7 @@ use smallvec::smallvec;
 
 use super::elements::{Trees, Visitor, split_number};
 use super::positions::{MIDDLE, Window, gap};
-use super::{Collection, Damaged, Edits};
+use super::{Collection, Damaged, Edits, Splice, Touched};
 use crate::encoding::{Record, net};
 use crate::pages::{Item, Tree};
 
@@ -81,6 +81,11 @@ impl List {
             self.edits.remove_range(first.key(), last.key());
             self.items.remove_range(range);
         }
+    }
+
+    /// Where it may differ from an earlier version, in order.
+    pub fn splices_since(&self, before: &Self, touched: &Touched<'_>) -> Vec<Splice> {
+        touched.splices(&before.items, &self.items, &[])
     }
 
     fn position_at(&self, at: usize) -> Option<u64> {

@@ -26,6 +26,7 @@ mod rope;
 mod set;
 mod sorted_set;
 mod stream;
+mod touched;
 
 use bytes::Bytes;
 
@@ -42,8 +43,10 @@ pub use self::rope::Rope;
 pub use self::set::Set;
 pub use self::sorted_set::{Score, SortedSet};
 pub use self::stream::{
-    Consumer, Group, Idempotence, Pending, Receipt, Stream, StreamCounters, StreamEntry, StreamId,
+    Consumer, Group, Idempotence, Pending, Receipt, Stream, StreamChanges, StreamCounters, StreamEntry,
+    StreamId,
 };
+pub use self::touched::{Splice, Touched};
 pub use crate::encoding::Damaged;
 use crate::pages::Tree;
 use crate::{DataType, UnixMillis};

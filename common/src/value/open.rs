@@ -85,7 +85,7 @@ impl Open {
             leave_inline();
         }
         replay.result.get_or_init(|| {
-            intact(replay.edits.iter().try_fold(self.value.clone(), |value, edits| with_edits(value, edits)))
+            intact(replay.edits.iter().try_fold(self.value.clone(), |value, edits| replayed(value, edits)))
         })
     }
 
@@ -144,7 +144,7 @@ impl Open {
     /// concatenated. Edits that it has had already change nothing. Reads no page.
     pub fn edited(&self, edits: &[u8]) -> Result<Self, Damaged> {
         if !self.is_paged() {
-            return catch_damage(|| with_edits(self.value.clone(), edits))?.map(Self::settled);
+            return catch_damage(|| replayed(self.value.clone(), edits))?.map(Self::settled);
         }
         let earlier = self.replay.iter().flat_map(|replay| replay.edits.iter().cloned());
         let edits = earlier.chain([Bytes::copy_from_slice(edits)]).collect();
@@ -225,7 +225,27 @@ impl PageWrite {
     }
 }
 
-fn with_edits(mut value: Value, edits: &[u8]) -> Result<Value, Damaged> {
+impl Value {
+    /// Applies the edits that another cluster has made to its copy of this value, and records them
+    /// as a command would, for [`Open::settle`]. A plain string becomes a rope, which is a new value.
+    /// It may need pages.
+    pub fn with_edits(self, edits: &[u8]) -> Result<Self, Damaged> {
+        if edits.is_empty() {
+            return Ok(self);
+        }
+        catch_damage(|| {
+            let mut value = replayed(self, edits)?;
+            if let Self::Json(document) = &value {
+                // This finds the damage if the edits have removed the root.
+                document.root();
+            }
+            value.collection_mut().ok_or(Damaged)?.edits().append(edits)?;
+            Ok(value)
+        })?
+    }
+}
+
+fn replayed(mut value: Value, edits: &[u8]) -> Result<Value, Damaged> {
     if let Value::String(bytes) = &value {
         value = Value::Rope(Rope::from(&bytes[..]));
     }

@@ -30,7 +30,7 @@ fn name(offset: usize) -> [u8; 8] {
     (offset as u64).to_be_bytes()
 }
 
-fn parse_offset(name: &[u8]) -> Result<usize, Damaged> {
+pub(super) fn parse_offset(name: &[u8]) -> Result<usize, Damaged> {
     let offset = u64::from_be_bytes(name.try_into().map_err(|_| Damaged)?);
     usize::try_from(offset).ok().filter(|offset| *offset <= LEN_MAX).ok_or(Damaged)
 }
@@ -137,7 +137,8 @@ impl Collection for Rope {
     }
 
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged> {
-        self.store(parse_offset(name)?, data);
+        let offset = Some(parse_offset(name)?).filter(|offset| data.len() <= LEN_MAX - offset);
+        self.store(offset.ok_or(Damaged)?, data);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use smallvec::smallvec;
 
 use super::elements::{Buffer, Trees, Visitor, numbered, split_number};
 use super::members::{Members, Scan, name_of};
-use super::{Collection, Damaged, Edits};
+use super::{Collection, Damaged, Edits, Touched};
 use crate::encoding::Record;
 use crate::pages::{Item, Tree, intact};
 
@@ -185,6 +185,13 @@ impl SortedSet {
             self.edits.remove_range(first.key(), last.key());
             self.take_range(ranks.start..ranks.end.min(self.len()), first.key(), last.key());
         }
+    }
+
+    /// The ranks that lie in the ranges which later edits remove, in order. A member that escapes
+    /// or comes back is among [`Touched::names`].
+    pub fn ranks_removed(&self, touched: &Touched<'_>) -> Vec<Range<usize>> {
+        let ranks = touched.removed_ranges().into_iter().map(|(first, last)| self.ranks.ranks(first, last));
+        ranks.filter(|ranks| !ranks.is_empty()).collect()
     }
 
     /// `ranks` are those of the keys from `first` to `last`.

@@ -85,7 +85,12 @@ impl Json {
 
     /// Replaces the value at a location. No other value's location changes.
     pub fn replace(&mut self, location: &[u32], text: &Text) {
-        let (mut counters, place) = (self.counters(), self.place(location));
+        let place = self.place(location);
+        self.replace_at(place, text);
+    }
+
+    fn replace_at(&mut self, place: Place, text: &Text) {
+        let mut counters = self.counters();
         counters.text_len = counters.text_len.saturating_sub(self.discard(place.node())) + text.0.len();
         let (Place { start, range, .. }, data) = (&place, place.element.data());
         let around = [&data[*start..range.start], &text.0, &data[range.end..]].concat();
@@ -100,14 +105,16 @@ impl Json {
         if range.is_empty() && new.is_empty() {
             return;
         }
-        let split = match self.place(location).node() {
+        let place = self.place(location);
+        let split = match place.node() {
             Node::Split(split) => split,
             Node::Text(text) => {
                 let (before, after) = (text.children().take(range.start), text.children().skip(range.end));
                 let children = before.chain(new.iter().cloned()).chain(after);
-                return self.replace(location, &Text::container(text.kind(), children));
+                return self.replace_at(place, &Text::container(text.kind(), children));
             }
         };
+        self.record_reference(&place);
         let (mut counters, count) = (self.counters(), self.ranks(split).len());
         let (mut removed, mut added) = (self.remove_children(split, range.clone()), 0);
         for (index, Child { name, value }) in (range.start..).zip(new) {
@@ -123,7 +130,15 @@ impl Json {
         self.set_counters(counters);
     }
 
-    fn place(&self, location: &[u32]) -> Place {
+    /// Says in the edits that something below this reference changes. For the root that goes without saying.
+    fn record_reference(&mut self, Place { element, .. }: &Place) {
+        if *element.key() != *TOP.key(0) {
+            self.edits.put(element.key(), element.data());
+        }
+    }
+
+    /// Finds a value that is about to change, and records the references on the way.
+    fn place(&mut self, location: &[u32]) -> Place {
         let whole = |split: Split, element: Item| {
             let start = split.value_start(element.data());
             Place { start, range: start..element.data().len(), element }
@@ -132,6 +147,7 @@ impl Json {
             let index = *index as usize;
             let child = match place.node() {
                 Node::Split(split) => {
+                    self.record_reference(&place);
                     self.elements.at(self.ranks(split).start + index).map(|element| whole(split, element))
                 }
                 Node::Text(text) => Spans::of(text).nth(index).map(|span| {

@@ -15,6 +15,9 @@
 //! ```
 //!
 //! Numbers and [positions](super::positions) have 8 bytes, big-endian. Text has no zero bytes.
+//!
+//! A container does not know its parent. So the edits of a change also put the references that lead
+//! to it, unchanged, and a reader of the edits finds its path without a search.
 
 mod edit;
 mod parse;
@@ -30,7 +33,7 @@ use smallvec::smallvec;
 use self::text::{BYTES_PER_WORK, string_len};
 pub use self::text::{Child, Kind, Text};
 use super::elements::{Buffer, Trees, Visitor, numbered, split_number};
-use super::{Collection, Damaged, Edits};
+use super::{Collection, Damaged, Edits, Splice, Touched};
 use crate::encoding::{Record, net};
 use crate::pages::{Item, Tree, intact, spend};
 
@@ -55,14 +58,14 @@ pub struct Json {
 }
 
 /// A value in a document. It is good until the document changes.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum Node {
     Text(Text),
     Split(Split),
 }
 
-/// A container whose children are elements.
-#[derive(Clone, Copy, Debug)]
+/// A container whose children are elements. It keeps its identity when they change.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Split {
     kind: Kind,
     number: u64,
@@ -204,6 +207,11 @@ impl Json {
     /// The value at a *location*: the index of a child for each level below the root.
     pub fn at(&self, location: &[u32]) -> Option<Node> {
         location.iter().try_fold(self.root(), |node, index| self.child(&node, *index as usize))
+    }
+
+    /// Where the children of a container, or anything below them, may differ from an earlier version.
+    pub fn splices_since(&self, before: &Self, split: Split, touched: &Touched<'_>) -> Vec<Splice> {
+        touched.splices(&before.elements, &self.elements, &split.number.to_be_bytes())
     }
 
     pub fn to_text(&self) -> Text {

@@ -14,7 +14,7 @@ use crate::pages::{intact, spend};
 /// Scanning this many bytes takes as long as visiting a record.
 pub(super) const BYTES_PER_WORK: usize = 32;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Kind {
     Null,
     Boolean,

@@ -70,7 +70,7 @@ impl Stream {
         start..self.names.partition_point(|key| split_number(key).0 <= scope)
     }
 
-    pub(super) fn group_by_number(&self, number: u64) -> Option<Group> {
+    pub fn group_by_number(&self, number: u64) -> Option<Group> {
         let item = self.roster.get(&ElementName::Group(number).encode())?;
         Some(intact(Group::decode(number, item.data())))
     }

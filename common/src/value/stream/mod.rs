@@ -3,6 +3,7 @@
 //! Everything lies in sorted trees, so a command on a huge stream reads and changes a few
 //! items only, and touches as few elements (see [`codec`] for their form).
 
+mod changes;
 mod codec;
 mod entry;
 mod groups;
@@ -12,6 +13,7 @@ mod receipts;
 
 use std::ops::{Range, RangeInclusive};
 
+pub use self::changes::StreamChanges;
 use self::codec::ElementName;
 pub use self::entry::StreamEntry;
 pub use self::groups::{Consumer, Group, Pending};

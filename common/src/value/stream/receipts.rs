@@ -88,6 +88,14 @@ impl Stream {
         self.remove_receipts(self.ranks_by_producer());
     }
 
+    /// A copy that has no receipts, and no limits for them.
+    pub fn without_idempotence(&self) -> Self {
+        let mut plain = Self { edits: Default::default(), ..self.clone() };
+        plain.clear_receipts();
+        plain.roster.remove(&ElementName::Idempotence.encode());
+        plain
+    }
+
     /// Removes a few expired receipts, if there are any.
     pub fn prune_receipts(&mut self, now: UnixMillis) {
         if self.indexes.is_empty() {
