@@ -28,6 +28,8 @@ pub struct Store {
     pub now: UnixMillis,
     pub limits: Limits,
     pub is_resp3: bool,
+    /// Values stay as commands leave them, with their edits, instead of being encoded and decoded.
+    pub keeps_edits: bool,
     random: Random,
 }
 
@@ -38,6 +40,7 @@ impl Default for Store {
             now: Self::START,
             limits: Limits::default(),
             is_resp3: false,
+            keeps_edits: false,
             random: Random::new(7),
         }
     }
@@ -105,7 +108,9 @@ impl Store {
                 match change {
                     Change::Keep => {}
                     Change::Delete => drop(self.entries.remove(&used.key)),
-                    Change::Write(entry @ Entry { value: tercet_common::Value::Rope(_), .. }) => {
+                    Change::Write(entry)
+                        if self.keeps_edits || matches!(entry.value, tercet_common::Value::Rope(_)) =>
+                    {
                         self.entries.insert(used.key.clone(), entry);
                     }
                     // Values are stored in encoded form.

@@ -1,0 +1,91 @@
+//! What a follower can hold, and what is left out for it.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use tercet_common::Value;
+use tercet_common::value::{Field, Hash, Stream, StreamId};
+
+use crate::BEFORE_ALL;
+
+/// What a follower can load beyond the types of Redis 7.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Abilities {
+    /// In the form of Redis 7.4. Valkey has the same commands, but another form in files.
+    pub field_expiry: bool,
+    pub json: bool,
+}
+
+/// Something that a follower does not get.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Omission {
+    Json,
+    Bloom,
+    FieldExpiry,
+    StreamIdempotence,
+    NackedEntries,
+}
+
+impl fmt::Display for Omission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Json => "JSON documents",
+            Self::Bloom => "Bloom filters",
+            Self::FieldExpiry => "the expiry of hash fields",
+            Self::StreamIdempotence => "the IDMP state of streams",
+            Self::NackedEntries => "the XNACK state of streams",
+        })
+    }
+}
+
+impl Abilities {
+    /// The version for the header of the follower's snapshot: that of Redis 7.4, or of 7.0.
+    pub fn rdb_version(self) -> u16 {
+        if self.field_expiry { 12 } else { 10 }
+    }
+
+    /// `Some` if the follower can hold nothing of this value.
+    pub(crate) fn missing_type(self, value: &Value) -> Option<Omission> {
+        match value {
+            Value::String(_) | Value::Rope(_) | Value::Hash(_) | Value::List(_) => None,
+            Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => None,
+            Value::Json(_) => (!self.json).then_some(Omission::Json),
+        }
+    }
+
+    /// The value without the features that the follower lacks.
+    pub(crate) fn reduce(self, value: &Value) -> (Cow<'_, Value>, Option<Omission>) {
+        let (reduced, omission) = match value {
+            Value::Hash(hash) if !self.field_expiry && hash.next_expiry().is_some() => {
+                (lasting_hash(hash), Omission::FieldExpiry)
+            }
+            Value::Stream(stream) if stream.groups().any(|group| stream.nacked_count(group.number) > 0) => {
+                (plain_stream(stream), Omission::NackedEntries)
+            }
+            Value::Stream(stream) if stream.idempotence().is_some() => {
+                (plain_stream(stream), Omission::StreamIdempotence)
+            }
+            _ => return (Cow::Borrowed(value), None),
+        };
+        (Cow::Owned(reduced), Some(omission))
+    }
+}
+
+fn lasting_hash(hash: &Hash) -> Value {
+    let mut lasting = Hash::default();
+    for (name, field) in hash.iter(BEFORE_ALL) {
+        lasting.insert(name, Field { expires_at: None, ..field }, BEFORE_ALL);
+    }
+    Value::Hash(lasting)
+}
+
+fn plain_stream(stream: &Stream) -> Value {
+    let mut plain = stream.without_idempotence();
+    for group in stream.groups() {
+        // The group itself holds its nacked entries.
+        for id in stream.held_by(group.number, StreamId::MIN) {
+            plain.release(group.number, id);
+        }
+    }
+    Value::Stream(plain.into())
+}

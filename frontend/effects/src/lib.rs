@@ -1,0 +1,125 @@
+//! The change of one key, as commands for a replica that runs Redis 7.0 or later, or Valkey.
+//!
+//! The commands state results, so they depend neither on a clock nor on chance. Keys and fields whose
+//! time has passed are sent like others, because a replica leaves their removal to its primary.
+//!
+//! A replica does not report errors, so no command here may fail. The commands for one change pass
+//! through states that no client should see, and belong in one transaction. Any call that takes a
+//! value may load its pages.
+
+mod abilities;
+mod json;
+mod list;
+mod members;
+mod stream;
+mod string;
+mod target;
+
+use tercet_commands::{Entry, rdb};
+use tercet_common::value::Touched;
+use tercet_common::{UnixMillis, Value};
+
+pub use self::abilities::{Abilities, Omission};
+use self::target::Target;
+pub use self::target::push_command;
+
+/// A time at which no field of a hash has expired.
+const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
+
+/// No commands express an edit, so the whole value has to be sent.
+struct Inexpressible;
+
+/// Gives a key this value and expiry, whatever it held. The key is removed if the follower lacks the type.
+pub fn push_whole(out: &mut Vec<u8>, key: &[u8], entry: &Entry, abilities: Abilities) -> Option<Omission> {
+    let to = &mut Target::new(out, key);
+    if let Some(omission) = abilities.missing_type(&entry.value) {
+        to.unlink();
+        return Some(omission);
+    }
+    let (value, omission) = abilities.reduce(&entry.value);
+    match &*value {
+        Value::String(bytes) => string::whole(to, bytes.len(), |range| bytes.slice(range)),
+        Value::Rope(rope) => string::whole(to, rope.len(), |range| rope.read(range)),
+        Value::Hash(hash) => members::put_fields(to.unlink(), hash.iter(BEFORE_ALL)),
+        Value::Set(set) => to.unlink().each("SADD", set.iter()),
+        Value::SortedSet(set) => members::put_scores(to.unlink(), set.iter()),
+        Value::List(list) => to.unlink().each("RPUSH", list.iter()),
+        Value::Json(document) => to.unlink().command("JSON.SET", &[b"$", document.to_text().as_bytes()]),
+        // A replica puts no limit on the length of its primary's arguments.
+        other => to.command("RESTORE", &[b"0", &rdb::dump(other), b"REPLACE"]),
+    }
+    if entry.expires_at.is_some() {
+        push_expiry(out, key, entry.expires_at);
+    }
+    omission
+}
+
+/// Sets or removes a key's expiry. It does nothing to an absent key.
+pub fn push_expiry(out: &mut Vec<u8>, key: &[u8], expires_at: Option<UnixMillis>) {
+    match expires_at {
+        Some(at) => push_command(out, &[b"PEXPIREAT", key, at.0.to_string().as_bytes()]),
+        None => push_command(out, &[b"PERSIST", key]),
+    }
+}
+
+/// Turns `before`, which the follower holds, into `after`. `edits` are those of
+/// [`tercet_common::value::Open::settle`]. A plain string that has become a rope has no edits: with
+/// empty ones, the two are compared.
+///
+/// The result may leave out an omission that was already reported for `before`.
+pub fn push_edit(
+    out: &mut Vec<u8>,
+    key: &[u8],
+    before: &Entry,
+    after: &Entry,
+    edits: &[u8],
+    abilities: Abilities,
+) -> Option<Omission> {
+    let start = out.len();
+    let Ok(omission) = edit(&mut Target::new(out, key), &before.value, &after.value, edits, abilities) else {
+        out.truncate(start);
+        return push_whole(out, key, after, abilities);
+    };
+    // These types remove before they add, and a key that is empty in between loses its expiry.
+    let may_have_emptied = out.len() > start && matches!(after.value, Value::List(_) | Value::SortedSet(_));
+    if before.expires_at != after.expires_at || may_have_emptied && after.expires_at.is_some() {
+        push_expiry(out, key, after.expires_at);
+    }
+    omission
+}
+
+fn edit(
+    to: &mut Target<'_>,
+    before: &Value,
+    after: &Value,
+    edits: &[u8],
+    abilities: Abilities,
+) -> Result<Option<Omission>, Inexpressible> {
+    if abilities.missing_type(after).is_some() || before.data_type() != after.data_type() {
+        return Err(Inexpressible);
+    }
+    let touched = &Touched::by(edits).map_err(|_| Inexpressible)?;
+    match (before, after) {
+        (Value::String(old), Value::Rope(new)) if edits.is_empty() => string::compare(to, old, new)?,
+        _ if edits.is_empty() => {}
+        (_, Value::String(_) | Value::Rope(_)) => string::edit(to, before.stored_len(), touched)?,
+        (_, Value::Hash(new)) => return Ok(members::edit_hash(to, new, touched, abilities)),
+        (_, Value::Set(new)) => members::edit_set(to, new, touched),
+        (Value::SortedSet(old), Value::SortedSet(new)) => members::edit_sorted_set(to, old, new, touched),
+        (Value::List(old), Value::List(new)) => list::edit(to, old, new, touched)?,
+        (Value::Stream(old), Value::Stream(new)) => return stream::edit(to, old, new, touched),
+        (Value::Json(old), Value::Json(new)) => json::edit(to, old, new, touched),
+        _ => return Err(Inexpressible),
+    }
+    Ok(None)
+}
+
+/// Appends a key to an RDB file of [`Abilities::rdb_version`], unless the follower lacks its type.
+pub fn push_to_file(out: &mut Vec<u8>, key: &[u8], entry: &Entry, abilities: Abilities) -> Option<Omission> {
+    abilities.missing_type(&entry.value).or_else(|| {
+        let (value, omission) = abilities.reduce(&entry.value);
+        let version = rdb::file::push_key(out, key, &value, entry.expires_at);
+        debug_assert!(version <= abilities.rdb_version());
+        omission
+    })
+}

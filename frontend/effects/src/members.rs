@@ -1,0 +1,86 @@
+//! Hashes, sets and sorted sets. Each member that was touched is sent once, as it has ended up.
+
+use bytes::Bytes;
+use tercet_common::value::{Field, Hash, Score, Set, SortedSet, Touched};
+
+use crate::target::{Target, word};
+use crate::{Abilities, BEFORE_ALL, Omission};
+
+/// The latest time that HPEXPIREAT takes in every version, in the year 4199.
+const FIELD_EXPIRY_MAX: i64 = (1 << 46) - 1;
+
+pub(crate) fn edit_hash(
+    to: &mut Target<'_>,
+    after: &Hash,
+    touched: &Touched<'_>,
+    abilities: Abilities,
+) -> Option<Omission> {
+    let (mut put, removed) =
+        look_up(touched, |names| after.prefetch(names), |name| after.get(name, BEFORE_ALL));
+    let mut omission = None;
+    for (_, field) in &mut put {
+        if !abilities.field_expiry && field.expires_at.take().is_some() {
+            omission = Some(Omission::FieldExpiry);
+        }
+    }
+    put_fields(to, put.into_iter());
+    to.each("HDEL", removed);
+    omission
+}
+
+/// HSET removes the expiry that a field had.
+pub(crate) fn put_fields(to: &mut Target<'_>, fields: impl Iterator<Item = (Bytes, Field)>) {
+    let mut expiring = Vec::new();
+    let pairs = fields.map(|(name, field)| {
+        expiring.extend(field.expires_at.map(|at| (name.clone(), at)));
+        [name, field.value]
+    });
+    to.each_tuple("HSET", pairs);
+    for (name, at) in expiring {
+        to.command("HPEXPIREAT", &[&word(at.0.clamp(1, FIELD_EXPIRY_MAX)), b"FIELDS", b"1", &name]);
+    }
+}
+
+pub(crate) fn edit_set(to: &mut Target<'_>, after: &Set, touched: &Touched<'_>) {
+    let (put, removed) =
+        look_up(touched, |names| after.prefetch(names), |name| after.contains(name).then_some(()));
+    to.each("SADD", put.into_iter().map(|(name, ())| name));
+    to.each("SREM", removed);
+}
+
+pub(crate) fn edit_sorted_set(
+    to: &mut Target<'_>,
+    before: &SortedSet,
+    after: &SortedSet,
+    touched: &Touched<'_>,
+) {
+    for ranks in before.ranks_removed(touched).into_iter().rev() {
+        to.command("ZREMRANGEBYRANK", &[&word(ranks.start), &word(ranks.end - 1)]);
+    }
+    let (put, removed) = look_up(touched, |names| after.prefetch(names), |name| after.score(name));
+    put_scores(to, put.into_iter());
+    to.each("ZREM", removed);
+}
+
+pub(crate) fn put_scores(to: &mut Target<'_>, members: impl Iterator<Item = (Bytes, Score)>) {
+    // `Debug` gives the fewest digits that read back exactly, with an exponent where that is shorter.
+    to.each_tuple("ZADD", members.map(|(name, score)| [format!("{:?}", score.get()).into(), name]));
+}
+
+/// The touched members that exist, and the names of those that do not.
+fn look_up<T>(
+    touched: &Touched<'_>,
+    prefetch: impl FnOnce(&[Bytes]),
+    get: impl Fn(&[u8]) -> Option<T>,
+) -> (Vec<(Bytes, T)>, Vec<Bytes>) {
+    let names: Vec<_> = touched.names().map(Bytes::copy_from_slice).collect();
+    prefetch(&names);
+    let (mut put, mut removed) = (Vec::new(), Vec::new());
+    for name in names {
+        match get(&name) {
+            Some(found) => put.push((name, found)),
+            None => removed.push(name),
+        }
+    }
+    (put, removed)
+}
