@@ -3,6 +3,7 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -40,6 +41,8 @@ pub(crate) struct Lifetimes {
     items: Mutex<Vec<Item>>,
     /// The long-lived keys that were on a quorum of disks before the faults.
     stored: Mutex<Vec<Key>>,
+    /// The last check is over. Flushes follow, which a read that has been under way for long may see.
+    is_checked: AtomicBool,
 }
 
 impl Lifetimes {
@@ -84,6 +87,7 @@ impl Lifetimes {
             })
             .await?;
         }
+        self.is_checked.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -116,7 +120,7 @@ impl Item {
         };
         let time = *call(run, command).await?.first().ok_or("the reply has no time")?;
         let expected = self.end.clone().unwrap_or(ENDLESS..=ENDLESS);
-        if time == ABSENT && !self.is_short_lived {
+        if time == ABSENT && !self.is_short_lived && !run.lifetimes.is_checked.load(Ordering::Relaxed) {
             run.report(Violation::Lifetime, format!("{self} is gone at {:.4?}", clock::now()));
         } else if time != ABSENT && !expected.contains(&time) {
             run.report(Violation::Lifetime, format!("{self} expires at {time}, and not in {expected:?}"));
