@@ -115,6 +115,9 @@ metrics! {
         "Reads from memory while `read-lease` is set, by result: held (no worker was asked), missed (the workers were asked).";
     PAGES = Counter "tercet_pages_total" ["event"] "Pages of large values, by event (read, written, deleted).";
     DAMAGED_KEYS = Gauge "tercet_damaged_keys" [] "Keys whose stored value is known to be unreadable.";
+    FOLLOWERS = Gauge "tercet_followers" [] "Followers that are connected to this cluster.";
+    REPLICATION_LAG = Gauge "tercet_replication_lag_seconds" ["of"]
+        "How far a copy is behind its source: the slowest of this cluster's followers, or the cluster itself (followers, cluster).";
     ARCHIVE_LAG = Gauge "tercet_archive_lag_seconds" [] "Age of the latest moment that the archive has.";
     ARCHIVE_BACKLOG = Gauge "tercet_archive_backlog_bytes" [] "Changes that wait on the workers for the archive.";
     ARCHIVE_FAILING = Gauge "tercet_archive_failing" [] "1 while the archive's last upload, base or clean-up has failed.";

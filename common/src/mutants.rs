@@ -271,6 +271,10 @@ mutants! {
     LeaseRecordLowered => "lease-record-lowered",
     /// A worker renews a lease on a partition that it has promised to another frontend.
     RenewalPastClaim => "renewal-past-claim",
+    /// Followers hear nothing of a key whose write was uncertain.
+    StreamSkipsUncertain => "stream-skips-uncertain",
+    /// Followers get further transactions while a key is unknown.
+    StreamPastUnknown => "stream-past-unknown",
     /// A standby's mirror of an index is searched as it is.
     MirrorAsIs => "mirror-as-is",
     /// A mirror gets a bookmark although it lacks documents or changes.

@@ -32,8 +32,8 @@ names! {
     TooManyClients, FrontendCutOff, FrontendDown, SharedAddress, MemberDown, WorkerGone, WorkerUnreachable,
     WorkerNotVoting, WorkerRefused, DatabaseFailing, TableLocked, DurabilityOff, SlowCommits, DiskFilling,
     DiskNearlyFull, VacuumBlocked, UnderReplicated, DamagedKeys, DamageBlocksKeys, DamageUnrepaired,
-    DamageFound, SearchImpaired, ArchiveBehind, ArchiveWithoutBase, ClockSkew, SlowDns, CertificateExpiring,
-    CertificateExpired, BackgroundWorkFailing, MixedVersions,
+    DamageFound, SearchImpaired, ArchiveBehind, ArchiveWithoutBase, FollowerBehind, FollowerIncomplete,
+    Demoted, ClockSkew, SlowDns, CertificateExpiring, CertificateExpired, BackgroundWorkFailing, MixedVersions,
 }
 
 impl Name {

@@ -92,13 +92,20 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("standbys", standbys(status)),
     ];
     let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
+    let source = status.replication.source.iter().map(|source| ("source", source.to_string()));
+    let followers = source.chain(status.replication.followers.iter().map(|it| ("follower", it.to_string())));
     let indexes = status.indexes.iter().map(|index| ("search", index.to_string()));
     let conditions = status
         .conditions()
         .iter()
         .flat_map(|it| [(it.severity.as_str(), it.to_string()), ("", format!("→ {}", it.remedy))]);
-    for (name, value) in
-        head.into_iter().chain(shards(status)).chain(archive).chain(indexes).chain(conditions)
+    for (name, value) in head
+        .into_iter()
+        .chain(shards(status))
+        .chain(archive)
+        .chain(followers)
+        .chain(indexes)
+        .chain(conditions)
     {
         let _ = writeln!(out, "{name:<9} {value}");
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Damaged, Edits};
-use crate::encoding::{Record, parse_records, put_part, take_part};
+use crate::encoding::{Record, parse_records, put_part, put_record, take_part};
 use crate::pages::Tree;
 
 /// The first byte says which form it is.
@@ -105,6 +105,21 @@ pub(super) fn encode_part(collection: &dyn Collection, from: usize, bytes: usize
         out.len() >= bytes
     });
     (out.into(), (next < collection.count()).then_some(next))
+}
+
+impl super::Value {
+    /// Like [`Self::encode_part`], as edits that add these elements to the value of the parts before.
+    pub fn edits_part(&self, from: usize, bytes: usize) -> (Bytes, Option<usize>) {
+        let (Some(collection), mut out, mut next) = (self.collection(), Vec::new(), from) else {
+            return (Bytes::new(), None);
+        };
+        collection.visit(from, &mut |name, data| {
+            put_record(&mut out, name, Some(data));
+            next += 1;
+            out.len() >= bytes
+        });
+        (out.into(), (next < collection.count()).then_some(next))
+    }
 }
 
 /// Decodes either form.

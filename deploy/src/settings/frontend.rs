@@ -190,6 +190,24 @@ impl Role for FrontendRole {
             "1GiB",
             "Changes that the workers keep while the archive is unreachable",
         ),
+        Setting::new(
+            "follower-backlog-bytes",
+            "SIZE",
+            "256MiB",
+            "How far a follower may fall behind before it needs a new snapshot",
+        ),
+        Setting::new(
+            "follower-json",
+            "YES|NO",
+            "no",
+            "Send JSON documents to Redis and Valkey followers, which then need a JSON module",
+        ),
+        Setting::new(
+            "follower-field-expiry",
+            "YES|NO",
+            "no",
+            "Send the expiry of hash fields also to followers that are not recognised as Redis 8",
+        ),
         Setting::new("redis-version", "X.Y.Z", "7.2.4", "The Redis version that INFO and HELLO announce"),
         Setting::new("cluster-enabled", "YES|NO", "no", "Answer clients as a Redis Cluster of one shard"),
         Setting::new(
@@ -262,6 +280,9 @@ pub(crate) fn read(
         archive.and_then(|parsed| parsed.map_err(|error| r.problem(format!("`archive`: {error}"))).ok());
     r.apply("archive-retention", &mut c.archive_retention, retention);
     r.apply("archive-backlog-bytes", &mut c.archive_backlog_bytes, size);
+    r.apply("follower-backlog-bytes", &mut c.follower_backlog_bytes, size);
+    r.apply("follower-json", &mut c.follower_json, yes_no);
+    r.apply("follower-field-expiry", &mut c.follower_field_expiry, yes_no);
     r.apply("redis-version", &mut c.redis_version, redis_version);
     r.apply("cluster-enabled", &mut c.cluster_enabled, yes_no);
     c.shards = r.get("shards", super::shard_count);
@@ -477,6 +498,9 @@ mod tests {
             ("archive", "archived"),
             ("archive-retention", "2d"),
             ("archive-backlog-bytes", "15MiB"),
+            ("follower-backlog-bytes", "16MiB"),
+            ("follower-json", "yes"),
+            ("follower-field-expiry", "yes"),
             ("redis-version", "8.0.0"),
             ("cluster-enabled", "yes"),
             ("shards", "3"),

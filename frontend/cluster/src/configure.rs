@@ -67,6 +67,7 @@ impl Cluster {
         let copies = self.healing.own_copies.lock();
         if !self.partitions.iter().all(|id| copies.cover(id, &before.group(id), &after.group(id))) {
             self.hub.captures().close(self.partitions);
+            self.hub.recorder().close("a ring change that another frontend began has ended");
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use tercet_common::{Key, PartitionId, UnixMillis};
+use tercet_coordinator::databases::numbering::NO_EXPIRY;
 use tercet_core::{CallId, Completion, Core, Counts, Ended, Outgoing, SideEffects, WorkerIx};
 
 use super::fail_stop::or_abort;
@@ -72,7 +73,7 @@ impl Cluster {
         let result;
         let (completions, ended, counts, missed, side_effects) = {
             let mut core = formed.cells[cell].lock()?;
-            core.at(self.origin.elapsed(), UnixMillis::now());
+            core.at(self.origin.elapsed(), self.expiry_time(UnixMillis::now()));
             result = or_abort(|| event(&mut core));
             if core.out.internal_operations > 0 {
                 self.in_flight
@@ -126,9 +127,16 @@ impl Cluster {
         Some(result)
     }
 
-    /// Tells the search indexes that an in-doubt write of this stored key may take effect.
+    /// The time by which the cores judge expiry. Until the log is recovered, the cluster may be a follower.
+    pub(super) fn expiry_time(&self, now: UnixMillis) -> UnixMillis {
+        if self.transactor.knows_layout() && !self.numbering.keeps_expired() { now } else { NO_EXPIRY }
+    }
+
+    /// Tells the search indexes and the followers that an in-doubt write of this stored key may take effect.
     pub(crate) fn doubt(&self, key: Key) {
-        self.hub.captures().doubt(&self.numbering.get().shown_key(key));
+        let key = self.numbering.get().shown_key(key);
+        self.hub.captures().doubt(&key);
+        self.hub.recorder().doubt(&key);
     }
 
     fn announce(&self, SideEffects { expired, doubtful, had_rival }: SideEffects) {

@@ -97,6 +97,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         frontends: Vec::new(),
         loads: vec![cluster.shard_load()],
         pressure: Vec::new(),
+        replication: Default::default(),
         damaged: cluster.damaged_keys(),
         indexes: cluster.hub.captures().statuses(cluster.partitions),
         archive: cluster.archive.as_ref().map(|shipper| shipper.status()),

@@ -47,7 +47,8 @@ fn outcome(error: Option<&OpError>) -> usize {
             | OpError::Abstained
             | OpError::Loading(_)
             | OpError::Damaged
-            | OpError::OtherShard,
+            | OpError::OtherShard
+            | OpError::ReadOnly,
         ) => 4,
         Some(OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. }) => 5,
     }

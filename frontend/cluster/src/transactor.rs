@@ -91,6 +91,10 @@ impl Transactor {
         }
     }
 
+    pub(super) fn knows_layout(&self) -> bool {
+        self.is_ready.load(Ordering::Acquire)
+    }
+
     /// Drops all transactions.
     pub(super) fn end(&self) {
         let transactions = self.transactions.lock().take();
@@ -216,7 +220,8 @@ impl Cluster {
         work: impl FnOnce(&mut Transactions, &mut LockedCores<'_>) -> T,
     ) -> Option<T> {
         let (formed, mut guard) = (self.formed()?, self.transactor.transactions.lock());
-        let (transactions, time) = (guard.as_mut()?, (self.origin.elapsed(), UnixMillis::now()));
+        let (transactions, time_of_day) = (guard.as_mut()?, UnixMillis::now());
+        let time = (self.origin.elapsed(), self.expiry_time(time_of_day));
         let mut cells = LockedCores {
             cluster: self,
             formed,
@@ -225,7 +230,8 @@ impl Cluster {
             keeps_locks: false,
             due: SmallVec::new(),
         };
-        transactions.at(time.0, time.1);
+        transactions.at(time.0, time_of_day);
+        transactions.expire_by(time.1);
         let output = or_abort(|| work(transactions, &mut cells));
         self.transactor.in_flight.store(transactions.in_flight(), Ordering::Relaxed);
         cells.unlock();

@@ -102,6 +102,12 @@ pub struct Config {
     pub archive_retention: Duration,
     /// Changes that may wait on the workers for the archive.
     pub archive_backlog_bytes: usize,
+    /// How much of the replication stream is kept for each kind of follower.
+    pub follower_backlog_bytes: usize,
+    /// Whether followers of the Redis kind can load JSON documents, which their handshake does not say.
+    pub follower_json: bool,
+    /// The same for hash fields that expire, for followers that are not recognised as Redis 8.
+    pub follower_field_expiry: bool,
     /// The Redis release that INFO and HELLO name. No command depends on it.
     pub redis_version: String,
     /// Answers as a Redis Cluster of one shard.
@@ -219,6 +225,9 @@ impl Config {
             archive: None,
             archive_retention: Duration::from_secs(7 * 86_400),
             archive_backlog_bytes: 1024 * 1024 * 1024,
+            follower_backlog_bytes: 256 * 1024 * 1024,
+            follower_json: false,
+            follower_field_expiry: false,
             redis_version: "7.2.4".to_owned(),
             cluster_enabled: false,
             shards: None,

@@ -8,6 +8,7 @@ use super::memory_budget::Reservation;
 use super::responder::{Answer, Responder};
 use crate::hub::Announcement;
 use crate::hub::captures::Recorded;
+use crate::hub::recording::{Entered, Step, is_followed};
 use crate::snapshot::Ticket;
 
 /// How much a write needs to see of the version that it replaces.
@@ -62,8 +63,10 @@ impl Coordinator {
             needs_ballots,
             unchanged: Some(key.clone()),
             announcement: Announcement::new(self.hub().clone()),
-            out: None,
+            out: Err(OpError::Uncertain),
             recorded: Recorded::default(),
+            entered: Entered::default(),
+            is_read_only: false,
             responder,
             _held: (self.reservation(), ticket),
             shares: Shares::new(),
@@ -74,6 +77,7 @@ impl Coordinator {
                 Ok(shares) => update.shares = shares,
                 Err(error) => return update.finish(Err(error)),
             }
+            update.is_read_only = engine.numbering.is_read_only() && is_followed(&key);
             let mut op = WriteOp { key, blind: value_detail == ValueDetail::Blind, update };
             if let Some(ticket) = saving {
                 op = ticket.saving(op);
@@ -91,9 +95,11 @@ struct Announced<F, T> {
     /// The key, until a run of `decide` changes it.
     unchanged: Option<Key>,
     announcement: Announcement,
-    out: Option<T>,
-    /// Of the last run.
+    is_read_only: bool,
+    /// These three are of the last run.
+    out: Result<T, OpError>,
     recorded: Recorded,
+    entered: Entered,
     responder: Responder<(Written, T)>,
     _held: (Option<Reservation>, Ticket),
     shares: Shares,
@@ -106,18 +112,25 @@ where
 {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
         self.announcement.begin_run();
-        self.recorded = Recorded::default();
+        (self.recorded, self.entered) = Default::default();
         let (change, out) = (self.decide)(current, now, &mut self.announcement);
         if let Change::Write(content) = &change {
+            if self.is_read_only {
+                self.out = Err(OpError::ReadOnly);
+                return Change::Keep;
+            }
             self.responder.may_take_effect();
             self.announcement.changed.extend(self.unchanged.take());
             self.announcement.resizes_last(current, content);
             self.announcement.tell_watchers();
+            let steps =
+                self.announcement.changed.iter().map(|key| Step::change(key, current, content, None, now));
+            self.entered = self.announcement.hub().recorder().write(steps);
             let changes = self.announcement.changed.iter().map(|key| (key, current, content));
             self.recorded =
                 self.announcement.hub().captures().record(changes, self.value_detail != ValueDetail::Blind);
         }
-        self.out = Some(out);
+        self.out = Ok(out);
         change
     }
 
@@ -130,9 +143,10 @@ where
     }
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
-        let Self { announcement, out, responder, recorded, .. } = *self;
+        let Self { announcement, out, responder, recorded, entered, .. } = *self;
         recorded.end(&outcome);
-        let answer = outcome.and_then(|written| Ok((written, out.ok_or(OpError::Uncertain)?)));
+        entered.end(&outcome);
+        let answer = outcome.and_then(|written| Ok((written, out?)));
         announcement.end(answer.is_ok());
         responder.respond(answer);
     }

@@ -309,7 +309,11 @@ impl Coordinator {
         tercet_links::trace::uses(&key);
         self.engine.share(&[key.database()], move |engine, shares| match shares {
             Ok(shares) => {
-                let done = Box::new(move |result| {
+                let hides_expired = engine.numbering.keeps_expired();
+                let done = Box::new(move |mut result: Result<Option<Found>, OpError>| {
+                    if hides_expired && let Ok(found) = &mut result {
+                        found.take_if(|found| found.row.content.is_expired(UnixMillis::now()));
+                    }
                     responder.respond(result);
                     drop(shares);
                 });

@@ -22,6 +22,7 @@ mod pages;
 pub mod pools;
 pub(crate) mod progress;
 pub mod receipts;
+pub mod replication;
 mod responder;
 pub mod scrub;
 pub mod shards;

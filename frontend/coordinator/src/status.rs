@@ -10,6 +10,7 @@ pub use tercet_membership::{Health, RefusedWorker};
 
 use crate::health::Condition;
 use crate::hub::captures::IndexStatus;
+use crate::replication::ReplicationStatus;
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct ClusterStatus {
@@ -50,6 +51,9 @@ pub struct ClusterStatus {
     pub indexes: Vec<IndexStatus>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<tercet_archive::shipper::Status>,
+    /// The gateway fills it in.
+    #[serde(default)]
+    pub replication: ReplicationStatus,
     /// Why a frontend that starts or takes over answers LOADING, one sentence each.
     #[serde(default)]
     pub start_obstacles: Vec<String>,

@@ -22,7 +22,10 @@ pub async fn run(coordinator: Coordinator, interval: Duration) {
     let mut from = None;
     loop {
         tokio::time::sleep(interval).await;
-        if coordinator.status().ready && !tercet_common::time::is_disputed() {
+        if coordinator.status().ready
+            && !tercet_common::time::is_disputed()
+            && !coordinator.engine.numbering.keeps_expired()
+        {
             from = sweep(&coordinator, from).await;
         }
     }

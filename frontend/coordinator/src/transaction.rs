@@ -28,6 +28,8 @@ use super::memory_budget::Reservation;
 use super::progress::Waiting;
 use super::responder::Responder;
 use super::snapshot::Ticket;
+use crate::databases::numbering::NO_EXPIRY;
+use crate::hub::recording::{Step, is_followed};
 use crate::hub::{Announcement, Hub, Unblocked};
 
 /// From this age on, a transaction that gets further keys shows that its shard works. Short ones must not
@@ -126,6 +128,8 @@ pub struct Transaction {
     rows: Vec<Option<Arc<Row>>>,
     /// If not, its keys are shown as absent, whatever they hold.
     is_read: bool,
+    /// See [`Intent::Upkeep`].
+    is_upkeep: bool,
     requested: Option<BoxFuture<'static, Result<Versions, CommitError>>>,
     locks: Box<dyn Locks>,
     reservation: Option<Reservation>,
@@ -197,8 +201,10 @@ impl Transaction {
         if let Some(requested) = &mut self.requested {
             let versions = requested.await;
             self.requested = None;
-            self.rows.extend(versions?.rows);
-            if UnixMillis::now().0.saturating_sub(self.now.0) >= LONG_MILLIS {
+            let mut versions = versions?;
+            hide_expired(&mut versions, || self.now);
+            self.rows.extend(versions.rows);
+            if !self.is_upkeep && UnixMillis::now().0.saturating_sub(self.now.0) >= LONG_MILLIS {
                 self.engine.progress.advanced();
             }
         }
@@ -261,6 +267,12 @@ impl Transaction {
         mut changes: Vec<(Key, Change)>,
         then: impl FnOnce(&Result<(), CommitError>) + Send + 'static,
     ) -> Commit {
+        if self.is_refused(&changes) {
+            let refusal = Err(OpError::ReadOnly.into());
+            drop(self);
+            then(&refusal);
+            return Commit { told: oneshot::channel().1, placed: None, early: Some(refusal), bytes: 0 };
+        }
         if let Some(renaming) = &mut self.renaming {
             renaming.prepare(&mut changes);
         }
@@ -278,9 +290,12 @@ impl Transaction {
                 written.push(KeyChange::new(key, content, before));
             }
         }
+        let cuts = self.ticket.hold_cuts();
         let inclusion = self
             .ticket
             .save(written.iter().map(|change| (&change.key, self.get(&change.key).map(Arc::as_ref))));
+        let entered = self.hub().recorder().write(self.steps(&written));
+        drop(cuts);
         let recorded = self.hub().captures().record(
             written
                 .iter()
@@ -311,6 +326,7 @@ impl Transaction {
                 renaming.end(&outcome);
             }
             recorded.end(&outcome);
+            entered.end(&outcome);
             announcement.end(outcome.is_ok());
             drop((reservation, ticket, shares, open_write));
             then(&outcome);
@@ -326,6 +342,38 @@ impl Transaction {
         let order = Order { is_announced, follows_write, unplaced: unplaced.map(|it| Box::new(it) as _) };
         locks.commit(written, order, Box::new(|outcome| responder.respond(outcome)));
         Commit { told, placed, early: None, bytes }
+    }
+
+    /// Whether the cluster is read-only, and the commit would change what it protects.
+    fn is_refused(&self, changes: &[(Key, Change)]) -> bool {
+        let writes_key =
+            || changes.iter().any(|(key, change)| matches!(change, Change::Write(_)) && is_followed(key));
+        let moves_keys = || self.renaming.as_ref().is_some_and(|renaming| !renaming.steps.is_empty());
+        self.engine.numbering.is_read_only() && !self.is_upkeep && (writes_key() || moves_keys())
+    }
+
+    /// The commit as followers get it. Its keys have the names that its swaps and flushes have left them.
+    fn steps(&self, written: &[KeyChange]) -> impl Iterator<Item = Step> {
+        let changes = written.iter().map(|change| {
+            Step::change(
+                &change.key,
+                self.get(&change.key).map(Arc::as_ref),
+                &change.content,
+                change.edits(),
+                self.now,
+            )
+        });
+        self.renaming.iter().flat_map(|renaming| &renaming.steps).cloned().chain(changes)
+    }
+}
+
+/// Judges expiry by `now` if the engine has not judged it.
+fn hide_expired(versions: &mut Versions, now: impl FnOnce() -> UnixMillis) {
+    if versions.now == NO_EXPIRY {
+        versions.now = now();
+        for row in &mut versions.rows {
+            row.take_if(|row| row.content.is_expired(versions.now));
+        }
     }
 }
 
@@ -387,6 +435,8 @@ pub enum Intent {
     /// As `Read`, for a caller that corrects what it reads by an [undo log](crate::hub::captures::UndoLog).
     Peek,
     Write,
+    /// As `Write`, for Tercet's own work. A read-only cluster takes its changes, and a follower shows it expired keys.
+    Upkeep,
     /// For the commands of a pipeline. The keys after the first `required` are
     /// [optional](tercet_core::transactions::Lock::optional).
     Squash {
@@ -438,7 +488,7 @@ impl Coordinator {
         mut intent: Intent,
         need_of_captures: Need,
     ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
-        let mut keys = KeyList::default();
+        let (mut keys, is_upkeep) = (KeyList::default(), intent == Intent::Upkeep);
         if let Intent::Squash { required: required @ 2.., .. } = &mut intent {
             *required = names[..*required].iter().collect::<HashSet<_>>().len();
         }
@@ -453,7 +503,7 @@ impl Coordinator {
         let (need, intent) = match intent {
             Intent::Peek => (need, Intent::Read),
             _ if !self.hub().captures().cover(&names) => (need, intent),
-            Intent::Read | Intent::Write => (need.max(need_of_captures), Intent::Write),
+            Intent::Read | Intent::Write | Intent::Upkeep => (need.max(need_of_captures), Intent::Write),
             Intent::Squash { required, .. } => {
                 (need.max(need_of_captures), Intent::Squash { required, only_reads: false })
             }
@@ -475,13 +525,18 @@ impl Coordinator {
         let (reservation, announcement) = (self.reservation(), Announcement::new(self.hub().clone()));
         async move {
             let (shares, locked) = begun.await.unwrap_or(Err(OpError::MOVING))?;
-            let Locked { versions: Versions { now, rows }, locks } = locked.await?;
+            let Locked { mut versions, locks } = locked.await?;
+            if !is_upkeep && engine.numbering.keeps_expired() {
+                hide_expired(&mut versions, UnixMillis::now);
+            }
+            let Versions { now, rows } = versions;
             keys.truncate(rows.len());
             Ok(Transaction {
                 now,
                 keys,
                 rows,
                 is_read: need != Need::Nothing,
+                is_upkeep,
                 requested: None,
                 locks,
                 reservation,

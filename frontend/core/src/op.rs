@@ -49,6 +49,9 @@ pub enum OpError {
          and a worker is missing or busy; nothing was applied"
     )]
     Unsettled,
+    /// The cluster follows another one, or was demoted. The text is Redis's, which clients look for.
+    #[error("You can't write against a read only replica.")]
+    ReadOnly,
 }
 
 /// The cause of [`OpError::Busy`].

@@ -8,6 +8,9 @@ use tercet_common::value::{Field, Hash, Stream, StreamId};
 
 use crate::BEFORE_ALL;
 
+/// A snapshot, and any edit that no command expresses, encodes a value whole in the frontend's memory.
+const VALUE_BYTES_MAX: usize = 1024 * 1024 * 1024;
+
 /// What a follower can load beyond the types of Redis 7.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Abilities {
@@ -24,6 +27,7 @@ pub enum Omission {
     FieldExpiry,
     StreamIdempotence,
     NackedEntries,
+    HugeValues,
 }
 
 impl fmt::Display for Omission {
@@ -31,6 +35,7 @@ impl fmt::Display for Omission {
         f.write_str(match self {
             Self::Json => "JSON documents",
             Self::Bloom => "Bloom filters",
+            Self::HugeValues => "values above 1 GiB",
             Self::FieldExpiry => "the expiry of hash fields",
             Self::StreamIdempotence => "the IDMP state of streams",
             Self::NackedEntries => "the XNACK state of streams",
@@ -47,6 +52,8 @@ impl Abilities {
     /// `Some` if the follower can hold nothing of this value.
     pub(crate) fn missing_type(self, value: &Value) -> Option<Omission> {
         match value {
+            Value::Bloom(_) => Some(Omission::Bloom),
+            _ if value.stored_len() > VALUE_BYTES_MAX => Some(Omission::HugeValues),
             Value::String(_) | Value::Rope(_) | Value::Hash(_) | Value::List(_) => None,
             Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => None,
             Value::Json(_) => (!self.json).then_some(Omission::Json),

@@ -95,7 +95,9 @@ fn edit(
     edits: &[u8],
     abilities: Abilities,
 ) -> Result<Option<Omission>, Inexpressible> {
-    if abilities.missing_type(after).is_some() || before.data_type() != after.data_type() {
+    if abilities.missing_type(before).or(abilities.missing_type(after)).is_some()
+        || before.data_type() != after.data_type()
+    {
         return Err(Inexpressible);
     }
     let touched = &Touched::by(edits).map_err(|_| Inexpressible)?;

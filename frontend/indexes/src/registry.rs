@@ -119,6 +119,11 @@ impl Indexes {
         self.known.lock().live.values().map(|Running(live)| live.clone()).collect()
     }
 
+    /// Has the catalog read again, because a follower has stored that of its source.
+    pub fn reread(&self) {
+        self.changed.notify_waiters();
+    }
+
     /// The catalog as it was last read.
     pub(crate) fn cached(&self) -> Arc<Catalog> {
         self.known.lock().catalog.clone()

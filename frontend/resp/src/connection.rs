@@ -12,6 +12,7 @@
 //! a bound is reached the next stage back stops, down to the socket, and TCP slows the client; only
 //! the last bound ends connections, for commands that wait for their own rest would wait for ever.
 
+mod download;
 mod moving;
 
 use std::cell::RefCell;
@@ -266,18 +267,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             progress = true;
         }
-        while let Some(download) = &mut self.dispatcher.session.download
-            && !self.output.is_full()
-            && let Poll::Ready(chunk) = download.poll_recv(cx)
-        {
-            match chunk {
-                Some(chunk) => self.output.buf.extend_from_slice(&chunk),
-                None => self.dispatcher.session.download = None,
-            }
-            self.registration.client.was_active(Instant::now());
-            progress = true;
-        }
-        progress
+        progress | self.take_download(cx)
     }
 
     fn finish(&mut self, call: &Call, answer: Result<Reply, Failure>) {
@@ -328,6 +318,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     // Commands.
 
     fn start_commands(&mut self, turn_ends_at: Instant, cx: &mut Context<'_>) -> bool {
+        if self.has_follower() {
+            self.hear_follower();
+            return false;
+        }
         if self.long_reply.is_some() {
             self.held.as_mut().map(Command::resume);
             self.dispatcher.stop_waiting();
@@ -340,6 +334,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let may_start = has_pushed_all && !self.is_leaving();
         while self.input_state == Input::Open
             && !self.output.is_full()
+            && !self.has_follower()
             && self.dispatcher.started_at <= turn_ends_at
         {
             let mut held = match self.held.take() {
@@ -424,7 +419,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // While a command is blocked, reading tells whether the client is still there.
         let client = &self.registration.client;
         let has_time = || self.input.len() < READ_BYTES && (client.is_paused() || client.is_blocked());
-        let wanted = self.input_state == Input::Open && self.long_reply.is_none() && !self.output.is_full();
+        let has_room = !self.output.is_full() || self.has_follower();
+        let wanted = self.input_state == Input::Open && self.long_reply.is_none() && has_room;
         if !wanted || self.held.is_some() && !has_time() {
             self.intake.stop_waiting();
             return Ok(false);

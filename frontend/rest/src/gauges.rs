@@ -24,6 +24,14 @@ pub(super) fn collect(app: &App) {
     for (label, kind) in [("channel", Kind::Channel), ("pattern", Kind::Pattern), ("shard", Kind::Shard)] {
         m::PUBSUB_CHANNELS.gauge(&[label]).set(hub.channels().count(kind) as f64);
     }
+    let replication = app.gateway.replication();
+    m::FOLLOWERS.gauge(&[]).set(replication.followers.len() as f64);
+    let slowest = replication.followers.iter().map(|follower| follower.lag_ms).max();
+    for (of, lag_ms) in
+        [("followers", slowest), ("cluster", replication.source.and_then(|source| source.lag_ms))]
+    {
+        m::REPLICATION_LAG.gauge(&[of]).set(lag_ms.unwrap_or(0) as f64 / 1000.0);
+    }
     m::TRACKED_KEYS.gauge(&[]).set(hub.tracking().totals().keys as f64);
     m::DATASET_BYTES.gauge(&[]).set(hub.size_limit().size().unwrap_or(0) as f64);
     m::MAXMEMORY_BYTES.gauge(&[]).set(hub.size_limit().settings().bytes_max as f64);

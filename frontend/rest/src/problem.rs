@@ -49,6 +49,7 @@ pub(super) enum Kind {
     Uncertain,
     Full,
     Damaged,
+    ReadOnly,
 }
 
 /// The fixed properties of a kind of problem.
@@ -63,7 +64,7 @@ pub(super) struct Facts {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 30] = [
+    pub(super) const ALL: [Self; 31] = [
         Self::BadRequest,
         Self::Unauthorized,
         Self::ProtectedMode,
@@ -94,6 +95,7 @@ impl Kind {
         Self::Uncertain,
         Self::Full,
         Self::Damaged,
+        Self::ReadOnly,
     ];
 
     pub(super) fn facts(self) -> Facts {
@@ -311,6 +313,13 @@ impl Kind {
                 "The data is larger than `maxmemory` and the policy allows no further eviction, or the workers' \
                  disks are nearly full. Nothing was done. Delete keys, or make room.",
             ),
+            Self::ReadOnly => (
+                S::CONFLICT,
+                "read-only",
+                "The cluster takes no writes",
+                Outcome::Refused,
+                "It follows another cluster, or was demoted. Nothing was done. Write to the other site.",
+            ),
             Self::Damaged => (
                 S::INTERNAL_SERVER_ERROR,
                 "damaged",
@@ -383,6 +392,7 @@ impl Problem {
             ("WRONGTYPE", _) | ("Existing", "key has wrong Redis type") => Kind::WrongType,
             ("NOAUTH" | "WRONGPASS", _) => Kind::Unauthorized,
             ("NOPERM", _) => Kind::Forbidden,
+            ("READONLY", _) => Kind::ReadOnly,
             ("NOREPLICAS", _) => Kind::NoQuorum,
             ("CLUSTERDOWN", _) => Kind::ReadUnavailable,
             ("LOADING", _) => Kind::Loading,
@@ -434,6 +444,7 @@ impl From<OpError> for Problem {
             OpError::Uncertain => Kind::Uncertain,
             OpError::Busy(_) | OpError::OtherShard => Kind::Busy,
             OpError::ReadUnavailable | OpError::Abstained => Kind::ReadUnavailable,
+            OpError::ReadOnly => Kind::ReadOnly,
             OpError::Damaged => Kind::Damaged,
             OpError::Loading(_) => Kind::Loading,
             OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. } => Kind::ValueTooLarge,

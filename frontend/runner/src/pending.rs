@@ -89,6 +89,7 @@ impl Failure {
                 ("NOREPLICAS", error)
             }
             Self::Op(error @ OpError::Uncertain) => ("UNCERTAIN", error),
+            Self::Op(error @ OpError::ReadOnly) => ("READONLY", error),
             Self::Op(error @ OpError::Busy(_)) => ("BUSY", error),
             Self::Op(error @ (OpError::ReadUnavailable | OpError::Abstained)) => ("CLUSTERDOWN", error),
             Self::Op(error @ OpError::Loading(_)) => ("LOADING", error),

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use tercet_commands::{Call, KeyUse, Lookup, Reply, hash};
-use tercet_common::{Content, DataType, Database, Key, KeyFilter, PartitionId, UnixMillis};
+use tercet_common::{Content, DataType, Database, KeyFilter, PartitionId, UnixMillis};
 use tercet_coordinator::{Accuracy, Coordinator, OpError, RowId};
+use tercet_core::transactions::names;
 use tokio::time::sleep;
 
 use super::Failure;
@@ -22,10 +23,6 @@ const PAGE_KEYS: usize = 100;
 /// The pause after a page of the search, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 4;
 
-fn marker() -> Key {
-    Key::new(Database::SHARED, "field-expiry").expect("a short name")
-}
-
 /// Works for as long as it is polled.
 pub async fn run(coordinator: Coordinator) {
     tokio::join!(keep_reaping(&coordinator), keep_searching(&coordinator));
@@ -35,10 +32,10 @@ async fn keep_reaping(coordinator: &Coordinator) {
     let mut is_marked = false;
     loop {
         sleep(REAP_INTERVAL).await;
-        if !is_marked && !coordinator.hub().ending_hashes().is_empty() {
-            is_marked = coordinator.set(marker(), Content::string("", None)).await.is_ok();
+        if !is_marked && !coordinator.is_read_only() && !coordinator.hub().ending_hashes().is_empty() {
+            is_marked = coordinator.set(names::field_expiry(), Content::string("", None)).await.is_ok();
         }
-        if !tercet_common::time::is_disputed() {
+        if !tercet_common::time::is_disputed() && !coordinator.is_read_only() {
             reap(coordinator, UnixMillis::now()).await;
         }
     }
@@ -58,21 +55,23 @@ pub async fn reap(coordinator: &Coordinator, now: UnixMillis) {
     deletions.await;
 }
 
-/// Searches at the start, when a shard has arrived, and after SWAPDB, which leaves the schedule with the
+/// Searches at the start, when a shard has arrived, after a promotion, and after SWAPDB, which leaves the schedule with the
 /// wrong databases.
 async fn keep_searching(coordinator: &Coordinator) {
     let (numbering, mut searched) = (coordinator.engine().numbering(), None);
     loop {
         sleep(SEARCH_DELAY).await;
         let changes = numbering.changes() + coordinator.shards().map_or(0, |shards| shards.map().arrivals);
-        if searched.replace(changes) != Some(changes) {
+        if coordinator.is_read_only() {
+            searched = None;
+        } else if searched.replace(changes) != Some(changes) {
             search(coordinator).await;
         }
     }
 }
 
 async fn search(coordinator: &Coordinator) {
-    if retry(|| coordinator.get(marker())).await.is_none() {
+    if retry(|| coordinator.get(names::field_expiry())).await.is_none() {
         return;
     }
     for database in retry(|| coordinator.count(Accuracy::ExactKeysAndBytes)).await.into_keys() {
@@ -114,6 +113,7 @@ async fn retry<T, F: Future<Output = Result<T, OpError>>>(attempt: impl Fn() -> 
 
 #[cfg(test)]
 mod tests {
+    use tercet_common::Key;
     use tercet_coordinator::memory::MemoryEngine;
 
     use super::*;

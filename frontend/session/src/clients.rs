@@ -120,6 +120,7 @@ pub struct Client {
     active_after_ms: AtomicU64,
     /// Entry of the last command plus one; 0: none yet.
     command: AtomicUsize,
+    pub is_follower: AtomicBool,
     pub no_evict: AtomicBool,
     pub no_touch: AtomicBool,
     pub resp: AtomicI64,
@@ -165,6 +166,7 @@ impl Client {
             buffers: Mutex::default(),
             inbox: Arc::new(inbox),
             queued: AtomicI64::new(-1),
+            is_follower: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
             killed: AtomicBool::new(false),
             paused: AtomicBool::new(false),

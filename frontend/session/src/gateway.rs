@@ -13,6 +13,7 @@ use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::hub::Hub;
 use tercet_coordinator::status::ClusterStatus;
+use tercet_followers::{Site, Source};
 use tercet_indexes::Indexes;
 
 use super::admission::Admission;
@@ -65,6 +66,8 @@ pub struct Gateway {
     pub senders: Senders,
     pub scripting: Scripting,
     pub indexes: Arc<Indexes>,
+    pub(crate) source: Source,
+    pub(crate) site: Site,
     pub(super) saving: Saving,
     pub admission: Admission,
     /// `operation-bytes-max`.
@@ -111,6 +114,8 @@ impl Gateway {
             saving: Saving::new(config.snapshot_dir.as_deref().filter(|_| coordinator.shards().is_none())),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),
             indexes: Indexes::new(config.clone(), coordinator.clone()),
+            source: Source::new(coordinator.clone(), config.follower_backlog_bytes),
+            site: Site::new(coordinator.clone()),
             admission: Admission::new(),
             memory: Budget::new(config.operation_bytes_max),
             operations: Budget::new(config.operations_max),

@@ -33,8 +33,13 @@ impl Gateway {
     /// Completes the coordinator's status, and judges it.
     pub fn judge(&self, mut status: ClusterStatus) -> ClusterStatus {
         status.symptoms.extend_from_slice(&self.symptoms.lock());
-        ClusterStatus { frontends: self.failover.frontends(), pressure: self.admission.pressure(), ..status }
-            .judged()
+        ClusterStatus {
+            frontends: self.failover.frontends(),
+            pressure: self.admission.pressure(),
+            replication: self.replication(),
+            ..status
+        }
+        .judged()
     }
 
     /// Those that this frontend knows of without asking another one. They name no key.

@@ -33,6 +33,7 @@ pub mod neighbours;
 pub mod pause;
 pub mod pipeline;
 pub mod rdb_writer;
+mod replication;
 pub mod replies;
 pub mod resharding;
 pub mod routing;

@@ -56,6 +56,12 @@ impl Gateway {
             if let Some(shared) = shared_address(&self.failover.frontends()) {
                 return Err(format!("{shared}; give each its own `resp-advertise`"));
             }
+            if let Some(follower) = self.source.followers().first() {
+                return Err(format!(
+                    "{} follows this cluster, which needs a single shard; disconnect it first",
+                    follower.name()
+                ));
+            }
             check_databases(&self.coordinator).await?;
         }
         check_archive(&self.coordinator).await?;
@@ -81,6 +87,9 @@ async fn check_archive(coordinator: &Coordinator) -> Result<(), String> {
 
 /// Refuses to divide a shard whose databases or search indexes would be out of reach afterwards.
 pub async fn check_databases(coordinator: &Coordinator) -> Result<(), String> {
+    if coordinator.is_read_only() {
+        return Err("the cluster follows another one or is demoted, which needs a single shard".to_owned());
+    }
     if !coordinator.engine().numbering.layout().retired.is_empty() {
         return Err("a flushed database is still being emptied; try again".to_owned());
     }

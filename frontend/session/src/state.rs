@@ -75,6 +75,11 @@ pub struct SyncOptions {
     pub accepts_mark: bool,
     pub file_only: bool,
     pub functions_only: bool,
+    /// It is `tercet import`.
+    pub is_tercet: bool,
+    /// It has named a capability that only Redis 8 and later have.
+    pub is_redis_8: bool,
+    pub listening_port: u16,
 }
 
 pub struct Session {
@@ -101,8 +106,10 @@ pub struct Session {
     /// CLIENT CACHING has made the next command, or transaction, the exception from the mode.
     pub caching: bool,
     pub sync: SyncOptions,
-    /// The bytes of SYNC, which are sent as they are.
+    /// The bytes of SYNC or PSYNC, which are sent as they are.
     pub download: Option<mpsc::Receiver<Vec<u8>>>,
+    /// Set from PSYNC on. Its commands then go to [`Self::hear_follower`].
+    pub follower: Option<Arc<tercet_followers::Follower>>,
     /// The next command was blocked at another gateway.
     pub interrupted: Option<Interrupted>,
     /// Set while a blocking command runs.
@@ -136,6 +143,7 @@ impl Session {
             caching: false,
             sync: SyncOptions::default(),
             download: None,
+            follower: None,
             interrupted: None,
             blocked: None,
             version: Version::default(),

@@ -138,6 +138,8 @@ const DIRECTED: &[Mutant] = &[
     Mutant::LeaseUnrecorded,
     Mutant::LeaseRecordLowered,
     Mutant::RenewalPastClaim,
+    Mutant::StreamSkipsUncertain,
+    Mutant::StreamPastUnknown,
     Mutant::MirrorAsIs,
     Mutant::BookmarkWhileBehind,
     Mutant::BookmarkSkipsLogged,

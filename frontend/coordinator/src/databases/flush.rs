@@ -13,6 +13,7 @@ use tercet_core::transactions::names;
 use super::copies::with_values;
 use super::renaming::Renaming;
 use crate::api::{Accuracy, Coordinator, OpError, RowId};
+use crate::hub::recording::Step;
 use crate::transaction::Transaction;
 
 /// A database is small if a listing of this many pages finds all its keys, and no more than these.
@@ -35,9 +36,10 @@ fn listed_apart(range: Databases) -> impl Iterator<Item = Databases> {
 }
 
 impl Renaming {
-    fn is_spare(&self, stored: Database) -> bool {
+    pub(super) fn is_spare(&self, stored: Database) -> bool {
         self.layout.numbering.shown(stored).get() >= self.coordinator.databases()
             && !self.layout.retired.contains(&stored)
+            && !self.layout.role.staging().contains(&stored)
             && self.coordinator.engine.numbering.resharding().is_none()
     }
 
@@ -121,7 +123,7 @@ impl Renaming {
     }
 
     /// Retires the first stored database of each pair. Returns the client databases to be swapped.
-    fn retire(&mut self, pairs: &[(Database, Database)]) -> Vec<(Database, Database)> {
+    pub(super) fn retire(&mut self, pairs: &[(Database, Database)]) -> Vec<(Database, Database)> {
         Branch::DatabaseRetired.reached_if(!pairs.is_empty());
         self.layout.retired.extend(pairs.iter().map(|(stored, _)| *stored));
         self.spares.extend(pairs.iter().map(|(_, spare)| *spare));
@@ -149,7 +151,11 @@ impl Transaction {
                 Plan::Delete(listed) => keys.extend(listed),
                 Plan::Retire(pairs) if pairs.iter().all(|(_, spare)| renaming.is_spare(*spare)) => {
                     let swaps = renaming.retire(&pairs);
+                    let selectable = renaming.coordinator.databases();
                     self.renumber(&swaps).await?;
+                    let flushed =
+                        swaps.iter().map(|(shown, _)| *shown).filter(|shown| shown.get() < selectable);
+                    self.renaming()?.steps.extend(flushed.map(|shown| Step::Flush(shown.into())));
                 }
                 // The transaction may write to the database next, so it cannot retire it in place.
                 Plan::Retire(_) => match renaming.list(range, usize::MAX, keys_max).await? {
@@ -191,11 +197,16 @@ impl Coordinator {
         // Its listing may need a checkpoint, and other clients need not wait for the bulk of that.
         self.engine.stored.flushes.unapplied(self.numbering().stored_range(databases)).await?;
         let this = self.excluding(vec![databases]).await?;
+        if this.is_read_only() {
+            return Err(OpError::ReadOnly);
+        }
         let ticket = self.snapshots().ticket();
         ticket.abort("a database was flushed");
         this.close_captures();
         let stored = this.numbering().stored_range(databases);
+        let entered = self.hub().recorder().write(std::iter::once(Step::Flush(databases)));
         let outcome = Box::pin(this.flush_stored(stored)).await;
+        entered.end(&outcome);
         if matches!(outcome, Ok(()) | Err(OpError::Uncertain)) {
             this.databases_changed();
         }

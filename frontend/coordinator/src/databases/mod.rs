@@ -8,6 +8,7 @@
 //! copies       which keys a flush has to delete
 //! flush        deletes a small database's keys, and swaps a large one for an empty one
 //! retired      empties the large one in the background
+//! role         a cluster that follows another takes no writes, and loads snapshots into spares
 //! ```
 
 pub mod copies;
@@ -17,6 +18,7 @@ pub mod numbering;
 pub(super) mod renaming;
 pub(super) mod renumbered;
 mod retired;
+pub mod role;
 mod settling;
 #[cfg(test)]
 mod tests;

@@ -7,9 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use tercet_common::shards::{Partitions, Resharding};
-use tercet_common::{Content, Database, Databases, Key, Row};
+use tercet_common::{Content, Database, Databases, Key, Row, UnixMillis};
 use tercet_core::op::OpError;
 use tercet_core::transactions::names::Names;
+
+use super::role::Role;
+
+/// A time at which no key has expired.
+pub const NO_EXPIRY: UnixMillis = UnixMillis(0);
 
 /// A permutation of the databases. Cheap to clone.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -85,7 +90,7 @@ impl Numbering {
     }
 }
 
-fn number(text: &str) -> Option<Database> {
+pub(super) fn number(text: &str) -> Option<Database> {
     Database::new(text.parse().ok()?).filter(|number| !number.is_hidden())
 }
 
@@ -95,6 +100,7 @@ pub struct Layout {
     pub numbering: Numbering,
     /// The stored databases that were flushed and may not be empty yet.
     pub retired: BTreeSet<Database>,
+    pub role: Role,
 }
 
 impl Layout {
@@ -104,11 +110,13 @@ impl Layout {
         };
         let retired =
             str::from_utf8(text(1)).ok().and_then(|text| text.split_whitespace().map(number).collect());
-        let Some((numbering, retired)) = Numbering::decode(text(0)).zip(retired) else {
+        let (Some(numbering), Some(retired), Some(role)) =
+            (Numbering::decode(text(0)), retired, Role::decode(text(2)))
+        else {
             tracing::error!("the table of swapped databases is damaged");
             return Err(OpError::ReadUnavailable);
         };
-        Ok(Self { numbering, retired })
+        Ok(Self { numbering, retired, role })
     }
 
     /// The retired databases that clients could select if they have this many.
@@ -117,8 +125,12 @@ impl Layout {
         self.retired
     }
 
-    fn encode(&self) -> [String; 2] {
-        [self.numbering.encode(), self.retired.iter().map(Database::to_string).collect::<Vec<_>>().join(" ")]
+    fn encode(&self) -> [String; 3] {
+        [
+            self.numbering.encode(),
+            self.retired.iter().map(Database::to_string).collect::<Vec<_>>().join(" "),
+            self.role.encode(),
+        ]
     }
 
     pub(super) fn changes_from(&self, current: &CurrentNumbering) -> Vec<(Key, Content)> {
@@ -143,6 +155,9 @@ struct Current {
     changes: AtomicU64,
     /// Whether `layout` has a retired database. It spares most commands the lock.
     has_retired: AtomicBool,
+    /// The same for its role.
+    is_read_only: AtomicBool,
+    is_follower: AtomicBool,
 }
 
 impl CurrentNumbering {
@@ -164,9 +179,9 @@ impl CurrentNumbering {
         self.0.resharding
     }
 
-    /// Where the layout is stored. These are two hidden keys, because earlier releases read the first.
+    /// Where the layout is stored. These are several hidden keys, because earlier releases read the first.
     pub fn keys(&self) -> Vec<Key> {
-        vec![self.names().numbering(), self.names().retired()]
+        vec![self.names().numbering(), self.names().retired(), self.names().role()]
     }
 
     /// `rows` are those of [`Self::keys`].
@@ -190,7 +205,7 @@ impl CurrentNumbering {
     /// Whether one of these client databases is stored in a retired one.
     pub(super) fn is_any_retired(&self, shown: &[Database]) -> bool {
         self.0.has_retired.load(Ordering::SeqCst) && {
-            let Layout { numbering, retired } = &*self.0.layout.read();
+            let Layout { numbering, retired, .. } = &*self.0.layout.read();
             shown.iter().any(|shown| retired.contains(&numbering.stored(*shown)))
         }
     }
@@ -199,7 +214,21 @@ impl CurrentNumbering {
         let mut current = self.0.layout.write();
         self.0.changes.fetch_add(u64::from(current.numbering != layout.numbering), Ordering::SeqCst);
         self.0.has_retired.store(!layout.retired.is_empty(), Ordering::SeqCst);
+        self.0.is_read_only.store(layout.role != Role::Primary, Ordering::SeqCst);
+        self.0.is_follower.store(matches!(layout.role, Role::Follower { .. }), Ordering::SeqCst);
         *current = layout;
+    }
+
+    #[inline]
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.0.is_read_only.load(Ordering::SeqCst)
+    }
+
+    /// Whether the engine has to judge expiry by [`NO_EXPIRY`]. A follower keeps a key until its source deletes it,
+    /// because a renewal may be on its way. The coordinator hides such a key from clients.
+    #[inline]
+    pub fn keeps_expired(&self) -> bool {
+        self.0.is_follower.load(Ordering::SeqCst)
     }
 
     /// How often the numbering has changed.

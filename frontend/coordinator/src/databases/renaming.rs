@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::locks::Exclusive;
 use super::numbering::{Layout, Numbering};
 use crate::api::{Change, Coordinator, OpError};
+use crate::hub::recording::Step;
 use crate::transaction::{CommitError, Intent, KeyChange, Need, Order, Transaction};
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -26,6 +27,8 @@ pub struct Renaming {
     /// The stored databases that it has put in the place of flushed ones.
     pub(super) spares: BTreeSet<Database>,
     pub(super) has_flushed: bool,
+    /// Its swaps, and the flushes that delete no keys one by one, in order.
+    pub(crate) steps: Vec<Step>,
     /// All databases that it holds, once a swap was refused because they are not settled. Otherwise empty.
     pub unsettled: Vec<Databases>,
 }
@@ -39,6 +42,7 @@ impl Renaming {
             layout,
             spares: BTreeSet::new(),
             has_flushed: false,
+            steps: Vec::new(),
             unsettled: Vec::new(),
         })
     }
@@ -149,7 +153,14 @@ impl Transaction {
             *unsettled = coordinator.exclusive().map(Exclusive::databases).unwrap_or_default();
             return Err(OpError::Unsettled);
         }
-        self.renumber(pairs).await
+        self.swap_unsettled(pairs).await
+    }
+
+    /// Like [`Self::swap`], for a follower. All its writes go through the log, so none has to be settled.
+    pub async fn swap_unsettled(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
+        self.renumber(pairs).await?;
+        self.renaming()?.steps.extend(pairs.iter().map(|(one, other)| Step::Swap(*one, *other)));
+        Ok(())
     }
 
     /// Like [`Self::swap`], but in-doubt writes move along with their stored databases.

@@ -62,8 +62,10 @@ impl Renumbered {
     }
 }
 
-fn shown_counts(Layout { numbering, retired }: &Layout, counts: KeyCounts) -> KeyCounts {
-    let counts = counts.into_iter().filter(|(stored, _)| !retired.contains(stored));
+fn shown_counts(Layout { numbering, retired, role }: &Layout, counts: KeyCounts) -> KeyCounts {
+    let counts = counts
+        .into_iter()
+        .filter(|(stored, _)| !retired.contains(stored) && !role.staging().contains(stored));
     counts.map(|(stored, count)| (numbering.shown(stored), count)).collect()
 }
 
@@ -145,7 +147,7 @@ impl Renumbered {
         from: RowId,
         filter: ScanFilter,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
-        let Layout { numbering, retired } = self.numbering.layout();
+        let Layout { numbering, retired, .. } = self.numbering.layout();
         let filter = ScanFilter { databases: numbering.stored_range(filter.databases), ..filter };
         Box::pin(self.stored.listings.scan(from, filter).map_ok(move |mut page| {
             page.rows.retain(|row| !retired.contains(&row.key.database()));
@@ -159,7 +161,7 @@ impl Renumbered {
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
-        let Layout { numbering, retired } = self.numbering.layout();
+        let Layout { numbering, retired, .. } = self.numbering.layout();
         let (shown, database) = (filter.database, numbering.stored(filter.database));
         if retired.contains(&database) {
             return Box::pin(std::future::ready(Ok(KeyPage::default())));

@@ -54,6 +54,11 @@ pub async fn run(coordinator: Coordinator) {
         let elsewhere = Elsewhere::new(&coordinator, settings);
         let enforce = async {
             while limit.settings() == settings {
+                if coordinator.is_read_only() {
+                    limit.suspend();
+                    sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
                 let outcome = round(&coordinator, settings, &elsewhere, &mut candidates).await;
                 match coordinator.hub().background().note("enforcing maxmemory", outcome) {
                     Some((counted, pause_min)) => until_due(limit, settings, counted, pause_min).await,

@@ -59,6 +59,13 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
             (Problem, "run `tercet doctor frontend` with its settings; clients are not affected")
         }
         Name::ArchiveWithoutBase => (Warning, "wait for the base: new writes cannot be restored without it"),
+        Name::FollowerBehind => {
+            (Problem, "read the log of the follower or of `tercet import`, and the source's log")
+        }
+        Name::FollowerIncomplete => {
+            (Problem, "use a follower that can load them; the frontend's log names the keys")
+        }
+        Name::Demoted => (Warning, "let it follow the other site, or undo it with `tercet promote --force`"),
         Name::ClockSkew => (Problem, "run NTP on every machine"),
         Name::SlowDns => {
             (Warning, "repair this machine's name servers; remembered addresses serve meanwhile")

@@ -11,6 +11,7 @@ use std::fmt::{self, Display};
 use serde::{Deserialize, Serialize};
 use tercet_common::symptom::{Name, Symptom};
 
+use crate::replication::ReplicationStatus;
 use crate::status::{
     Breaker, ChangeStatus, ClusterStatus, Health, Role, WorkerStatus, counted, shared_address,
 };
@@ -22,6 +23,9 @@ pub const CLUSTER: &str = "cluster";
 pub fn frontend_part(name: &str) -> String {
     if name.starts_with("frontend") { name.to_owned() } else { format!("frontend {name}") }
 }
+
+/// A failover of the source may cause a shorter lag.
+const LAG_MAX_MS: u64 = 30_000;
 
 /// These make a cluster unready. A full one stays ready, so that clients can reach it to delete keys.
 const UNREADY: [Name; 4] = [Name::NotServing, Name::QuorumLost, Name::WriteQuorumLost, Name::ShardStalled];
@@ -82,6 +86,7 @@ impl ClusterStatus {
             let mut all = Symptoms(std::mem::take(&mut self.symptoms));
             all.of_service(&self);
             all.of_data(&self);
+            all.of_replication(&self.replication);
             all.of_frontends(&self);
             self.workers.iter().for_each(|worker| all.of_worker(worker));
             self.conditions = Some(conditions(all.0));
@@ -199,6 +204,26 @@ impl Symptoms {
             Some(archive) if archive.problem.is_some() => self.add(Name::ArchiveBehind, "archive", archive),
             Some(archive) if !archive.has_base => self.add(Name::ArchiveWithoutBase, "archive", archive),
             _ => {}
+        }
+    }
+
+    fn of_replication(&mut self, ReplicationStatus { is_demoted, source, followers }: &ReplicationStatus) {
+        if *is_demoted {
+            self.add(Name::Demoted, CLUSTER, "it takes no writes, and follows no other cluster");
+        }
+        if let Some(source) =
+            source.as_ref().filter(|source| source.lag_ms.is_none_or(|lag| lag > LAG_MAX_MS))
+        {
+            self.add(Name::FollowerBehind, CLUSTER, source);
+        }
+        for follower in followers {
+            if follower.lag_ms > LAG_MAX_MS {
+                self.add(Name::FollowerBehind, "followers", follower);
+            }
+            if !follower.lacks.is_empty() {
+                let cause = format!("{} is not sent {}", follower.name(), follower.lacked());
+                self.add(Name::FollowerIncomplete, "followers", cause);
+            }
         }
     }
 

@@ -18,6 +18,7 @@ pub mod inbox;
 pub mod monitors;
 pub mod outboxes;
 mod raw;
+pub mod recording;
 pub mod size_limit;
 pub mod tracking;
 pub mod usage;
@@ -42,6 +43,7 @@ use self::inbox::{Inbox, InboxLimits};
 use self::monitors::Monitors;
 use self::outboxes::Outboxes;
 use self::raw::RawStrings;
+use self::recording::Recorder;
 use self::size_limit::{Settings, SizeLimit};
 use self::tracking::Tracking;
 use self::usage::UsageTable;
@@ -58,6 +60,7 @@ pub struct Hub {
 struct Shared {
     background: BackgroundWork,
     captures: Captures,
+    recorder: Recorder,
     channels: Channels,
     outboxes: Outboxes,
     tracking: Tracking,
@@ -95,6 +98,10 @@ impl Hub {
 
     pub fn captures(&self) -> &Captures {
         &self.shared.captures
+    }
+
+    pub fn recorder(&self) -> &Recorder {
+        &self.shared.recorder
     }
 
     pub fn channels(&self) -> &Channels {
@@ -209,6 +216,7 @@ impl Hub {
 
     /// Reports keys whose expiry a quorum has committed.
     pub fn expired(&self, keys: &[Key]) {
+        self.recorder().expired(keys);
         self.tracking().invalidate(keys, None);
         keys.iter().for_each(|key| self.notify(key, Event::EXPIRED));
     }
@@ -264,7 +272,9 @@ impl Server for Hub {
     }
 
     fn fields_expire(&self, key: &Key, next: UnixMillis, last: Option<UnixMillis>) {
-        let is_awaited = self.tracking().is_active() || self.event_classes().selects(Event::FIELDS_EXPIRED);
+        let is_awaited = self.tracking().is_active()
+            || self.recorder().is_active()
+            || self.event_classes().selects(Event::FIELDS_EXPIRED);
         let due = if is_awaited { Some(next) } else { last };
         if due.is_some_and(|due| !self.ending_hashes().note(key, due)) {
             // The expiry will go unnoticed, so nobody may cache the hash.

@@ -33,6 +33,7 @@ use self::ledger::Ledger;
 pub use self::ledger::{PART_BYTES, Page};
 pub use self::ticket::Ticket;
 use crate::databases::numbering::Numbering;
+use crate::engine::Fence;
 use crate::{Busy, OpError};
 
 const SNAPSHOTS_MAX: usize = 8;
@@ -80,6 +81,10 @@ struct Snapshot {
     id: String,
     scope: Scope,
     ledger: Mutex<Ledger>,
+    /// See [`Ticket::hold_cuts`].
+    cutting: RwLock<()>,
+    /// If it has one, only fenced replicas may answer for a page.
+    fence: Mutex<Option<Fence>>,
     /// The page that was read last, kept in case its reply is lost.
     last: tokio::sync::Mutex<Option<(u64, Arc<Page>)>>,
     activity: Notify,
@@ -96,20 +101,24 @@ impl Snapshots {
     }
 
     /// Waits for the writes and transactions that are under way.
-    pub(crate) async fn drain(&self) {
+    pub async fn drain(&self) {
         let older_writes = self.0.write().renew(|_| {});
         older_writes.ended().await;
     }
 
+    /// `at_cut` is called at the cut, and returns the numbering.
     async fn begin(
         &self,
         scope: Scope,
-        numbering: impl FnOnce() -> Numbering,
+        fence: Option<Fence>,
+        at_cut: impl FnOnce() -> Numbering,
     ) -> Result<(String, UnixMillis), SnapshotError> {
         let snapshot = Arc::new(Snapshot {
             id: format!("{:032x}", rand::random::<u128>()),
             ledger: Mutex::new(Ledger::new(scope.partitions())),
             scope,
+            cutting: RwLock::default(),
+            fence: fence.into(),
             last: tokio::sync::Mutex::default(),
             activity: Notify::new(),
         });
@@ -123,7 +132,10 @@ impl Snapshots {
         tokio::spawn(self.clone().end_when_idle(snapshot.clone()));
         let cut = async {
             older_writes.ended().await;
-            snapshot.ledger.lock().cut(numbering());
+            {
+                let _no_write_decides = snapshot.cutting.write();
+                snapshot.ledger.lock().cut(at_cut());
+            }
             let moment = UnixMillis::now();
             self.drain().await;
             moment

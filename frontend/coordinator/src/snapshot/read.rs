@@ -7,7 +7,7 @@ use tercet_common::{Database, KeyFilter, Partitions, Row, UnixMillis};
 use tercet_core::transactions::names::Names;
 
 use super::ledger::{Place, place_of, start_of};
-use super::{Page, Scope, SnapshotError};
+use super::{Page, Scope, Snapshot, SnapshotError};
 use crate::databases::numbering::Numbering;
 use crate::{Coordinator, OpError};
 
@@ -24,8 +24,34 @@ impl Coordinator {
             shards.enter_own().await?;
         }
         let scope = self.scope();
-        let (id, moment) = self.snapshots().begin(scope.clone(), || self.listing_numbering()).await?;
+        let (id, moment) = self.snapshots().begin(scope.clone(), None, || self.listing_numbering()).await?;
         Ok((id, moment, scope.partitions()))
+    }
+
+    /// Opens a snapshot that the [recording](crate::hub::recording) continues, which must have begun. No write is
+    /// recorded while `at_cut` runs. Returns the snapshot's id.
+    pub async fn begin_followed_snapshot(&self, at_cut: impl FnOnce()) -> Result<String, SnapshotError> {
+        let at_cut = || {
+            at_cut();
+            self.numbering()
+        };
+        Ok(self.snapshots().begin(self.scope(), Some(self.fence().await?), at_cut).await?.0)
+    }
+
+    /// Repeats [`live_rows`] until the snapshot's fence has held throughout.
+    async fn fenced_rows(
+        &self,
+        snapshot: &Snapshot,
+        from: Place,
+    ) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
+        loop {
+            let read = live_rows(self, from).await?;
+            if snapshot.fence.lock().as_ref().is_none_or(|has_held| has_held()) {
+                return Ok(read);
+            }
+            let fence = self.fence().await?;
+            *snapshot.fence.lock() = Some(fence);
+        }
     }
 
     fn scope(&self) -> Scope {
@@ -61,7 +87,7 @@ impl Coordinator {
         }
         let unread = snapshot.ledger.lock().unread()?;
         let (rows, next) = match unread {
-            Some(from) => live_rows(self, from).await?,
+            Some(from) => self.fenced_rows(&snapshot, from).await?,
             None => (Vec::new(), None),
         };
         // A listing may lack keys that a successor has deleted. A read beside the log proves that there is none.
@@ -73,7 +99,10 @@ impl Coordinator {
         if self.scope() != snapshot.scope {
             snapshot.ledger.lock().abort("another frontend was active meanwhile");
         }
-        let page = Arc::new(snapshot.ledger.lock().page(rows, next)?);
+        let mut page = snapshot.ledger.lock().page(rows, next)?;
+        // A follower also writes to spares.
+        page.rows.retain(|row| row.key.database().get() < self.databases());
+        let page = Arc::new(page);
         *last = Some((number, page.clone()));
         Ok(page)
     }

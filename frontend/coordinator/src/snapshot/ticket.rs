@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::RwLockReadGuard;
 use tercet_common::{Key, Row, UnixMillis};
 use tokio::sync::watch;
 
@@ -49,6 +50,12 @@ impl Ticket {
     /// Whether a write to this key must read the whole value that it replaces.
     pub fn needs(&self, key: &Key) -> bool {
         self.snapshots().iter().any(|snapshot| snapshot.ledger.lock().needs(key))
+    }
+
+    /// No snapshot is cut while the result lives. So a write is on the same side of a cut in the snapshot and in
+    /// the replication stream.
+    pub(crate) fn hold_cuts(&self) -> Vec<RwLockReadGuard<'_, ()>> {
+        self.snapshots().iter().map(|snapshot| snapshot.cutting.read()).collect()
     }
 
     /// Reports what a write replaces, before anybody can see the write. All keys of one call fall
@@ -100,6 +107,7 @@ struct Saving {
 
 impl Update for Saving {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
+        let _cuts = self.ticket.hold_cuts();
         let change = self.update.apply(current.filter(|_| !self.blind), now);
         if matches!(change, Change::Write(_)) {
             self.inclusion.0.extend(self.ticket.save(std::iter::once((&self.key, current))).0);

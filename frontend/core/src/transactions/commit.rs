@@ -42,6 +42,11 @@ impl KeyChange {
         Self { key, content, edits, keeps_bytes }
     }
 
+    /// The edits that make it of the previous version, if it was made that way.
+    pub fn edits(&self) -> Option<&[u8]> {
+        self.edits.as_deref()
+    }
+
     /// Its form for the archive, which has no in-doubt writes to beware of and so takes edits wherever there
     /// are some. A value up to `whole_max` is no longer than those.
     fn archived(&self, whole_max: usize) -> (Key, Redo) {

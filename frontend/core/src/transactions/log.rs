@@ -160,7 +160,8 @@ impl Transactions {
     pub(super) fn close_batch(&mut self, ends_segment: bool) -> BatchNumber {
         let (position, log) = (self.log.open_position(), &mut self.log);
         let mut bytes = log.open.take().unwrap_or_default();
-        let time = self.tap.as_mut().map(|tap| tap.close_batch(position, self.wall)).unwrap_or_default();
+        let time =
+            self.tap.as_mut().map(|tap| tap.close_batch(position, self.time_of_day)).unwrap_or_default();
         record::encode_batch(position, log.slot.segment, ends_segment, time, &mut bytes);
         log.closed.push_back(Batch { slot: log.slot, bytes: bytes.into(), put: Put::Due });
         log.head.slots_used = log.head.slots_used.max(log.slot.index + 1);

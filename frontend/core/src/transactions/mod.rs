@@ -245,7 +245,10 @@ pub struct Transactions {
     limits: LogLimits,
     inbox: Inbox,
     now: Duration,
+    /// The time by which keys expire.
     wall: UnixMillis,
+    /// The time for the archive, which goes on while expiry is suspended.
+    time_of_day: UnixMillis,
     next_tick: Duration,
     /// [`Core::overtime`] of the log's partition, as of the last tick.
     log_overtime: Duration,
@@ -288,6 +291,7 @@ impl Transactions {
             inbox,
             now: Duration::ZERO,
             wall: UnixMillis(0),
+            time_of_day: UnixMillis(0),
             next_tick: Duration::ZERO,
             log_overtime: Duration::ZERO,
             uses_leases: false,
@@ -309,9 +313,14 @@ impl Transactions {
         }
     }
 
+    /// Judges expiry by another time than the time of day, until the next call of [`Self::at`].
+    pub fn expire_by(&mut self, wall: UnixMillis) {
+        self.wall = wall;
+    }
+
     /// Says what time it is: `now` on a clock that never goes back, `wall` for expiry.
     pub fn at(&mut self, now: Duration, wall: UnixMillis) {
-        (self.now, self.wall) = (self.now.max(now), wall);
+        (self.now, self.wall, self.time_of_day) = (self.now.max(now), wall, wall);
     }
 
     /// Handles an event. Free locks of keys in memory are granted before it returns. A turn must

@@ -66,6 +66,11 @@ impl Names {
         key(Database::TRANSACTIONS, format!("{self}retired"))
     }
 
+    /// Says whether the cluster takes writes, or follows another one.
+    pub fn role(self) -> Key {
+        key(Database::TRANSACTIONS, format!("{self}role"))
+    }
+
     /// Written by a flush that deletes keys of stored database 0 one by one, so that change feeds reset.
     pub fn flushed(self) -> Key {
         key(Database::TRANSACTIONS, format!("{self}flushed"))
@@ -123,6 +128,16 @@ pub fn functions() -> Key {
 pub fn indexes() -> Key {
     static INDEXES: LazyLock<Key> = LazyLock::new(|| key(Database::TRANSACTIONS, format!("{TAG}indexes")));
     INDEXES.clone()
+}
+
+/// Exists once a hash field has had an expiry, so that other clusters need not look for such hashes.
+pub fn field_expiry() -> Key {
+    key(Database::SHARED, "field-expiry".to_owned())
+}
+
+/// How far this cluster has followed another one. It stays after a promotion.
+pub fn progress() -> Key {
+    key(Database::TRANSACTIONS, format!("{TAG}progress"))
 }
 
 /// The receipts of a relayed connection or of an HTTP request. They lie beside the log, which their

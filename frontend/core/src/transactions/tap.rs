@@ -76,7 +76,7 @@ impl Transactions {
         let durable = self.log.durable_position();
         let is_durable = |batch: &Tapped| batch.position <= durable || mutants::on(Mutant::ArchiveBeforeLog);
         let batches = tap.closed.drain(..tap.closed.partition_point(is_durable)).collect();
-        Some(Taken { after, batches, until: tap.closed.front().map_or(self.wall, |batch| batch.time) })
+        Some(Taken { after, batches, until: tap.closed.front().map_or(self.time_of_day, |batch| batch.time) })
     }
 
     /// Lets the log be trimmed up to a batch that was taken. Any call counts as progress of a checkpoint

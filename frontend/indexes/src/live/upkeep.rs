@@ -76,7 +76,7 @@ impl LiveIndex {
     async fn write_again(&self, key: &Key) -> Result<(), OpError> {
         let mut need = Need::Outline;
         loop {
-            let mut transaction = self.coordinator.lock(vec![key.clone()], need, Intent::Write).await?;
+            let mut transaction = self.coordinator.lock(vec![key.clone()], need, Intent::Upkeep).await?;
             let content = transaction.get(key).map_or(Content::Tombstone, |row| row.content.clone());
             let mut intake = Intake::new(&self.definition, vec![(key.clone(), self.capture.image(&content))]);
             match intake.next_slice().await.0[0].1 {

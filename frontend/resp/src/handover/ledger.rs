@@ -57,6 +57,11 @@ impl Ledger {
         self.read += bytes;
     }
 
+    /// The input behind the last command that has got a place here.
+    pub(crate) fn unscanned(&self) -> usize {
+        self.read - self.scanned
+    }
+
     /// A command has been scanned, and `rest` bytes of input follow it.
     pub(crate) fn scanned(&mut self, rest: usize) {
         self.scanned = self.read - rest;

@@ -244,7 +244,7 @@ async fn what_is_not_there_is_refused_clearly() {
     client.ask("WAIT 5 -1", "-ERR timeout is negative\r\n").await;
     client.ask("DEBUG SEGFAULT", "-ERR unknown subcommand 'SEGFAULT'. Try DEBUG HELP.\r\n").await;
     client.ask("DEBUG SLEEP 1e9", "-ERR DEBUG SLEEP is limited to 60 seconds\r\n").await;
-    client.ask("PSYNC a", "-ERR unknown command 'PSYNC', with args beginning with: 'a' \r\n").await;
+    client.ask("MIGRATE a", "-ERR unknown command 'MIGRATE', with args beginning with: 'a' \r\n").await;
     assert!(client.ask_text("LOLWUT VERSION 6").await.contains("Tercet ver. "));
     let time = array(ask_frame(&mut client, "TIME").await);
     assert_eq!(time.len(), 2);

@@ -27,13 +27,14 @@ use super::{App, json, path, sse};
 /// Commands that answer with a stream of events when they are given as a path.
 const STREAMING: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
 /// Commands that only make sense on a connection that outlives the request.
-const NEED_A_CONNECTION: [&str; 13] = [
+const NEED_A_CONNECTION: [&str; 14] = [
     "auth",
     "client|reply",
     "discard",
     "exec",
     "hello",
     "multi",
+    "psync",
     "punsubscribe",
     "quit",
     "reset",

@@ -148,6 +148,9 @@ pub(crate) async fn keep_sweeping(coordinator: &Coordinator) {
             }
         };
         evicted_before = evicted();
+        if coordinator.is_read_only() {
+            continue;
+        }
         let swept = sweep(coordinator, at_once).await;
         kept = coordinator.hub().background().note("deleting unused content types", swept).unwrap_or(kept);
     }

@@ -23,6 +23,8 @@ impl Rights {
     }
 }
 
+static ALL_PREFIXES: [Bytes; 1] = [Bytes::new()];
+
 /// A single selector has to allow all of this.
 pub struct Request<'a> {
     pub(crate) entry: &'a Entry,
@@ -47,7 +49,7 @@ impl<'a> Request<'a> {
         let args = words.get(entry.words..).unwrap_or_default();
         let any_key = match entry.name {
             "sort" | "sort_ro" => sort_lookup(args).map(Denial::SortOption),
-            "snapshot|begin" | "snapshot|read" | "sync" => Some(Denial::ALL_KEYS),
+            "snapshot|begin" | "snapshot|read" | "sync" | "psync" => Some(Denial::ALL_KEYS),
             _ => None,
         };
         Self {
@@ -55,7 +57,12 @@ impl<'a> Request<'a> {
             args,
             keys: keys.map(|(key, flags)| (key, rights(flags))).collect(),
             any_key,
-            prefixes: (&[], Rights::READ),
+            prefixes: match entry.name {
+                "follow|apply" | "follow|begin" | "follow|finish" | "follow|load" => {
+                    (&ALL_PREFIXES, Rights::BOTH)
+                }
+                _ => (&[], Rights::READ),
+            },
         }
     }
 

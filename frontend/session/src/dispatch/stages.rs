@@ -77,6 +77,7 @@ impl Dispatcher {
         self.await_users_and_functions(attempt, stay.as_ref(), cx)?;
         self.check_busy_script(attempt)?;
         self.session.check_subscribed_mode(attempt.entry)?;
+        self.check_role(attempt)?;
         self.await_unpause(attempt)?;
         self.await_eviction(attempt)?;
         self.await_indexes(attempt)?;
@@ -182,6 +183,14 @@ impl Dispatcher {
             Some(busy) => Err(session.refuse(&command.words[0], busy).into()),
             None => Ok(()),
         }
+    }
+
+    #[inline]
+    fn check_role(&mut self, Attempt { entry, command, .. }: &Attempt<'_>) -> Result<(), Stop> {
+        if self.gateway.coordinator.is_read_only() {
+            self.session.check_read_only(entry, &command.words)?;
+        }
+        Ok(())
     }
 
     #[inline]

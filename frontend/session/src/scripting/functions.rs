@@ -98,6 +98,13 @@ impl Functions {
         }
     }
 
+    /// Has the libraries read again, because a follower may have stored those of its source.
+    pub(crate) async fn reread(&self) {
+        if self.refresh().await.is_err() {
+            self.catalog.lock().take();
+        }
+    }
+
     /// Puts into force what another frontend has stored.
     pub(crate) async fn refresh(&self) -> Result<(), Failure> {
         let _alone = self.changing.lock().await;

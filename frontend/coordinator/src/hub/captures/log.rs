@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use tercet_common::{Content, Key};
+use tercet_core::op::OpError;
 
 /// What a change weighs beside its bytes. It stands for the work of consuming it.
 const CHANGE_WEIGHT: usize = 4 * 1024;
@@ -40,11 +41,22 @@ impl Change {
     }
 }
 
+/// How a write has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub enum Outcome {
     Durable,
     NotApplied,
     Uncertain,
+}
+
+impl Outcome {
+    pub(crate) fn of<T, E: PartialEq + From<OpError>>(result: &Result<T, E>) -> Self {
+        match result {
+            Ok(_) => Self::Durable,
+            Err(error) if *error == OpError::Uncertain.into() => Self::Uncertain,
+            Err(_) => Self::NotApplied,
+        }
+    }
 }
 
 #[derive(Clone)]

@@ -15,8 +15,8 @@ use tercet_core::op::OpError;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::log::{Change, Log, Outcome};
-pub use self::log::{Excerpt, Image, Position};
+use self::log::{Change, Log};
+pub use self::log::{Excerpt, Image, Outcome, Position};
 pub use self::status::IndexStatus;
 
 /// Writers wait while a capture has this much to consume: 16,000 small changes.
@@ -131,11 +131,7 @@ pub(crate) struct Recorded(Vec<(Arc<Capture>, Position)>);
 
 impl Recorded {
     pub(crate) fn end<T, E: PartialEq + From<OpError>>(mut self, result: &Result<T, E>) {
-        self.resolve(match result {
-            Ok(_) => Outcome::Durable,
-            Err(error) if *error == OpError::Uncertain.into() => Outcome::Uncertain,
-            Err(_) => Outcome::NotApplied,
-        });
+        self.resolve(Outcome::of(result));
     }
 
     fn resolve(&mut self, outcome: Outcome) {

@@ -5,6 +5,7 @@ mod cluster;
 pub(crate) mod commands;
 mod config;
 mod debug;
+mod follow;
 mod info;
 mod latency;
 mod lolwut;
@@ -36,6 +37,7 @@ pub const COMMANDS: &[Spec] = &[
     commands::COMMAND,
     config::CONFIG,
     debug::DEBUG,
+    follow::FOLLOW,
     info::INFO,
     save::LASTSAVE,
     latency::LATENCY,
@@ -43,6 +45,7 @@ pub const COMMANDS: &[Spec] = &[
     memory::MEMORY,
     module::MODULE,
     monitor::MONITOR,
+    sync::PSYNC,
     cluster::READONLY,
     cluster::READWRITE,
     sync::REPLCONF,

@@ -12,7 +12,7 @@ pub(super) const ROLE: Spec = Spec {
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
     summary: "Returns the replication role.",
     since: "2.8.12",
-    notes: "Always a master without replicas of the Redis kind: copies are kept by workers.",
+    notes: "Always a master. It lists [followers](followers.md), but not the workers that keep the copies.",
     run: Some(Handler::Session(role)),
     ..ROW
 };
@@ -31,8 +31,11 @@ pub(super) const REPLICAOF: Spec = Spec {
 pub(super) const SLAVEOF: Spec =
     Spec { name: "slaveof", since: "1.0.0", notes: "As REPLICAOF.", ..REPLICAOF };
 
-fn replica_of(_: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+fn replica_of(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     match args.take_keyword("NO") && args.take_keyword("ONE") {
+        true if context.coordinator.is_read_only() => {
+            Err(CommandError::text("ERR this cluster is read-only; use `tercet promote`"))
+        }
         true => Ok(Pending::Ready(Reply::OK)),
         false => Err(CommandError::text("ERR Tercet cannot be a replica; use `tercet import URL --follow`")),
     }
@@ -43,7 +46,13 @@ fn role(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
     let role = match context.session.client.peer.port {
         Port::Sentinel => vec![Reply::bulk("sentinel"), Reply::array(names)],
         Port::Combined | Port::Data => {
-            vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())]
+            let source = &context.gateway.source;
+            let offset = source.overview().backlog.map_or(0, |(end, _)| end.offset.cast_signed());
+            let online = source.followers().into_iter().filter(|it| !it.is_loading);
+            let followers = online.map(|it| {
+                Reply::array([it.host, it.port.to_string(), it.offset.to_string()].map(Reply::bulk))
+            });
+            vec![Reply::bulk("master"), Reply::Integer(offset), Reply::array(followers)]
         }
     };
     Ok(Pending::Ready(Reply::Array(role)))

@@ -1,14 +1,13 @@
-//! REPLCONF and SYNC, as far as `redis-cli --rdb` and `--functions-rdb` need them.
-//!
-//! The RDB file is made from a snapshot while it is sent. Its length is not known in advance, so it
-//! is framed by a random mark: `$EOF:<mark>\r\n<file><mark>`.
+//! REPLCONF, PSYNC for followers, and SYNC for `redis-cli --rdb` and `--functions-rdb`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tercet_commands::rdb::file;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
 use tercet_coordinator::snapshot::Page;
 use tercet_coordinator::{Coordinator, with_pages};
+use tercet_followers::{Abilities, Dialect, MarkedFile, Position, Request};
 use tercet_runner::{Failure, Pending, rows};
 use tokio::sync::mpsc;
 
@@ -19,15 +18,16 @@ use crate::gateway::Gateway;
 
 /// That of Redis 7.0. The header goes out before it is known whether any hash field expires.
 const RDB_VERSION: u16 = 10;
-const NO_REPLICAS: &str = "ERR Tercet cannot feed a replica; use `redis-cli --rdb` or `tercet export`";
+const NO_REPLICAS: &str =
+    "ERR Tercet cannot feed a replica this way; it needs `REPLCONF capa eof`, no filter, and PSYNC";
 
 pub(super) const REPLCONF: Spec = Spec {
     name: "replconf",
     arity: -1,
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::AllowBusy],
-    summary: "Says what the next SYNC is to send.",
+    summary: "Says what the next SYNC or PSYNC is to send.",
     since: "3.0.0",
-    notes: "Only the options that `redis-cli` sends.",
+    notes: "Only the options that `redis-cli` and replicas send.",
     run: Some(Handler::Session(configure)),
     ..ROW
 };
@@ -38,10 +38,46 @@ pub(super) const SYNC: Spec = Spec {
     summary: "Sends all keys and functions as an RDB file.",
     since: "1.0.0",
     complexity: "O(N) for N keys",
-    notes: "Only for `redis-cli --rdb` and `--functions-rdb`. A replica is refused.",
+    notes: "Only for `redis-cli --rdb` and `--functions-rdb`. Followers use PSYNC.",
     run: Some(Handler::Session(sync)),
     ..ROW
 };
+
+pub(super) const PSYNC: Spec = Spec {
+    name: "psync",
+    arity: -3,
+    summary: "Sends a snapshot if one is needed, and then every write.",
+    since: "2.8.0",
+    notes: "For [followers](followers.md). Refused with several shards.",
+    run: Some(Handler::Session(psync)),
+    ..SYNC
+};
+
+fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let (history, next) = (String::from_utf8_lossy(&args.next_bytes()?).into_owned(), args.next_i64()?);
+    args.finish()?;
+    let (options, Gateway { config, source, site, .. }) = (context.session.sync, &**context.gateway);
+    if !options.accepts_mark || options.functions_only {
+        return Err(CommandError::text(NO_REPLICAS));
+    }
+    // Its snapshot would replace the follower's data by none.
+    if site.status().is_some_and(|source| source.lag_ms.is_none()) {
+        return Err(CommandError::text("LOADING this cluster has yet to load a snapshot of its own source"));
+    }
+    let field_expiry = options.is_redis_8 || config.follower_field_expiry;
+    let redis = Dialect::Redis(Abilities { field_expiry, json: config.follower_json });
+    let client = &context.session.client;
+    let (follower, download) = source.attach(Request {
+        dialect: if options.is_tercet { Dialect::Tercet } else { redis },
+        from: next.saturating_sub(1).try_into().ok().map(|offset| Position { history, offset }),
+        host: client.peer.ip().map(|ip| ip.to_string()).unwrap_or_default(),
+        port: options.listening_port,
+    })?;
+    client.is_follower.store(true, Ordering::Relaxed);
+    (context.session.follower, context.session.download) = (Some(follower), Some(download));
+    context.session.has_pushed_reply = true;
+    Ok(Pending::Ready(Reply::OK))
+}
 
 fn configure(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     if !args.len().is_multiple_of(2) {
@@ -51,7 +87,14 @@ fn configure(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
     while !args.is_empty() {
         let (name, value) = (args.next_bytes()?, args.next_bytes()?);
         match (&name.to_ascii_lowercase()[..], &value.to_ascii_lowercase()[..]) {
-            (b"capa", capability) => options.accepts_mark |= capability == b"eof",
+            (b"capa", b"eof") => options.accepts_mark = true,
+            (b"capa", b"tercet") => options.is_tercet = true,
+            (b"capa", b"rdb-channel-repl") => options.is_redis_8 = true,
+            (b"listening-port", port) => {
+                options.listening_port =
+                    String::from_utf8_lossy(port).parse().map_err(|_| CommandError::NOT_AN_INTEGER)?
+            }
+            (b"capa" | b"ip-address" | b"version" | b"rdb-no-compress" | b"rdb-no-checksum", _) => {}
             (b"rdb-only", b"0" | b"1") => options.file_only = value == "1",
             (b"rdb-filter-only", b"functions") => options.functions_only = true,
             (b"rdb-filter-only", b"") => return Err(CommandError::text(NO_REPLICAS)),
@@ -103,26 +146,20 @@ impl Transfer {
         if !functions_only {
             self.snapshot = Some(coordinator.begin_snapshot().await.map_err(failure)?.0);
         }
-        let mut head = file::header(RDB_VERSION).into_bytes();
-        for library in self.gateway.scripting.functions.catalog().await?.libraries.iter() {
-            file::push_library(&mut head, &library.text);
-        }
-        let mark = format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>());
-        let mut checksum = file::CHECKSUM.digest();
-        checksum.update(&head);
+        let catalog = self.gateway.scripting.functions.catalog().await?;
+        let (mut file, head) =
+            MarkedFile::begin(RDB_VERSION, catalog.libraries.iter().map(|library| &library.text));
         self.has_begun = true;
-        self.send([format!("$EOF:{mark}\r\n").into_bytes(), head].concat()).await?;
+        self.send(head).await?;
         let mut next = self.snapshot.as_ref().map(|id| (id, 0));
         while let Some((id, number)) = next {
             let page = coordinator.snapshot_page(id, number).await.map_err(failure)?;
             next = (!page.is_last).then_some((id, number + 1));
             let coordinator = coordinator.clone();
             let chunk = with_pages(move || encode(&coordinator, &page)).await??;
-            checksum.update(&chunk);
-            self.send(chunk).await?;
+            self.send(file.add(chunk)).await?;
         }
-        checksum.update(&[file::END]);
-        self.send([&[file::END][..], &checksum.finalize().to_le_bytes(), mark.as_bytes()].concat()).await
+        self.send(file.end()).await
     }
 
     async fn send(&self, chunk: Vec<u8>) -> Result<(), Failure> {

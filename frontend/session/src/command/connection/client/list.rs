@@ -83,8 +83,9 @@ fn parse_id(text: &[u8]) -> Result<u64, CommandError> {
 pub(super) enum ClientType {
     Normal,
     PubSub,
-    /// A master or a replica. No client of Tercet is one.
-    Replication,
+    Replica,
+    /// No client of Tercet is one.
+    Master,
 }
 
 impl ClientType {
@@ -92,13 +93,20 @@ impl ClientType {
         match &name.to_ascii_lowercase()[..] {
             b"normal" => Ok(Self::Normal),
             b"pubsub" => Ok(Self::PubSub),
-            b"master" | b"replica" | b"slave" => Ok(Self::Replication),
+            b"replica" | b"slave" => Ok(Self::Replica),
+            b"master" => Ok(Self::Master),
             _ => Err(CommandError::text(format!("ERR Unknown client type '{}'", quoted(name)))),
         }
     }
 
     pub(super) fn of(client: &Client) -> Self {
-        if client.is_subscribed() { Self::PubSub } else { Self::Normal }
+        if client.is_follower.load(Ordering::Relaxed) {
+            Self::Replica
+        } else if client.is_subscribed() {
+            Self::PubSub
+        } else {
+            Self::Normal
+        }
     }
 }
 
@@ -116,6 +124,7 @@ pub(crate) fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
     let tracker = tracker.as_deref();
     let flags = [
         ('O', gateway.hub().monitors().contains(client.id)),
+        ('S', client.is_follower.load(Ordering::Relaxed)),
         ('P', client.is_subscribed()),
         ('x', queued >= 0),
         ('b', client.is_blocked() || client.is_paused()),

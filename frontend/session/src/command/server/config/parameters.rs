@@ -293,7 +293,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 
-/// Where the buffer limits for replicas, of which there are none, are remembered.
+/// Where the buffer limits for replicas are remembered. Followers go by `follower-backlog-bytes` instead.
 const REPLICA_BUFFER_LIMITS: &str = "client-output-buffer-limit slave";
 
 fn stored_value(gateway: &Gateway, name: &str, default: &str) -> String {

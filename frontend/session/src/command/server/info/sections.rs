@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tercet_coordinator::KeyCounts;
 use tercet_coordinator::hub::channels::Kind;
+use tercet_coordinator::replication::FollowerStatus;
 use tercet_coordinator::status::ClusterStatus;
 
 use super::super::config;
@@ -86,7 +87,7 @@ fn field(out: &mut String, name: &str, value: impl Display) {
     let _ = write!(out, "{name}:{value}\r\n");
 }
 
-/// Measures of what a frontend never does, such as to fork, defragment, or keep a backlog for replicas.
+/// Measures of what a frontend never does, such as to fork or to defragment.
 fn zeros(out: &mut String, names: &[&str]) {
     for name in names {
         field(out, name, 0);
@@ -160,17 +161,10 @@ fn memory(facts: &Facts<'_>, out: &mut String) {
     field(out, "maxmemory_policy", settings.policy);
     field(out, "mem_fragmentation_ratio", format_args!("{:.2}", ratio(resident, used)));
     field(out, "mem_fragmentation_bytes", i128::from(resident) - i128::from(used));
-    zeros(
-        out,
-        &[
-            "mem_replication_backlog",
-            "mem_total_replication_buffers",
-            "mem_clients_slaves",
-            "mem_cluster_links",
-            "mem_aof_buffer",
-            "active_defrag_running",
-        ],
-    );
+    let backlog_bytes = facts.gateway.source.overview().bytes;
+    field(out, "mem_replication_backlog", backlog_bytes);
+    field(out, "mem_total_replication_buffers", backlog_bytes);
+    zeros(out, &["mem_clients_slaves", "mem_cluster_links", "mem_aof_buffer", "active_defrag_running"]);
 }
 
 /// 1 if there is nothing to compare with, since tools cannot parse an infinity.
@@ -257,10 +251,13 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
     for (name, reason) in [("auth", "auth"), ("cmd", "command"), ("key", "key"), ("channel", "channel")] {
         field(out, &format!("acl_access_denied_{name}"), facts.gateway.users.log.total(reason));
     }
+    let syncs = facts.gateway.source.overview();
+    field(out, "sync_full", syncs.snapshots);
+    field(out, "sync_partial_ok", syncs.continuations);
+    field(out, "sync_partial_err", syncs.refused_continuations);
     zeros(
         out,
         &[
-            "sync_partial_ok",
             "total_net_repl_input_bytes",
             "latest_fork_usec",
             "total_forks",
@@ -277,22 +274,42 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
 }
 
 fn replication(facts: &Facts<'_>, out: &mut String) {
+    let (gateway, status) = (facts.gateway, facts.gateway.replication());
     field(out, "role", "master");
-    field(out, "connected_slaves", 0);
+    field(out, "connected_slaves", status.followers.len());
+    for (nth, follower) in status.followers.iter().enumerate() {
+        let FollowerStatus { host, port, offset, lag_ms, .. } = follower;
+        let state = if follower.is_loading { "send_bulk" } else { "online" };
+        field(
+            out,
+            &format!("slave{nth}"),
+            format_args!("ip={host},port={port},state={state},offset={offset},lag={}", lag_ms / 1000),
+        );
+        let (name, has_all, lacks) = (follower.name(), u8::from(follower.has_all), follower.lacked());
+        field(
+            out,
+            &format!("tercet_follower{nth}"),
+            format_args!("name={name},lag_ms={lag_ms},has_all={has_all},lacks={lacks}"),
+        );
+    }
+    let backlog = gateway.source.overview().backlog;
+    let (history, end, len) =
+        backlog.as_ref().map_or((&gateway.run_id, 0, 0), |(end, len)| (&end.history, end.offset, *len));
     field(out, "master_failover_state", "no-failover");
-    field(out, "master_replid", &facts.gateway.run_id);
+    field(out, "master_replid", history);
     field(out, "master_replid2", format_args!("{:040}", 0));
-    field(out, "master_repl_offset", 0);
+    field(out, "master_repl_offset", end);
     field(out, "second_repl_offset", -1);
-    zeros(
-        out,
-        &[
-            "repl_backlog_active",
-            "repl_backlog_size",
-            "repl_backlog_first_byte_offset",
-            "repl_backlog_histlen",
-        ],
-    );
+    field(out, "repl_backlog_active", u8::from(backlog.is_some()));
+    field(out, "repl_backlog_size", gateway.config.follower_backlog_bytes);
+    field(out, "repl_backlog_first_byte_offset", end - len + u64::from(backlog.is_some()));
+    field(out, "repl_backlog_histlen", len);
+    field(out, "tercet_role", gateway.coordinator.role().name());
+    if let Some(source) = status.source {
+        field(out, "tercet_source", source.identity);
+        field(out, "tercet_source_lag_ms", source.lag_ms.map_or(-1, u64::cast_signed));
+        field(out, "tercet_source_snapshot_in_progress", u8::from(source.is_loading));
+    }
     field(out, "tercet_replicas_per_key", facts.status.replicas);
 }
 

@@ -1,0 +1,131 @@
+//! Whether a cluster takes writes or follows another one. The role is a part of the
+//! [layout](super::numbering::Layout), so it changes only while no command is under way, and a new frontend knows it
+//! before it serves.
+
+use tercet_common::{Database, Databases};
+
+use super::numbering::number;
+use crate::{Accuracy, Coordinator, Loading, OpError, Transaction};
+
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub enum Role {
+    #[default]
+    Primary,
+    /// It takes no writes, and may begin to follow another cluster.
+    Demoted,
+    Follower {
+        /// The identity of the cluster that it follows. It has no white space.
+        source: String,
+        /// While a snapshot arrives: the stored databases that receive it, one for each client database.
+        staging: Vec<Database>,
+    },
+}
+
+impl Role {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Primary => "primary",
+            Self::Demoted => "demoted",
+            Self::Follower { .. } => "follower",
+        }
+    }
+
+    pub fn staging(&self) -> &[Database] {
+        if let Self::Follower { staging, .. } = self { staging } else { &[] }
+    }
+
+    pub(super) fn encode(&self) -> String {
+        match self {
+            Self::Primary => String::new(),
+            Self::Demoted => "demoted".to_owned(),
+            Self::Follower { source, staging } => {
+                format!(
+                    "follower {source}{}",
+                    String::from_iter(staging.iter().map(|stored| format!(" {stored}")))
+                )
+            }
+        }
+    }
+
+    pub(super) fn decode(text: &[u8]) -> Option<Self> {
+        match Vec::from_iter(str::from_utf8(text).ok()?.split_whitespace())[..] {
+            [] => Some(Self::Primary),
+            ["demoted"] => Some(Self::Demoted),
+            ["follower", source, ref staging @ ..] => {
+                let staging = staging.iter().copied().map(number).collect::<Option<_>>()?;
+                Some(Self::Follower { source: source.to_owned(), staging })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Coordinator {
+    pub fn role(&self) -> Role {
+        self.engine.numbering.layout().role
+    }
+
+    /// Whether clients' writes are refused.
+    #[inline]
+    pub fn is_read_only(&self) -> bool {
+        self.engine.numbering.is_read_only()
+    }
+}
+
+/// For transactions that hold [`Databases::CLIENTS`] exclusively.
+impl Transaction {
+    /// Gives up a snapshot that has not arrived whole.
+    pub async fn set_role(&mut self, role: Role) -> Result<(), OpError> {
+        self.lock_layout().await?;
+        let renaming = self.renaming()?;
+        assert!(renaming.coordinator.exclusive().is_some_and(|held| held.covers(Databases::CLIENTS)));
+        let before = std::mem::replace(&mut renaming.layout.role, role);
+        renaming.layout.retired.extend(before.staging());
+        Ok(())
+    }
+
+    /// A spare for each client database, or `None` if there are too few.
+    pub async fn find_staging(&mut self) -> Result<Option<Vec<Database>>, OpError> {
+        let renaming = self.renaming()?;
+        let needed = renaming.coordinator.databases();
+        let occupied = renaming.coordinator.engine.stored.listings.count(Accuracy::Recent).await?;
+        // Snapshots that fail again and again must not fill the disks with their remains.
+        let retired = &renaming.layout.retired;
+        if retired.len() > needed.into() && retired.iter().any(|stored| occupied.contains_key(stored)) {
+            return Err(OpError::Loading(Loading::Flushing));
+        }
+        let candidates = (needed..Database::CLIENTS_MAX).rev().filter_map(Database::new);
+        let free = candidates.filter(|stored| renaming.is_spare(*stored) && !occupied.contains_key(stored));
+        Ok(Some(Vec::from_iter(free.take(needed.into())))
+            .filter(|spares| spares.len() == usize::from(needed)))
+    }
+
+    /// Puts the staged snapshot in the place of the clients' databases, and retires those.
+    pub async fn adopt_staging(&mut self) -> Result<(), OpError> {
+        self.hub().recorder().close("the cluster has loaded a snapshot of its own source");
+        let renaming = self.renaming()?;
+        let Role::Follower { staging, .. } = &mut renaming.layout.role else { return Ok(()) };
+        let present = (0..).map_while(Database::new).map(|shown| renaming.layout.numbering.stored(shown));
+        let pairs = Vec::from_iter(present.zip(std::mem::take(staging)));
+        renaming.has_flushed = true;
+        let swaps = renaming.retire(&pairs);
+        self.renumber(&swaps).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_never_changes() {
+        let staging = Vec::from_iter([16_383, 16_382].into_iter().filter_map(Database::new));
+        let follower = Role::Follower { source: "c0ffee".to_owned(), staging };
+        for (role, text) in
+            [(Role::Primary, ""), (Role::Demoted, "demoted"), (follower, "follower c0ffee 16383 16382")]
+        {
+            assert_eq!((role.encode(), Role::decode(text.as_bytes())), (text.to_owned(), Some(role)));
+        }
+        assert_eq!([&b"follower"[..], b"follower a 16384", b"other"].map(Role::decode), [None, None, None]);
+    }
+}

@@ -1,0 +1,77 @@
+//! What the status says about a cluster's followers, and about the cluster that it follows.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct ReplicationStatus {
+    pub is_demoted: bool,
+    /// Present if this cluster follows another one.
+    pub source: Option<SourceStatus>,
+    /// Those that are connected.
+    pub followers: Vec<FollowerStatus>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SourceStatus {
+    pub identity: String,
+    /// The age of the source's moment that this cluster holds. `None` until the first snapshot is complete.
+    pub lag_ms: Option<u64>,
+    /// Whether a snapshot is arriving.
+    pub is_loading: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct FollowerStatus {
+    pub host: String,
+    /// Where it serves its own clients, or 0.
+    pub port: u16,
+    pub is_tercet: bool,
+    /// Whether it has yet to load its snapshot.
+    pub is_loading: bool,
+    /// The last one that it has acknowledged.
+    pub offset: u64,
+    /// The age of the latest moment of which it has acknowledged every write.
+    pub lag_ms: u64,
+    /// Whether the cluster is demoted, and the follower has acknowledged its last write.
+    pub has_all: bool,
+    /// The kinds of data that were left out, such as "JSON documents".
+    pub lacks: BTreeSet<String>,
+}
+
+impl FollowerStatus {
+    pub fn name(&self) -> String {
+        if self.port == 0 { self.host.clone() } else { format!("{}:{}", self.host, self.port) }
+    }
+
+    pub fn lacked(&self) -> String {
+        Vec::from_iter(self.lacks.iter().cloned()).join(" and ")
+    }
+}
+
+fn seconds(millis: u64) -> String {
+    format!("{:.1} s", millis as f64 / 1000.0)
+}
+
+impl fmt::Display for FollowerStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {} ", if self.is_tercet { "Tercet" } else { "Redis" }, self.name())?;
+        match self {
+            Self { is_loading: true, .. } => write!(f, "is loading a snapshot"),
+            Self { has_all: true, .. } => write!(f, "has the last write"),
+            Self { lag_ms, .. } => write!(f, "is {} behind", seconds(*lag_ms)),
+        }
+    }
+}
+
+impl fmt::Display for SourceStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(lag_ms) = self.lag_ms else {
+            return write!(f, "the first snapshot of cluster {} is not complete", self.identity);
+        };
+        let loading = if self.is_loading { ", and a new snapshot has begun to arrive" } else { "" };
+        write!(f, "this cluster is {} behind cluster {}{loading}", seconds(lag_ms), self.identity)
+    }
+}

@@ -1,0 +1,151 @@
+//! Encodes transactions for one kind of follower. It may need pages, but is otherwise pure.
+
+use bytes::Bytes;
+use tercet_commands::Entry;
+use tercet_common::value::Damaged;
+use tercet_common::{Content, Database, Databases, Key, Value};
+use tercet_coordinator::hub::recording::Step;
+use tercet_core::transactions::names;
+use tercet_effects::{Abilities, Omission, push_command, push_edit, push_expiry, push_whole};
+
+use crate::backlog::Moment;
+use crate::wire;
+
+/// A chunk takes no further transaction once it has this much.
+pub(crate) const CHUNK_BYTES: usize = 512 * 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Commands with the effects of each transaction, between MULTI and EXEC.
+    Redis(Abilities),
+    /// `APPLY` with the [steps](crate::wire) of whole transactions, which hold every type exactly.
+    Tercet,
+}
+
+#[derive(Default)]
+pub(crate) struct Encoded {
+    /// Each has whole transactions, and depends on no earlier SELECT.
+    pub(crate) chunks: Vec<Bytes>,
+    pub(crate) omissions: Vec<(Key, Omission)>,
+}
+
+/// One command. It has no spare capacity, since a backlog may keep it.
+pub(crate) fn command(words: &[&[u8]]) -> Bytes {
+    let mut out = Vec::new();
+    push_command(&mut out, words);
+    out.into_boxed_slice().into()
+}
+
+/// `None` for a tombstone.
+pub(crate) fn entry_of(content: &Content) -> Result<Option<Entry>, Damaged> {
+    let value = match content {
+        Content::Tombstone => return Ok(None),
+        Content::Value { data_type, data, .. } => Value::decode(*data_type, data)?,
+        Content::Open { open, .. } => open.value().clone(),
+        Content::Large { .. } => return Err(Damaged),
+    };
+    Ok(Some(Entry { value, expires_at: content.expires_at() }))
+}
+
+impl Dialect {
+    pub(crate) fn encode(self, transactions: &[Vec<Step>]) -> Result<Encoded, Damaged> {
+        let (mut encoded, mut transactions) = (Encoded::default(), transactions.iter().peekable());
+        while transactions.peek().is_some() {
+            let mut chunk = Chunk { out: Vec::new(), selected: None, omissions: &mut encoded.omissions };
+            while let Some(steps) = transactions.next_if(|_| chunk.out.len() < CHUNK_BYTES) {
+                match self {
+                    Self::Redis(abilities) => chunk.push_transaction(steps, abilities)?,
+                    Self::Tercet => steps.iter().for_each(|step| wire::push_step(&mut chunk.out, step)),
+                }
+            }
+            encoded.chunks.push(match self {
+                Self::Redis(_) => chunk.out.into_boxed_slice().into(),
+                Self::Tercet => command(&[b"APPLY", &chunk.out]),
+            });
+        }
+        Ok(encoded)
+    }
+
+    /// Shows the follower that the source lives, and has it say how far it is.
+    pub(crate) fn heartbeat(self, moment: Moment) -> Bytes {
+        if let Self::Redis(_) = self {
+            return command(&[b"REPLCONF", b"GETACK", b"*"]);
+        }
+        let mut steps = Vec::new();
+        wire::push_moment(&mut steps, moment);
+        // The importer has to copy the users before it lets the follower know of a demotion.
+        command(&[if moment.is_demoted { b"DEMOTED" } else { b"APPLY" }, &steps])
+    }
+}
+
+struct Chunk<'a> {
+    out: Vec<u8>,
+    selected: Option<Database>,
+    omissions: &'a mut Vec<(Key, Omission)>,
+}
+
+impl Chunk<'_> {
+    fn push(&mut self, words: &[&[u8]]) {
+        push_command(&mut self.out, words);
+    }
+
+    fn select(&mut self, database: Database) {
+        if self.selected.replace(database) != Some(database) {
+            self.push(&[b"SELECT", database.to_string().as_bytes()]);
+        }
+    }
+
+    /// Even one step may take several commands.
+    fn push_transaction(&mut self, steps: &[Step], abilities: Abilities) -> Result<(), Damaged> {
+        self.push(&[b"MULTI"]);
+        for step in steps {
+            match step {
+                Step::Flush(Databases { first, last }) if first == last => {
+                    self.select(*first);
+                    self.push(&[b"FLUSHDB", b"ASYNC"]);
+                }
+                Step::Flush(_) => self.push(&[b"FLUSHALL", b"ASYNC"]),
+                Step::Swap(one, other) => {
+                    self.push(&[b"SWAPDB", one.to_string().as_bytes(), other.to_string().as_bytes()])
+                }
+                Step::Put { key, content } if key.database().is_hidden() => self.push_hidden(key, content),
+                Step::Edit { key, .. } if key.database().is_hidden() => {}
+                Step::Put { key, content } => {
+                    self.select(key.database());
+                    match entry_of(content)? {
+                        Some(entry) => {
+                            self.push_effect(key, |out| push_whole(out, key.as_bytes(), &entry, abilities))
+                        }
+                        None => self.push(&[b"UNLINK", key.as_bytes()]),
+                    }
+                }
+                Step::Edit { key, after, edits, .. } if edits.is_empty() => {
+                    self.select(key.database());
+                    push_expiry(&mut self.out, key.as_bytes(), after.expires_at());
+                }
+                Step::Edit { key, before, after, edits } => {
+                    self.select(key.database());
+                    let (before, after) = entry_of(before)?.zip(entry_of(after)?).ok_or(Damaged)?;
+                    self.push_effect(key, |out| {
+                        push_edit(out, key.as_bytes(), &before, &after, edits, abilities)
+                    });
+                }
+            }
+        }
+        self.push(&[b"EXEC"]);
+        Ok(())
+    }
+
+    fn push_effect(&mut self, key: &Key, push: impl FnOnce(&mut Vec<u8>) -> Option<Omission>) {
+        self.omissions.extend(push(&mut self.out).map(|omission| (key.clone(), omission)));
+    }
+
+    /// Redis has no place for content types, or for Tercet's definitions of indexes.
+    fn push_hidden(&mut self, key: &Key, content: &Content) {
+        match content.inline_data() {
+            _ if *key != names::functions() => {}
+            [] => self.push(&[b"FUNCTION", b"FLUSH"]),
+            dump => self.push(&[b"FUNCTION", b"RESTORE", dump, b"FLUSH"]),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! What one follower is sent: a snapshot if it needs one, and then the backlog.
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tercet_common::UnixMillis;
+use tercet_coordinator::OpError;
+use tercet_coordinator::replication::FollowerStatus;
+use tercet_coordinator::snapshot::SnapshotError;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+
+use crate::backlog::{Backlog, Position};
+use crate::dialect::{CHUNK_BYTES, Dialect};
+use crate::snapshot::Snapshot;
+use crate::stream::{Channel, Stream};
+
+/// Redis's default for `repl-timeout`.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// A follower's PSYNC, with what it has said about itself before.
+pub struct Request {
+    pub dialect: Dialect,
+    /// How far it has come in some history.
+    pub from: Option<Position>,
+    pub host: String,
+    pub port: u16,
+}
+
+/// Why a follower is disconnected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Stop {
+    #[error("its connection has ended")]
+    Gone,
+    #[error("it has acknowledged nothing for a minute")]
+    Silent,
+    #[error("it has fallen behind by more than `follower-backlog-bytes`")]
+    Behind,
+    #[error("{0}")]
+    Stream(&'static str),
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+}
+
+impl From<OpError> for Stop {
+    fn from(error: OpError) -> Self {
+        Self::Snapshot(error.into())
+    }
+}
+
+pub struct Follower {
+    request: Request,
+    /// Its backlog, and the offset at which it begins to read that.
+    start: OnceLock<(watch::Receiver<Backlog>, u64)>,
+    acknowledged: watch::Sender<u64>,
+}
+
+impl Follower {
+    pub(crate) fn new(request: Request) -> Arc<Self> {
+        Arc::new(Self { request, start: OnceLock::new(), acknowledged: watch::Sender::new(0) })
+    }
+
+    /// Takes the offset of a `REPLCONF ACK`. It is only shown, and no write waits for it.
+    pub fn acknowledge(&self, offset: u64) {
+        self.acknowledged.send_replace(offset);
+    }
+
+    pub(crate) fn status(&self) -> FollowerStatus {
+        let (Request { dialect, host, port, .. }, offset) = (&self.request, *self.acknowledged.borrow());
+        let (host, port, is_tercet) = (host.clone(), *port, *dialect == Dialect::Tercet);
+        let status =
+            FollowerStatus { host, port, is_tercet, offset, is_loading: true, ..FollowerStatus::default() };
+        let Some((backlog, start)) = self.start.get() else { return status };
+        let (backlog, is_loading) = (backlog.borrow(), offset < *start);
+        FollowerStatus {
+            is_loading,
+            lag_ms: (UnixMillis::now().0 - backlog.time_at(offset.max(*start)).0).try_into().unwrap_or(0),
+            has_all: !is_loading && backlog.demoted_since.is_some_and(|since| offset >= since),
+            lacks: backlog.lacks.clone(),
+            ..status
+        }
+    }
+}
+
+/// The way to a follower's connection.
+pub(crate) struct Out(mpsc::Sender<Vec<u8>>);
+
+impl Out {
+    pub(crate) async fn send(&self, bytes: impl AsRef<[u8]>) -> Result<(), Stop> {
+        for piece in bytes.as_ref().chunks(CHUNK_BYTES) {
+            self.0.send(piece.to_vec()).await.map_err(|_| Stop::Gone)?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) async fn run(
+    stream: Arc<Stream>,
+    follower: Arc<Follower>,
+    continued: Option<(Arc<Channel>, Position)>,
+    out: mpsc::Sender<Vec<u8>>,
+) {
+    let (out, name) = (Out(out), follower.status().name());
+    tracing::info!(follower = name, needs_snapshot = continued.is_none(), "a follower has connected");
+    let cause = tokio::select! {
+        biased;
+        reason = stream.recording.closed() => Stop::Stream(reason),
+        () = out.0.closed() => Stop::Gone,
+        Err(stop) = Box::pin(feed(&stream, &follower, continued, &out)) => stop,
+    };
+    tracing::warn!(follower = name, %cause, "a follower is disconnected");
+    if follower.start.get().is_none() {
+        // After any other error word, Redis would go on to SYNC instead of trying again.
+        let _ = out.send(format!("-LOADING {cause}\r\n")).await;
+    }
+}
+
+async fn feed(
+    stream: &Arc<Stream>,
+    follower: &Follower,
+    continued: Option<(Arc<Channel>, Position)>,
+    out: &Out,
+) -> Result<Infallible, Stop> {
+    let mut acknowledged = follower.acknowledged.subscribe();
+    let (channel, from, snapshot) = match continued {
+        Some((channel, from)) => (channel, from, None),
+        None => {
+            let snapshot = Snapshot::begin(stream, follower.request.dialect).await?;
+            (snapshot.channel.clone(), snapshot.position.clone(), Some(snapshot))
+        }
+    };
+    let mut backlog = follower.start.get_or_init(|| (channel.backlog.subscribe(), from.offset)).0.clone();
+    if let Some(snapshot) = snapshot {
+        let load = async {
+            out.send(format!("+FULLRESYNC {} {}\r\n", from.history, from.offset)).await?;
+            snapshot.send(out).await?;
+            // Redis sees the end of the file only if nothing follows. It acknowledges once it has loaded it.
+            acknowledged.changed().await.map_err(|_| Stop::Gone)
+        };
+        tokio::select! {
+            biased;
+            () = async { drop(backlog.wait_for(|backlog| !backlog.has(&from)).await) } => return Err(Stop::Behind),
+            loaded = load => loaded?,
+        }
+    } else {
+        follower.acknowledge(from.offset);
+        out.send(format!("+CONTINUE {}\r\n", from.history)).await?;
+    }
+    drop(channel);
+    tokio::select! {
+        biased;
+        () = async { while let Ok(Ok(())) = timeout(SILENCE_MAX, acknowledged.changed()).await {} } => Err(Stop::Silent),
+        stopped = send_backlog(backlog, from, out) => stopped,
+    }
+}
+
+async fn send_backlog(
+    mut backlog: watch::Receiver<Backlog>,
+    mut from: Position,
+    out: &Out,
+) -> Result<Infallible, Stop> {
+    loop {
+        let bytes = backlog.borrow_and_update().read(&from).ok_or(Stop::Behind)?;
+        if bytes.is_empty() {
+            backlog.changed().await.map_err(|_| Stop::Stream("its backlog was given up"))?;
+        }
+        from.offset += bytes.len() as u64;
+        out.send(bytes).await?;
+    }
+}

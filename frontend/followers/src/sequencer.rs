@@ -1,0 +1,134 @@
+//! Turns recorded events into the transactions of the stream. Pure.
+//!
+//! After an uncertain write nobody knows what its keys hold, and later transactions may have built on it. So those
+//! are held back until each such key has been written again, and are then sent as one.
+
+use std::collections::BTreeSet;
+
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::{Content, Key};
+use tercet_coordinator::hub::recording::{Cut, Event, Outcome, Step};
+
+#[derive(Default)]
+pub(crate) struct Sequencer {
+    /// Followers may hold another version of these keys than the cluster.
+    unknown: BTreeSet<Key>,
+    /// The steps since a key became unknown. Empty while none is.
+    held: Vec<Step>,
+}
+
+pub(crate) enum Ready {
+    Transaction(Vec<Step>),
+    Cut(Cut),
+}
+
+impl Sequencer {
+    pub(crate) fn unknown(&self) -> &BTreeSet<Key> {
+        &self.unknown
+    }
+
+    /// Takes the next event. An error says why the stream cannot go on.
+    pub(crate) fn take(&mut self, event: Event, outcome: Outcome) -> Result<Option<Ready>, &'static str> {
+        match (event, outcome) {
+            // The stream has no offset in the middle of a transaction, so that snapshot fails.
+            (Event::Cut(cut), _) => return Ok(self.unknown.is_empty().then(|| Ready::Cut(cut))),
+            (Event::Doubt(key), _) => _ = self.unknown.insert(key),
+            (Event::Write(steps), Outcome::Durable) => {
+                steps.into_iter().try_for_each(|step| self.add(step))?
+            }
+            (Event::Write(steps), Outcome::Uncertain) if !mutants::on(Mutant::StreamSkipsUncertain) => {
+                for step in steps {
+                    self.unknown.insert(step.key().ok_or("a flush or a swap was uncertain")?.clone());
+                }
+            }
+            // It outranks no in-doubt write, so an unknown key stays unknown.
+            (Event::Absent(keys), Outcome::Durable) => {
+                self.held.extend(keys.into_iter().map(|key| Step::Put { key, content: Content::Tombstone }));
+            }
+            (Event::Write(_) | Event::Absent(_), _) => {}
+        }
+        let is_whole = self.unknown.is_empty() || mutants::on(Mutant::StreamPastUnknown);
+        Ok((is_whole && !self.held.is_empty()).then(|| Ready::Transaction(std::mem::take(&mut self.held))))
+    }
+
+    fn add(&mut self, step: Step) -> Result<(), &'static str> {
+        match step {
+            Step::Swap(..) if !self.unknown.is_empty() => {
+                return Err("databases were swapped after an uncertain write");
+            }
+            Step::Edit { key, after, .. } if self.unknown.contains(&key) => self.put(key, after),
+            Step::Put { key, content } => self.put(key, content),
+            step => self.held.push(step),
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, key: Key, content: Content) {
+        // A large value that has only got a new expiry comes without its bytes.
+        if content.body().is_some() {
+            self.unknown.insert(key);
+        } else {
+            self.unknown.remove(&key);
+            self.held.push(Step::Put { key, content });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::{Database, Databases};
+
+    use super::*;
+
+    fn key(name: &'static str) -> Key {
+        Key::new(Database::ZERO, name).unwrap()
+    }
+
+    fn put(name: &'static str, value: &'static str) -> Step {
+        Step::Put { key: key(name), content: Content::string(value, None) }
+    }
+
+    fn write(sequencer: &mut Sequencer, step: Step, outcome: Outcome) -> Option<Vec<Step>> {
+        match sequencer.take(Event::Write(vec![step]), outcome).unwrap()? {
+            Ready::Transaction(steps) => Some(steps),
+            Ready::Cut(_) => None,
+        }
+    }
+
+    #[test]
+    fn what_follows_an_uncertain_write_waits_for_its_whole_value() {
+        let sequencer = &mut Sequencer::default();
+        assert_eq!(write(sequencer, put("a", "refused"), Outcome::NotApplied), None);
+        assert_eq!(write(sequencer, put("a", "1"), Outcome::Durable), Some(vec![put("a", "1")]));
+        assert_eq!(write(sequencer, put("a", "2"), Outcome::Uncertain), None);
+        assert_eq!(write(sequencer, put("copy of a", "2"), Outcome::Durable), None);
+        assert!(sequencer.take(Event::Cut(Box::new(|| ())), Outcome::Durable).unwrap().is_none());
+        let value = Content::string("2", None);
+        let renewal = Step::Edit { key: key("a"), before: value.clone(), after: value, edits: Vec::new() };
+        assert_eq!(
+            write(sequencer, renewal, Outcome::Durable),
+            Some(vec![put("copy of a", "2"), put("a", "2")])
+        );
+    }
+
+    #[test]
+    fn the_broken_rules_are_noticed() {
+        for mutant in [Mutant::StreamSkipsUncertain, Mutant::StreamPastUnknown] {
+            assert!(mutants::fails_without(
+                mutant,
+                what_follows_an_uncertain_write_waits_for_its_whole_value
+            ));
+        }
+    }
+
+    #[test]
+    fn the_stream_ends_if_the_unknown_keys_have_no_names() {
+        let mut sequencer = Sequencer::default();
+        assert!(
+            sequencer.take(Event::Write(vec![Step::Flush(Databases::CLIENTS)]), Outcome::Uncertain).is_err()
+        );
+        assert!(sequencer.take(Event::Doubt(key("a")), Outcome::Uncertain).is_ok());
+        let swap = Step::Swap(Database::ZERO, Databases::OTHERS.first);
+        assert!(sequencer.take(Event::Write(vec![swap]), Outcome::Durable).is_err());
+    }
+}

@@ -1,0 +1,127 @@
+//! A cluster as the source of followers.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Weak};
+
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use tercet_commands::CommandError;
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::replication::FollowerStatus;
+use tokio::sync::{Notify, mpsc};
+
+use crate::backlog::Position;
+use crate::dialect::Dialect;
+use crate::feed::{self, Follower, Request};
+use crate::stream::Stream;
+
+/// Each takes a share of the frontend's network. Further ones can follow a follower.
+const FOLLOWERS_MAX: usize = 16;
+const SHARDED: &str = "ERR a cluster of several shards cannot be followed, because its slots move between frontends; \
+                       merge them with `tercet shards 1`, or use `tercet export`";
+
+/// It lasts for one tenure.
+pub struct Source {
+    coordinator: Coordinator,
+    backlog_bytes: usize,
+    state: Mutex<State>,
+    has_stream: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether [`Source::serve`] runs. Otherwise there is no stream.
+    is_served: bool,
+    stream: Option<Arc<Stream>>,
+    followers: Vec<Weak<Follower>>,
+    counts: Overview,
+}
+
+/// The figures of INFO.
+#[derive(Clone, Default)]
+pub struct Overview {
+    /// The end and the length of one backlog: the oldest of the Redis kind, if there is one.
+    pub backlog: Option<(Position, u64)>,
+    /// Of all backlogs.
+    pub bytes: u64,
+    pub snapshots: u64,
+    pub continuations: u64,
+    pub refused_continuations: u64,
+}
+
+impl Source {
+    pub fn new(coordinator: Coordinator, backlog_bytes: usize) -> Self {
+        Self { coordinator, backlog_bytes, state: Mutex::default(), has_stream: Notify::new() }
+    }
+
+    /// Runs the streams for as long as it is polled, which must end with the tenure.
+    pub async fn serve(&self) {
+        struct Served<'a>(&'a Source);
+
+        impl Drop for Served<'_> {
+            fn drop(&mut self) {
+                self.0.state.lock().is_served = false;
+                self.0.end_stream("this frontend is no longer the active one");
+            }
+        }
+
+        self.state.lock().is_served = true;
+        let _served = Served(self);
+        loop {
+            self.has_stream.notified().await;
+            let Some(stream) = self.state.lock().stream.clone() else { continue };
+            // Nothing that a stream holds outlives it, and its bugs must not end the tenure.
+            let reason = AssertUnwindSafe(Box::pin(stream.run())).catch_unwind().await;
+            self.end_stream(reason.unwrap_or("its task has panicked"));
+        }
+    }
+
+    fn end_stream(&self, reason: &'static str) {
+        let mut state = self.state.lock();
+        if state.stream.take().is_some() {
+            self.coordinator.hub().recorder().close(reason);
+            tracing::info!(reason, "the replication stream has ended, so followers need a new snapshot");
+        }
+    }
+
+    /// Answers a PSYNC. The connection has to send the bytes as they are, and to close when they end.
+    pub fn attach(&self, request: Request) -> Result<(Arc<Follower>, mpsc::Receiver<Vec<u8>>), CommandError> {
+        let mut state = self.state.lock();
+        state.followers.retain(|follower| follower.strong_count() > 0);
+        if self.coordinator.shards().is_some() {
+            return Err(CommandError::text(SHARDED));
+        } else if !state.is_served {
+            return Err(CommandError::text("LOADING this frontend does not serve the keys yet"));
+        } else if state.followers.len() >= FOLLOWERS_MAX {
+            return Err(CommandError::text(format!("ERR {FOLLOWERS_MAX} followers are connected already")));
+        }
+        let stream = Arc::clone(state.stream.get_or_insert_with(|| {
+            self.has_stream.notify_one();
+            Stream::new(self.coordinator.clone(), self.backlog_bytes)
+        }));
+        let continued = stream.channel(request.dialect).zip(request.from.clone());
+        let continued = continued.filter(|(channel, from)| channel.backlog.borrow().has(from));
+        state.counts.continuations += u64::from(continued.is_some());
+        state.counts.snapshots += u64::from(continued.is_none());
+        state.counts.refused_continuations += u64::from(continued.is_none() && request.from.is_some());
+        let (follower, (out, bytes)) = (Follower::new(request), mpsc::channel(1));
+        state.followers.push(Arc::downgrade(&follower));
+        tokio::spawn(feed::run(stream, follower.clone(), continued, out));
+        Ok((follower, bytes))
+    }
+
+    pub fn followers(&self) -> Vec<FollowerStatus> {
+        let followers = self.state.lock().followers.clone();
+        followers.iter().filter_map(Weak::upgrade).map(|follower| follower.status()).collect()
+    }
+
+    pub fn overview(&self) -> Overview {
+        let state = self.state.lock();
+        let channels = state.stream.as_deref().map(Stream::channels).unwrap_or_default();
+        let bytes = channels.iter().map(|channel| channel.backlog.borrow().len()).sum();
+        let shown = channels.iter().min_by_key(|channel| channel.dialect == Dialect::Tercet);
+        let backlog =
+            shown.map(|channel| channel.backlog.borrow()).map(|backlog| (backlog.end(), backlog.len()));
+        Overview { backlog, bytes, ..state.counts.clone() }
+    }
+}

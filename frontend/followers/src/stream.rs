@@ -1,0 +1,267 @@
+//! The task that moves a recording into the backlogs. There is one while a cluster has followers.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tercet_common::{Content, Key, UnixMillis, pages};
+use tercet_coordinator::databases::role::Role;
+use tercet_coordinator::hub::recording::{Event, Recording, Step};
+use tercet_coordinator::status::describe_key;
+use tercet_coordinator::transaction::Intent;
+use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError, with_pages};
+use tercet_core::transactions::names;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::backlog::{Backlog, Moment};
+use crate::dialect::{CHUNK_BYTES, Dialect, Encoded};
+use crate::feed::SILENCE_MAX;
+use crate::sequencer::{Ready, Sequencer};
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// Writes gather for this long, so that a busy cluster sends few and large packets.
+const GATHERING: Duration = Duration::from_millis(10);
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// How long a backlog waits for its last follower to return.
+pub(crate) const UNUSED_MAX: Duration = Duration::from_secs(10 * 60);
+const KEYS_AT_ONCE: usize = 256;
+/// The log names this many keys that a dialect lacks.
+const NAMED_MAX: usize = 100;
+const DAMAGED: &str = "a key that was written is damaged";
+
+/// The stream in one dialect.
+pub(crate) struct Channel {
+    pub(crate) dialect: Dialect,
+    /// Each follower holds a receiver.
+    pub(crate) backlog: watch::Sender<Backlog>,
+    named: Mutex<Vec<Key>>,
+    used_at: Mutex<Instant>,
+}
+
+impl Channel {
+    /// Reports that followers do not get this key, or a part of it.
+    pub(crate) fn omit(&self, key: &Key, what: impl ToString) {
+        let (mut named, what) = (self.named.lock(), what.to_string());
+        if named.len() < NAMED_MAX && !named.contains(key) {
+            named.push(key.detached());
+            let key = describe_key(key.database().get().into(), key.as_bytes());
+            tracing::warn!(%key, "a follower is not sent {what}");
+        }
+        self.backlog.send_if_modified(|backlog| backlog.lacks.insert(what));
+    }
+
+    fn is_in_use(&self) -> bool {
+        let mut used_at = self.used_at.lock();
+        if !self.backlog.is_closed() {
+            *used_at = Instant::now();
+        }
+        used_at.elapsed() < UNUSED_MAX
+    }
+}
+
+pub(crate) struct Stream {
+    pub(crate) coordinator: Coordinator,
+    pub(crate) recording: Arc<Recording>,
+    /// Only the task adds and removes them, between two transactions.
+    channels: Mutex<Vec<Arc<Channel>>>,
+    backlog_bytes: usize,
+}
+
+impl Stream {
+    pub(crate) fn new(coordinator: Coordinator, backlog_bytes: usize) -> Arc<Self> {
+        tercet_common::value::record_long_edits();
+        let recording = coordinator.hub().recorder().start(coordinator.databases());
+        Arc::new(Self { coordinator, recording, channels: Mutex::default(), backlog_bytes })
+    }
+
+    pub(crate) fn channels(&self) -> Vec<Arc<Channel>> {
+        self.channels.lock().clone()
+    }
+
+    pub(crate) fn channel(&self, dialect: Dialect) -> Option<Arc<Channel>> {
+        self.channels().into_iter().find(|channel| channel.dialect == dialect)
+    }
+
+    /// Only for a [cut](Event::Cut).
+    pub(crate) fn open_channel(&self, dialect: Dialect) -> Arc<Channel> {
+        self.channel(dialect).unwrap_or_else(|| {
+            let history = format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>());
+            let backlog = watch::Sender::new(Backlog::new(history, self.backlog_bytes, UnixMillis::now()));
+            let channel = Arc::new(Channel {
+                dialect,
+                backlog,
+                named: Mutex::default(),
+                used_at: Instant::now().into(),
+            });
+            self.channels.lock().push(channel.clone());
+            channel
+        })
+    }
+
+    /// Returns why the stream has ended.
+    pub(crate) async fn run(&self) -> &'static str {
+        tokio::select! {
+            biased;
+            reason = self.recording.closed() => reason,
+            Err(reason) = self.send_writes() => reason,
+            never = self.send_expiries() => match never {},
+        }
+    }
+
+    async fn send_writes(&self) -> Result<Infallible, &'static str> {
+        let (mut sequencer, began) = (Sequencer::default(), Instant::now());
+        let (mut heartbeat_due, mut known_at) = (began, began);
+        loop {
+            let _ = timeout_at(heartbeat_due, self.recording.has_events()).await;
+            sleep(GATHERING).await;
+            let mut moment = None;
+            // Keys still expire in a demoted cluster, and each time its followers must hear that it is demoted.
+            if heartbeat_due <= Instant::now() || self.coordinator.role() == Role::Demoted {
+                moment = self.proven_moment().await;
+                heartbeat_due = Instant::now() + HEARTBEAT_INTERVAL;
+                self.channels.lock().retain(|channel| channel.is_in_use());
+                if self.channels.lock().is_empty() && began.elapsed() >= UNUSED_MAX {
+                    return Err("no follower is left");
+                }
+            }
+            self.send_recorded(&mut sequencer).await?;
+            if !sequencer.unknown().is_empty() {
+                if known_at.elapsed() > SILENCE_MAX {
+                    return Err("the outcome of a write has been unknown for a minute");
+                }
+                self.settle(Vec::from_iter(sequencer.unknown().iter().take(KEYS_AT_ONCE))).await?;
+                continue;
+            }
+            known_at = Instant::now();
+            self.recording.release();
+            for (channel, moment) in self.channels().iter().filter_map(|channel| Some((channel, moment?))) {
+                channel
+                    .backlog
+                    .send_modify(|backlog| backlog.push_heartbeat(channel.dialect.heartbeat(moment), moment));
+            }
+        }
+    }
+
+    /// A read beside the log proves that no successor has taken writes.
+    async fn proven_moment(&self) -> Option<Moment> {
+        let moment = Moment { time: UnixMillis::now(), is_demoted: self.coordinator.role() == Role::Demoted };
+        if moment.is_demoted {
+            // A demotion does not wait for writes to Tercet's own databases, such as those of functions.
+            timeout(HEARTBEAT_INTERVAL, self.coordinator.snapshots().drain()).await.ok()?;
+        }
+        self.coordinator.outline(names::indexes()).await.ok().map(|_| moment)
+    }
+
+    async fn send_recorded(&self, sequencer: &mut Sequencer) -> Result<(), &'static str> {
+        let mut transactions = Vec::new();
+        for (event, outcome) in self.recording.take().await? {
+            match sequencer.take(event, outcome)? {
+                Some(Ready::Transaction(steps)) => transactions.push(steps),
+                Some(Ready::Cut(cut)) => {
+                    self.send(std::mem::take(&mut transactions).into()).await?;
+                    cut();
+                }
+                None => {}
+            }
+        }
+        self.send(transactions.into()).await
+    }
+
+    async fn send(&self, transactions: Arc<[Vec<Step>]>) -> Result<(), &'static str> {
+        let bytes = transactions.iter().flatten().map(Step::bytes).sum::<usize>();
+        if bytes > self.backlog_bytes {
+            return Err("more than `follower-backlog-bytes` was written at once");
+        }
+        for channel in self.channels().iter().filter(|_| !transactions.is_empty()) {
+            let Encoded { chunks, omissions } =
+                encode(channel.dialect, &transactions, bytes <= CHUNK_BYTES).await?;
+            // A command may hold four values, and the importer adds the frames before this one.
+            let is_too_long =
+                |chunk: &Bytes| chunk.len() > 3 * self.coordinator.value_bytes_max().max(CHUNK_BYTES);
+            if channel.dialect == Dialect::Tercet && chunks.iter().any(is_too_long) {
+                return Err("a transaction is too large for one command to the second site");
+            }
+            omissions.iter().for_each(|(key, omission)| channel.omit(key, omission));
+            channel.backlog.send_modify(|backlog| chunks.into_iter().for_each(|chunk| backlog.push(chunk)));
+        }
+        Ok(())
+    }
+
+    /// Commits the present content of each key. That outranks every in-doubt write, and is recorded like any other.
+    async fn settle(&self, keys: Vec<&Key>) -> Result<(), &'static str> {
+        let write_again = |key: Key| async move {
+            let mut transaction =
+                self.coordinator.lock(vec![key.clone()], Need::Whole, Intent::Upkeep).await?;
+            let content = transaction.get(&key).map_or(Content::Tombstone, |row| row.content.clone());
+            if content.is_quarantined() {
+                return Err(OpError::Damaged);
+            }
+            transaction.hide_from_watchers(0);
+            transaction.commit(vec![(key, Change::Write(content))]).await.map_err(CommitError::refusal)
+        };
+        let outcomes = join_all(keys.into_iter().cloned().map(write_again)).await;
+        if outcomes.contains(&Err(OpError::Damaged)) {
+            return Err(DAMAGED);
+        }
+        let outcome = Result::<(), _>::from_iter(outcomes);
+        if self
+            .coordinator
+            .hub()
+            .background()
+            .note("settling uncertain writes for followers", outcome)
+            .is_none()
+        {
+            sleep(RETRY_AFTER).await;
+        }
+        Ok(())
+    }
+
+    /// A follower deletes no key by itself.
+    async fn send_expiries(&self) -> Infallible {
+        loop {
+            sleep(RETRY_AFTER).await;
+            for keys in self.recording.take_expired().chunks(KEYS_AT_ONCE) {
+                // If this fails for good, the followers keep the keys, but hide them since their time is over.
+                while self.record_absent(keys).await.is_err_and(|error| error != OpError::Damaged) {
+                    sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+
+    /// The locks give the deletions their place among the writes.
+    async fn record_absent(&self, keys: &[Key]) -> Result<(), OpError> {
+        let transaction = self.coordinator.lock(keys.to_vec(), Need::Outline, Intent::Upkeep).await?;
+        let absent = keys.iter().filter(|key| transaction.get(key).is_none()).cloned().collect();
+        let entered = self.recording.enter(Event::Absent(absent));
+        transaction
+            .commit_then(Vec::new(), |outcome| entered.end(outcome))
+            .await
+            .map_err(CommitError::refusal)
+    }
+}
+
+/// Encodes on this thread if that is quick, and otherwise on one that may wait for pages.
+async fn encode(
+    dialect: Dialect,
+    transactions: &Arc<[Vec<Step>]>,
+    is_short: bool,
+) -> Result<Encoded, &'static str> {
+    if is_short && let Ok(encoded) = pages::inline(|| dialect.encode(transactions)) {
+        return encoded.map_err(|_| DAMAGED);
+    }
+    let began = Instant::now();
+    loop {
+        let transactions = transactions.clone();
+        match with_pages(move || dialect.encode(&transactions)).await {
+            Ok(Ok(encoded)) => return Ok(encoded),
+            Ok(Err(_)) | Err(OpError::Damaged) => return Err(DAMAGED),
+            Err(_) if began.elapsed() > SILENCE_MAX => return Err("a value that was written cannot be read"),
+            Err(_) => sleep(RETRY_AFTER).await,
+        }
+    }
+}

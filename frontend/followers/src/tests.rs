@@ -1,0 +1,304 @@
+//! A source and a second site over memory engines, with the tests in the importer's place.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use redis_protocol::resp2::decode::decode_bytes_mut;
+use redis_protocol::resp2::types::BytesFrame;
+use tercet_commands::testing::{Store, words};
+use tercet_common::{Content, Database, Databases, Key, UnixMillis};
+use tercet_coordinator::memory::MemoryEngine;
+use tercet_coordinator::{Change, Coordinator, OpError};
+use tercet_runner::Failure;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use crate::dialect::CHUNK_BYTES;
+use crate::feed::SILENCE_MAX;
+use crate::stream::UNUSED_MAX;
+use crate::*;
+
+const BACKLOG_BYTES: usize = 100_000;
+
+fn key(database: u16, name: impl ToString) -> Key {
+    Key::new(Database::new(database).unwrap(), name.to_string()).unwrap()
+}
+
+async fn content(coordinator: &Coordinator, key: Key) -> Option<Content> {
+    coordinator.get(key).await.unwrap().map(|row| row.content.clone().packed())
+}
+
+fn string(text: &str) -> Content {
+    Content::string(text.to_owned(), None)
+}
+
+struct Pair {
+    engine: Arc<MemoryEngine>,
+    first: Coordinator,
+    source: Arc<Source>,
+    second: Coordinator,
+    site: Site,
+    cursor: u64,
+}
+
+struct Link {
+    follower: Arc<Follower>,
+    bytes: mpsc::Receiver<Vec<u8>>,
+    input: BytesMut,
+}
+
+impl Link {
+    async fn next(&mut self) -> Option<Vec<Bytes>> {
+        let bytes = |frame| match frame {
+            BytesFrame::BulkString(bytes) | BytesFrame::SimpleString(bytes) => bytes,
+            other => panic!("{other:?}"),
+        };
+        loop {
+            match decode_bytes_mut(&mut self.input).unwrap() {
+                Some((BytesFrame::Array(words), ..)) => return Some(words.into_iter().map(bytes).collect()),
+                Some((line, ..)) => return Some(vec![bytes(line)]),
+                None => self.input.extend_from_slice(&self.bytes.recv().await?),
+            }
+        }
+    }
+}
+
+impl Pair {
+    async fn new() -> Self {
+        let (engine, second) = (MemoryEngine::new(), Coordinator::new(MemoryEngine::new()));
+        let first = Coordinator::new(engine.clone());
+        let source = Arc::new(Source::new(first.clone(), BACKLOG_BYTES));
+        let served = source.clone();
+        tokio::spawn(async move { served.serve().await });
+        tokio::task::yield_now().await;
+        Self { engine, first, source, site: Site::new(second.clone()), second, cursor: 0 }
+    }
+
+    async fn connect(&self, from: Option<Position>, reply: &str) -> Link {
+        let request = Request { dialect: Dialect::Tercet, from, host: "test".to_owned(), port: 0 };
+        let (follower, bytes) = self.source.attach(request).unwrap();
+        let mut link = Link { follower, bytes, input: BytesMut::new() };
+        assert!(link.next().await.unwrap()[0].starts_with(reply.as_bytes()));
+        link
+    }
+
+    /// Passes one frame on, and returns its name. It is sent twice, as after a lost reply.
+    async fn pass(&mut self, link: &mut Link) -> Result<Bytes, Failure> {
+        let words = link.next().await.unwrap();
+        link.follower.acknowledge(0);
+        let (from, to) = (self.cursor.to_string(), (self.cursor + 1).to_string());
+        for _ in 0..2 {
+            let part = match &words[0][..] {
+                b"LOAD" => Part::Snapshot,
+                b"FINISH" => Part::SnapshotEnd,
+                b"APPLY" | b"DEMOTED" => Part::Writes,
+                _ => {
+                    self.site.begin("first".to_owned(), true, &to).await?;
+                    continue;
+                }
+            };
+            self.site.apply(part, (&from, &to), &words[1], &mut Applied::default()).await?;
+        }
+        self.cursor += 1;
+        Ok(words[0].clone())
+    }
+
+    async fn catch_up(&mut self, link: &mut Link) {
+        let mark = string(&self.cursor.to_string());
+        self.first.set(key(9, "mark"), mark.clone()).await.unwrap();
+        while content(&self.second, key(9, "mark")).await.as_ref() != Some(&mark) {
+            self.pass(link).await.unwrap();
+        }
+    }
+
+    async fn follow(&mut self) -> Link {
+        let mut link = self.connect(None, "FULLRESYNC").await;
+        self.catch_up(&mut link).await;
+        link
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_second_site_passes_only_through_states_that_the_first_has_had() {
+    let state = async |coordinator: &Coordinator| {
+        futures_util::future::join_all((0..12).map(|n| content(coordinator, key(n % 3, n / 3)))).await
+    };
+    let (mut pair, mut random) = (Pair::new().await, StdRng::seed_from_u64(1));
+    let (mut link, mut states) = (pair.follow().await, vec![vec![None; 12]]);
+    for step in 0..300 {
+        let [one, other] =
+            [0..2, 2..4].map(|names| key(random.random_range(0..3), random.random_range(names)));
+        let value =
+            Content::string(step.to_string(), random.random_bool(0.5).then_some(UnixMillis(i64::MAX)));
+        match random.random_range(0..20) {
+            0 => pair.first.flush(one.database().into()).await.unwrap(),
+            1 => {
+                pair.catch_up(&mut link).await;
+                pair.first.swap(one.database(), other.database()).await.unwrap();
+            }
+            2..6 => drop(pair.first.set(one, Content::Tombstone).await.unwrap()),
+            kind => {
+                let transaction = pair.first.begin(vec![one.clone(), other.clone()]).await.unwrap();
+                if kind == 6 {
+                    pair.engine.lose_next_commit_answer();
+                }
+                let outcome = transaction
+                    .commit([one, other].map(|key| (key, Change::Write(value.clone()))).into())
+                    .await;
+                assert_eq!(outcome.is_ok(), kind != 6);
+            }
+        }
+        states.push(state(&pair.first).await);
+        if random.random_bool(0.5) {
+            pair.pass(&mut link).await.unwrap();
+            let held = state(&pair.second).await;
+            states.drain(
+                ..states.iter().position(|state| *state == held).expect("the first site has had this state"),
+            );
+        }
+    }
+    pair.catch_up(&mut link).await;
+    assert_eq!(Some(state(&pair.second).await), states.pop());
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_collections_arrive_in_parts() {
+    let (mut pair, mut store, long) = (Pair::new().await, Store::default(), "x".repeat(CHUNK_BYTES / 40));
+    for n in 1..100 {
+        for line in ["hset h # v", "lpush l #", "sadd s #", "zadd z 1 #", "xadd x * f #"] {
+            store.run(&words(&line.replace('#', &format!("{long}{n}"))));
+        }
+    }
+    store.run(
+        &["json.set", "j", "$", &format!("{:?}", vec![[&long]; 100])].map(|word| word.to_owned().into()),
+    );
+    store.run(&words("bf.reserve b 0.001 1000000"));
+    (0..10_000).for_each(|n| drop(store.run(&words(&format!("bf.add b {n}")))));
+    store.run(&words("xgroup create x g 0"));
+    store.run(&words("xreadgroup group g c count 50 streams x >"));
+    let values =
+        Vec::from_iter(store.entries.into_iter().map(|(key, entry)| (key, apply::content_of(Some(entry)))));
+    for (key, value) in values.clone() {
+        pair.first.set(key, value).await.unwrap();
+    }
+    pair.follow().await;
+    assert!(pair.cursor > 10);
+    for (key, value) in values {
+        assert!(content(&pair.second, key.clone()).await == Some(value.packed()), "{key:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promotion_amid_a_snapshot_keeps_the_earlier_state_and_shuts_the_source_out() {
+    let mut pair = Pair::new().await;
+    pair.first.set(key(0, "k"), string("old")).await.unwrap();
+    pair.follow().await;
+    pair.first.set(key(0, "k"), string("new")).await.unwrap();
+    let mut link = pair.connect(None, "FULLRESYNC").await;
+    while pair.pass(&mut link).await.unwrap() != "LOAD" {}
+    assert!(pair.site.promote(false).await.is_err());
+    pair.site.promote(true).await.unwrap();
+    assert!(pair.pass(&mut link).await.is_err());
+    assert!(pair.site.begin("first".to_owned(), true, "again").await.is_err());
+    assert_eq!(content(&pair.second, key(0, "k")).await, Some(string("old")));
+    pair.second.set(key(0, "k"), string("own")).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_client_and_no_other_cluster_changes_a_follower() {
+    let mut pair = Pair::new().await;
+    pair.follow().await;
+    let (second, mark) = (&pair.second, key(9, "mark"));
+    assert_eq!(second.set(mark.clone(), string("")).await, Err(OpError::ReadOnly));
+    assert_eq!(second.flush(Databases::CLIENTS).await, Err(OpError::ReadOnly));
+    assert_eq!(second.swap(mark.database(), Database::ZERO).await, Err(OpError::ReadOnly));
+    let deletion = vec![(mark.clone(), Change::Write(Content::Tombstone))];
+    assert_eq!(
+        second.begin(vec![mark.clone()]).await.unwrap().commit(deletion).await,
+        Err(OpError::ReadOnly.into())
+    );
+    assert!(pair.site.begin("foreign".to_owned(), true, "c").await.is_err());
+    assert!(Site::new(pair.first.clone()).begin("second".to_owned(), true, "c").await.is_err());
+    assert_eq!(content(second, mark.clone()).await, content(&pair.first, mark).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_steps_are_refused_or_applied_but_never_panic() {
+    let (mut pair, mut random, mut store) = (Pair::new().await, StdRng::seed_from_u64(1), Store::default());
+    pair.follow().await;
+    let mut intact = Vec::new();
+    for line in
+        ["hset k f v", "rpush k a b", "zadd k 1 a", "xadd k 1-1 f v", "json.set k $ [1,[2]]", "bf.add k a"]
+    {
+        store.run(&words("del k"));
+        store.run(&words(line));
+        let value = &store.entries.values().next().unwrap().value;
+        let (data_type, data, edits) = (value.data_type(), value.encode(), value.edits_part(0, usize::MAX).0);
+        wire::push_key(&mut intact, &key(0, line), wire::KeyStep::Put { data_type, data, expires_at: None });
+        wire::push_key(&mut intact, &key(0, line), wire::KeyStep::Edit { edits, expires_at: None });
+    }
+    for _ in 0..1_000 {
+        let mut bytes = intact.clone();
+        bytes[random.random_range(0..intact.len())] = random.random();
+        let Ok((steps, _)) = wire::decode(&bytes, 16) else { continue };
+        let mut transaction = pair.second.begin(Vec::new()).await.unwrap();
+        // A thread that panics ends with this error.
+        assert_ne!(apply::run(&mut transaction, &steps).await.err(), Some(OpError::ReadUnavailable.into()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_continues_until_it_is_too_far_behind() {
+    let mut pair = Pair::new().await;
+    let mut stuck = pair.follow().await;
+    let place = pair.source.overview().backlog.map(|(end, _)| end);
+    pair.connect(place.clone(), "CONTINUE").await;
+    for _ in 0..20 {
+        pair.first.set(key(0, "k"), string(&"x".repeat(BACKLOG_BYTES / 10))).await.unwrap();
+        sleep(SILENCE_MAX / 100).await;
+    }
+    assert!(pair.source.overview().bytes <= BACKLOG_BYTES as u64);
+    let since = Instant::now();
+    while stuck.next().await.is_some() {}
+    assert!(since.elapsed().is_zero());
+    pair.connect(place, "FULLRESYNC").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_follower_is_dropped_and_then_the_recording_ends() {
+    let mut pair = Pair::new().await;
+    let (mut link, since) = (pair.follow().await, Instant::now());
+    while link.next().await.is_some() {}
+    assert_eq!(since.elapsed().as_secs(), SILENCE_MAX.as_secs());
+    drop(link);
+    assert!(pair.source.followers().is_empty() && pair.first.hub().recorder().is_active());
+    sleep(UNUSED_MAX + SILENCE_MAX).await;
+    assert!(!pair.first.hub().recorder().is_active());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promotion_needs_a_demotion_that_no_write_has_followed() {
+    let mut pair = Pair::new().await;
+    let (mut link, first) = (pair.follow().await, Site::new(pair.first.clone()));
+    first.demote().await.unwrap();
+    while pair.pass(&mut link).await.unwrap() != "DEMOTED" {}
+    first.promote(true).await.unwrap();
+    pair.catch_up(&mut link).await;
+    assert!(pair.site.promote(false).await.is_err());
+    first.demote().await.unwrap();
+    while pair.pass(&mut link).await.unwrap() != "DEMOTED" {}
+    pair.site.promote(false).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_cannot_settle_a_key_ends() {
+    let mut pair = Pair::new().await;
+    let mut link = pair.follow().await;
+    pair.engine.fail_with(Some(OpError::NotTaken));
+    pair.first.hub().recorder().doubt(&key(0, "k"));
+    sleep(2 * SILENCE_MAX).await;
+    assert!(!pair.first.hub().recorder().is_active());
+    while link.next().await.is_some() {}
+}

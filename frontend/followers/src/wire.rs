@@ -1,0 +1,129 @@
+//! The steps of the stream as they travel between two clusters (`FollowerStep` in `frontends.proto`). Pure.
+
+use bytes::Bytes;
+use prost::Message;
+use tercet_common::{Content, DataType, Database, Databases, Key, UnixMillis};
+use tercet_coordinator::hub::recording::{Step, is_followed};
+use tercet_proto::frontends::follower_step::Action;
+use tercet_proto::frontends::{FollowerMoment, FollowerStep};
+
+use crate::backlog::Moment;
+
+/// Four times the keys of the largest transaction.
+const STEPS_MAX: usize = 4 * tercet_runner::KEYS_MAX;
+const DAMAGED: &str = "the steps are damaged, or come from a later release";
+
+/// A step as the follower gets it.
+#[derive(Clone)]
+pub(crate) enum Received {
+    Key(Key, KeyStep),
+    Flush(Databases),
+    Swap(Database, Database),
+}
+
+#[derive(Clone)]
+pub(crate) enum KeyStep {
+    Delete,
+    Put { data_type: DataType, data: Bytes, expires_at: Option<UnixMillis> },
+    Edit { edits: Bytes, expires_at: Option<UnixMillis> },
+}
+
+fn push(out: &mut Vec<u8>, database: Database, action: Action, rest: FollowerStep) {
+    let step = FollowerStep { database: database.get().into(), action: Some(action), ..rest };
+    step.encode_length_delimited(out).expect("a vector grows");
+}
+
+pub(crate) fn push_key(out: &mut Vec<u8>, key: &Key, step: KeyStep) {
+    let (action, data_type, expires_at) = match step {
+        KeyStep::Delete => (Action::Delete(true), 0, None),
+        KeyStep::Put { data_type, data, expires_at } => {
+            (Action::Value(data), data_type.code().into(), expires_at)
+        }
+        KeyStep::Edit { edits, expires_at } => (Action::Edits(edits), 0, expires_at),
+    };
+    let expires_at_ms = expires_at.map(|at| at.0);
+    push(
+        out,
+        key.database(),
+        action,
+        FollowerStep { key: key.bytes(), data_type, expires_at_ms, ..FollowerStep::default() },
+    );
+}
+
+/// It reads all pages of a whole value.
+pub(crate) fn push_step(out: &mut Vec<u8>, step: &Step) {
+    match step {
+        Step::Put { key, content } => match content.clone().packed() {
+            Content::Value { data_type, data, expires_at } => {
+                push_key(out, key, KeyStep::Put { data_type, data, expires_at })
+            }
+            Content::Tombstone => push_key(out, key, KeyStep::Delete),
+            Content::Large { .. } | Content::Open { .. } => unreachable!("the sequencer waits for the bytes"),
+        },
+        Step::Edit { key, after, edits, .. } => {
+            push_key(out, key, KeyStep::Edit { edits: edits.clone().into(), expires_at: after.expires_at() });
+        }
+        Step::Flush(Databases { first, last }) => {
+            push(out, *first, Action::FlushAll(first != last), FollowerStep::default())
+        }
+        Step::Swap(one, other) => {
+            push(out, *one, Action::SwapWith(other.get().into()), FollowerStep::default())
+        }
+    }
+}
+
+pub(crate) fn push_moment(out: &mut Vec<u8>, Moment { time, is_demoted }: Moment) {
+    push(
+        out,
+        Database::ZERO,
+        Action::Moment(FollowerMoment { time_ms: time.0, is_demoted }),
+        FollowerStep::default(),
+    );
+}
+
+/// Writes may mean that a demotion was undone. If they were only expiries, the next heartbeat says so.
+pub(crate) fn followed_by_writes(moment: FollowerMoment) -> FollowerMoment {
+    FollowerMoment { is_demoted: false, ..moment }
+}
+
+/// The steps for a cluster with so many databases, and the last moment among them. They keep no part of `bytes`.
+pub(crate) fn decode(
+    mut bytes: &[u8],
+    databases: u16,
+) -> Result<(Vec<Received>, Option<FollowerMoment>), &'static str> {
+    let any = |number: u32| number.try_into().ok().and_then(Database::new).ok_or(DAMAGED);
+    let selectable = |number: u32| match number < databases.into() {
+        true => any(number),
+        false => Err("the source uses more databases than this cluster has; raise the setting `databases`"),
+    };
+    let (mut steps, mut moment) = (Vec::new(), None);
+    while !bytes.is_empty() {
+        if steps.len() >= STEPS_MAX {
+            return Err("the transaction has too many steps");
+        }
+        let FollowerStep { database, key, data_type, expires_at_ms, action } =
+            Message::decode_length_delimited(&mut bytes).map_err(|_| DAMAGED)?;
+        let expires_at = expires_at_ms.map(UnixMillis);
+        let key = || {
+            let database = if any(database)?.is_hidden() { any(database) } else { selectable(database) }?;
+            Key::new(database, key).ok().filter(is_followed).ok_or(DAMAGED)
+        };
+        steps.push(match action.ok_or(DAMAGED)? {
+            Action::Delete(_) => Received::Key(key()?, KeyStep::Delete),
+            Action::Value(data) => {
+                let data_type = data_type.try_into().ok().and_then(DataType::from_code).ok_or(DAMAGED)?;
+                Received::Key(key()?, KeyStep::Put { data_type, data, expires_at })
+            }
+            Action::Edits(edits) => Received::Key(key()?, KeyStep::Edit { edits, expires_at }),
+            Action::FlushAll(true) => Received::Flush(Databases::CLIENTS),
+            Action::FlushAll(false) => Received::Flush(selectable(database)?.into()),
+            Action::SwapWith(other) => Received::Swap(selectable(database)?, selectable(other)?),
+            Action::Moment(later) => {
+                moment = Some(later);
+                continue;
+            }
+        });
+        moment = moment.map(followed_by_writes);
+    }
+    Ok((steps, moment))
+}

@@ -1,0 +1,51 @@
+//! What replication means for a gateway and its sessions. `tercet_followers` does the work.
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join, pending};
+use tercet_commands::{CommandError, Flag};
+use tercet_coordinator::OpError;
+use tercet_coordinator::databases::role::Role;
+use tercet_coordinator::replication::ReplicationStatus;
+use tercet_runner::Failure;
+
+use crate::Session;
+use crate::command::table::Entry;
+use crate::gateway::Gateway;
+use crate::routing::commands_of;
+
+impl Gateway {
+    /// Serves followers for as long as it is polled, which is for one tenure from its recovery on.
+    pub fn replicate(&self) -> BoxFuture<'_, ()> {
+        match self.coordinator.shards() {
+            Some(_) => Box::pin(pending()),
+            None => Box::pin(async { join(self.source.serve(), self.site.recall()).await.0 }),
+        }
+    }
+
+    pub fn replication(&self) -> ReplicationStatus {
+        let is_demoted = self.coordinator.role() == Role::Demoted;
+        ReplicationStatus { is_demoted, source: self.site.status(), followers: self.source.followers() }
+    }
+}
+
+impl Session {
+    /// Refuses a write before it runs or blocks, as a Redis replica does. The coordinator refuses all that get past this.
+    pub(crate) fn check_read_only(&mut self, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
+        let is_refused = |entry: &Entry| entry.has(Flag::Write) && !entry.name.starts_with("follow|");
+        if commands_of(self, entry, words).any(|(entry, _)| is_refused(entry)) {
+            return Err(self.refuse(&words[0], CommandError::text(Failure::Op(OpError::ReadOnly).line())));
+        }
+        Ok(())
+    }
+
+    /// Takes a command that came after PSYNC. It gets no reply, which would become a part of the stream.
+    pub fn hear_follower(&self, words: &[Bytes]) {
+        if let (Some(follower), [name, option, offset, ..]) = (&self.follower, words)
+            && name.eq_ignore_ascii_case(b"replconf")
+            && option.eq_ignore_ascii_case(b"ack")
+            && let Ok(offset) = String::from_utf8_lossy(offset).parse()
+        {
+            follower.acknowledge(offset);
+        }
+    }
+}
