@@ -110,6 +110,8 @@ Examples:
     Archive(transfer::archive::ArchiveCommand),
     Import(transfer::import::ImportArgs),
     Export(transfer::export::ExportArgs),
+    Demote(transfer::sites::DemoteArgs),
+    Promote(transfer::sites::PromoteArgs),
     /// Run a frontend: RESP and REST over the ring
     #[command(
         long_about = "Runs a frontend (the controller): it speaks RESP and REST to clients, gRPC to workers, and keeps \

@@ -13,6 +13,7 @@
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
 //! | `tercet rollout` | replaces outdated pods, for the Helm chart |
 //! | `tercet backup`, `restore`, `import`, `export` | move data in and out |
+//! | `tercet demote`, `tercet promote` | switch from one site to another |
 //! | `tercet recover` | founds a new cluster on the disks of one that has no quorum |
 //! | `tercet archive status\|verify\|history` | looks into a continuous archive |
 //! | `tercet doctor`, `tercet top` | checks with advice; a live view |
@@ -106,6 +107,8 @@ pub fn run() -> ExitCode {
         Command::Archive(command) => transfer::archive::run(&command),
         Command::Import(args) => transfer::import::run(args),
         Command::Export(args) => transfer::export::run(&args),
+        Command::Demote(args) => transfer::sites::demote(&args).map(done),
+        Command::Promote(args) => transfer::sites::promote(&args).map(done),
         Command::Frontend(args) => {
             role::frontend(args.flags, &ProcessEnvironment, args.exit_with_parent).map(done)
         }

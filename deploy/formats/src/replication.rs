@@ -47,6 +47,15 @@ pub enum Start {
 
 /// Reads the reply to PSYNC, up to the first command. `asked` is the position that PSYNC named.
 pub fn start(input: &mut impl BufRead, asked: Option<&Position>) -> anyhow::Result<Start> {
+    let mut start = reply(input, asked)?;
+    if let Start::Fresh(position) = &mut start {
+        position.database = selected_database(&skip_file(input)?).unwrap_or(0);
+    }
+    Ok(start)
+}
+
+/// Like [`start`], for Tercet's own dialect, whose snapshot is made of commands too.
+pub fn reply(input: &mut impl BufRead, asked: Option<&Position>) -> anyhow::Result<Start> {
     let reply = line(input)?;
     if let Some(error) = reply.strip_prefix('-') {
         return Ok(Start::Refused(error.to_owned()));
@@ -58,8 +67,7 @@ pub fn start(input: &mut impl BufRead, asked: Option<&Position>) -> anyhow::Resu
         }
         (["+FULLRESYNC", history, offset], _) => {
             let offset = offset.parse().context("the offset in the reply to PSYNC is no number")?;
-            let database = selected_database(&skip_file(input)?).unwrap_or(0);
-            Ok(Start::Fresh(Position { history: (*history).to_owned(), offset, database }))
+            Ok(Start::Fresh(Position { history: (*history).to_owned(), offset, database: 0 }))
         }
         _ => bail!("the reply to PSYNC is {}", shown(reply.as_bytes())),
     }
@@ -79,14 +87,7 @@ impl Command {
         position: &mut Position,
         value_bytes_max: usize,
     ) -> anyhow::Result<Self> {
-        let (words, len) = match command::read(input) {
-            Ok(read) => read,
-            Err(Error::CutOff) => return Err(ended().into()),
-            Err(Error::Io(error)) => return Err(error.into()),
-            Err(Error::Damaged(cause)) => {
-                bail!("the command at offset {} is damaged: {cause}", position.offset)
-            }
-        };
+        let (words, len) = words(input, position.offset)?;
         let effect = match is_duplicate_xadd(&words) {
             true => Effect::None,
             false => Effect::of(position.database, &words, value_bytes_max),
@@ -96,6 +97,16 @@ impl Command {
             position.database = database;
         }
         Ok(Self { words, effect })
+    }
+}
+
+/// The words of the next command, and how many bytes it took. An [`io::Error`] means that the connection is lost.
+pub fn words(input: &mut impl BufRead, offset: u64) -> anyhow::Result<(Vec<Bytes>, u64)> {
+    match command::read(input) {
+        Ok(read) => Ok(read),
+        Err(Error::CutOff) => Err(ended().into()),
+        Err(Error::Io(error)) => Err(error.into()),
+        Err(Error::Damaged(cause)) => bail!("the command at offset {offset} is damaged: {cause}"),
     }
 }
 

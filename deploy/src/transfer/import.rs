@@ -15,7 +15,7 @@ use super::dry_run::{Plan, plan};
 use super::live::{self, Source};
 use super::loader::{Loaded, Loader};
 use super::verify::{Compared, verify};
-use super::{VALUE_BYTES_MAX, bytes_bar};
+use super::{VALUE_BYTES_MAX, bytes_bar, follow};
 use crate::client::{Client, ClusterAt, Server};
 
 const NO_INDEXES: &str = "the source has search indexes, which are not copied; create them with FT.CREATE";
@@ -25,7 +25,8 @@ const NO_INDEXES: &str = "the source has search indexes, which are not copied; c
 /// Keys keep their database and expiry, and replace keys of the same name. Given one node of a
 /// Redis Cluster, all of it is copied. To see what changes during the copy, keyspace notifications
 /// are turned on at the source until the import ends; --follow uses replication instead if the
-/// source allows it.
+/// source allows it. From another Tercet, --follow makes an empty or demoted cluster a second site,
+/// which takes no writes until `tercet promote`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImportArgs {
     /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE] (rediss:// for TLS); an RDB, AOF or JSON lines
@@ -71,7 +72,13 @@ pub(crate) fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
     }
     let Origin::Live(mut source) = origin else { return load(origin, &mut cluster).map(Loaded::report) };
     let options = live::Options { follow: args.follow, users: args.users, stop: on_signal()? };
-    let code = live::import(&mut source, &mut cluster, &options)?.report();
+    let mut client = source.seed();
+    let code = if args.follow && follow::is_chosen(&mut client, source.database, &mut cluster)? {
+        follow::run(client, &mut cluster, &options).map(crate::exit::done)?
+    } else {
+        index_warning(&mut client).inspect(|warning| eprintln!("{warning}"));
+        live::import(&mut source, &mut cluster, &options)?.report()
+    };
     if !args.verify {
         return Ok(code);
     }
@@ -105,7 +112,9 @@ impl ImportArgs {
             is_apart && client.info("server")?.get("run_id") != cluster.info("server")?.get("run_id"),
             "the source is also the target: name the cluster with --resp"
         );
-        if let Some(warning) = index_warning(&mut client) {
+        if self.dry_run
+            && let Some(warning) = index_warning(&mut client)
+        {
             eprintln!("{warning}");
         }
         let source =

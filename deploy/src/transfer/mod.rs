@@ -14,13 +14,16 @@ mod commands;
 mod dry_run;
 pub(crate) mod export;
 mod fit;
+mod follow;
 pub(crate) mod import;
 mod json;
+mod link;
 mod live;
 mod loader;
 mod manifest;
 mod rdb_writer;
 pub(crate) mod restore;
+pub(crate) mod sites;
 mod snapshot;
 #[cfg(test)]
 mod tests;

@@ -4,24 +4,18 @@
 //! It acknowledges only what is stored in the cluster, so WAIT and the offsets in the source's
 //! INFO tell the truth.
 
-use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufReader};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use parking_lot::Mutex;
-use redis::{Cmd, cmd};
+use redis::cmd;
 use tercet_formats::replication::{self, Command, Position, Start};
 
 use super::changes::Changes;
-use crate::client::{Client, Refusal, SILENCE_MAX, Stream, retry};
+use crate::client::{Client, Refusal, retry};
 use crate::transfer::VALUE_BYTES_MAX;
-
-/// How often the thread looks up from a silent connection.
-const TICK: Duration = Duration::from_millis(50);
-/// Redis drops a replica that it does not hear from.
-const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_secs(1);
-const READ_BYTES: usize = 64 * 1024;
+use crate::transfer::link::{Link, TICK};
 
 pub(super) struct Replica {
     shared: Arc<Mutex<Shared>>,
@@ -44,7 +38,7 @@ impl Replica {
     /// Returns once every later change is sure to be seen.
     pub(super) fn attach(source: &Client) -> anyhow::Result<Self> {
         let shared = Arc::new(Mutex::new(Shared::default()));
-        let (link, position) = match Link::open(source, &shared, None)? {
+        let (link, position) = match open(source, &shared, None)? {
             (link, Start::Fresh(position) | Start::Continued(position)) => (link, position),
             (_, Start::Refused(refusal)) => bail!(refusal),
         };
@@ -136,7 +130,7 @@ fn resume(
     at: &Position,
 ) -> anyhow::Result<(BufReader<Link>, Position)> {
     anyhow::ensure!(!shared.lock().is_dropped, "the import has ended");
-    let (link, start) = Link::open(source, shared, Some(at))?;
+    let (link, start) = open(source, shared, Some(at))?;
     let mut shared = shared.lock();
     let position = match start {
         Start::Continued(position) => position,
@@ -153,76 +147,28 @@ fn resume(
     Ok((link, position))
 }
 
-/// The connection after PSYNC. Reading from it also sends the acknowledgements that are due.
-struct Link {
-    stream: Box<dyn Stream>,
-    shared: Arc<Mutex<Shared>>,
-    /// The last acknowledgement. `None` until the commands begin.
-    acknowledged: Option<(Instant, Option<u64>)>,
-}
-
-impl Link {
-    fn open(
-        source: &Client,
-        shared: &Arc<Mutex<Shared>>,
-        at: Option<&Position>,
-    ) -> anyhow::Result<(BufReader<Self>, Start)> {
-        let mut connection = source.dial()?;
-        let mut offer =
-            |name: &str, value: &str| match connection.call::<()>(cmd("REPLCONF").arg(name).arg(value)) {
-                Ok(()) => Ok(true),
-                Err(error) if error.is::<Refusal>() => Ok(false),
-                Err(error) => Err(error),
-            };
-        offer("capa", "psync2")?;
-        // Since Redis 7 the RDB file, which we skip, can be left empty. It is then framed by a mark.
-        if offer("rdb-filter-only", "")? {
-            offer("capa", "eof")?;
-        }
-        let mut link =
-            Self { stream: connection.into_stream(TICK)?, shared: shared.clone(), acknowledged: None };
-        match at {
-            Some(at) => link.send(cmd("PSYNC").arg(&at.history).arg(at.offset.saturating_add(1)))?,
-            None => link.send(cmd("PSYNC").arg("?").arg(-1))?,
-        }
-        let mut link = BufReader::with_capacity(READ_BYTES, link);
-        let start = replication::start(&mut link, at)?;
-        link.get_mut().acknowledged = Some((Instant::now(), None));
-        Ok((link, start))
-    }
-
-    fn send(&mut self, command: &Cmd) -> io::Result<()> {
-        self.stream.write_all(&command.get_packed_command())?;
-        self.stream.flush()
-    }
-
-    fn acknowledge(&mut self) -> io::Result<()> {
-        let (stored, is_dropped) = {
-            let shared = self.shared.lock();
-            (shared.stored, shared.is_dropped)
+/// Connects, and reads up to the first command.
+fn open(
+    source: &Client,
+    shared: &Arc<Mutex<Shared>>,
+    at: Option<&Position>,
+) -> anyhow::Result<(BufReader<Link>, Start)> {
+    let mut connection = source.dial()?;
+    let mut offer =
+        |name: &str, value: &str| match connection.call::<()>(cmd("REPLCONF").arg(name).arg(value)) {
+            Ok(()) => Ok(true),
+            Err(error) if error.is::<Refusal>() => Ok(false),
+            Err(error) => Err(error),
         };
-        match self.acknowledged {
-            _ if is_dropped => Err(ErrorKind::ConnectionAborted.into()),
-            Some((at, offset)) if offset != Some(stored) || at.elapsed() >= ACKNOWLEDGE_INTERVAL => {
-                self.acknowledged = Some((Instant::now(), Some(stored)));
-                self.send(cmd("REPLCONF").arg("ACK").arg(stored))
-            }
-            _ => Ok(()),
-        }
+    offer("capa", "psync2")?;
+    // Since Redis 7 the RDB file, which we skip, can be left empty. It is then framed by a mark.
+    if offer("rdb-filter-only", "")? {
+        offer("capa", "eof")?;
     }
-}
-
-impl Read for Link {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let start = Instant::now();
-        loop {
-            self.acknowledge()?;
-            let is_silence =
-                |error: &io::Error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
-            match self.stream.read(out) {
-                Err(error) if is_silence(&error) && start.elapsed() < SILENCE_MAX => {}
-                result => return result,
-            }
-        }
-    }
+    let shared = shared.clone();
+    let stored = move || Some(shared.lock()).filter(|shared| !shared.is_dropped).map(|shared| shared.stored);
+    let mut link = Link::open(connection, at, stored)?;
+    let start = replication::start(&mut link, at)?;
+    link.get_mut().begin_acknowledging();
+    Ok((link, start))
 }

@@ -55,6 +55,11 @@ impl Source {
         }
     }
 
+    /// A further client of the node that the user has named.
+    pub(crate) fn seed(&self) -> Client {
+        self.seed.another()
+    }
+
     /// The server, or the Redis Cluster to which it belongs.
     pub(crate) fn whole(mut seed: Client, database: Option<u64>) -> anyhow::Result<Self> {
         let is_cluster = seed.info("default")?.get("cluster_enabled").is_some_and(|enabled| enabled == "1");
