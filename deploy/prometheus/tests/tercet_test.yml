@@ -557,3 +557,20 @@ tests:
               summary: WriteQuorumLost holds for cluster
               description: "`tercet status` gives the cause and the remedy, and the runbook has a section WriteQuorumLost."
               runbook: deploy/prometheus/RUNBOOK.md#conditionholds
+
+  - name: a second site that lags briefly, and then for long
+    interval: 1m
+    input_series:
+      - series: 'tercet_condition{cluster="t",instance="f1",condition="FollowerBehind",part="cluster",severity="problem"}'
+        values: '1 1 stale 1x6 stale'
+    alert_rule_test:
+      - { eval_time: 6m, alertname: ConditionHolds }
+      - eval_time: 9m
+        alertname: ConditionHolds
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t, condition: FollowerBehind, part: cluster }
+            exp_annotations:
+              summary: FollowerBehind holds for cluster
+              description: "`tercet status` gives the cause and the remedy, and the runbook has a section FollowerBehind."
+              runbook: deploy/prometheus/RUNBOOK.md#conditionholds
+      - { eval_time: 11m, alertname: ConditionHolds }
