@@ -18,6 +18,7 @@ mod dashboards;
 mod databases;
 mod differential;
 mod failures;
+mod followers;
 mod frontends;
 mod healing;
 mod health;

@@ -2,6 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use tercet_harness::redis::Redis;
+use tercet_harness::tools::skip_without;
 use tercet_tls::{Files, Identity, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -65,6 +67,25 @@ async fn a_cluster_with_tls_serves_only_certificate_holders_and_reloads() {
         format!("tercet healthcheck https://{rest}/readyz --cacert {data}/tls/localhost.crt {shop}");
     eventually("the certificate is reloaded", async || run(&renewed).await.ok()).await;
     assert_eq!(run(&format!("{redis} {shop} GET greeting")).await.unwrap(), "hello");
+
+    // Redis follows with the user and the settings of docs/followers.md.
+    if skip_without("redis-server") {
+        return;
+    }
+    let user = "ACL SETUSER follower on >secret %R~* +ping +replconf +psync";
+    assert_eq!(run(&format!("{redis} {shop} {user}")).await.unwrap(), "OK");
+    let flags = format!(
+        "--replicaof 127.0.0.1 {} --masteruser follower --masterauth secret --tls-replication yes \
+         --tls-ca-cert-file {data}/tls/ca.crt --tls-cert-file {data}/tls/shop.crt --tls-key-file {data}/tls/shop.key",
+        cluster.resp().port()
+    );
+    let follower = Redis::start(&Vec::from_iter(flags.split(' '))).expect("redis-server is built with TLS");
+    let get = format!("redis-cli -p {} GET greeting", follower.address.port());
+    eventually("the snapshot arrives", async || run(&get).await.ok().filter(|it| it == "hello")).await;
+    assert_eq!(run(&format!("{redis} {shop} SET greeting again")).await.unwrap(), "OK");
+    eventually("the write arrives", async || run(&get).await.ok().filter(|it| it == "again")).await;
+    let listed = run(&format!("{redis} {shop} CLIENT LIST TYPE replica")).await.unwrap();
+    assert!(listed.contains("user=follower"), "{listed}");
 }
 
 #[tokio::test]
