@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_check::{Operation, Outcome, Verdict, check};
@@ -22,12 +23,18 @@ pub(crate) const DOCUMENTS: Range<usize> = 8..TAGS.len();
 /// After a long fault, dozens of commands end at once.
 const BUDGET: usize = 5_000_000;
 const OPEN_MAX: usize = 8;
+/// So many operations of clients pay for one sample of the follower.
+const OPERATIONS_PER_SAMPLE: usize = 3;
+/// Samples count as reads of this connection, so that none may show an earlier state than the one before.
+const FOLLOWER_CONNECTION: u64 = u64::MAX;
 
 type History = Vec<Operation<Command, Vec<Numbers>>>;
 
 #[derive(Default)]
 pub(crate) struct Histories {
     groups: Mutex<[History; TAGS.len()]>,
+    /// What the follower has held of each group.
+    samples: Mutex<[History; TAGS.len()]>,
     last_time: AtomicU64,
 }
 
@@ -80,6 +87,21 @@ impl Histories {
         Entry { index: history.len() - 1, ..entry }
     }
 
+    /// Records the follower's keys as a read that was called at `since` and ends now, unless the group has enough
+    /// samples. `since` must not fall from one call to the next.
+    pub(crate) fn offer_sample(&self, group: usize, database: usize, since: Duration, keys: [Numbers; 2]) {
+        let operations = self.groups.lock()[group].len();
+        let samples = &mut self.samples.lock()[group];
+        if samples.len() * OPERATIONS_PER_SAMPLE < operations {
+            let steps = vec![Step::Get(0), Step::Get(1)];
+            samples.push(Operation {
+                command: Command::Steps { database, steps, connection: Some(FOLLOWER_CONNECTION) },
+                called: since.as_nanos() as u64,
+                outcome: Outcome::Answered { answer: keys.into(), at: self.time() },
+            });
+        }
+    }
+
     /// How many more writes a group may get until a command is answered. Each order of uncertain writes gives
     /// another list, so a dozen of them would exhaust the search.
     pub(crate) fn room(&self, group: usize) -> usize {
@@ -105,30 +127,54 @@ impl Histories {
                 }
                 _ => true,
             });
-            if check(&InCallOrder(Group { excuses_flushes: false }), history, BUDGET / 10).is_linearizable() {
+            let mut sampled = [&history[..], &self.samples.lock()[group][..]].concat();
+            if is_explained_in_call_order(&sampled) {
+                continue;
+            }
+            let (tag, has_samples) = (TAGS[group], sampled.len() > history.len());
+            if has_samples && is_explained_in_call_order(history) {
+                judge_samples(tag, &mut sampled, &report);
                 continue;
             }
             narrow(history);
-            let tag = TAGS[group];
             match check(&Group { excuses_flushes: false }, history, BUDGET) {
+                Verdict::Linearizable { .. } if has_samples => judge_samples(tag, &mut sampled, &report),
                 Verdict::Linearizable { .. } => {}
                 Verdict::Undecided { .. } => report(Violation::Undecided, format!("the keys of {{{tag}}}")),
                 Verdict::Violation { order, next } => {
-                    for &index in &order[order.len().saturating_sub(12)..] {
-                        note!("explained: {}", describe(&history[index]));
-                    }
                     let violation = match check(&Group { excuses_flushes: true }, history, BUDGET) {
                         Verdict::Linearizable { .. } => Violation::Flush,
                         _ if group < FIRST_QUEUE => Violation::Strings,
                         _ if DOCUMENTS.contains(&group) => Violation::Searches,
                         _ => Violation::Jobs,
                     };
-                    let next: Vec<_> = next.iter().map(|&index| describe(&history[index])).collect();
-                    report(violation, format!("nothing explains, on {{{tag}}}, {}", next.join(" or ")));
+                    report(violation, describe_dead_end(tag, history, &order, &next));
                 }
             }
         }
     }
+}
+
+fn is_explained_in_call_order(history: &History) -> bool {
+    check(&InCallOrder(Group { excuses_flushes: false }), history, BUDGET / 10).is_linearizable()
+}
+
+/// For a history that can be explained without its samples. They get the benefit of the doubt if the search is long.
+fn judge_samples(tag: &str, history: &mut History, report: &impl Fn(Violation, String)) {
+    narrow(history);
+    if let Verdict::Violation { order, next } = check(&Group { excuses_flushes: false }, history, BUDGET / 10)
+    {
+        report(Violation::Follower, describe_dead_end(tag, history, &order, &next));
+    }
+}
+
+/// The trace also gets the last operations that were explained.
+fn describe_dead_end(tag: &str, history: &History, order: &[usize], next: &[usize]) -> String {
+    for &index in &order[order.len().saturating_sub(12)..] {
+        note!("explained: {}", describe(&history[index]));
+    }
+    let next: Vec<_> = next.iter().map(|&index| describe(&history[index])).collect();
+    format!("nothing explains, on {{{tag}}}, {}", next.join(" or "))
 }
 
 /// Shortens the search without changing its verdict. An uncertain write whose unique value was seen has taken

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::clients::follower::Follower;
 use crate::clients::lifetimes::Lifetimes;
 use crate::clients::{self, health, recovery};
 use crate::damage::Victim;
@@ -68,6 +69,8 @@ pub(crate) enum Violation {
     Lifetime,
     /// Something foreign, cloned or rolled back was taken for a part of the cluster.
     Adopted,
+    /// The replication stream was malformed, or gave its follower other keys than the cluster had.
+    Follower,
 }
 
 /// When faults are drawn.
@@ -87,6 +90,7 @@ pub(crate) struct Run {
     pub(crate) disks: Vec<Disk>,
     pub(crate) foreigner: OnceLock<Foreigner>,
     pub(crate) lifetimes: Lifetimes,
+    pub(crate) follower: Follower,
     pub(crate) shelters: Shelters,
     rounds: watch::Sender<Rounds>,
     /// The commands that wait for a reply, by connection.
@@ -267,6 +271,7 @@ pub(crate) fn simulate(seed: u64, only: Option<Vec<Fault>>) -> Outcome {
         disks: scenario.worker_machines().map(|machine| Disk::new(&scenario.name(machine))).collect(),
         foreigner: OnceLock::new(),
         lifetimes: Lifetimes::default(),
+        follower: Follower::default(),
         shelters: Shelters::new(scenario.client_machine()),
         rounds: watch::Sender::default(),
         scenario,

@@ -45,6 +45,8 @@ pub(crate) struct Scenario {
     /// By frontend. The foreign one shares an entry.
     read_leases: Vec<Duration>,
     pub(crate) clients: Clients,
+    /// Only if the cluster begins with one shard.
+    pub(crate) has_follower: bool,
     /// `None`: the defaults.
     scarcity: Option<Scarcity>,
 }
@@ -160,6 +162,7 @@ impl Scenario {
                 crowd: is_scarce && chance(0.7),
             },
             scarcity: is_scarce.then(Scarcity::draw),
+            has_follower: shards == 1 && chance(1.0 / 3.0),
             faults,
         }
     }

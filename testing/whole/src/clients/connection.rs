@@ -83,6 +83,11 @@ impl Reply {
     }
 }
 
+pub(super) async fn dial(frontend: usize) -> Option<Box<dyn Stream>> {
+    let address = SocketAddr::new(network::ip(frontend), Config::RESP_PORT).to_string();
+    timeout(CONNECT_TIMEOUT, network::connect(address)).await.ok()?.ok()
+}
+
 pub(super) struct Connection {
     run: Arc<Run>,
     pub(super) id: u64,
@@ -97,8 +102,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) async fn open(run: &Arc<Run>, frontend: usize) -> Option<Self> {
-        let address = SocketAddr::new(network::ip(frontend), Config::RESP_PORT).to_string();
-        let stream = Some(timeout(CONNECT_TIMEOUT, network::connect(address)).await.ok()?.ok()?);
+        let stream = Some(dial(frontend).await?);
         let (decoder, open, last_answered) = Default::default();
         Some(Self { run: run.clone(), id: run.unique(), frontend, stream, decoder, open, last_answered })
     }

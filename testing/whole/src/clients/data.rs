@@ -19,6 +19,10 @@ use crate::run::Run;
 const SCRIPT: &str = "local r = {} for i, line in ipairs(ARGV) do local words = {} \
     for word in line:gmatch('%S+') do words[#words + 1] = word end r[i] = redis.call(unpack(words)) end return r";
 
+pub(super) fn key_name(group: usize, key: usize) -> String {
+    format!("{{{}}}{key}", TAGS[group])
+}
+
 /// How steps are sent.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Form {
@@ -95,7 +99,7 @@ impl Request {
     }
 
     fn key(&self, key: usize) -> String {
-        format!("{{{}}}{key}", TAGS[self.group])
+        key_name(self.group, key)
     }
 
     fn command(&self, step: &Step) -> String {

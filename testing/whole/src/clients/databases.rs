@@ -141,6 +141,11 @@ async fn fill(run: Arc<Run>) {
     join_all(reply.moved_to().map(|frontend| call_once(run, frontend, command))).await;
 }
 
+/// Whether [`fill`] writes this key after its first one, which can stand for all of them.
+pub(super) fn is_further_filler(name: &str) -> bool {
+    name.split_once("}x").is_some_and(|(_, number)| number != "0")
+}
+
 pub(super) async fn keep_swapping(run: Arc<Run>) {
     loop {
         run.dawdle(Duration::from_secs(2)).await;

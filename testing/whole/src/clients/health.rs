@@ -45,7 +45,8 @@ pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
         if with_patience(PATIENCE, write(run.clone(), frontend)).await.is_some_and(|it| it != Some(false)) {
             (served_at, silent_since) = (Instant::now(), None);
         } else if served_at.elapsed() >= FAILING_MAX {
-            let told = conditions(frontend).await.filter(|told| !names_culprit(&run, told));
+            let told =
+                conditions(frontend).await.map(without_follower).filter(|told| !names_culprit(&run, told));
             silent_since = told.as_ref().map(|_| silent_since.unwrap_or_else(Instant::now));
             let grace = if told.as_ref().is_some_and(Vec::is_empty) { INTERVAL } else { AFTERMATH };
             if silent_since.is_some_and(|since| since.elapsed() >= grace) {
@@ -56,6 +57,12 @@ pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
             }
         }
     }
+}
+
+/// A follower may well be behind while writes fail, but that does not explain them.
+fn without_follower(mut told: Vec<Condition>) -> Vec<Condition> {
+    told.retain(|condition| &*condition.name != "FollowerBehind");
+    told
 }
 
 /// A frontend that has failed cannot speak, and the others know only its address, so any condition will do for it.

@@ -4,6 +4,7 @@ mod connection;
 mod crowds;
 mod data;
 mod databases;
+pub(crate) mod follower;
 mod functions;
 pub(crate) mod health;
 pub(crate) mod http;
@@ -52,6 +53,9 @@ pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
     }
     if clients.watch_lifetimes {
         tokio::spawn(lifetimes::work(run.clone()));
+    }
+    if run.scenario.has_follower {
+        tokio::spawn(follower::work(run.clone()));
     }
     if clients.change_users {
         users::start(run);

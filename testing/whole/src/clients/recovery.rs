@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::{Connection, Reply, call_once};
 use super::data::{Form, Request, Session};
 use super::messages::Subscribers;
-use super::{databases, http, indexes};
+use super::{databases, follower, http, indexes};
 use crate::damage;
 use crate::disk::Disk;
 use crate::history::{DOCUMENTS, FIRST_QUEUE, TAGS};
@@ -34,7 +34,7 @@ pub(crate) async fn await_start(run: &Arc<Run>, disks: &[Disk]) -> Result<(), St
 
 /// Waits for repairs, reads every key for the histories, and then tries every kind of command at every frontend.
 pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers) {
-    let deadline = Instant::now() + run.scenario.slow_timeout + RECOVERY_TIME;
+    let mut deadline = Instant::now() + run.scenario.slow_timeout + RECOVERY_TIME;
     if let Err(why) = retry(deadline, || damage::is_repaired(run)).await {
         return run.report(Violation::Unrepaired, why);
     }
@@ -46,8 +46,16 @@ pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers) {
             ready_since = is_ready.then(|| ready_since.unwrap_or_else(Instant::now));
         }
     };
+    let try_everything = async {
+        read_everything(run, deadline).await?;
+        // The follower has a deadline of its own.
+        let began = Instant::now();
+        follower::comparison::check(run).await;
+        deadline += began.elapsed();
+        change_everything(run, subscribers, deadline).await
+    };
     let worked = tokio::select! {
-        worked = try_everything(run, subscribers, deadline) => worked,
+        worked = try_everything => worked,
         never = watch_readiness => never,
     };
     if let Err(why) = worked {
@@ -64,7 +72,7 @@ pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers) {
     }
 }
 
-async fn try_everything(run: &Arc<Run>, subscribers: &Subscribers, deadline: Instant) -> Result<(), String> {
+async fn read_everything(run: &Arc<Run>, deadline: Instant) -> Result<(), String> {
     let frontends = 0..run.scenario.frontends;
     for database in 0..=usize::from(run.scenario.clients.swap) {
         for group in 0..TAGS.len() {
@@ -82,8 +90,15 @@ async fn try_everything(run: &Arc<Run>, subscribers: &Subscribers, deadline: Ins
         })
         .await?;
     }
-    run.lifetimes.check(run, deadline).await?;
-    for frontend in frontends {
+    run.lifetimes.check(run, deadline).await
+}
+
+async fn change_everything(
+    run: &Arc<Run>,
+    subscribers: &Subscribers,
+    deadline: Instant,
+) -> Result<(), String> {
+    for frontend in 0..run.scenario.frontends {
         for group in 0..FIRST_QUEUE {
             let request = Request { group, form: Form::Plain, steps: vec![Step::Incr(0)] };
             retry(deadline, || send(run, frontend, 0, &request)).await?;
