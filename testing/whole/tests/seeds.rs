@@ -20,6 +20,23 @@ fn a_seed_repeats_exactly_with_and_without_a_trace() {
     }
 }
 
+/// A mutant, the faults for `--only`, and a seed that notices it. A change to the program may need another seed,
+/// which `--mutant NAME --only FAULTS` finds in the test build.
+const MUTANTS: &[(&str, &str, &str)] = &[("mirror-as-is", "failover,crash", "16")];
+
+#[test]
+fn broken_rules_are_noticed() {
+    for &(mutant, faults, seed) in MUTANTS {
+        let (report, _) = simulate(&["--seed", seed, "--only", faults, "--mutant", mutant]);
+        assert!(
+            report.lines().any(|line| line.starts_with("violation ")),
+            "seed {seed} misses {mutant}: {report}"
+        );
+        let (report, has_passed) = simulate(&["--seed", seed, "--only", faults]);
+        assert!(has_passed, "seed {seed} fails even without {mutant}: {report}");
+    }
+}
+
 #[test]
 fn pipelines_are_squashed() {
     let (trace, _) = simulate(&["--trace", "5", "--without-faults", "--log", "tercet_runner=trace"]);
