@@ -95,9 +95,12 @@ pub(crate) struct Args {
     /// The program under test [default: the one of this workspace, built first if cargo runs this]
     #[arg(long, value_name = "FILE", env = "TERCET_BIN")]
     pub(crate) tercet: Option<PathBuf>,
-    /// Another build, which the rows cost and loops measure too
+    /// Another build, which the rows cost, loops and counts measure too
     #[arg(long, value_name = "FILE")]
     pub(crate) baseline: Option<PathBuf>,
+    /// Keep the callgrind files of the row counts there
+    #[arg(long, value_name = "DIR")]
+    pub(crate) profiles: Option<PathBuf>,
     /// The rows applications, cost and loops also measure the program with this setting, such as 100ms
     #[arg(long, value_name = "DURATION")]
     pub(crate) read_lease: Option<String>,

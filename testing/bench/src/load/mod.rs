@@ -232,6 +232,12 @@ pub(crate) async fn connect(at: SocketAddr) -> anyhow::Result<redis::aio::Multip
     Ok(tercet_harness::client::library(at, None).await?)
 }
 
+/// A field of INFO, if the server has it.
+pub(crate) async fn info(at: SocketAddr, section: &str, field: &str) -> anyhow::Result<Option<String>> {
+    let text: String = redis::cmd("INFO").arg(section).query_async(&mut connect(at).await?).await?;
+    Ok(text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned))
+}
+
 /// Runs `action` while another client sends small commands for a key of its own, and returns what
 /// that client saw.
 pub(crate) async fn with_bystander<T>(

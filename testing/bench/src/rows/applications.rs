@@ -1,5 +1,6 @@
 //! Workloads of applications, and published job queue libraries, on Tercet and on durable Redis.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -30,7 +31,7 @@ const WORKLOADS: &[(&str, Work)] = &[
 /// libraries do not, because they mostly measure Python.
 const LIBRARIES: [(&str, u64, bool); 3] =
     [("bullmq", 5_000, true), ("celery", 500, false), ("rq", 500, false)];
-const PHASES: [&str; 2] = ["add", "work"];
+pub(super) const PHASES: [&str; 2] = ["add", "work"];
 const LIBRARY_RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/run");
 const LIBRARY_DEADLINE: Duration = Duration::from_secs(600);
 
@@ -114,19 +115,28 @@ impl Bench<'_> {
         let jobs = self.settings.scaled(jobs);
         for phase in PHASES {
             let (system, name) = (self.idle_system(kind).await?, label(&format!("{library} {phase}"), kind));
-            let mut run = command(LIBRARY_RUNNER);
-            run.args(["--load", library, phase, &jobs.to_string()]);
-            run.env("REDIS_URL", format!("redis://{}", system.resp()?));
             let pids = system.pids().await?;
             let before = pids.cpu()?;
-            let output = finish(&mut run, LIBRARY_DEADLINE).await?;
-            let seconds: f64 = output.trim().parse().with_context(|| output.clone())?;
-            let sample = Sample::of(jobs, Duration::try_from_secs_f64(seconds)?);
+            let sample = Sample::of(jobs, run_library(library, phase, jobs, system.resp()?).await?);
             self.progress.say(&format!("{name}: {:.0}/s", sample.per_second));
             report.costs(&name, sample, pids.cpu()?.since(before));
         }
         Ok(())
     }
+}
+
+/// Runs one of the [`PHASES`], and returns its time without the library's start.
+pub(super) async fn run_library(
+    library: &str,
+    phase: &str,
+    jobs: u64,
+    at: SocketAddr,
+) -> anyhow::Result<Duration> {
+    let mut run = command(LIBRARY_RUNNER);
+    run.args(["--load", library, phase, &jobs.to_string()]).env("REDIS_URL", format!("redis://{at}"));
+    let output = finish(&mut run, LIBRARY_DEADLINE).await?;
+    let seconds: f64 = output.trim().parse().with_context(|| output.clone())?;
+    Ok(Duration::try_from_secs_f64(seconds)?)
 }
 
 /// The ratio of two systems in each workload, and the geometric mean over those that both ran.

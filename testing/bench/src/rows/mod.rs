@@ -6,8 +6,10 @@ mod cases;
 mod compare;
 mod connections;
 mod cost;
+mod counts;
 mod curve;
 mod dead;
+mod followers;
 mod growth;
 mod hand_over;
 mod listing;
@@ -18,6 +20,7 @@ mod rest;
 mod scaling;
 mod search;
 mod standby;
+mod threads;
 mod transfer;
 mod upkeep;
 mod volume;
@@ -67,6 +70,12 @@ pub(crate) enum Does {
     Applications(&'static [Kind], [Target; 2]),
     /// Rate and processor time, compared with Redis. The target is for the geometric mean.
     Cost(&'static [(&'static str, Workload)], Target),
+    /// Instructions, allocations and system calls per operation.
+    Counts,
+    /// Messages and commits per command with many threads, to those with one.
+    Threads(Target),
+    /// Applications with a Redis follower, to without; and the lag of a second Tercet.
+    Followers(Target),
     /// Processor use without clients, with the goal in percent of a core.
     Idle(f64),
     /// Throughput against the number of parts, each with a processor quota.
@@ -147,8 +156,11 @@ use Target::{AtLeast, AtMost};
 pub(crate) const ROWS: &[Row] = &[
     Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio, Kind::Leasing], [AtLeast(0.3), AtLeast(0.5)]) },
     Row { name: "archive", says: "the same with an archive, to without", does: Does::Applications(&[Kind::Archiving, Kind::Tercet4], [AtLeast(0.85); 2]) },
+    Row { name: "followers", says: "the same with a Redis follower, to without; the lag of a second Tercet", does: Does::Followers(AtLeast(0.85)) },
     Row { name: "cost", says: "plain commands and bulk loads", does: Does::Cost(cost::COMMANDS, AtLeast(0.5)) },
     Row { name: "loops", says: "writes and listings in turn, 1 client", does: Does::Cost(cost::LOOPS, AtLeast(0.3)) },
+    Row { name: "counts", says: "instructions, allocations and system calls per operation", does: Does::Counts },
+    Row { name: "threads", says: "messages and commits, 50 clients, with 16 threads to one", does: Does::Threads(AtMost(1.2)) },
     Row { name: "idle", says: "processor use without clients", does: Does::Idle(1.0) },
     Row { name: "transactions", says: "MULTI and scripts", does: Does::Cases(cases::TRANSACTIONS) },
     Row { name: "collections", says: "commands on collections", does: Does::Cases(cases::COLLECTIONS) },
@@ -283,6 +295,9 @@ impl Row {
                 (20 * limited.counts().len(), limited.counts().len() * settings.rounds)
             }
             Does::Upkeep(_) => (20, 4 * settings.rounds),
+            Does::Counts => (15, 0),
+            Does::Threads(_) => (2, 6 * settings.rounds),
+            Does::Followers(_) => (8, 1 + 21 * settings.rounds),
             Does::Idle(_) => (3, settings.rounds),
             Does::Standby(Standby::Pause(..)) => (1, settings.rounds),
             Does::OneDead(_) | Does::BesideLarge(_) => (settings.rounds, 2 * settings.rounds),
@@ -438,6 +453,9 @@ impl Bench<'_> {
             Does::Cost(workloads, mean) => self.cost(workloads, *mean, &mut report).await,
             Does::Scaling(limited, target) => self.scaling(*limited, *target, &mut report).await,
             Does::Upkeep(target) => self.upkeep(*target, &mut report).await,
+            Does::Counts => self.counts(&mut report).await,
+            Does::Threads(target) => Box::pin(self.threads(*target, &mut report)).await,
+            Does::Followers(target) => self.followers(*target, &mut report).await,
             Does::Idle(goal) => self.idle(*goal, &mut report).await,
             Does::Cases(cases) => self.cases(cases, &mut report).await,
             Does::Volume(row) => self.volume(*row, &mut report).await,

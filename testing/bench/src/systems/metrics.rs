@@ -1,4 +1,4 @@
-//! The figures read from a frontend's `/metrics`.
+//! The figures read from a part's `/metrics`.
 
 /// The text of `/metrics`.
 #[derive(Clone, Debug)]
@@ -45,6 +45,16 @@ impl Metrics {
     /// The indexes of which a standby has a complete copy.
     pub(crate) fn warm_indexes(&self) -> f64 {
         self.sum("tercet_search_indexes{state=\"warm\"}")
+    }
+
+    /// Batches of requests that a frontend has sent to workers.
+    pub(crate) fn messages(&self) -> f64 {
+        self.sum("tercet_replica_batch_requests_count{")
+    }
+
+    /// A worker's group commits.
+    pub(crate) fn commits(&self) -> f64 {
+        self.sum("tercet_postgres_commits_total{")
     }
 
     pub(crate) fn archive_gaps(&self) -> f64 {

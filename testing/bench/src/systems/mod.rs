@@ -6,6 +6,7 @@
 //! system with weaker settings is not measured.
 
 mod account;
+pub(crate) mod callgrind;
 pub(crate) mod command;
 mod delay;
 mod durable;
@@ -43,6 +44,8 @@ pub(crate) enum Kind {
     Tercet3,
     /// Four workers, and an archive on the same disk.
     Archiving,
+    /// Four workers, and a Redis replica that saves nothing.
+    Followed,
     /// Four workers, and [`Place::read_lease`].
     Leasing,
     /// Four workers of [`Place::baseline`].
@@ -66,6 +69,7 @@ impl Kind {
             Self::Tercet4 => "Tercet, 4 workers",
             Self::Tercet3 => "Tercet, 3 workers",
             Self::Archiving => "Tercet, archive on",
+            Self::Followed => "Tercet, Redis follows",
             Self::Leasing => "Tercet, read leases",
             Self::Baseline => "Tercet, baseline",
             Self::Trio => "synchronous PostgreSQL trio",
@@ -110,6 +114,7 @@ impl System {
             Kind::Tercet4 => Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?)),
             Kind::Tercet3 => Some(Self::Tercet(Tercet::start(place, 3).await?.delayed(place).await?)),
             Kind::Archiving => Some(Self::Tercet(Tercet::archiving(place, 4).await?.delayed(place).await?)),
+            Kind::Followed => Box::pin(Tercet::followed(place, 4)).await?.map(Self::Tercet),
             Kind::Leasing => {
                 let Some(lease) = &place.read_lease else { return Ok(None) };
                 let tercet = Tercet::start_with(place, 4, &[], &[("TERCET_READ_LEASE", lease)]).await?;

@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tercet_harness::guest::{Guest, replaced};
 use tercet_harness::ports::free_port;
+use tercet_harness::redis::{PROGRAM as REDIS, Redis};
 use tercet_harness::status::Status;
+use tercet_harness::tools::is_installed;
 use tercet_harness::up::{Part, Up};
 use tercet_harness::{http, processes, sql, wait};
 use tokio::time::Instant;
@@ -20,6 +22,7 @@ use crate::load::work::{Command, Work};
 use crate::sample::{Sample, Span};
 
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+const LONG_HTTP_TIMEOUT: Duration = Duration::from_secs(30);
 /// For [`Tercet::rest`].
 const REST_DEADLINE: Duration = Duration::from_secs(120);
 /// With `--patient`, a delta sync waits 96 s for earlier puts before it begins.
@@ -42,6 +45,7 @@ pub(crate) struct Tercet {
     rest_deadline: Duration,
     /// Workers behind a proxy.
     guests: Vec<Guest>,
+    follower: Option<Box<Redis>>,
     /// Declared after `up`, so that it is removed after the cluster has ended.
     pub(crate) archive: Option<tempfile::TempDir>,
     /// The value sizes for which all keys are stored.
@@ -70,6 +74,28 @@ impl Tercet {
         let flag = format!("--archive={}", archive.path().display());
         let tercet = Self::start_with(place, workers, &[&flag], &[]).await?;
         Ok(Self { archive: Some(archive), ..tercet })
+    }
+
+    /// With a Redis replica. `None`: Redis is not installed.
+    pub(super) async fn followed(place: &Place, workers: u16) -> anyhow::Result<Option<Self>> {
+        if !is_installed(REDIS) {
+            return Ok(None);
+        }
+        let mut tercet = Self::start(place, workers).await?.delayed(place).await?;
+        let port = tercet.resp().port().to_string();
+        tercet.follower = Some(Box::new(Redis::start_in(&place.dir, &["--replicaof", "127.0.0.1", &port])?));
+        tercet.follower_attached().await?;
+        Ok(Some(tercet))
+    }
+
+    /// Waits until the follower, if there is one, receives the stream of writes.
+    async fn follower_attached(&self) -> anyhow::Result<()> {
+        let Some(follower) = &self.follower else { return Ok(()) };
+        until(self.rest_deadline, "Redis follows", async || {
+            let link = load::info(follower.address, "replication", "master_link_status").await?;
+            Ok(if link.as_deref() == Some("up") { Ok(()) } else { Err("its link is down".to_owned()) })
+        })
+        .await
     }
 
     /// Waits until the archive, if there is one, holds every write so far. Fails if it has a gap.
@@ -115,9 +141,23 @@ impl Tercet {
         let count = format!("--workers={workers}");
         let env = [env, if place.has_long_deadlines { LONG_DEADLINES } else { &[] }].concat();
         let up = Up::start(&place.tercet, &[flags, &[&count]].concat(), &env, &place.dir).await?;
-        let http = http::builder().timeout(HTTP_TIMEOUT).build()?;
+        Self::of(up, place).await
+    }
+
+    /// Takes over a running cluster, once it is whole.
+    pub(super) async fn of(up: Up, place: &Place) -> anyhow::Result<Self> {
+        let timeout = if place.has_long_deadlines { LONG_HTTP_TIMEOUT } else { HTTP_TIMEOUT };
+        let http = http::builder().timeout(timeout).build()?;
         let rest_deadline = if place.has_long_deadlines { LONG_REST_DEADLINE } else { REST_DEADLINE };
-        let tercet = Self { up, http, rest_deadline, guests: Vec::new(), archive: None, filled: Vec::new() };
+        let tercet = Self {
+            up,
+            http,
+            rest_deadline,
+            guests: Vec::new(),
+            follower: None,
+            archive: None,
+            filled: Vec::new(),
+        };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_replicated).await?;
         tercet.check_durable().await?;
         Ok(tercet)
@@ -194,8 +234,18 @@ impl Tercet {
 
     /// The sum of a figure over the frontends among these parts.
     pub(crate) async fn sum_of(&self, parts: &[Part], figure: fn(&Metrics) -> f64) -> anyhow::Result<f64> {
+        self.sum_over("frontend", parts, figure).await
+    }
+
+    /// The same over the parts of any one kind.
+    pub(crate) async fn sum_over(
+        &self,
+        kind: &str,
+        parts: &[Part],
+        figure: fn(&Metrics) -> f64,
+    ) -> anyhow::Result<f64> {
         let mut sum = 0.0;
-        for part in parts.iter().filter(|part| part.kind == "frontend") {
+        for part in parts.iter().filter(|part| part.kind == kind) {
             let answer = self.http.get(format!("{}/metrics", part.address)).send().await?;
             sum += figure(&Metrics(answer.error_for_status()?.text().await?));
         }
@@ -259,7 +309,13 @@ impl Tercet {
     /// defer that work under load, and it would slow down the next measurement.
     pub(crate) async fn rest(&self) -> anyhow::Result<()> {
         self.archived().await?;
+        Box::pin(self.follower_attached()).await?;
         self.wait_for_metrics(self.rest_deadline, "nothing left to compare", Metrics::is_at_rest).await?;
+        self.in_tables().await
+    }
+
+    /// Waits until all writes have reached the tables.
+    pub(crate) async fn in_tables(&self) -> anyhow::Result<()> {
         self.none_left("commits in the redo log", "tercet.redo").await
     }
 
