@@ -98,18 +98,6 @@ fn a_put_leaves_the_slowest_replica_its_time() {
     assert!(world.deferred_to.is_empty(), "both others are needed");
 }
 
-#[test]
-fn a_hung_replica_costs_no_more_than_the_hedge() {
-    let mut world = World::new(1);
-    world.set(0, "k", "v");
-    world.run_all();
-    let get = world.get(0, "k");
-    world.run(to(0));
-    assert!(!get.is_given());
-    world.pass(Duration::from_millis(60), to(0));
-    assert_eq!(text(&get.take().unwrap().unwrap().unwrap().row), "v");
-}
-
 /// Large reads once made a line so long that calls were given up and asked again, until healthy
 /// workers counted as dead.
 #[test]
@@ -366,27 +354,6 @@ fn a_value_that_is_over_when_it_is_written_is_over_for_every_clock() {
     let get = world.get(0, "k");
     world.run_all();
     assert_eq!(get.take().unwrap().unwrap(), None);
-}
-
-#[test]
-fn a_flush_hides_every_key_also_on_a_replica_that_missed_it() {
-    let mut world = World::new(1);
-    world.set(0, "k", "v");
-    world.run_all();
-    let done = std::sync::Arc::new(std::sync::Mutex::new(None));
-    let given = done.clone();
-    let partition = key("k").partition();
-    world
-        .with(0, |core| core.flush(partition, Box::new(move |result| *given.lock().unwrap() = Some(result))));
-    world.run(to(0));
-    assert_eq!(done.lock().unwrap().take(), Some(Ok(())));
-    let get = world.get(0, "k");
-    world.run_all();
-    assert_eq!(get.take().unwrap().unwrap(), None);
-    world.set(0, "k", "again");
-    let get = world.get(0, "k");
-    world.run_all();
-    assert_eq!(text(&get.take().unwrap().unwrap().unwrap().row), "again");
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod random;
 mod reconfigured;
 mod replica;
 mod ring;
+mod scenarios;
 mod transactions;
 mod waiting;
 mod world;

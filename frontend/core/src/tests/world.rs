@@ -27,6 +27,11 @@ pub(super) const TUNING: Tuning = Tuning {
     opened_bytes: 1024 * 1024,
 };
 
+/// The incarnation of frontend 0. The others count up from it.
+pub(super) const FIRST_INCARNATION: u64 = 100;
+/// The time of day at which a world begins.
+pub(super) const START: UnixMillis = UnixMillis(1_000_000);
+
 thread_local! {
     /// The pages of this test. They do not travel over the wire.
     pub(super) static PAGES: Arc<MemorySource> = Arc::default();
@@ -80,9 +85,9 @@ impl World {
         let core = |n: usize| {
             let partitions = PartitionId::all().map(|id| (id, Group::stable(Epoch(1), 0..3)));
             let mut core = Core::new(
-                Incarnation(100 + n as u64),
+                Incarnation(FIRST_INCARNATION + n as u64),
                 tuning.clone(),
-                pager(100 + n as u64),
+                pager(FIRST_INCARNATION + n as u64),
                 names.clone(),
                 partitions,
             );
@@ -94,7 +99,7 @@ impl World {
             replicas: (0..workers).map(Replica::new).collect(),
             wire: Vec::new(),
             now: Duration::ZERO,
-            wall: UnixMillis(1_000_000),
+            wall: START,
             deferred_to: Vec::new(),
         }
     }
