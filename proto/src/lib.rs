@@ -6,8 +6,10 @@
 mod active;
 pub mod clock;
 pub mod convert;
+pub mod echo;
 pub mod life;
 pub mod listing;
+pub mod peer;
 mod shards;
 pub mod symptom;
 pub mod sync;

@@ -61,3 +61,13 @@ pub fn refuse_as_clone(message: String) -> Status {
 pub fn is_refused_as_clone(status: &Status) -> bool {
     status.metadata().contains_key(CLONE)
 }
+
+/// A request with the cluster's secret and identity.
+pub fn authorize<T>(message: T, secret: Option<&str>, cluster: Option<ClusterIdentity>) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    name_cluster(request.metadata_mut(), cluster);
+    if let Some(value) = secret.and_then(|secret| format!("Bearer {secret}").parse().ok()) {
+        request.metadata_mut().insert("authorization", value);
+    }
+    request
+}

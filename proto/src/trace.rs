@@ -3,6 +3,8 @@
 //! Requests are batched and answered by other tasks than the ones that made them, so spans are kept
 //! in tables by request id instead of on a stack. The binary decides where finished spans go.
 
+mod command;
+
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +13,8 @@ use opentelemetry::trace::{SpanBuilder, SpanKind, Status, TraceContextExt};
 use opentelemetry::{Context, KeyValue, Value, global};
 use parking_lot::Mutex;
 use tercet_common::{Key, ReplicaReply, ReplicaRequest};
+
+pub use self::command::{Carried, Command, Entered, call, carry, carry_blocking, commits, uses};
 
 /// The header of W3C Trace Context.
 pub const TRACEPARENT: &str = "traceparent";

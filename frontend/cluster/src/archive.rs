@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tercet_archive::TrackId;
-use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source, Status, Tenure};
+use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source, Tenure};
+use tercet_common::status::ArchiveStatus;
 use tercet_common::{Content, Database, Databases, Key, ReplicaReply, ReplicaRequest, RingConfig, RowId};
 use tercet_config::Config;
 use tercet_coordinator::api::{Found, Op, OpError, ReadLevel, ReadOp};
@@ -47,8 +48,9 @@ impl Archive {
         self.shipper.get().inspect(|shipper| shipper.hurry());
     }
 
-    pub(super) fn status(&self) -> Status {
-        let idle = || Status { location: self.settings.location.to_string(), ..Status::default() };
+    pub(super) fn status(&self) -> ArchiveStatus {
+        let idle =
+            || ArchiveStatus { location: self.settings.location.to_string(), ..ArchiveStatus::default() };
         self.shipper.get().map_or_else(idle, Shipper::status)
     }
 }

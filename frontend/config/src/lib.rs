@@ -1,16 +1,18 @@
 //! The frontend's validated settings. The binary reads them from flags, environment and file.
 
-mod policy;
+mod location;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tercet_commands::EventClasses;
+pub use tercet_common::eviction::{EvictionOrder, EvictionPolicy};
+pub use tercet_common::pools::PoolSizes;
 use tercet_common::{Database, WorkerId};
 use tercet_tls::Tls;
 
-pub use self::policy::{EvictionOrder, EvictionPolicy};
+pub use self::location::{Location, is_mistaken_path};
 
 /// Everything a frontend needs to know at start. Every bound has a documented default in
 /// [`Config::new`].
@@ -98,7 +100,7 @@ pub struct Config {
     pub eviction_policy: EvictionPolicy,
     /// Where SAVE and BGSAVE write. Without it they write nothing.
     pub snapshot_dir: Option<PathBuf>,
-    pub archive: Option<tercet_archive::Location>,
+    pub archive: Option<Location>,
     pub archive_retention: Duration,
     /// Changes that may wait on the workers for the archive.
     pub archive_backlog_bytes: usize,
@@ -115,25 +117,6 @@ pub struct Config {
     /// The number of shards. It is acted on when it changes.
     pub shards: Option<u16>,
     pub pools: PoolSizes,
-}
-
-/// The sizes of what commands take turns at. They are no settings: only tests and simulations change them.
-#[derive(Clone, Copy, Debug)]
-pub struct PoolSizes {
-    /// Threads for transactions and scripts. This also bounds the memory of their sandboxes.
-    pub programs: usize,
-    /// Threads for reads that wait for pages.
-    pub readers: usize,
-    /// Commands that compute for long, such as LCS.
-    pub slow_calls: usize,
-    /// Large values on their way to replicas. At 10 MB/s they are written within the time that an operation has.
-    pub large_value_bytes: usize,
-}
-
-impl Default for PoolSizes {
-    fn default() -> Self {
-        Self { programs: 32, readers: 64, slow_calls: 2, large_value_bytes: 32 * 1024 * 1024 }
-    }
 }
 
 /// Which subcommands of DEBUG clients may use.

@@ -71,7 +71,7 @@ impl Coordinator {
             _held: (self.reservation(), ticket),
             shares: Shares::new(),
         });
-        tercet_links::trace::uses(&key);
+        tercet_proto::trace::uses(&key);
         self.engine.share(&[key.database()], move |engine, shares| {
             match shares {
                 Ok(shares) => update.shares = shares,

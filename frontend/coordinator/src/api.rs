@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use tercet_common::RowId;
+use tercet_common::pools::PoolSizes;
 use tercet_common::{
     Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
 };
-use tercet_config::PoolSizes;
 use tercet_core::op::is_provisional;
 pub use tercet_core::op::{
     Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
@@ -306,7 +306,7 @@ impl Coordinator {
 
     fn submit_read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<Option<Found>> {
         let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
-        tercet_links::trace::uses(&key);
+        tercet_proto::trace::uses(&key);
         self.engine.share(&[key.database()], move |engine, shares| match shares {
             Ok(shares) => {
                 let hides_expired = engine.numbering.keeps_expired();

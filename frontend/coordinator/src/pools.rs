@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_config::PoolSizes;
+use tercet_common::pools::PoolSizes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::memory_budget::MemoryBudget;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tercet_common::WorkerId;
 use tercet_common::key::SLOTS;
+pub use tercet_common::status::{ArchiveStatus, Health, RefusedWorker};
 use tercet_common::symptom::Symptom;
-pub use tercet_membership::{Health, RefusedWorker};
 
 use crate::health::Condition;
 use crate::hub::captures::IndexStatus;
@@ -50,7 +50,7 @@ pub struct ClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexStatus>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub archive: Option<tercet_archive::shipper::Status>,
+    pub archive: Option<ArchiveStatus>,
     /// The gateway fills it in.
     #[serde(default)]
     pub replication: ReplicationStatus,

@@ -17,7 +17,7 @@ use tercet_commands::Notice;
 use tercet_common::{Key, Row, UnixMillis};
 pub use tercet_core::op::{CommitError, Need, Versions};
 pub use tercet_core::transactions::{Committed, KeyChange, Order};
-use tercet_links::trace;
+use tercet_proto::trace;
 use tokio::sync::oneshot;
 
 use super::api::{Busy, Change, Coordinator, OpError};

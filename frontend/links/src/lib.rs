@@ -1,7 +1,7 @@
-//! A frontend's connections: a [`link::Link`] to each worker, and a [`peer::Peer`] to each other frontend.
+//! A frontend's connections: a [`link::Link`] to each worker, and a [`peer()`] to each other frontend.
 
-mod echo;
 mod lane;
 pub mod link;
-pub mod peer;
-pub mod trace;
+mod peer;
+
+pub use self::peer::peer;

@@ -26,6 +26,7 @@ use tercet_common::{
     metrics as m,
 };
 use tercet_config::Secret;
+use tercet_proto::echo;
 use tercet_proto::trace::{Span, Table};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::v1::{self, RequestBatch};
@@ -36,7 +37,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use super::echo;
 use super::lane::{Batch, Due, Full, Waiting};
 
 /// Requests larger than this travel on the bulk lane.
@@ -214,7 +214,7 @@ impl Link {
     pub fn push(&self, id: u64, request: ReplicaRequest, deferred: bool) -> Result<(), Full> {
         // Healing is never urgent, and its replies are large.
         let bulk = request.weight() > BULK_BYTES || matches!(request, ReplicaRequest::Sync(_));
-        let spans = crate::trace::call(&request);
+        let spans = tercet_proto::trace::call(&request);
         if !spans.is_empty() {
             spans.iter().for_each(|span| span.set("tercet.worker", self.id.to_string()));
             self.spans.with(|open| open.insert(id, spans));
@@ -296,7 +296,7 @@ impl Link {
 
     /// Puts the cluster's secret and identity on a request.
     pub fn authorize<T>(&self, message: T) -> tonic::Request<T> {
-        authorize(message, self.secret.as_ref(), *self.cluster.lock())
+        life::authorize(message, self.secret.as_ref().map(Secret::expose), *self.cluster.lock())
     }
 
     /// Sets the worker's gauges.
@@ -536,19 +536,6 @@ fn client(channel: Channel) -> ReplicaClient<Channel> {
     ReplicaClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-pub(crate) fn authorize<T>(
-    message: T,
-    secret: Option<&Secret>,
-    cluster: Option<ClusterIdentity>,
-) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    life::name_cluster(request.metadata_mut(), cluster);
-    if let Some(value) = secret.and_then(|s| format!("Bearer {}", s.expose()).parse().ok()) {
-        request.metadata_mut().insert("authorization", value);
-    }
-    request
 }
 
 fn backoff(min: Duration, max: Duration) -> BackoffPolicy {

@@ -15,15 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tercet_common::detector::{Detector, DetectorConfig, Transition, Verdict};
 use tercet_common::ring_proposer::Voter;
+pub use tercet_common::status::Health;
 use tercet_common::symptom::Symptom;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, Member, PartitionId, RingConfig, UnixMillis, WorkerId};
 
 pub(crate) use self::rivals::ANSWER_TIMEOUT;
-pub use self::rivals::RefusedWorker;
 use self::rivals::{Challenge, Refusal};
 use super::beat::{Beat, Identity, Report};
 use super::ring_manager::Foreign;
@@ -31,20 +30,6 @@ use super::witnesses::{Claim, Soundness};
 
 /// The most workers that a frontend tracks: the largest ring, plus three times as many spares.
 pub const WORKERS_MAX: usize = 1_024;
-
-/// The failure detector's verdict, as the status shows it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Health {
-    /// Heartbeats arrive and report commits.
-    Alive,
-    /// Heartbeats are late, or report that the database does not commit.
-    Suspect,
-    /// No heartbeat within the timeout.
-    Dead,
-    /// Has not registered since this frontend started.
-    Unknown,
-}
 
 /// A worker's relation to the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -532,17 +517,6 @@ impl Members {
                 age: self.detector.age(id, now).unwrap_or_default(),
                 last_beat: e.last_beat,
             }),
-        }
-    }
-}
-
-impl From<Verdict> for Health {
-    fn from(verdict: Verdict) -> Self {
-        match verdict {
-            Verdict::Unknown => Self::Unknown,
-            Verdict::Alive => Self::Alive,
-            Verdict::Suspect => Self::Suspect,
-            Verdict::Dead => Self::Dead,
         }
     }
 }

@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 use http::HeaderValue;
-use tercet_links::trace::Command;
+use tercet_proto::trace::Command;
 use tercet_proto::trace::TRACEPARENT;
 
 use super::observe::Endpoint;

@@ -19,7 +19,7 @@ use tercet_common::{Databases, Key};
 use tercet_coordinator::activity::ACTIVITY;
 use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
-use tercet_links::trace;
+use tercet_proto::trace;
 
 use super::draft::Draft;
 use super::program::{Halt, Program, Scope};

@@ -5,8 +5,8 @@ use tercet_commands::CommandError;
 use tercet_common::Databases;
 use tercet_coordinator::pools::Place;
 use tercet_coordinator::{Coordinator, Transaction};
-use tercet_links::trace;
 use tercet_os::thread::{block_on, spawn_blocking};
+use tercet_proto::trace;
 use tokio::runtime::Handle;
 
 use crate::Failure;

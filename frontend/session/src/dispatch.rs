@@ -16,7 +16,7 @@ use tercet_coordinator::hub::Caller;
 use tercet_coordinator::memory_budget::BudgetQueue;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::{Coordinator, OpError};
-use tercet_links::trace;
+use tercet_proto::trace;
 use tercet_runner::{Failure, Pending, SizeLimits};
 
 use self::stages::{Admitted, Attempt, Stop};

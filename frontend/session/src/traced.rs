@@ -1,7 +1,7 @@
 //! The span of a RESP command.
 
 use tercet_commands::{CommandError, Reply};
-use tercet_links::trace::Command;
+use tercet_proto::trace::Command;
 use tercet_runner::{Failure, Pending};
 
 use super::Session;

@@ -8,7 +8,6 @@ use tercet_common::shards::plan::Stage;
 use tercet_common::{Incarnation, RingConfig, metrics};
 use tercet_coordinator::shards::{Neighbour, Place, ShardMap, Shards};
 use tercet_coordinator::status::{FrontendStatus, ShardStatus, is_same_address};
-use tercet_links::peer::Peer;
 use tercet_proto::frontends::Report;
 
 use super::{Driver, wire};
@@ -40,7 +39,7 @@ impl Driver {
                 .iter()
                 .find(|known| known.incarnation == incarnation && known.resp_address == resp_address);
             known.cloned().or_else(|| {
-                let peer = Peer::new(&self.shared.config, &wire::active(report)?.address)
+                let peer = tercet_links::peer(&self.shared.config, &wire::active(report)?.address)
                     .ok()?
                     .in_cluster(ring.identity);
                 let shares_address = is_same_address(&resp_address, &self.resp_address());

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tercet_common::ring_config::Active;
-use tercet_links::peer::Peer;
 use tercet_proto::frontends::{MirrorReply, MirrorRequest};
+use tercet_proto::peer::Peer;
 use tercet_session::gateway::Gateway;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
@@ -17,7 +17,7 @@ pub(super) fn follow(
     gateway: Arc<Gateway>,
     shared: &Shared,
 ) -> Option<AbortOnDropHandle<()>> {
-    let peer = Peer::new(&shared.config, &active.address).ok()?.in_cluster(shared.identity());
+    let peer = tercet_links::peer(&shared.config, &active.address).ok()?.in_cluster(shared.identity());
     let task = shared
         .commands
         .runtime

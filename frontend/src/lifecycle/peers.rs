@@ -11,8 +11,8 @@ use tercet_common::release::TooOld;
 use tercet_common::ring_config::Active;
 use tercet_common::{ClusterIdentity, Epoch, Incarnation};
 use tercet_config::Config;
-use tercet_links::peer::{Peer, in_time};
 use tercet_proto::frontends::{Phase, PollRequest, Report};
+use tercet_proto::peer::in_time;
 use tokio_stream::StreamMap;
 use tonic::Status;
 
@@ -101,7 +101,7 @@ impl Upstream {
         self.error.take_if(|_| self.is_handing_over);
         self.uplink.iter().for_each(|uplink| uplink.set_keeps_receipts(keeps_receipts));
         if !self.is_handing_over && self.uplink.is_none() && self.connecting.is_none() {
-            let peer = Peer::new(config, address)
+            let peer = tercet_links::peer(config, address)
                 .map(|peer| peer.in_cluster(report.cluster_identity.map(ClusterIdentity)));
             self.connecting = Some(async move { Uplink::connect(peer?, keeps_receipts).await }.boxed());
         }
@@ -133,7 +133,7 @@ pub(super) fn within_window(report: Report) -> Result<Report, Status> {
 
 /// Exchanges reports with the frontend at `address`, over a connection that carries nothing else.
 pub(super) fn polls(shared: Arc<Shared>, address: String) -> BoxStream<'static, Result<Report, Status>> {
-    let peer = Peer::new(&shared.config, &address);
+    let peer = tercet_links::peer(&shared.config, &address);
     stream::unfold((0, 0u32), move |(known_version, failures)| {
         let (shared, peer) = (shared.clone(), peer.clone());
         async move {

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use tercet_common::metrics::{ARCHIVE_BACKLOG, ARCHIVE_FAILING, ARCHIVE_GAPS, ARCHIVE_LAG, ARCHIVE_UPLOADED};
+use tercet_common::status::ArchiveStatus;
 
-use super::Status;
-
-static SHOWN: Mutex<BTreeMap<u64, Status>> = Mutex::new(BTreeMap::new());
+static SHOWN: Mutex<BTreeMap<u64, ArchiveStatus>> = Mutex::new(BTreeMap::new());
 
 /// Sets the gauges. While no shipper runs they are 0.
 pub fn export_metrics() {
     let shown = SHOWN.lock();
-    let status = shown.values().cloned().reduce(Status::worst).unwrap_or_default();
+    let status = shown.values().cloned().reduce(ArchiveStatus::worst).unwrap_or_default();
     ARCHIVE_LAG.gauge(&[]).set(status.lag_ms as f64 / 1e3);
     ARCHIVE_BACKLOG.gauge(&[]).set(status.backlog_bytes as f64);
     ARCHIVE_FAILING.gauge(&[]).set(u8::from(status.problem.is_some()));
@@ -28,7 +27,7 @@ impl Gauges {
         Self(rand::random())
     }
 
-    pub(super) fn show(&self, status: Status) {
+    pub(super) fn show(&self, status: ArchiveStatus) {
         SHOWN.lock().insert(self.0, status);
         export_metrics();
     }

@@ -22,6 +22,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tercet_common::status::ArchiveStatus;
 use tercet_common::{Content, Key, RowId, UnixMillis};
 use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::names::Names;
@@ -93,46 +94,6 @@ pub struct Tenure {
     pub track: TrackId,
     /// The resharding itself gave the shard to this frontend, so its log began empty.
     pub begins_period: bool,
-}
-
-/// The archive as its frontend sees it.
-#[derive(Clone, Default, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
-pub struct Status {
-    pub location: String,
-    /// The age of the last moment whose changes are all known to be uploaded.
-    pub lag_ms: u64,
-    pub backlog_bytes: u64,
-    /// Without a base, the log since the start or the last gap cannot be restored.
-    pub has_base: bool,
-    pub problem: Option<String>,
-}
-
-impl Status {
-    /// The status of two shards together. A moment needs both, so the worse one counts. Backlogs add up.
-    pub fn worst(self, other: Self) -> Self {
-        let differs = self.location != other.location;
-        let elsewhere = differs.then(|| format!("a shard is archived to {}", other.location));
-        Self {
-            location: self.location,
-            lag_ms: self.lag_ms.max(other.lag_ms),
-            backlog_bytes: self.backlog_bytes.saturating_add(other.backlog_bytes),
-            has_base: self.has_base && other.has_base,
-            problem: self.problem.or(other.problem).or(elsewhere),
-        }
-    }
-}
-
-impl std::fmt::Display for Status {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}, {} s behind", self.location, self.lag_ms / 1000)?;
-        match &self.problem {
-            Some(problem) => {
-                write!(f, ", {:.1} MB wait; FAILING: {problem}", self.backlog_bytes as f64 / 1e6)
-            }
-            None if self.has_base => Ok(()),
-            None => f.write_str("; no base is known to be complete yet"),
-        }
-    }
 }
 
 #[derive(Default)]
@@ -265,7 +226,7 @@ impl Shipper {
         seen.upload_error.clone().filter(|_| seen.closed_in < configuration).map_or(Ok(()), Err)
     }
 
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> ArchiveStatus {
         let seen = self.observed.borrow();
         let until = seen.quiet_until.max(seen.uploaded_until);
         let lag_ms = until.map_or(0, |until| (UnixMillis::now().0 - until.0).max(0) as u64);
@@ -276,7 +237,7 @@ impl Shipper {
         let problem =
             problems.into_iter().flatten().map(str::to_owned).reduce(|all, next| format!("{all}; {next}"));
         let is_late = Duration::from_millis(lag_ms) > LAG_MAX;
-        Status {
+        ArchiveStatus {
             location: self.settings.location.to_string(),
             lag_ms,
             backlog_bytes: seen.backlog_bytes,

@@ -4,7 +4,6 @@ pub(crate) mod bucket;
 mod directory;
 pub(crate) mod errors;
 mod listing;
-mod location;
 mod transport;
 mod trial;
 
@@ -21,10 +20,10 @@ use object_store::client::ReqwestConnector;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStore, PutMode, PutPayload};
+pub use tercet_config::{Location, is_mistaken_path};
 
 use self::bucket::Bucket;
 use self::errors::failed;
-pub use self::location::{Location, is_mistaken_path};
 pub use self::trial::Trial;
 use crate::objects::{OBJECT_BYTES, TRACKS, TrackId, run_of};
 

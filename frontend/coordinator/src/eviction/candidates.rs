@@ -8,8 +8,8 @@
 use std::sync::atomic::Ordering;
 
 use hashbrown::HashMap;
+use tercet_common::eviction::{EvictionOrder, EvictionPolicy};
 use tercet_common::{Database, Key, KeyFilter, PartitionId, UnixMillis};
-use tercet_config::{EvictionOrder, EvictionPolicy};
 
 use crate::api::{Coordinator, KeyCount, KeyCounts, OpError, RowId, ScanFilter};
 use crate::hub::Hub;

@@ -30,10 +30,10 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{Call, EncodingLimits, Event, EventClasses, Lookup, Message, Notice, Server, Usage};
+use tercet_common::eviction::EvictionOrder;
 use tercet_common::message::KNOWS_BLOOM_FILTERS;
 use tercet_common::symptom::BackgroundWork;
 use tercet_common::{Key, UnixMillis};
-use tercet_config::EvictionOrder;
 
 pub use self::announcement::{Announcement, Unblocked};
 use self::captures::Captures;

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 
 use serde::{Deserialize, Serialize};
+use tercet_common::eviction::EvictionPolicy;
 use tercet_common::{Content, Key, Row};
-use tercet_config::EvictionPolicy;
 use tokio::sync::watch;
 
 /// Writers may be ahead of eviction by one part in this many of the limit, or by [`SLACK_BYTES_MIN`].

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tercet_common::{Incarnation, PartitionId, Partitions};
-use tercet_links::peer::Peer;
+use tercet_proto::peer::Peer;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

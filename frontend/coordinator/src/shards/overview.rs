@@ -99,7 +99,7 @@ fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.healing.oldest_compare_seconds = ages.map(|(one, other)| one.max(other));
     all.damaged.count += more.damaged.count;
     all.damaged.names.extend(more.damaged.names);
-    all.archive = all.archive.into_iter().chain(more.archive).reduce(tercet_archive::shipper::Status::worst);
+    all.archive = all.archive.into_iter().chain(more.archive).reduce(crate::status::ArchiveStatus::worst);
     all.indexes.extend(more.indexes);
     all.symptoms.extend(more.symptoms);
     all.stalls.extend(more.stalls);

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tercet_common::WorkerId;
 use tercet_common::detector::Verdict;
 use tercet_common::mutants::{self, Mutant};
+use tercet_common::status::RefusedWorker;
 
 use super::{Entry, Members, RegisterError, Session};
 use crate::Soundness;
@@ -43,20 +43,6 @@ pub(super) struct Refusal {
 impl Refusal {
     fn is_of(&self, beat: &Beat) -> bool {
         self.beat.worker == beat.worker && self.beat.identity == beat.identity
-    }
-}
-
-/// A running worker that is kept out of the cluster, as the status shows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RefusedWorker {
-    pub id: WorkerId,
-    pub address: String,
-    pub reason: String,
-}
-
-impl std::fmt::Display for RefusedWorker {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "worker {} at {} is refused: {}", self.id, self.address, self.reason)
     }
 }
 

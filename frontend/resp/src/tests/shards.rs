@@ -11,7 +11,6 @@ use tercet_coordinator::hub::Hub;
 use tercet_coordinator::shards::{Neighbour, OwnShard, Place, Router, ShardMap, Shards};
 use tercet_coordinator::status::FrontendStatus;
 use tercet_coordinator::{Coordinator, OpError};
-use tercet_links::peer::Peer;
 use tercet_session::gateway::Gateway;
 
 use super::cluster::frontend;
@@ -45,7 +44,7 @@ impl TestServer {
         Neighbour {
             incarnation: Incarnation(2),
             shares_address: false,
-            peer: Peer::new(&self.gateway.config, &resp_address).unwrap(),
+            peer: tercet_links::peer(&self.gateway.config, &resp_address).unwrap(),
             resp_address,
         }
     }

@@ -260,7 +260,7 @@ pub(super) async fn all(
     let permit = admit(caller, &operations).await?;
     let (app, caller) = (caller.app.clone(), caller.clone());
     // A task of its own, because the commit goes on when the client leaves.
-    let task = tokio::spawn(tercet_links::trace::carry(Box::pin(async move {
+    let task = tokio::spawn(tercet_proto::trace::carry(Box::pin(async move {
         let writes = operations.iter().filter(|operation| operation.record_call.is_some());
         let _writing: Vec<_> = writes.map(|operation| app.record_writes.begin(&operation.key)).collect();
         transact(caller, permit, operations, id).await

@@ -9,7 +9,6 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tercet_config::{Config, Secret};
 use tercet_coordinator::gated::{GatedEngine, engine};
-use tercet_links::peer::Peer;
 use tercet_resp::testing::{TestClient, frame};
 use tercet_session::clients;
 use tercet_session::command::server::announce_switch;
@@ -112,7 +111,7 @@ impl Rig {
             let server = tonic::transport::Server::builder().add_routes(routes(there));
             tokio::spawn(server.serve_with_incoming(grpc::incoming(listener, None)));
             route = Route::Relay(
-                Uplink::connect(Peer::new(&config(), &self.address).unwrap(), self.keeps_receipts)
+                Uplink::connect(tercet_links::peer(&config(), &self.address).unwrap(), self.keeps_receipts)
                     .await
                     .unwrap(),
             );
@@ -503,7 +502,7 @@ async fn a_standby_is_no_way_around_protected_mode_or_the_secret() {
     let rig = Rig::with(Config { rest_listen: "0.0.0.0:8080".parse().unwrap(), ..config() }, There).await;
     assert!(rig.connect_from("192.0.2.1:1").closed().await.0.starts_with("-DENIED"));
     assert_eq!(rig.http("GET", "/v1/kv/k", b"").await.0, 403);
-    let stranger = Peer::new(&Config::new(Vec::new()), &rig.address).unwrap();
+    let stranger = tercet_links::peer(&Config::new(Vec::new()), &rig.address).unwrap();
     assert_eq!(Uplink::connect(stranger, true).await.err().unwrap().code(), tonic::Code::Unauthenticated);
 }
 

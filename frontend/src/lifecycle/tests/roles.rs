@@ -280,7 +280,7 @@ async fn health_checks_and_polls_are_answered_while_the_command_thread_computes(
         get("/healthz")();
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let config = Config::new(Vec::new());
-            let peer = tercet_links::peer::Peer::new(&config, &addresses.grpc.to_string()).unwrap();
+            let peer = tercet_links::peer(&config, &addresses.grpc.to_string()).unwrap();
             let report = Some(Report {
                 cluster_id: config.cluster_id,
                 program_version: config.version.to_owned(),
@@ -302,7 +302,7 @@ async fn only_frontends_within_the_upgrade_window_are_answered() {
 
     let (frontends, _workers) = start(1, |_| {}).await;
     let config = Config::new(Vec::new());
-    let peer = tercet_links::peer::Peer::new(&config, &frontends[0].addresses.grpc.to_string()).unwrap();
+    let peer = tercet_links::peer(&config, &frontends[0].addresses.grpc.to_string()).unwrap();
     let poll = async |version: &str| {
         let (cluster_id, program_version) = (config.cluster_id.clone(), version.to_owned());
         let report = Some(Report { cluster_id, program_version, name: "f2".to_owned(), ..Report::default() });
@@ -328,7 +328,7 @@ async fn a_leader_that_the_workers_never_chose_does_not_stop_the_cluster() {
     let (frontends, _workers) = start(1, |_| {}).await;
     active(&frontends).await;
     let config = Config::new(Vec::new());
-    let peer = tercet_links::peer::Peer::new(&config, &frontends[0].addresses.grpc.to_string()).unwrap();
+    let peer = tercet_links::peer(&config, &frontends[0].addresses.grpc.to_string()).unwrap();
     let mut copy = Report {
         cluster_id: config.cluster_id.clone(),
         program_version: config.version.to_owned(),

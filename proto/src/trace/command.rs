@@ -13,7 +13,8 @@ use std::task::Poll;
 
 use parking_lot::Mutex;
 use tercet_common::{Database, Key, ReplicaRequest};
-use tercet_proto::trace::{Span, Table, describe};
+
+use super::{Span, Table, describe};
 
 /// Bound the trace of a command with very many keys, or one that blocks on a busy key.
 const KEYS_MAX: usize = 64;
@@ -162,7 +163,7 @@ fn watch(trace: &Arc<Trace>, subject: Subject) {
 }
 
 /// Starts a span for this call in each traced command that it concerns.
-pub(crate) fn call(request: &ReplicaRequest) -> Vec<Span> {
+pub fn call(request: &ReplicaRequest) -> Vec<Span> {
     WATCHED.if_any(|watched| {
         let Some((name, key)) = describe(request) else { return Vec::new() };
         let is_log = key.database() == Database::TRANSACTIONS;

@@ -3,21 +3,20 @@
 
 use std::time::Duration;
 
-use tercet_proto::v1::Padding;
 use tonic::{Code, Response, Status};
+
+use crate::v1::Padding;
 
 /// More than a jumbo frame, and less than TCP sends before its first acknowledgement.
 static PADDING: [u8; 10_000] = [0; _];
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn padding() -> Padding {
+pub fn padding() -> Padding {
     Padding { data: PADDING[..].into() }
 }
 
 /// Awaits the echo of [`padding`].
-pub(crate) async fn returns(
-    call: impl Future<Output = Result<Response<Padding>, Status>>,
-) -> Result<(), Status> {
+pub async fn returns(call: impl Future<Output = Result<Response<Padding>, Status>>) -> Result<(), Status> {
     match tokio::time::timeout(TIMEOUT, call).await {
         // Release 0.4 and earlier cannot be tested.
         Ok(Err(status)) if status.code() != Code::Unimplemented => Err(status),

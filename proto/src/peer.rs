@@ -1,0 +1,53 @@
+//! A connection to another frontend.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tercet_common::ClusterIdentity;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+use crate::frontends::frontend_client::FrontendClient;
+use crate::life::authorize;
+use crate::{MESSAGE_BYTES_MAX, echo};
+
+/// For connecting, for a poll, and for an HTTP/2 ping.
+pub const TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub struct Peer {
+    channel: Channel,
+    secret: Option<Arc<str>>,
+    cluster: Option<ClusterIdentity>,
+}
+
+impl Peer {
+    pub fn new(channel: Channel, secret: Option<&str>) -> Self {
+        Self { channel, secret: secret.map(Arc::from), cluster: None }
+    }
+
+    /// Names the caller's cluster in every call, so that a frontend of another one at that address refuses it.
+    #[must_use]
+    pub fn in_cluster(self, cluster: Option<ClusterIdentity>) -> Self {
+        Self { cluster, ..self }
+    }
+
+    pub fn client(&self) -> FrontendClient<Channel> {
+        FrontendClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Fails unless large messages pass both ways.
+    pub async fn echo(&self) -> Result<(), Status> {
+        echo::returns(self.client().echo(self.request(echo::padding()))).await
+    }
+
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        authorize(message, self.secret.as_deref(), self.cluster)
+    }
+}
+
+/// Fails a call that takes longer than [`TIMEOUT`].
+pub async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let answer = tokio::time::timeout(TIMEOUT, call).await;
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
+}
