@@ -6,12 +6,13 @@ use tracing_subscriber::EnvFilter;
 use crate::settings::process::{LogFormat, Process};
 
 /// The names that filters may use below `tercet_frontend`, and the targets that they stand for.
-const FRONTEND_TARGETS: [(&str, &str); 11] = [
+const FRONTEND_TARGETS: [(&str, &str); 12] = [
     ("coordinator", "tercet_coordinator"),
     ("coordinator::cluster", "tercet_cluster"),
+    ("followers", "tercet_followers"),
     ("healing", "tercet_healing"),
     ("healing::shell", "tercet_cluster::healing::shell"),
-    ("hub", "tercet_coordinator::hub"),
+    ("hub", "tercet_hub"),
     ("links", "tercet_links"),
     ("membership", "tercet_membership"),
     ("resp", "tercet_resp"),

@@ -13,12 +13,12 @@ use tercet_coordinator::api::{
 };
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_coordinator::engine::{Admin, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
-use tercet_coordinator::hub::Hub;
 use tercet_coordinator::scrub::ScrubState;
 use tercet_coordinator::status::ClusterStatus;
 use tercet_coordinator::transaction::{Intent, Locked, Need};
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
+use tercet_hub::Hub;
 use tokio::sync::oneshot;
 
 use super::{Cluster, TICK, scan};

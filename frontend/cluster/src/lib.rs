@@ -43,10 +43,10 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
 use tercet_common::{Incarnation, Key, Partitions, ReplicaReply};
 use tercet_config::Config;
 use tercet_coordinator::databases::numbering::CurrentNumbering;
-use tercet_coordinator::hub::Hub;
 use tercet_coordinator::status::ClusterStatus;
 use tercet_core::transactions::names::Names;
 use tercet_core::{CallId, Core};
+use tercet_hub::Hub;
 use tercet_membership::MembershipHandle;
 use tokio::sync::Notify;
 

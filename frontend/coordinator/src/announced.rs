@@ -1,14 +1,14 @@
 //! Writes of one key, which the hub hears of before the writer does.
 
 use tercet_common::{Key, Row, UnixMillis};
+use tercet_hub::Announcement;
+use tercet_hub::captures::Recorded;
+use tercet_hub::recording::{Entered, Step, is_followed};
 
 use super::api::{Change, Coordinator, Op, OpError, Update, WriteOp, Written};
 use super::databases::locks::Shares;
 use super::memory_budget::Reservation;
 use super::responder::{Answer, Responder};
-use crate::hub::Announcement;
-use crate::hub::captures::Recorded;
-use crate::hub::recording::{Entered, Step, is_followed};
 use crate::snapshot::Ticket;
 
 /// How much a write needs to see of the version that it replaces.

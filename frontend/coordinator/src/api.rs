@@ -19,6 +19,7 @@ use tercet_core::op::is_provisional;
 pub use tercet_core::op::{
     Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
 };
+use tercet_hub::{Caller, Hub};
 
 use super::ahead::ReadAhead;
 use super::announced::ValueDetail;
@@ -30,7 +31,6 @@ use super::status::ClusterStatus;
 use crate::databases::locks::Exclusive;
 use crate::databases::numbering::{CurrentNumbering, Numbering};
 use crate::databases::renumbered::Renumbered;
-use crate::hub::{Caller, Hub};
 use crate::pools::Pools;
 use crate::scrub::ScrubState;
 use crate::snapshot::Snapshots;

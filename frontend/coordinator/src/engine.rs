@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use tercet_common::{Database, Databases, Key, KeyFilter, PartitionId, Row};
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
+use tercet_hub::Hub;
 
 use super::api::{
     Accuracy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
@@ -20,7 +21,6 @@ use super::databases::numbering::CurrentNumbering;
 use super::inspect::Inspect;
 use super::status::ClusterStatus;
 use super::transaction::{Intent, Locked, Need};
-use crate::hub::Hub;
 use crate::scrub::ScrubState;
 
 /// The parts are usually one object. A test may replace some of them.

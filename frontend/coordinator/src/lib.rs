@@ -1,6 +1,5 @@
 //! The coordinator: what RESP and REST call to read and write keys.
 
-pub mod activity;
 pub mod ahead;
 pub mod announced;
 pub mod api;
@@ -12,7 +11,6 @@ pub mod feed;
 pub mod gated;
 pub mod health;
 pub mod hedge;
-pub mod hub;
 pub mod inspect;
 pub mod locking;
 #[cfg(any(test, feature = "testing"))]

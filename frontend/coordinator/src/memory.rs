@@ -20,6 +20,7 @@ use tercet_common::{
 };
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::Unapplied;
+use tercet_hub::Hub;
 
 use self::locks::Waiting;
 use super::api::{
@@ -32,7 +33,6 @@ use super::inspect::Inspect;
 use super::status::{ClusterStatus, PartitionStatus};
 use super::transaction::{Intent, Locked, Need};
 use crate::CommitError;
-use crate::hub::Hub;
 use crate::scrub::{Findings, ScrubState};
 
 /// An engine that keeps all keys in one map.

@@ -7,9 +7,9 @@ use tercet_common::WorkerId;
 use tercet_common::key::SLOTS;
 pub use tercet_common::status::{ArchiveStatus, Health, RefusedWorker};
 use tercet_common::symptom::Symptom;
+use tercet_hub::captures::IndexStatus;
 
 use crate::health::Condition;
-use crate::hub::captures::IndexStatus;
 use crate::replication::ReplicationStatus;
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

@@ -17,6 +17,8 @@ use tercet_commands::Notice;
 use tercet_common::{Key, Row, UnixMillis};
 pub use tercet_core::op::{CommitError, Need, Versions};
 pub use tercet_core::transactions::{Committed, KeyChange, Order};
+use tercet_hub::recording::{Step, is_followed};
+use tercet_hub::{Announcement, Hub, Unblocked};
 use tercet_proto::trace;
 use tokio::sync::oneshot;
 
@@ -29,8 +31,6 @@ use super::progress::Waiting;
 use super::responder::Responder;
 use super::snapshot::Ticket;
 use crate::databases::numbering::NO_EXPIRY;
-use crate::hub::recording::{Step, is_followed};
-use crate::hub::{Announcement, Hub, Unblocked};
 
 /// From this age on, a transaction that gets further keys shows that its shard works. Short ones must not
 /// count, or they would hide that no commit succeeds.
@@ -432,7 +432,7 @@ impl Future for Commit {
 pub enum Intent {
     /// It neither changes them nor asks for more. They may not be locked at all.
     Read,
-    /// As `Read`, for a caller that corrects what it reads by an [undo log](crate::hub::captures::UndoLog).
+    /// As `Read`, for a caller that corrects what it reads by an [undo log](tercet_hub::captures::UndoLog).
     Peek,
     Write,
     /// As `Write`, for Tercet's own work. A read-only cluster takes its changes, and a follower shows it expired keys.

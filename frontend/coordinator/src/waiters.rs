@@ -15,10 +15,10 @@ use smallvec::SmallVec;
 use tercet_commands::{Awaited, Call, CommandError, Reply};
 use tercet_common::Key;
 use tercet_core::op::{CommitError, OpError};
+use tercet_hub::Caller;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::hub::Caller;
 use crate::receipts::CommandId;
 
 /// A place in all lines of one client. Earlier clients have lower ones.

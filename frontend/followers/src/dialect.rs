@@ -4,9 +4,9 @@ use bytes::Bytes;
 use tercet_commands::Entry;
 use tercet_common::value::Damaged;
 use tercet_common::{Content, Database, Databases, Key, Value};
-use tercet_coordinator::hub::recording::Step;
 use tercet_core::transactions::names;
 use tercet_effects::{Abilities, Omission, push_command, push_edit, push_expiry, push_whole};
+use tercet_hub::recording::Step;
 
 use crate::backlog::Moment;
 use crate::wire;

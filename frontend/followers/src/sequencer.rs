@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Key};
-use tercet_coordinator::hub::recording::{Cut, Event, Outcome, Step};
+use tercet_hub::recording::{Cut, Event, Outcome, Step};
 
 #[derive(Default)]
 pub(crate) struct Sequencer {

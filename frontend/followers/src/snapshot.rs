@@ -10,11 +10,11 @@ use tercet_common::pages::catch_damage;
 use tercet_common::value::Damaged;
 use tercet_common::{Content, Key, Row, UnixMillis};
 use tercet_config::Config;
-use tercet_coordinator::hub::recording::{Event, Step};
 use tercet_coordinator::snapshot::{Page, SnapshotError};
 use tercet_coordinator::{Coordinator, OpError, with_pages};
 use tercet_core::transactions::names;
 use tercet_effects::{Abilities, push_to_file};
+use tercet_hub::recording::{Event, Step};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 

@@ -9,11 +9,11 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tercet_common::{Content, Key, UnixMillis, pages};
 use tercet_coordinator::databases::role::Role;
-use tercet_coordinator::hub::recording::{Event, Recording, Step};
 use tercet_coordinator::status::describe_key;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError, with_pages};
 use tercet_core::transactions::names;
+use tercet_hub::recording::{Event, Recording, Step};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use tercet_commands::Reply;
-use tercet_coordinator::hub::inbox::{Inbox, Push};
+use tercet_hub::inbox::{Inbox, Push};
 use tercet_session::encode::{encode, encode_push_of_strings, message_words};
 use tercet_session::{Session, Version};
 

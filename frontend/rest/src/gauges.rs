@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 use tercet_common::metrics as m;
-use tercet_coordinator::activity::ACTIVITY;
 use tercet_coordinator::health::Condition;
-use tercet_coordinator::hub::channels::Kind;
+use tercet_hub::activity::ACTIVITY;
+use tercet_hub::channels::Kind;
 
 use crate::App;
 use crate::v1::changes::FEEDS_MAX;

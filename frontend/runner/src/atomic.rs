@@ -16,9 +16,9 @@ use smallvec::SmallVec;
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tercet_common::pages::Interrupt;
 use tercet_common::{Databases, Key};
-use tercet_coordinator::activity::ACTIVITY;
 use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
+use tercet_hub::activity::ACTIVITY;
 use tercet_proto::trace;
 
 use super::draft::Draft;

@@ -13,10 +13,10 @@ use tercet_commands::{Awaited, Call, Reply, Wait};
 use tercet_common::pages::Interrupt;
 use tercet_common::{DataType, Key, Value};
 use tercet_coordinator::Coordinator;
-use tercet_coordinator::hub::Unblocked;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::waiters::{Waiter, Waiters, Wakeup};
 use tercet_core::rare::Branch;
+use tercet_hub::Unblocked;
 use tokio::time::Instant;
 
 use super::atomic::{self, Keys};

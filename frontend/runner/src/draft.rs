@@ -13,10 +13,10 @@ use tercet_commands::{
 };
 use tercet_common::pages::{self, Interrupt};
 use tercet_common::{DataType, Databases, Key, Row, UnixMillis, Value};
-use tercet_coordinator::hub::{Hub, Unblocked};
 use tercet_coordinator::pools::Pool;
 use tercet_coordinator::waiters::Claim;
 use tercet_coordinator::{CommitError, OpError, Transaction};
+use tercet_hub::{Hub, Unblocked};
 use tokio::runtime::Handle;
 
 use super::scout::{self, Scout};

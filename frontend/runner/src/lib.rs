@@ -33,8 +33,8 @@ use smallvec::SmallVec;
 use tercet_commands::{Call, Change, CommandError, KeyUse, Limits, Part, Random, Reply, View};
 use tercet_common::{Row, UnixMillis};
 use tercet_coordinator::announced::ValueDetail;
-use tercet_coordinator::hub::Announcement;
 use tercet_coordinator::{Answer, Coordinator, Found, ReadLevel, Written};
+use tercet_hub::Announcement;
 
 use self::look::SingleRead;
 pub use self::look::aside;

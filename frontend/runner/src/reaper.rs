@@ -1,6 +1,6 @@
 //! Removes expired hash fields, and hashes that have no others.
 //!
-//! The schedule ([`tercet_coordinator::hub::ending`]) is in memory, so a new frontend rebuilds it by reading every
+//! The schedule ([`tercet_hub::ending`]) is in memory, so a new frontend rebuilds it by reading every
 //! hash. A hidden key says that field expiry has been used; without it there is no such search.
 
 use std::time::{Duration, Instant};

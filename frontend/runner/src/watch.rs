@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use tercet_common::{Content, Key, Row};
-use tercet_coordinator::hub::watches::Watch;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Coordinator, Need, OpError};
 use tercet_core::op::is_provisional;
+use tercet_hub::watches::Watch;
 
 use super::draft::Draft;
 

@@ -7,8 +7,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_commands::{Call, CommandError, Flag};
-use tercet_coordinator::hub::channels::Kind;
 use tercet_coordinator::{Loading, OpError};
+use tercet_hub::channels::Kind;
 use tercet_runner::Failure;
 
 use super::clients::Client;

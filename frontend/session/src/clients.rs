@@ -11,8 +11,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{CommandError, Reply};
 use tercet_coordinator::OpError;
-use tercet_coordinator::hub::Hub;
-use tercet_coordinator::hub::inbox::Inbox;
+use tercet_hub::Hub;
+use tercet_hub::inbox::Inbox;
 use tercet_runner::Failure;
 use tokio::sync::{Notify, oneshot};
 

@@ -3,7 +3,7 @@
 //! Such a client stays unauthenticated, so whatever is not listed here is refused as on any other port.
 
 use bytes::Bytes;
-use tercet_coordinator::hub::channels::Kind;
+use tercet_hub::channels::Kind;
 
 use crate::clients::{Client, Port};
 use crate::command::table::Entry;

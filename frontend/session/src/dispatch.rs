@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Reply, Wait, wrong_arity};
-use tercet_coordinator::hub::Caller;
 use tercet_coordinator::memory_budget::BudgetQueue;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::{Coordinator, OpError};
+use tercet_hub::Caller;
 use tercet_proto::trace;
 use tercet_runner::{Failure, Pending, SizeLimits};
 

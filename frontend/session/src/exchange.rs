@@ -12,9 +12,9 @@ use bytes::Bytes;
 use tercet_commands::Reply;
 use tercet_common::Database;
 use tercet_coordinator::OpError;
-use tercet_coordinator::hub::inbox::Push;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::shards::ShardGuard;
+use tercet_hub::inbox::Push;
 use tercet_runner::Failure;
 use tokio::time::Sleep;
 

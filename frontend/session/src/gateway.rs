@@ -11,9 +11,9 @@ use tercet_common::UnixMillis;
 use tercet_common::symptom::Symptom;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
-use tercet_coordinator::hub::Hub;
 use tercet_coordinator::status::ClusterStatus;
 use tercet_followers::{Site, Source};
+use tercet_hub::Hub;
 use tercet_indexes::Indexes;
 
 use super::admission::Admission;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tercet_commands::{CommandError, Flag};
 use tercet_common::{Database, Key};
-use tercet_coordinator::hub::size_limit::Verdict;
+use tercet_hub::size_limit::Verdict;
 use tercet_scripts::Flags;
 
 use super::Session;

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use tercet_common::symptom::{Name, Symptom};
 use tercet_coordinator::health::{self, CLUSTER, Condition};
-use tercet_coordinator::hub::size_limit::Verdict;
 use tercet_coordinator::status::ClusterStatus;
+use tercet_hub::size_limit::Verdict;
 
 use crate::gateway::Gateway;
 

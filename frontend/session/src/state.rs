@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tercet_commands::{CommandError, Flag};
 use tercet_common::{Database, Key};
-use tercet_coordinator::hub::Caller;
-use tercet_coordinator::hub::inbox::Push;
-use tercet_coordinator::hub::tracking::Mode;
+use tercet_hub::Caller;
+use tercet_hub::inbox::Push;
+use tercet_hub::tracking::Mode;
 use tercet_runner::Sequence;
 use tokio::sync::mpsc;
 

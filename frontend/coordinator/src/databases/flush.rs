@@ -9,11 +9,11 @@ use tercet_common::{Database, Databases, Key, PartitionId};
 use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 use tercet_core::transactions::names;
+use tercet_hub::recording::Step;
 
 use super::copies::with_values;
 use super::renaming::Renaming;
 use crate::api::{Accuracy, Coordinator, OpError, RowId};
-use crate::hub::recording::Step;
 use crate::transaction::Transaction;
 
 /// A database is small if a listing of this many pages finds all its keys, and no more than these.

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::rare::Branch;
+use tercet_hub::recording::Step;
 use tokio::sync::oneshot;
 
 use super::locks::Exclusive;
 use super::numbering::{Layout, Numbering};
 use crate::api::{Change, Coordinator, OpError};
-use crate::hub::recording::Step;
 use crate::transaction::{CommitError, Intent, KeyChange, Need, Order, Transaction};
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);

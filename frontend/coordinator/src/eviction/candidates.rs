@@ -10,9 +10,9 @@ use std::sync::atomic::Ordering;
 use hashbrown::HashMap;
 use tercet_common::eviction::{EvictionOrder, EvictionPolicy};
 use tercet_common::{Database, Key, KeyFilter, PartitionId, UnixMillis};
+use tercet_hub::Hub;
 
 use crate::api::{Coordinator, KeyCount, KeyCounts, OpError, RowId, ScanFilter};
-use crate::hub::Hub;
 
 const POOL_KEYS_MAX: usize = 16_384;
 /// Limits the pool where keys are long.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tercet_common::{PARTITIONS, Partitions};
+use tercet_hub::size_limit::Settings;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::CHECK_INTERVAL;
 use super::division::Part;
 use crate::Coordinator;
-use crate::hub::size_limit::Settings;
 use crate::shards::Place;
 use crate::shards::overview::{Answer, ask};
 

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! An eviction is an ordinary deletion, so the protocol needs no rule for it. Writers learn from
-//! [`crate::hub::size_limit`] whether they have to wait for it, or are refused.
+//! [`tercet_hub::size_limit`] whether they have to wait for it, or are refused.
 
 mod candidates;
 mod division;
@@ -21,6 +21,9 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use tercet_commands::{Event, Notice, Server};
 use tercet_common::{Content, Row};
+use tercet_hub::Announcement;
+use tercet_hub::activity::ACTIVITY;
+use tercet_hub::size_limit::{Outcome, Settings, SizeLimit, Verdict, size_of_key};
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
@@ -29,9 +32,6 @@ use self::elsewhere::{BUSY_INTERVAL, Elsewhere, Others, own_share};
 use self::pace::Pace;
 use super::announced::ValueDetail;
 use super::api::{Accuracy, Change, Coordinator, KeyCounts, OpError};
-use crate::activity::ACTIVITY;
-use crate::hub::Announcement;
-use crate::hub::size_limit::{Outcome, Settings, SizeLimit, Verdict, size_of_key};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Counts find what the estimate misses, such as expiry.

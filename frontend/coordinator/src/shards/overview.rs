@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use tercet_hub::size_limit::Holding;
 use tercet_proto::frontends::{StatusReply, StatusRequest};
 use tonic::Status;
 
 use super::{Neighbour, Shards};
-use crate::hub::size_limit::Holding;
 use crate::status::ClusterStatus;
 use crate::{Coordinator, health};
 

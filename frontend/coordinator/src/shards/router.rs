@@ -14,12 +14,12 @@ use futures_util::future::{BoxFuture, join_all, try_join_all};
 use tercet_common::{Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tercet_core::op::Versions;
 use tercet_core::transactions::{Committed, KeyChange, Order, Unapplied};
+use tercet_hub::Hub;
 
 use super::{Destination, Shards, remote};
 use crate::databases::numbering::CurrentNumbering;
 use crate::databases::renumbered::Renumbered;
 use crate::engine::{Admin, Engine, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
-use crate::hub::Hub;
 use crate::inspect::Inspect;
 use crate::scrub::ScrubState;
 use crate::status::ClusterStatus;

@@ -10,9 +10,9 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Partitions};
 use tercet_coordinator::engine::Fence;
 use tercet_coordinator::feed::Changed;
-use tercet_coordinator::hub::Hub;
-use tercet_coordinator::hub::captures::Image;
 use tercet_coordinator::{OpError, RowId};
+use tercet_hub::Hub;
+use tercet_hub::captures::Image;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use tercet_common::pages::catch_damage;
 use tercet_common::{Key, UnixMillis};
-use tercet_coordinator::hub::captures::Image;
+use tercet_hub::captures::Image;
 use tercet_search::Definition;
 
 use super::state::{Entry, Unknown};

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use tercet_commands::{CommandError, quoted};
 use tercet_common::UnixMillis;
-use tercet_coordinator::hub::captures::{Capture, UndoLog};
 use tercet_coordinator::{Busy, Coordinator, Loading, OpError};
+use tercet_hub::captures::{Capture, UndoLog};
 use tercet_proto::frontends::MirrorCursor;
 use tercet_runner::Failure;
 use tercet_search::{Definition, Index, Query};

@@ -21,7 +21,7 @@ pub(super) use self::saved::{SavedSession, subscriptions};
 pub use self::verdict::Verdict;
 pub(super) use self::verdict::command_id;
 
-/// Names, each with one bit for every [`tercet_coordinator::hub::channels::Kind`] that it is subscribed as.
+/// Names, each with one bit for every [`tercet_hub::channels::Kind`] that it is subscribed as.
 pub type Subscriptions = BTreeMap<Bytes, u32>;
 
 /// A connection between two gateways. The default is that of a new client.

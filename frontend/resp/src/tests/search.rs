@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tercet_common::{Content, DataType, Database, Key, Partitions, UnixMillis};
-use tercet_coordinator::hub::captures::Capture;
 use tercet_coordinator::{OpError, eviction};
+use tercet_hub::captures::Capture;
 
 use super::support::TestServer;
 use crate::testing::TestClient;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures_util::poll;
 use tercet_common::{Database, Incarnation, Key, Partitions};
 use tercet_coordinator::gated::HANG;
-use tercet_coordinator::hub::Hub;
 use tercet_coordinator::shards::{Neighbour, OwnShard, Place, Router, ShardMap, Shards};
 use tercet_coordinator::status::FrontendStatus;
 use tercet_coordinator::{Coordinator, OpError};
+use tercet_hub::Hub;
 use tercet_session::gateway::Gateway;
 
 use super::cluster::frontend;

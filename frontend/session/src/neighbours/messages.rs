@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_commands::Message;
-use tercet_coordinator::hub::Hub;
-use tercet_coordinator::hub::outboxes::Outbox;
 use tercet_coordinator::shards::{Neighbour, Shards};
+use tercet_hub::Hub;
+use tercet_hub::outboxes::Outbox;
 use tercet_proto::frontends::{PublishRequest, Published};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -80,8 +80,8 @@ impl Senders {
 
 #[cfg(test)]
 mod tests {
-    use tercet_coordinator::hub::channels::Kind;
-    use tercet_coordinator::hub::inbox::Inbox;
+    use tercet_hub::channels::Kind;
+    use tercet_hub::inbox::Inbox;
 
     use super::*;
 

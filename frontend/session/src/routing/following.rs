@@ -24,7 +24,7 @@ pub(crate) struct Restart {
     pub(crate) blocked: Blocked,
     pub(crate) id: Option<CommandId>,
     pub(crate) client: Arc<Client>,
-    pub(crate) caller: tercet_coordinator::hub::Caller,
+    pub(crate) caller: tercet_hub::Caller,
 }
 
 impl Stay {

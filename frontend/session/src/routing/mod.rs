@@ -13,8 +13,8 @@ use futures_util::FutureExt;
 use tercet_commands::CommandError;
 use tercet_common::key::hash_slot;
 use tercet_common::{Database, PartitionId, Partitions};
-use tercet_coordinator::hub::channels::Kind;
 use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard, ShardMap, Shards};
+use tercet_hub::channels::Kind;
 use tercet_runner::{Failure, Pending};
 
 use self::slots::CROSSSLOT;

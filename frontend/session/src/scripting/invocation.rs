@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tercet_commands::{Args, CommandError, Reply, parse_i64};
 use tercet_common::Database;
 use tercet_coordinator::Coordinator;
-use tercet_coordinator::activity::ACTIVITY;
+use tercet_hub::activity::ACTIVITY;
 use tercet_runner::atomic::Keys;
 use tercet_runner::program::{Halt, Program, Scope};
 use tercet_runner::{Failure, Pending, atomic};

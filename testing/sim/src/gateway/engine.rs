@@ -13,7 +13,6 @@ use tercet_coordinator::api::data_within;
 use tercet_coordinator::databases::copies::may_have_value;
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_coordinator::engine::{Admin, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
-use tercet_coordinator::hub::Hub;
 use tercet_coordinator::inspect::Inspect;
 use tercet_coordinator::locking::{self, ask};
 use tercet_coordinator::scrub::ScrubState;
@@ -24,6 +23,7 @@ use tercet_coordinator::{
 };
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::{Event, Unapplied};
+use tercet_hub::Hub;
 use tokio::sync::oneshot;
 
 use crate::tasks::Job;

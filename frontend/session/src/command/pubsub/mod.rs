@@ -1,4 +1,4 @@
-//! Pub/Sub. The subscriptions themselves are kept by [`tercet_coordinator::hub`].
+//! Pub/Sub. The subscriptions themselves are kept by [`tercet_hub`].
 
 mod inspect;
 mod subscribe;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Reply};
-use tercet_coordinator::hub::Hub;
-use tercet_coordinator::hub::channels::{Kind, Subscriptions};
-use tercet_coordinator::hub::inbox::{Inbox, Push};
+use tercet_hub::Hub;
+use tercet_hub::channels::{Kind, Subscriptions};
+use tercet_hub::inbox::{Inbox, Push};
 use tercet_runner::Pending;
 
 use super::{PUBLISH, check_name};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Reply, quoted};
-use tercet_coordinator::hub::inbox::Inbox;
-use tercet_coordinator::hub::tracking::{Mode, Prefixes, Tracker};
+use tercet_hub::inbox::Inbox;
+use tercet_hub::tracking::{Mode, Prefixes, Tracker};
 use tercet_runner::Pending;
 
 use super::super::ROW;

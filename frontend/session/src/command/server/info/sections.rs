@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tercet_coordinator::KeyCounts;
-use tercet_coordinator::hub::channels::Kind;
 use tercet_coordinator::replication::FollowerStatus;
 use tercet_coordinator::status::ClusterStatus;
+use tercet_hub::channels::Kind;
 
 use super::super::config;
 use super::process;

@@ -1,6 +1,6 @@
 //! `maxmemory`: the limit, the size of the data, and what follows from them for a write.
 //!
-//! The workers know the size, and [`crate::eviction`] asks them. In between, every write
+//! The workers know the size, and the coordinator's eviction asks them. In between, every write
 //! adds what it has changed. A blind write cannot subtract what it replaces, so this estimate errs
 //! on the high side. It only decides when to ask again and when writers wait: keys are evicted, and
 //! writes refused, only after the workers have confirmed that the limit is exceeded.
@@ -52,13 +52,13 @@ struct State {
 
 /// What a frontend that enforces a limit tells the others about its shards.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Holding {
-    pub(crate) bytes_max: i64,
-    pub(crate) policy: String,
-    pub(crate) estimate: i64,
+pub struct Holding {
+    pub bytes_max: i64,
+    pub policy: String,
+    pub estimate: i64,
     /// The part of the estimate that the workers have confirmed.
-    pub(crate) confirmed: i64,
-    pub(crate) can_evict: bool,
+    pub confirmed: i64,
+    pub can_evict: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -71,7 +71,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn slack(self) -> i64 {
+    pub fn slack(self) -> i64 {
         SLACK_BYTES_MIN.max(self.bytes_max / SLACK_SHARE)
     }
 
@@ -91,7 +91,7 @@ pub enum Verdict {
 
 /// How a round of counting and eviction has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// This frontend has done its part.
     Done,
     /// It has nothing to evict, but another one may have.
@@ -141,16 +141,16 @@ impl SizeLimit {
         self.is_set().then(|| (self.limited_size() + self.excused.load(Relaxed)).max(0))
     }
 
-    pub(crate) fn own_size(&self) -> i64 {
+    pub fn own_size(&self) -> i64 {
         self.size.load(Relaxed)
     }
 
     /// The estimate that is compared with the limit.
-    pub(crate) fn limited_size(&self) -> i64 {
+    pub fn limited_size(&self) -> i64 {
         self.own_size() + self.elsewhere.load(Relaxed)
     }
 
-    pub(crate) fn holding(&self) -> Option<Holding> {
+    pub fn holding(&self) -> Option<Holding> {
         let State { settings: Settings { bytes_max, policy, .. }, counted, is_exhausted, .. } =
             *self.state.borrow();
         let estimate = self.own_size().max(0);
@@ -160,7 +160,7 @@ impl SizeLimit {
     }
 
     /// Takes news of the other shards. Writers may add `allowance` before the next.
-    pub(crate) fn hear(&self, settings: Settings, elsewhere: i64, excused: i64, allowance: i64) {
+    pub fn hear(&self, settings: Settings, elsewhere: i64, excused: i64, allowance: i64) {
         self.if_current(settings, |_| {
             self.lower_ceiling(settings, (self.elsewhere.load(Relaxed) - elsewhere).max(0));
             self.elsewhere.store(elsewhere, Relaxed);
@@ -169,7 +169,7 @@ impl SizeLimit {
         });
     }
 
-    pub(crate) fn is_stuck(&self) -> bool {
+    pub fn is_stuck(&self) -> bool {
         self.is_stuck.load(Relaxed)
     }
 
@@ -214,7 +214,7 @@ impl SizeLimit {
     }
 
     /// Waits until there is a limit.
-    pub(crate) async fn until_set(&self) {
+    pub async fn until_set(&self) {
         _ = self.state.subscribe().wait_for(|state| state.settings.bytes_max > 0).await;
     }
 
@@ -228,7 +228,7 @@ impl SizeLimit {
     /// Call it before the workers are asked, and the result with their answer. The answer may include
     /// any part of the writes in between. The estimate stays if that explains the difference. Otherwise
     /// it becomes the answer plus those writes.
-    pub(crate) fn begin_count(&self, settings: Settings) -> impl FnOnce(i64) {
+    pub fn begin_count(&self, settings: Settings) -> impl FnOnce(i64) {
         let before = self.size.load(Relaxed);
         move |counted| {
             let after = self.size.load(Relaxed);
@@ -248,7 +248,7 @@ impl SizeLimit {
         self.ceiling.store(settings.ceiling().max(self.ceiling.load(Relaxed) - freed / 2), Relaxed);
     }
 
-    pub(crate) fn freed(&self, settings: Settings, bytes: i64) {
+    pub fn freed(&self, settings: Settings, bytes: i64) {
         self.if_current(settings, |state| {
             (state.counted, state.is_exhausted) = (state.counted.map(|counted| counted - bytes), false);
             self.is_stuck.store(false, Relaxed);
@@ -256,7 +256,7 @@ impl SizeLimit {
         });
     }
 
-    pub(crate) fn conclude(&self, settings: Settings, outcome: Outcome) {
+    pub fn conclude(&self, settings: Settings, outcome: Outcome) {
         self.if_current(settings, |state| {
             self.is_stuck.store(outcome == Outcome::Stuck, Relaxed);
             state.is_exhausted = outcome != Outcome::Done;
@@ -265,7 +265,7 @@ impl SizeLimit {
     }
 
     /// Lets writers go on while counts or evictions fail. Keys that have a quorum stay available.
-    pub(crate) fn suspend(&self) {
+    pub fn suspend(&self) {
         self.state.send_modify(|state| state.counted = None);
         self.ceiling.store(i64::MAX, Relaxed);
     }

@@ -12,7 +12,7 @@ use tercet_core::op::is_provisional;
 use super::Hub;
 
 #[derive(Default)]
-pub(crate) struct Watches {
+pub struct Watches {
     keys: Mutex<HashMap<Key, Counts>>,
     /// Spares writes the lock while nobody watches.
     len: AtomicUsize,
@@ -28,7 +28,7 @@ struct Counts {
 
 impl Watches {
     /// Notes that a change which WATCH ignores has replaced this version.
-    pub(crate) fn carry_over(&self, key: &Key, replaced: Ballot) {
+    pub fn carry_over(&self, key: &Key, replaced: Ballot) {
         if self.len.load(Ordering::Acquire) > 0
             && !is_provisional(replaced)
             && let Some(counts) = self.keys.lock().get_mut(key)
@@ -38,14 +38,14 @@ impl Watches {
     }
 
     /// Counts the watched keys of these partitions as written, since another frontend may write them.
-    pub(crate) fn lose_sight_of(&self, partitions: Partitions) {
+    pub fn lose_sight_of(&self, partitions: Partitions) {
         let mut keys = self.keys.lock();
         keys.iter_mut()
             .filter(|(key, _)| partitions.has(key.partition()))
             .for_each(|(_, counts)| counts.writes += 1);
     }
 
-    pub(crate) fn written(&self, changed: &[Key]) {
+    pub fn written(&self, changed: &[Key]) {
         if self.len.load(Ordering::Acquire) > 0 {
             let mut keys = self.keys.lock();
             for key in changed {

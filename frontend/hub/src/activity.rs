@@ -24,8 +24,8 @@ pub struct Activity {
     pub transaction_keys: Histogram,
     inline_runs: Counter,
     thread_runs: Counter,
-    pub(crate) deliveries: Counter,
-    pub(crate) evicted: Counter,
+    pub deliveries: Counter,
+    pub evicted: Counter,
 }
 
 impl Activity {

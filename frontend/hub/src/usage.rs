@@ -131,18 +131,18 @@ impl UsageTable {
     }
 
     /// The lower, the less the key is used. 0 if it has no cell.
-    pub(crate) fn rank(&self, key: &Key, now: UnixMillis) -> u64 {
+    pub fn rank(&self, key: &Key, now: UnixMillis) -> u64 {
         let (place, owner) = self.locate(key, now);
         Some(Cell::load(place)).filter(|cell| cell.owner == owner).map_or(0, |cell| self.rank_of(cell, now))
     }
 
     /// Whether [`Self::grow_for`] would do nothing.
-    pub(crate) fn suits(&self, keys: u64) -> bool {
+    pub fn suits(&self, keys: u64) -> bool {
         self.size.load(Ordering::Relaxed) >= size_for(keys)
     }
 
     /// Moves to a table for this many keys. It takes a while, and accesses meanwhile may be lost.
-    pub(crate) fn grow_for(&self, keys: u64) {
+    pub fn grow_for(&self, keys: u64) {
         let (old, new) = (self.size.load(Ordering::Acquire), size_for(keys));
         if new <= old {
             return;

@@ -35,7 +35,7 @@ pub struct Captures {
 }
 
 impl Captures {
-    /// Writes that are under way may go unrecorded: see [`crate::Coordinator::fence`].
+    /// Writes that are under way may go unrecorded: see `Coordinator::fence`.
     pub fn add(&self, capture: Arc<Capture>) {
         let mut all = self.all.write();
         all.push(capture);
@@ -71,7 +71,7 @@ impl Captures {
 
     /// Records a write before anybody can see it, while its keys are locked. Each change is a key, its live
     /// version if the keys `are_read`, and its next content.
-    pub(crate) fn record<'a>(
+    pub fn record<'a>(
         &self,
         changes: impl Iterator<Item = (&'a Key, Option<&'a Row>, &'a Content)> + Clone,
         are_read: bool,
@@ -127,10 +127,10 @@ impl Captures {
 
 /// A write's places in the captures. If it is dropped, the write is uncertain.
 #[derive(Default)]
-pub(crate) struct Recorded(Vec<(Arc<Capture>, Position)>);
+pub struct Recorded(Vec<(Arc<Capture>, Position)>);
 
 impl Recorded {
-    pub(crate) fn end<T, E: PartialEq + From<OpError>>(mut self, result: &Result<T, E>) {
+    pub fn end<T, E: PartialEq + From<OpError>>(mut self, result: &Result<T, E>) {
         self.resolve(Outcome::of(result));
     }
 

@@ -10,6 +10,7 @@
 //! All of it lives in the memory of one frontend. A sender never waits for a receiver: it appends
 //! to the receiver's bounded [`Inbox`]. See `docs/messaging.md` for the guarantees.
 
+pub mod activity;
 mod announcement;
 pub mod captures;
 pub mod channels;
@@ -108,7 +109,7 @@ impl Hub {
         &self.shared.channels
     }
 
-    pub(crate) fn watches(&self) -> &Watches {
+    pub fn watches(&self) -> &Watches {
         &self.shared.watches
     }
 

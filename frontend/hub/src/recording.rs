@@ -52,7 +52,7 @@ pub enum Step {
 
 impl Step {
     /// `now` is the time by which the write has decided.
-    pub(crate) fn change(
+    pub fn change(
         key: &Key,
         before: Option<&Row>,
         after: &Content,
@@ -175,7 +175,7 @@ impl Recorder {
     }
 
     /// Records a write before anybody can see it, while its keys or databases are locked.
-    pub(crate) fn write(&self, steps: impl Iterator<Item = Step>) -> Entered {
+    pub fn write(&self, steps: impl Iterator<Item = Step>) -> Entered {
         let Some(recording) = self.current() else { return Entered::default() };
         let steps = Vec::from_iter(steps.filter(|step| step.key().is_none_or(|key| recording.covers(key))));
         if steps.is_empty() { Entered::default() } else { recording.enter(Event::Write(steps)) }
