@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use clap::Args;
+use tercet_tls::Identity;
 use tercet_tls::authority::{AUTHORITY_DAYS, Authority, DAYS_DEFAULT};
-use tercet_tls::{Files, Identity, Tls};
 
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
@@ -47,7 +47,7 @@ pub(crate) fn run(mut args: CertsArgs) -> anyhow::Result<ExitCode> {
         clients.extend(authority.issue_client(client, args.days)?.identity);
     }
     let (ca, client_ca) = (authority.ca(), authority.client_ca());
-    if crate::output::is_json() {
+    if tercet_cli::output::is_json() {
         ensure!(args.dir.to_str().is_some(), "JSON cannot hold a path that is not UTF-8");
         println!(
             "{}",
@@ -64,30 +64,4 @@ pub(crate) fn run(mut args: CertsArgs) -> anyhow::Result<ExitCode> {
     }
     println!("Valid for {} days. Keep ca.key and client-ca.key off the cluster's machines.", args.days);
     Ok(ExitCode::SUCCESS)
-}
-
-// The options have the same names as those of curl and redis-cli.
-#[derive(Args, Debug, Clone, Default)]
-pub(crate) struct ClientTlsArgs {
-    /// The authority of the frontend's certificate, or that certificate itself [default: the
-    /// system's]
-    #[arg(long, value_name = "FILE", env = "TERCET_CACERT")]
-    cacert: Option<PathBuf>,
-    /// Client certificate, if the frontend requires one
-    #[arg(long, value_name = "FILE", env = "TERCET_CERT", requires = "key")]
-    cert: Option<PathBuf>,
-    /// Private key of --cert
-    #[arg(long, value_name = "FILE", env = "TERCET_KEY", requires = "cert")]
-    key: Option<PathBuf>,
-}
-
-impl ClientTlsArgs {
-    /// Loads the files that were named, completed by `defaults`. `None` if there are none.
-    pub(crate) fn load(&self, defaults: Option<Files>) -> anyhow::Result<Option<Tls>> {
-        let defaults = defaults.unwrap_or_default();
-        let identity = self.cert.clone().zip(self.key.clone()).map(|(cert, key)| Identity { cert, key });
-        let files =
-            Files { identity: identity.or(defaults.identity), ca: self.cacert.clone().or(defaults.ca) };
-        Ok((files != Files::default()).then(|| Tls::load(files)).transpose()?)
-    }
 }

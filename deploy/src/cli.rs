@@ -10,7 +10,7 @@ use crate::node::NodeArgs;
 use crate::role::{FrontendArgs, WorkerArgs};
 use crate::status::StatusArgs;
 use crate::up::args::UpArgs;
-use crate::{doctor, failover, manual, scrub, shards, top, transfer};
+use crate::{doctor, failover, manual, scrub, shards, top};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -103,15 +103,15 @@ Examples:
     Doctor(doctor::DoctorArgs),
     Scrub(scrub::ScrubArgs),
     Top(top::TopArgs),
-    Backup(transfer::backup::BackupArgs),
-    Restore(transfer::restore::RestoreArgs),
+    Backup(tercet_transfer::backup::BackupArgs),
+    Restore(tercet_transfer::restore::RestoreArgs),
     Recover(crate::recover::RecoverArgs),
     #[command(subcommand)]
-    Archive(transfer::archive::ArchiveCommand),
-    Import(transfer::import::ImportArgs),
-    Export(transfer::export::ExportArgs),
-    Demote(transfer::sites::DemoteArgs),
-    Promote(transfer::sites::PromoteArgs),
+    Archive(tercet_transfer::archive::ArchiveCommand),
+    Import(tercet_transfer::import::ImportArgs),
+    Export(tercet_transfer::export::ExportArgs),
+    Demote(tercet_transfer::sites::DemoteArgs),
+    Promote(tercet_transfer::sites::PromoteArgs),
     /// Run a frontend: RESP and REST over the ring
     #[command(
         long_about = "Runs a frontend (the controller): it speaks RESP and REST to clients, gRPC to workers, and keeps \

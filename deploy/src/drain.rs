@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use tercet_cli::datadir::DataDir;
 use tercet_coordinator::status::ClusterStatus;
 
-use crate::datadir::DataDir;
 use crate::frontend::{Frontend, FrontendAt};
 use crate::progress::Progress;
 use crate::up::control::{Request, ask};
@@ -39,12 +39,12 @@ pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     match runtime.block_on(drain(args, &frontend)) {
         Ok(Ok(text)) => {
             tell_supervisor(&args.frontend);
-            crate::output::message(&text);
+            tercet_cli::output::message(&text);
             Ok(ExitCode::SUCCESS)
         }
         Ok(Err(refused)) => {
             eprintln!("tercet: {refused:#}");
-            Ok(ExitCode::from(crate::exit::FAILED))
+            Ok(ExitCode::from(tercet_cli::exit::FAILED))
         }
         Err(error) => unusable(&error),
     }
@@ -61,7 +61,7 @@ fn tell_supervisor(at: &FrontendAt) {
 
 fn unusable(error: &anyhow::Error) -> anyhow::Result<ExitCode> {
     eprintln!("tercet: {error:#}");
-    Ok(ExitCode::from(crate::exit::UNUSABLE))
+    Ok(ExitCode::from(tercet_cli::exit::UNUSABLE))
 }
 
 /// The outer error means that the frontend did not answer, the inner one that it refused.

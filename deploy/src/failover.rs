@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tercet_cli::exit::Unreached;
+use tercet_cli::output;
 use tercet_coordinator::status::FrontendStatus;
 
-use crate::exit::Unreached;
 use crate::frontend::{Frontend, FrontendAt};
-use crate::output;
 
 const POLL: Duration = Duration::from_millis(100);
 const DEADLINE: Duration = Duration::from_secs(30);

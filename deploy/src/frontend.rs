@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tercet_cli::args::{ClientTlsArgs, PasswordArgs, PlaceArgs};
+use tercet_cli::datadir::DataDir;
 use tercet_coordinator::status::ClusterStatus;
 use tercet_tls::Tls;
 
-use crate::args::{PasswordArgs, PlaceArgs};
-use crate::certs::ClientTlsArgs;
-use crate::datadir::DataDir;
 use crate::http;
 
 /// Selects the frontend to talk to.

@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-
-use crate::certs::ClientTlsArgs;
+use tercet_cli::args::ClientTlsArgs;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct HealthcheckArgs {
@@ -12,7 +11,7 @@ pub(crate) struct HealthcheckArgs {
     #[arg(default_value = "http://127.0.0.1:8080/readyz", env = "TERCET_HEALTHCHECK_URL")]
     pub(crate) url: String,
     /// How long to wait for the answer
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = crate::units::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = tercet_cli::units::duration)]
     pub(crate) timeout: std::time::Duration,
     #[command(flatten)]
     pub(crate) tls: ClientTlsArgs,
@@ -25,8 +24,8 @@ pub(crate) fn run(args: &HealthcheckArgs) -> anyhow::Result<ExitCode> {
     let (status, body) = runtime
         .block_on(client.get(&args.url, None, args.timeout))
         .with_context(|| format!("asking {}", args.url))?;
-    if crate::output::is_json() {
-        crate::output::print(&serde_json::json!({ "ready": status == 200, "status": status }));
+    if tercet_cli::output::is_json() {
+        tercet_cli::output::print(&serde_json::json!({ "ready": status == 200, "status": status }));
     }
     if status == 200 {
         return Ok(ExitCode::SUCCESS);
@@ -37,5 +36,5 @@ pub(crate) fn run(args: &HealthcheckArgs) -> anyhow::Result<ExitCode> {
         args.url,
         String::from_utf8_lossy(&body[..body.len().min(1024)]).trim()
     );
-    Ok(ExitCode::from(crate::exit::FAILED))
+    Ok(ExitCode::from(tercet_cli::exit::FAILED))
 }

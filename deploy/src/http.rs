@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use tercet_cli::address;
 use tercet_tls::Tls;
-
-use crate::address;
 
 /// A status page is kilobytes; more than this is not one.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -40,16 +40,11 @@
 //! - Logs are in `DATA/logs/ID.log`.
 //! - Exit codes: 0 success, 1 failed or not ready, 2 bad usage, bad settings or unreachable, 3 damage repaired.
 
-mod address;
 mod allocator;
-mod args;
 mod certs;
 mod cli;
-mod client;
-mod datadir;
 mod doctor;
 mod drain;
-mod exit;
 mod failover;
 mod findings;
 mod frontend;
@@ -58,7 +53,6 @@ mod http;
 mod logging;
 mod manual;
 mod node;
-mod output;
 mod progress;
 mod recover;
 mod role;
@@ -68,19 +62,17 @@ mod settings;
 mod shards;
 mod signals;
 mod status;
-mod text_file;
 mod top;
 mod traces;
-mod transfer;
-mod units;
 mod up;
 
 use std::process::ExitCode;
 
 use clap::CommandFactory;
+use tercet_cli::exit::{FAILED, UNUSABLE, Unreached, done};
+use tercet_cli::output;
 
 use crate::cli::{Cli, Command};
-use crate::exit::{FAILED, UNUSABLE, Unreached, done};
 use crate::settings::{Problems, ProcessEnvironment};
 
 const _: () =
@@ -100,15 +92,15 @@ pub fn run() -> ExitCode {
         Command::Scrub(args) => scrub::run(&args),
         Command::Doctor(args) => doctor::run(args),
         Command::Top(args) => top::run(&args).map(done),
-        Command::Backup(args) => transfer::backup::run(&args).map(output::report),
-        Command::Restore(args) => transfer::restore::run(&args),
+        Command::Backup(args) => tercet_transfer::backup::run(&args).map(output::report),
+        Command::Restore(args) => tercet_transfer::restore::run(&args),
         Command::Recover(args) => recover::run(&args).map(done),
         Command::RelaySocket { path } => recover::ssh::relay(&path).map(done),
-        Command::Archive(command) => transfer::archive::run(&command),
-        Command::Import(args) => transfer::import::run(args),
-        Command::Export(args) => transfer::export::run(&args),
-        Command::Demote(args) => transfer::sites::demote(&args).map(done),
-        Command::Promote(args) => transfer::sites::promote(&args).map(done),
+        Command::Archive(command) => tercet_transfer::archive::run(&command),
+        Command::Import(args) => tercet_transfer::import::run(args),
+        Command::Export(args) => tercet_transfer::export::run(&args),
+        Command::Demote(args) => tercet_transfer::sites::demote(&args).map(done),
+        Command::Promote(args) => tercet_transfer::sites::promote(&args).map(done),
         Command::Frontend(args) => {
             role::frontend(args.flags, &ProcessEnvironment, args.exit_with_parent).map(done)
         }

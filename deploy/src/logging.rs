@@ -27,7 +27,7 @@ pub(crate) fn install(process: &Process) -> anyhow::Result<()> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     let installed = match process.log_format {
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
-        LogFormat::Text => builder.with_ansi(crate::output::has_color(&std::io::stderr())).try_init(),
+        LogFormat::Text => builder.with_ansi(tercet_cli::output::has_color(&std::io::stderr())).try_init(),
     };
     installed.map_err(|error| anyhow::anyhow!("installing the logger: {error}"))
 }

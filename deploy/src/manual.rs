@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-
-use crate::output;
+use tercet_cli::output;
 
 /// Write a man page for every command
 #[derive(clap::Args, Debug)]

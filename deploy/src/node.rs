@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
+use tercet_cli::args::PlaceArgs;
+use tercet_cli::datadir::DataDir;
+use tercet_cli::output;
 
-use crate::args::PlaceArgs;
-use crate::datadir::DataDir;
+use crate::failover;
 use crate::up::control::{Answer, Request, ask};
 use crate::up::part::{Action, PartStatus};
-use crate::{failover, output};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct NodeArgs {
@@ -59,7 +60,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         NodeAction::Stop(target) => act(target, Action::Stop),
         NodeAction::Kill(target) => act(target, Action::Kill),
         NodeAction::Start(target) => act(target, Action::Start),
-        NodeAction::MoveFrontend(args) => return failover::run(&args).map(crate::exit::done),
+        NodeAction::MoveFrontend(args) => return failover::run(&args).map(tercet_cli::exit::done),
         NodeAction::Add { place } => (place, Request::Add),
         NodeAction::Replace(target) => (target.place, Request::Replace { id: target.id }),
     };
@@ -69,7 +70,7 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
             "tercet: no cluster runs in {}: start it with `tercet up`, or name its directory with --data-dir",
             dir.root().display()
         );
-        return Ok(ExitCode::from(crate::exit::UNUSABLE));
+        return Ok(ExitCode::from(tercet_cli::exit::UNUSABLE));
     };
     match ask(&running.control, &request)? {
         Answer::Failed { error } => anyhow::bail!(error),
@@ -96,7 +97,7 @@ fn table(parts: &[PartStatus]) -> Table {
             part.pid.map_or_else(|| "–".to_owned(), |pid| pid.to_string()),
             part.told(),
             part.address.clone(),
-            format!("{} ago", crate::units::age(part.age_ms())),
+            format!("{} ago", tercet_cli::units::age(part.age_ms())),
         ]);
     }
     table

@@ -9,9 +9,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tercet_cli::output;
 use tercet_coordinator::status::ChangeStatus;
-
-use crate::output;
 
 const STEP: &str = "{spinner} {msg} ({elapsed})";
 const CHANGE: &str = "{msg} {wide_bar} {percent} %";

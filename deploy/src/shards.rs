@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
+use tercet_cli::exit::Unreached;
+use tercet_cli::output;
 use tercet_coordinator::status::{ClusterStatus, FrontendStatus, ShardStatus};
 
-use crate::exit::Unreached;
 use crate::frontend::{Frontend, FrontendAt};
-use crate::output;
 
 const POLL: Duration = Duration::from_millis(25);
 /// The frontends have given a change up by then.

@@ -4,12 +4,12 @@ use std::fmt::Write;
 use std::process::ExitCode;
 
 use comfy_table::{CellAlignment, Table, presets};
+use tercet_cli::datadir::DataDir;
+use tercet_cli::units::age;
 use tercet_coordinator::health::Severity;
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role};
 
-use crate::datadir::DataDir;
 use crate::frontend::{Frontend, FrontendAt};
-use crate::units::age;
 use crate::up::control::{self, Answer, Request};
 use crate::up::part::{Kind, PartStatus};
 
@@ -23,15 +23,15 @@ pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     match ask(&args) {
         Ok((status, raw)) => {
             let text =
-                if crate::output::is_json() { raw } else { render(&status) + &missing(&args.frontend) };
+                if tercet_cli::output::is_json() { raw } else { render(&status) + &missing(&args.frontend) };
             // A closed pipe (`| head`) is not an error.
             let _ = std::io::Write::write_all(&mut std::io::stdout(), text.trim_end().as_bytes());
             let _ = std::io::Write::write_all(&mut std::io::stdout(), b"\n");
-            Ok(ExitCode::from(if status.ready { 0 } else { crate::exit::FAILED }))
+            Ok(ExitCode::from(if status.ready { 0 } else { tercet_cli::exit::FAILED }))
         }
         Err(error) => {
             eprintln!("tercet: {error:#}{}", missing(&args.frontend));
-            Ok(ExitCode::from(crate::exit::UNUSABLE))
+            Ok(ExitCode::from(tercet_cli::exit::UNUSABLE))
         }
     }
 }

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
+use tercet_cli::exit::Unreached;
+use tercet_cli::output;
 use tercet_common::metrics::{CLIENTS, COMMAND_SECONDS, COMMANDS};
 use tercet_coordinator::status::ClusterStatus;
 
-use crate::exit::Unreached;
 use crate::frontend::{Frontend, FrontendAt};
-use crate::{output, settings, status};
+use crate::{settings, status};
 
 const METRICS: &str = "/metrics";
 const COMMANDS_SHOWN: usize = 10;

@@ -1,11 +1,11 @@
 //! Checks of a running cluster, as its frontend sees it.
 
+use tercet_cli::datadir::DataDir;
 use tercet_common::UnixMillis;
 use tercet_coordinator::health::{CLUSTER, Condition, Severity};
 use tercet_coordinator::status::{ClusterStatus, Role, WorkerStatus, shared_address};
 
 use super::{archive, postgres};
-use crate::datadir::DataDir;
 use crate::findings::{Level, Report, machine};
 use crate::frontend::{Frontend, FrontendAt};
 use crate::up::preflight;

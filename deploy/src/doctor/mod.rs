@@ -7,11 +7,13 @@ mod roles;
 
 use std::process::ExitCode;
 
+use tercet_cli::output;
+
 use crate::findings::{Level, Report};
 use crate::frontend::FrontendAt;
 use crate::role::{FrontendArgs, WorkerArgs};
+use crate::up;
 use crate::up::args::UpArgs;
-use crate::{output, up};
 
 /// Check ports, clocks, disks, PostgreSQL and certificates, and say what to do
 ///
@@ -50,5 +52,5 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
         Some(Part::Worker(args)) => roles::worker(&mut report, args).await,
     }
     output::print(&report);
-    Ok(ExitCode::from(if report.has_problem() { crate::exit::FAILED } else { 0 }))
+    Ok(ExitCode::from(if report.has_problem() { tercet_cli::exit::FAILED } else { 0 }))
 }

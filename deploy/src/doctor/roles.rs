@@ -1,9 +1,9 @@
 //! Checks of a frontend or a worker, on its own machine and with its own settings.
 
 use nix::sys::resource::{Resource, getrlimit};
+use tercet_transfer::dial;
 
 use super::{archive, postgres};
-use crate::client::dial;
 use crate::findings::{Level, Report, machine};
 use crate::role::{FrontendArgs, WorkerArgs};
 use crate::settings::{self, ProcessEnvironment};

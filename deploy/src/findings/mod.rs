@@ -6,8 +6,7 @@ use std::fmt::{self, Display};
 
 use clap::builder::styling::{AnsiColor, Style};
 use serde::Serialize;
-
-use crate::output;
+use tercet_cli::output;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

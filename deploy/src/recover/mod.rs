@@ -26,16 +26,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use tercet_cli::args::PlaceArgs;
+use tercet_cli::datadir::DataDir;
+use tercet_cli::output;
+use tercet_cli::text_file::read_text;
 use tercet_common::{ClusterIdentity, PARTITIONS, WorkerId};
 use tercet_worker::store::{StoreError, examine};
 
 use self::disk::Disk;
 use self::plan::Plan;
-use crate::args::PlaceArgs;
-use crate::datadir::DataDir;
-use crate::output;
 use crate::progress::Progress;
-use crate::text_file::read_text;
 use crate::up::databases::with_databases;
 
 /// A login may go through ssh, and a restored volume may have to fetch each block first.

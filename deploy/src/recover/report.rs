@@ -5,12 +5,12 @@ use std::fmt;
 
 use comfy_table::{Table, presets};
 use serde::Serialize;
+use tercet_cli::output::timestamp;
 use tercet_common::{Content, Database, Key, PARTITIONS, PartitionId, Row, WorkerId};
 
 use super::disk::Disk;
 use super::survivors::Survivors;
 use super::versions::{Choice, Copies, Held};
-use crate::output::timestamp;
 
 /// Why a key may not be what clients last made of it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]

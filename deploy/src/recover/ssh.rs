@@ -11,10 +11,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
+use tercet_cli::datadir::create_dir;
 use tokio::net::UnixListener;
 use tokio::process::Command;
-
-use crate::datadir::create_dir;
 
 const RELAY_BYTES: usize = 64 * 1024;
 

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
+use tercet_cli::output;
+use tercet_cli::text_file::read_text;
 use tercet_tls::{Files, Tls};
 
 use self::plan::{Plan, name};
-use crate::text_file::read_text;
-use crate::{http, output};
+use crate::http;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

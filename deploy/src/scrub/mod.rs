@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use futures_util::{StreamExt, stream};
+use tercet_cli::exit::Unreached;
+use tercet_cli::{output, units};
 use tercet_common::{PARTITIONS, PartitionId};
 use tercet_coordinator::scrub::{Findings, ScrubState};
 use tercet_coordinator::status::{ClusterStatus, WorkerStatus};
 
 use self::report::Report;
-use crate::exit::Unreached;
 use crate::frontend::{Frontend, FrontendAt};
 use crate::progress::Progress;
-use crate::{output, units};
 
 const PARTITIONS_AT_ONCE: usize = 4;
 const POLL: Duration = Duration::from_millis(250);

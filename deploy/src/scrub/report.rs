@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
+use tercet_cli::exit;
 use tercet_common::{PARTITIONS, WorkerId};
 use tercet_coordinator::scrub::Findings;
 use tercet_coordinator::status::{ClusterStatus, DamageStatus};
-
-use crate::exit;
 
 #[derive(Default)]
 pub(super) struct Report {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use tercet_cli::address;
 use tercet_common::message::LEASE_MAX;
 use tercet_common::ring::ADDRESS_BYTES_MAX;
 use tercet_common::{Database, WorkerId};
@@ -11,7 +12,6 @@ use super::process::Process;
 use super::{
     Environment, Flags, Problems, Reader, Role, Setting, count, list, name, size, timeout, tls, yes_no,
 };
-use crate::address;
 
 /// Every key has three copies on different workers.
 pub(crate) const WORKERS_MIN: usize = 3;
@@ -250,12 +250,12 @@ pub(crate) fn read(
     r.apply("pipeline-max", &mut c.pipeline_max, count);
     r.apply("value-bytes-max", &mut c.value_bytes_max, value_bytes);
     r.apply("databases", &mut c.databases, databases);
-    r.apply("owner-cache-bytes", &mut c.owner_cache_bytes, crate::units::bytes);
+    r.apply("owner-cache-bytes", &mut c.owner_cache_bytes, tercet_cli::units::bytes);
     r.apply("collection-len-max", &mut c.collection_len_max, count);
-    r.apply("collection-bytes-max", &mut c.collection_bytes_max, crate::units::bytes);
-    r.apply("collection-memory-bytes", &mut c.collection_memory_bytes, crate::units::bytes);
-    r.apply("read-lease", &mut c.read_lease, crate::units::duration);
-    r.apply("search-memory-bytes", &mut c.search_memory_bytes, crate::units::bytes);
+    r.apply("collection-bytes-max", &mut c.collection_bytes_max, tercet_cli::units::bytes);
+    r.apply("collection-memory-bytes", &mut c.collection_memory_bytes, tercet_cli::units::bytes);
+    r.apply("read-lease", &mut c.read_lease, tercet_cli::units::duration);
+    r.apply("search-memory-bytes", &mut c.search_memory_bytes, tercet_cli::units::bytes);
     r.apply("hedge-after", &mut c.hedge_after, timeout);
     r.apply("replica-timeout", &mut c.replica_timeout, timeout);
     if let Some(deadline) = r.get("request-timeout", timeout) {
@@ -266,11 +266,11 @@ pub(crate) fn read(
     r.apply("operations-max", &mut c.operations_max, count);
     r.apply("operation-bytes-max", &mut c.operation_bytes_max, size);
     r.apply("heartbeat-timeout", &mut c.heartbeat_timeout, timeout);
-    r.apply("scrub-interval", &mut c.scrub_interval, crate::units::duration);
+    r.apply("scrub-interval", &mut c.scrub_interval, tercet_cli::units::duration);
     r.apply("sweep-interval", &mut c.sweep_interval, timeout);
     r.apply("notify-keyspace-events", &mut c.keyspace_events, |text| text.parse().map_err(str::to_owned));
     r.apply("debug-commands", &mut c.debug_commands, str::parse);
-    r.apply("maxmemory", &mut c.dataset_bytes_max, crate::units::bytes);
+    r.apply("maxmemory", &mut c.dataset_bytes_max, tercet_cli::units::bytes);
     r.apply("maxmemory-policy", &mut c.eviction_policy, str::parse);
     c.snapshot_dir = r.get("snapshot-dir", |text| std::path::absolute(text).map_err(|_| "a path".to_owned()));
     // The usual message would quote a password in the URL.
@@ -293,7 +293,7 @@ pub(crate) fn read(
 }
 
 fn retention(text: &str) -> Result<std::time::Duration, String> {
-    let retention = crate::units::duration(text).ok().filter(|retention| retention.as_secs() > 0);
+    let retention = tercet_cli::units::duration(text).ok().filter(|retention| retention.as_secs() > 0);
     retention.ok_or_else(|| "a duration of at least 1s, such as 12h or 30d".to_owned())
 }
 

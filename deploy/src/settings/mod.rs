@@ -20,9 +20,8 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
+use tercet_cli::text_file::read_text;
 use tercet_common::shards::SHARDS_MAX;
-
-use crate::text_file::read_text;
 
 const FILE_SUFFIX: &str = "-file";
 
@@ -420,19 +419,19 @@ pub(crate) fn shard_count(text: &str) -> Result<u16, String> {
 /// A duration that is not zero and not above a day.
 pub(crate) fn timeout(text: &str) -> Result<std::time::Duration, String> {
     let day = std::time::Duration::from_secs(86_400);
-    crate::units::duration(text)
+    tercet_cli::units::duration(text)
         .and_then(|d| if !d.is_zero() && d <= day { Ok(d) } else { Err("between 1ms and 24h".to_owned()) })
 }
 
 /// A size that is not zero.
 pub(crate) fn size(text: &str) -> Result<usize, String> {
-    crate::units::bytes(text).and_then(|n| if n > 0 { Ok(n) } else { Err("a size above 0".to_owned()) })
+    tercet_cli::units::bytes(text).and_then(|n| if n > 0 { Ok(n) } else { Err("a size above 0".to_owned()) })
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::address;
+    use tercet_cli::address;
 
     /// Flags as the command line would give them.
     pub(crate) fn flags<R: Role>(pairs: &[(&str, &str)]) -> Flags<R> {
@@ -468,7 +467,7 @@ pub(crate) mod tests {
         let with = |flag: &[(&str, &str)], env: &[(&'static str, &'static str)]| {
             let env: BTreeMap<&str, &str> = env.iter().copied().collect();
             let mut reader = Reader::new(with_file(flags::<Toy>(flag), file.path()), &env);
-            reader.get("hedge-after", crate::units::duration).map(|d| d.as_secs())
+            reader.get("hedge-after", tercet_cli::units::duration).map(|d| d.as_secs())
         };
         assert_eq!(with(&[("hedge-after", "1s")], &[("TERCET_HEDGE_AFTER", "2s")]), Some(1));
         assert_eq!(with(&[], &[("TERCET_HEDGE_AFTER", "2s")]), Some(2));
@@ -489,7 +488,7 @@ pub(crate) mod tests {
                 FrontendFlags::from_arg_matches(&command.try_get_matches_from(line.split(' ')).unwrap());
             let env: BTreeMap<&str, &str> = env.iter().copied().collect();
             let mut reader = Reader::new(with_file(flags.unwrap(), file.path()), &env);
-            let bytes = reader.get("owner-cache-bytes", crate::units::bytes);
+            let bytes = reader.get("owner-cache-bytes", tercet_cli::units::bytes);
             reader.finish(bytes).unwrap()
         };
         let both = [("TERCET_OWNER_CACHE_BYTES", "2"), ("TERCET_RECALL_BYTES", "3")];
@@ -504,7 +503,7 @@ pub(crate) mod tests {
         let file = file("hedge-afterr = \"3s\"\npassword = { a = 1 }");
         let env = BTreeMap::from([("TERCET_HEDGE_AFTER", "5 parsecs")]);
         let mut reader = Reader::new(with_file(flags::<Toy>(&[]), file.path()), &env);
-        assert_eq!(reader.get("hedge-after", crate::units::duration), None);
+        assert_eq!(reader.get("hedge-after", tercet_cli::units::duration), None);
         let text = problems(reader);
         for part in [
             "3 problems",

@@ -53,7 +53,7 @@ impl Process {
             "json" => Ok(LogFormat::Json),
             _ => Err("text or json".to_owned()),
         });
-        if crate::output::is_json() {
+        if tercet_cli::output::is_json() {
             process.log_format = LogFormat::Json;
         }
         process

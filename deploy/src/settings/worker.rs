@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use tercet_cli::address;
 use tercet_common::WorkerId;
 use tercet_worker::Config;
 
@@ -10,7 +11,6 @@ use super::process::Process;
 use super::{
     Environment, Flags, Problems, Reader, Role, Setting, count, list, name, size, timeout, tls, yes_no,
 };
-use crate::address;
 
 /// More connections than this to one PostgreSQL make it slower, not faster.
 const CONNECTIONS_MAX: usize = 64;
@@ -128,8 +128,8 @@ pub(crate) fn read(
     c.cluster_tls = tls::for_cluster(&mut r);
     r.apply("writers", &mut c.writers, connections);
     r.apply("readers", &mut c.readers, connections);
-    r.apply("cache-bytes", &mut c.cache_bytes, crate::units::bytes);
-    r.apply("disk-reserve-bytes", &mut c.disk_reserve_bytes, crate::units::bytes);
+    r.apply("cache-bytes", &mut c.cache_bytes, tercet_cli::units::bytes);
+    r.apply("disk-reserve-bytes", &mut c.disk_reserve_bytes, tercet_cli::units::bytes);
     r.apply("prefix-index", &mut c.prefix_index, yes_no);
     r.apply("queue-bytes-max", &mut c.queue_bytes_max, size);
     r.apply("queue-len-max", &mut c.queue_len_max, count);

@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use nix::unistd::{Gid, Uid, User, chown};
+use tercet_cli::datadir::create_dir;
 use tokio::process::Command;
-
-use crate::datadir::create_dir;
 
 /// The account that runs PostgreSQL, and the users that may connect to it.
 #[derive(Clone, Debug)]

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use tercet_cli::address;
+use tercet_cli::args::{PasswordArgs, PlaceArgs};
+
 use super::tls::TlsArgs;
-use crate::address;
-use crate::args::{PasswordArgs, PlaceArgs};
 
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct UpArgs {

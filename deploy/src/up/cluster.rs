@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
+use tercet_cli::datadir::{DataDir, Manifest};
 use tercet_common::backoff::BackoffPolicy;
 use tercet_coordinator::status::{ClusterStatus, Role};
 use tokio::process::Command;
@@ -28,7 +29,6 @@ use super::postgres::server::Server;
 use super::tls::LocalTls;
 use super::welcome::Call;
 use super::{death, welcome};
-use crate::datadir::{DataDir, Manifest};
 use crate::http;
 use crate::progress::Progress;
 use crate::settings::{Environment, ProcessEnvironment};

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
+use tercet_cli::datadir::DataDir;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -12,7 +13,6 @@ use super::part::{Action, Handle};
 use super::postgres::create;
 use super::postgres::server::Server;
 use super::{NEWS, RunDir, cluster, installation};
-use crate::datadir::DataDir;
 use crate::progress::Progress;
 
 /// Calls `work` with the name and connection string of each database that is there, while `tercet up` is locked

@@ -36,6 +36,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
+use tercet_cli::datadir::{DataDir, Manifest, Running};
 use tercet_coordinator::status::ChangeStatus;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -51,7 +52,6 @@ use self::postgres::server::Server;
 use self::postgres::{create, fetch, upgrade};
 use self::tls::LocalTls;
 use self::welcome::Call;
-use crate::datadir::{DataDir, Manifest, Running};
 use crate::frontend::Frontend;
 use crate::progress::Progress;
 use crate::up::args::UpArgs;
@@ -425,7 +425,7 @@ impl RunDir {
                 (short.path().to_owned(), Some(short))
             }
         };
-        crate::datadir::create_dir(&path, account.passage_mode())?;
+        tercet_cli::datadir::create_dir(&path, account.passage_mode())?;
         Ok(Self { path, _short: short })
     }
 }

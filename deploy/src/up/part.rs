@@ -121,7 +121,10 @@ impl PartStatus {
             times => text.push_str(&format!("; restarted {times} times")),
         }
         if let Some(at) = self.retry_at {
-            text.push_str(&format!("; tried again in {}", crate::units::age(at.saturating_sub(now_ms()))));
+            text.push_str(&format!(
+                "; tried again in {}",
+                tercet_cli::units::age(at.saturating_sub(now_ms()))
+            ));
         }
         text
     }

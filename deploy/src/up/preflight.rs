@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use nix::sys::statvfs::statvfs;
+use tercet_cli::datadir::DataDir;
 use tercet_common::WorkerId;
 use tercet_worker::Config;
 
@@ -10,7 +11,6 @@ use super::account::Account;
 use super::ports::Ports;
 use super::postgres::server::Server;
 use super::postgres::{find, upgrade};
-use crate::datadir::DataDir;
 use crate::findings::{Report, machine};
 use crate::up::args::UpArgs;
 

@@ -18,7 +18,7 @@ pub(super) struct Call {
 /// The line that scripts wait for; see the contract in `main.rs`.
 pub(super) fn print_ready(took: Duration, resp: SocketAddr, rest: SocketAddr, data_dir: &Path) {
     let json = serde_json::json!({ "ready": true, "resp": resp, "rest": rest, "data_dir": data_dir });
-    crate::output::either(ready_line(took, resp, rest, data_dir), &json);
+    tercet_cli::output::either(ready_line(took, resp, rest, data_dir), &json);
 }
 
 fn ready_line(took: Duration, resp: SocketAddr, rest: SocketAddr, data_dir: &Path) -> String {

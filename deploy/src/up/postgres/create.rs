@@ -10,12 +10,12 @@ use std::process::Stdio;
 
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
+use tercet_cli::datadir::DataDir;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
 use super::find::Installation;
 use super::server::SUPERUSER;
-use crate::datadir::DataDir;
 use crate::up::account::Account;
 use crate::up::death;
 

@@ -9,8 +9,7 @@ use anyhow::{Context, bail, ensure};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-use crate::text_file::read_text;
+use tercet_cli::text_file::read_text;
 
 const POLL: Duration = Duration::from_millis(20);
 const FAST_SHUTDOWN: Duration = Duration::from_secs(30);

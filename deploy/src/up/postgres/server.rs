@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use nix::sys::signal::Signal;
+use tercet_cli::datadir::DataDir;
 use tokio::process::Command;
 
 use super::create::scrub;
 use super::find::Installation;
 use super::postmaster::Place;
-use crate::datadir::DataDir;
 use crate::up::account::Account;
 use crate::up::{death, welcome};
 

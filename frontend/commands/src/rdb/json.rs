@@ -134,7 +134,7 @@ mod tests {
         [&fields[..], &[END as u8]].concat()
     }
 
-    /// `deploy/testdata/json.rdb` has encoding 4.
+    /// `deploy/transfer/testdata/json.rdb` has encoding 4.
     #[test]
     fn the_encodings_of_earlier_releases_are_read() {
         let tree = b"\x02\x20\x02\x01\x02\x40\x80\x05\x01a\x02\x40\x40\x02\x05\

@@ -1,0 +1,211 @@
+//! Loads one moment of an archive into a cluster.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::process::ExitCode;
+use std::sync::mpsc;
+
+use anyhow::{Context, ensure};
+use redis::cmd;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use tercet_archive::{BUCKETS, Catalog, Replay, Restored, RunId};
+use tercet_cli::output::{self, timestamp};
+use tercet_commands::glob::glob_match;
+use tercet_commands::rdb::restore_functions;
+use tercet_common::value::Damaged;
+use tercet_common::{Database, UnixMillis};
+use tercet_coordinator::snapshot::media_types::{self, described_key};
+use tercet_core::transactions::names;
+use tercet_formats::{Entry, Record};
+use tercet_session::acl::stored_lines;
+
+use super::{coverage, moment, open};
+use crate::client::Client;
+use crate::loader::{Loaded, Loader};
+use crate::restore::check_target;
+use crate::{VALUE_BYTES_MAX, bar, bytes_bar, key_name};
+
+/// Such a key in database 0 holds the moment of a restore, and the number of buckets that it has loaded.
+/// These keys are never restored themselves: a later restore would take one for its own.
+const PROGRESS_PREFIX: &str = "tercet:restore:archive:";
+/// After this long, the same words are more likely meant as a new restore.
+const PROGRESS_SECONDS: u32 = 86_400;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Choice {
+    /// The archive's moment: 2026-12-27T14:03:00Z, a local time, or "10 minutes ago" [default: the latest]
+    #[arg(long, value_name = "MOMENT")]
+    at: Option<String>,
+
+    /// Only the archive's keys that match this pattern, and no functions or users
+    #[arg(long = "match", value_name = "GLOB")]
+    pattern: Option<OsString>,
+
+    /// Only this run of the archive, for a moment that came twice because a clock was set back; one per shard
+    #[arg(long, value_name = "N", requires = "at")]
+    run: Vec<RunId>,
+}
+
+impl Choice {
+    pub(crate) fn is_default(&self) -> bool {
+        self.at.is_none() && self.pattern.is_none()
+    }
+
+    fn wants(&self, key: &[u8]) -> bool {
+        !key.starts_with(PROGRESS_PREFIX.as_bytes())
+            && self.pattern.as_ref().is_none_or(|pattern| glob_match(pattern.as_bytes(), key, false))
+    }
+
+    /// It depends on the words of `--at`, so that "10 minutes ago" resumes with its first meaning.
+    fn progress_key(&self, archive: u64) -> String {
+        let runs = (!self.run.is_empty()).then(|| Vec::from_iter(self.run.iter().map(RunId::to_string)));
+        let hash = Sha256::digest(format!("{archive} {:?} {:?} {runs:?}", self.at, self.pattern));
+        hash[..16].iter().fold(PROGRESS_PREFIX.to_owned(), |key, byte| format!("{key}{byte:02x}"))
+    }
+}
+
+/// Without a client it only checks that the moment can be restored.
+pub(crate) fn run(
+    url: &str,
+    choice: &Choice,
+    client: Option<Client>,
+    merge: bool,
+) -> anyhow::Result<ExitCode> {
+    let asked =
+        choice.at.as_deref().map(|text| moment::parse(text, UnixMillis::now(), &moment::local_zone()));
+    let asked = asked.transpose().context("--at")?;
+    let (runtime, store) = open(url)?;
+    let mut catalog = runtime.block_on(Catalog::read(&store))?;
+    if let Some(moment) = asked {
+        let tell = || eprintln!("waiting for the archive to reach {}", timestamp(moment));
+        runtime.block_on(catalog.wait_for(&store, moment, UnixMillis::now(), tell))?;
+    }
+    // The latest state is that of the last run, whatever its clock said.
+    if !choice.run.is_empty() || asked.is_none() && !catalog.overlaps().is_empty() {
+        catalog.keep_runs(&choice.run);
+    }
+    let Some(mut client) = client else {
+        let moment = choose(&catalog, asked)?;
+        return check(runtime.block_on(replay(&catalog, moment, choice))?, moment);
+    };
+    let progress = choice.progress_key(catalog.id.unwrap_or_default());
+    let saved: Option<String> = client.call_on(&progress, cmd("GET").arg(&progress))?;
+    let (moment, first) = match saved.and_then(|saved| serde_json::from_str(&saved).ok()) {
+        Some((moment, first)) => {
+            eprintln!("resuming after {first} of {BUCKETS} steps; to start over, delete the key {progress}");
+            (choose(&catalog, Some(moment))?, first)
+        }
+        None => {
+            check_target(&mut client, merge)?;
+            (choose(&catalog, asked)?, 0)
+        }
+    };
+    eprintln!("restoring {}", timestamp(moment));
+    let mut replay = runtime.block_on(replay(&catalog, moment, choice))?;
+    let (mut loader, bar) =
+        (Loader::new(&mut client), bar(BUCKETS as u64, "{wide_bar} {percent} % loaded, {eta} left"));
+    let mut save = |bucket: usize| {
+        client.call_on::<()>(
+            &progress,
+            cmd("SET").arg(&progress).arg((json!([moment, bucket]).to_string(), "EX", PROGRESS_SECONDS)),
+        )
+    };
+    save(first)?;
+    // The next bucket is decoded while this one is sent. The channel has no room, so at most two are in
+    // memory. An error drops its receiver, which ends the decoding.
+    std::thread::scope(|scope| -> anyhow::Result<()> {
+        let (sender, decoded) = mpsc::sync_channel::<anyhow::Result<Vec<Restored>>>(0);
+        scope.spawn(move || (first..BUCKETS).try_for_each(|bucket| sender.send(replay.bucket(bucket)).ok()));
+        for (bucket, keys) in (first..BUCKETS).zip(decoded) {
+            bar.set_position(bucket as u64);
+            for restored in keys? {
+                load(&mut loader, restored, choice)?;
+                if loader.has_stored_all() {
+                    save(bucket)?;
+                }
+            }
+        }
+        Ok(())
+    })?;
+    // A resumed restore does not know which ones it has loaded earlier.
+    if choice.pattern.is_none()
+        && first == 0
+        && let Err(error) = loader.find_extras()
+    {
+        eprintln!("cannot list the cluster's function libraries and users: {error:#}");
+    }
+    let loaded = Loaded { moment: Some(timestamp(moment)), ..loader.finish()? };
+    bar.finish_and_clear();
+    // After a refusal the key stays, so that the restore can be resumed once the cause is fixed.
+    if loaded.refused == 0 {
+        client.call_on::<()>(&progress, cmd("DEL").arg(&progress))?;
+    }
+    Ok(loaded.report())
+}
+
+fn choose(catalog: &Catalog, asked: Option<UnixMillis>) -> anyhow::Result<UnixMillis> {
+    let no_end = || {
+        format!("the end of the archive cannot be restored; choose a moment with --at\n{}", coverage(catalog))
+    };
+    let moment = asked.or_else(|| catalog.latest()).with_context(no_end)?;
+    let is_covered = catalog.spans().iter().any(|span| span.contains(moment));
+    ensure!(is_covered, "the archive does not have {}\n{}", timestamp(moment), coverage(catalog));
+    Ok(moment)
+}
+
+async fn replay(catalog: &Catalog, moment: UnixMillis, choice: &Choice) -> anyhow::Result<Replay> {
+    let bar = bytes_bar(0);
+    let progress = |read, total| {
+        bar.set_length(total);
+        bar.set_position(read);
+    };
+    catalog.replay(moment, &|key| choice.wants(key), &progress).await
+}
+
+fn check(mut replay: Replay, moment: UnixMillis) -> anyhow::Result<ExitCode> {
+    let (mut keys, moment) = (0, timestamp(moment));
+    for bucket in 0..BUCKETS {
+        for Restored { key, value, .. } in replay.bucket(bucket)? {
+            value.with_context(|| key_name(key.database().get().into(), key.as_bytes()))?;
+            keys += u64::from(!key.database().is_hidden());
+        }
+    }
+    output::either(
+        format!("the archive has {keys} keys as of {moment}"),
+        &json!({ "keys": keys, "moment": moment }),
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+fn load(
+    loader: &mut Loader,
+    Restored { key, value, expires_at }: Restored,
+    choice: &Choice,
+) -> anyhow::Result<()> {
+    if !key.database().is_hidden() {
+        let (database, key) = (key.database().get().into(), key.bytes());
+        return loader.entry(match value {
+            Ok(value) => Entry::Record(Box::new(Record { database, key, value, expires_at })),
+            Err(damaged) => Entry::Skipped { database, key, reason: damaged.to_string() },
+        });
+    }
+    let bytes = value.map(|value| value.encode()).unwrap_or_default();
+    match key.database() {
+        Database::MEDIA_TYPES if described_key(&bytes).is_some_and(|key| choice.wants(key.as_bytes())) => {
+            loader.entry(Entry::MediaType(media_types::encode(&key, &bytes).into()))?;
+        }
+        _ if choice.pattern.is_some() => {}
+        Database::SCRIPTS => match restore_functions(&bytes, VALUE_BYTES_MAX) {
+            Ok(libraries) => libraries.iter().try_for_each(|text| loader.library(text))?,
+            Err(error) => loader.refuse("the list of functions", error),
+        },
+        Database::TRANSACTIONS if key == names::indexes() => loader.indexes(&bytes),
+        Database::SHARED => match stored_lines(&bytes) {
+            Some(lines) => loader.users(lines.iter().map(Vec::as_slice))?,
+            None => loader.refuse("the list of users", Damaged),
+        },
+        _ => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! `tercet backup`: copies a snapshot into a directory, with a resume point after each page.
+
+use std::fs::{DirBuilder, File};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::manifest::{DATA, INDEXES, MANIFEST, Manifest, PROGRESS, USERS, read_json, write_json};
+use super::rdb_writer::{ResumePoint, Writer};
+use super::snapshot::{Snapshot, is_gone};
+use super::{keys_bar, write_whole};
+use crate::client::{Client, ClusterAt};
+
+/// How many snapshots one run uses up before it gives up.
+const ATTEMPTS: usize = 3;
+
+/// Save all keys as of one moment, with functions and users, while clients go on
+///
+/// Run it again with the same directory to resume a backup that was interrupted.
+#[derive(clap::Args, Debug)]
+pub struct BackupArgs {
+    /// A new or empty directory
+    dir: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterAt,
+}
+
+pub fn run(args: &BackupArgs) -> anyhow::Result<Manifest> {
+    ensure!(
+        !tercet_archive::is_mistaken_path(&args.dir.to_string_lossy()),
+        "a backup goes to a local directory; if you do mean a directory of that name, begin it with ./"
+    );
+    backup(&mut args.cluster.connect()?, &args.dir)
+}
+
+pub(super) fn backup(client: &mut Client, dir: &Path) -> anyhow::Result<Manifest> {
+    let _lock = claim(dir)?;
+    let mut attempt = 1;
+    loop {
+        match Backup::open(client, dir)?.complete(client) {
+            Err(error) if is_gone(&error) && attempt < ATTEMPTS => eprintln!("{error}; starting over"),
+            result => return result,
+        }
+        attempt += 1;
+    }
+}
+
+/// Locks the directory, unless it holds anything but an unfinished backup.
+pub(super) fn claim(dir: &Path) -> anyhow::Result<File> {
+    let shown = dir.display();
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).with_context(|| format!("creating {shown}"))?;
+    let lock = File::open(dir)?;
+    let is_taken = matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock));
+    ensure!(!is_taken, "another backup is being written to {shown}");
+    ensure!(!dir.join(MANIFEST).exists(), "{shown} holds a complete backup: choose a new directory");
+    if !dir.join(PROGRESS).exists() {
+        let is_empty = dir.read_dir()?.flatten().all(|entry| entry.file_name() == "lost+found");
+        ensure!(is_empty, "{shown} is not empty: choose a new directory");
+        save(dir, None)?;
+    }
+    Ok(lock)
+}
+
+#[derive(Serialize, Deserialize)]
+struct Progress {
+    snapshot: Snapshot,
+    file: ResumePoint,
+}
+
+fn save(dir: &Path, progress: Option<Progress>) -> anyhow::Result<()> {
+    write_json(&dir.join(PROGRESS), &progress)
+}
+
+pub(super) struct Backup<'a> {
+    dir: &'a Path,
+    snapshot: Snapshot,
+    writer: Writer,
+}
+
+impl<'a> Backup<'a> {
+    /// Resumes the backup in a claimed directory, or begins one.
+    pub(super) fn open(client: &mut Client, dir: &'a Path) -> anyhow::Result<Self> {
+        let progress: Option<Progress> = read_json(&dir.join(PROGRESS))?;
+        let data = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(dir.join(DATA))?;
+        if let Some(Progress { snapshot, file }) = progress {
+            eprintln!("resuming the backup of {} after {} keys", snapshot.moment, snapshot.keys_read);
+            return Ok(Self { dir, snapshot, writer: Writer::resume(data, file)? });
+        }
+        let mut writer = Writer::new(data)?;
+        client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
+        let mut users = client.users()?.join(&b'\n');
+        users.push(b'\n');
+        write_whole(&dir.join(USERS), |mut file| Ok(file.write_all(&users)?))?;
+        let indexes = client.indexes()?;
+        // An earlier attempt may have found some.
+        if !indexes.is_empty() || dir.join(INDEXES).exists() {
+            write_whole(&dir.join(INDEXES), |mut file| Ok(file.write_all(&indexes)?))?;
+        }
+        Ok(Self { dir, snapshot: Snapshot::begin(client)?, writer })
+    }
+
+    pub(super) fn copy_page(&mut self, client: &mut Client) -> anyhow::Result<()> {
+        save(
+            self.dir,
+            Some(Progress { snapshot: self.snapshot.clone(), file: self.writer.resume_point()? }),
+        )?;
+        let copied = self.snapshot.read_page(client, &mut self.writer);
+        if copied.as_ref().is_err_and(is_gone) {
+            self.snapshot.end(client);
+            save(self.dir, None)?;
+        }
+        copied
+    }
+
+    fn complete(mut self, client: &mut Client) -> anyhow::Result<Manifest> {
+        let bar = keys_bar(client.total_key_estimate());
+        while !self.snapshot.is_done() {
+            self.copy_page(client)?;
+            bar.set_position(self.snapshot.keys_read);
+        }
+        self.writer.finish()?;
+        let manifest = Manifest::seal(self.dir, self.snapshot.clone())?;
+        std::fs::remove_file(self.dir.join(PROGRESS))?;
+        self.snapshot.end(client);
+        Ok(manifest)
+    }
+}

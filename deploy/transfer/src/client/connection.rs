@@ -1,0 +1,138 @@
+//! One blocking RESP2 connection. The redis crate encodes and parses; the socket is ours, so that
+//! TLS works as in the other commands.
+
+use std::io::{self, BufWriter, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{Cmd, FromRedisValue, Value, cmd};
+use rustls::{ClientConnection, StreamOwned};
+
+use super::Server;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Long enough for a server to encode its largest collection.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(120);
+const WRITE_BYTES: usize = 64 * 1024;
+
+/// An error reply.
+#[derive(Debug, thiserror::Error)]
+#[error("{code} {text}")]
+pub(crate) struct Refusal {
+    pub(crate) code: String,
+    pub(crate) text: String,
+}
+
+impl Refusal {
+    /// One that makes [`super::retry`] repeat its work.
+    pub(crate) fn try_again(text: impl ToString) -> Self {
+        Self { code: "TRYAGAIN".to_owned(), text: text.to_string() }
+    }
+
+    pub(crate) fn is_moved(&self) -> bool {
+        self.code == "MOVED"
+    }
+
+    /// Whether the same command may succeed a little later.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(&*self.code, "BUSY" | "CLUSTERDOWN" | "LOADING" | "NOREPLICAS" | "TRYAGAIN" | "UNCERTAIN")
+    }
+}
+
+pub(crate) type Reply = Result<Value, Refusal>;
+
+pub(crate) trait Stream: Read + Write + Send {}
+impl<T: Read + Write + Send> Stream for T {}
+
+pub(crate) struct Connection {
+    stream: BufWriter<Box<dyn Stream>>,
+    /// The socket under the stream, for its options.
+    socket: TcpStream,
+    parser: redis::Parser,
+    database: u64,
+}
+
+impl Connection {
+    pub(super) fn open(server: &Server) -> anyhow::Result<Self> {
+        let socket = dial(&server.address)?;
+        let stream: Box<dyn Stream> = match &server.tls {
+            None => Box::new(socket.try_clone()?),
+            Some(tls) => {
+                let host = server.address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
+                let session =
+                    ClientConnection::new(Arc::new(tls.client_config()), host.to_owned().try_into()?)?;
+                Box::new(StreamOwned::new(session, socket.try_clone()?))
+            }
+        };
+        let stream = BufWriter::with_capacity(WRITE_BYTES, stream);
+        let mut connection = Self { stream, socket, parser: redis::Parser::new(), database: 0 };
+        if server.user.is_some() || server.password.is_some() {
+            let password = server.password.as_deref().unwrap_or_default();
+            connection.call::<()>(cmd("AUTH").arg(&server.user).arg(password))?;
+        }
+        Ok(connection)
+    }
+
+    /// The bare stream, for what is not RESP. All replies must have been read.
+    pub(crate) fn into_stream(self, read_timeout: Duration) -> io::Result<Box<dyn Stream>> {
+        self.socket.set_read_timeout(Some(read_timeout))?;
+        Ok(self.stream.into_inner()?)
+    }
+
+    pub(crate) fn select(&mut self, database: u64) -> anyhow::Result<()> {
+        if self.database != database {
+            let selected = self.call::<()>(cmd("SELECT").arg(database));
+            selected.map_err(|error| error.context(format!("selecting database {database}")))?;
+            self.database = database;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn call<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<T> {
+        self.send([command.get_packed_command()])?;
+        Ok(T::from_redis_value(self.reply()??)?)
+    }
+
+    /// Sends all commands before it reads a reply, so either they or their replies must be small.
+    pub(crate) fn pipeline(
+        &mut self,
+        commands: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> io::Result<Vec<Reply>> {
+        (0..self.send(commands)?).map(|_| self.reply()).collect()
+    }
+
+    /// Sends encoded commands, and returns how many.
+    pub(crate) fn send(&mut self, commands: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<usize> {
+        let mut count = 0;
+        for command in commands {
+            self.stream.write_all(command.as_ref())?;
+            count += 1;
+        }
+        self.stream.flush().map(|()| count)
+    }
+
+    pub(crate) fn reply(&mut self) -> io::Result<Reply> {
+        let value = self.parser.parse_value(self.stream.get_mut());
+        Ok(match value.map_err(|error| io::Error::other(error.to_string()))? {
+            Value::ServerError(error) => Err(Refusal {
+                code: error.code().to_owned(),
+                text: error.details().unwrap_or_default().to_owned(),
+            }),
+            value => Ok(value),
+        })
+    }
+}
+
+/// Connects to the first address of `host:port` that answers.
+pub fn dial(address: &str) -> io::Result<TcpStream> {
+    let mut socket = Err(io::Error::other("the host has no address"));
+    for address in address.to_socket_addrs()? {
+        socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+    }
+    let socket = socket?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(SILENCE_MAX))?;
+    socket.set_write_timeout(Some(SILENCE_MAX))?;
+    Ok(socket)
+}

@@ -1,0 +1,203 @@
+//! The RESP client of the commands that move data. It talks to Tercet and to Redis, and outlasts
+//! restarts and overload by repeating, so it is only for commands that are safe to repeat.
+
+mod connection;
+mod server;
+mod shards;
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use bytes::Bytes;
+use redis::{Cmd, FromRedisValue, Value, cmd};
+
+pub use self::connection::dial;
+pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Stream};
+pub(crate) use self::server::{ClusterAt, Server};
+pub(crate) use self::shards::{SlotMap, covers_once};
+
+/// How long it keeps trying after a first failure.
+const RETRY_FOR: Duration = Duration::from_secs(60);
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+const SCAN_COUNT: usize = 1000;
+
+pub(crate) struct Client {
+    server: Server,
+    connection: Option<Connection>,
+    /// As of the last [`Self::find_shards`].
+    slots: SlotMap,
+    /// Clients of the frontends in `slots`, by address.
+    frontends: HashMap<String, Client>,
+}
+
+impl Client {
+    fn new(server: Server) -> Self {
+        Self { server, connection: None, slots: SlotMap::default(), frontends: HashMap::new() }
+    }
+
+    /// Fails at once if the server cannot be reached or refuses the login.
+    pub(crate) fn connect(server: Server) -> anyhow::Result<Self> {
+        let mut client = Self::new(server);
+        let pong = client.connection()?.call::<()>(&cmd("PING"));
+        pong.with_context(|| format!("connecting to {}", client.server.address))?;
+        Ok(client)
+    }
+
+    /// A further client of the same server, which connects when it is first used.
+    pub(crate) fn another(&self) -> Self {
+        Self { slots: self.slots.clone(), ..Self::new(self.server.clone()) }
+    }
+
+    /// Like [`Self::another`], for another server with the same login.
+    pub(crate) fn at(&self, address: &str) -> Self {
+        Self::new(Server { address: address.to_owned(), ..self.server.clone() })
+    }
+
+    /// `host:port`
+    pub(crate) fn address(&self) -> &str {
+        &self.server.address
+    }
+
+    pub(crate) fn dial(&self) -> anyhow::Result<Connection> {
+        Connection::open(&self.server).with_context(|| format!("connecting to {}", self.server.address))
+    }
+
+    pub(crate) fn connection(&mut self) -> anyhow::Result<&mut Connection> {
+        let connection = self.connection.take().map_or_else(|| self.dial(), Ok)?;
+        Ok(self.connection.insert(connection))
+    }
+
+    /// Runs `work` again after a lost connection or a transient refusal.
+    pub(crate) fn retry<T>(
+        &mut self,
+        mut work: impl FnMut(&mut Connection) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        retry(&self.server.address.clone(), || {
+            let result = self.attempt(&mut work);
+            // Another frontend can take the place of one that has failed.
+            if self.connection.is_none() && self.slots.is_sharded() {
+                self.refresh_slots()?;
+            }
+            result
+        })
+    }
+
+    /// Runs `work` once. After a lost connection the next use makes a new one.
+    pub(crate) fn attempt<T>(
+        &mut self,
+        work: impl FnOnce(&mut Connection) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let result = self.connection().and_then(work);
+        if result.as_ref().is_err_and(|error| error.is::<std::io::Error>()) {
+            self.connection = None;
+        }
+        result
+    }
+
+    pub(crate) fn call<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<T> {
+        self.call_in(0, command)
+    }
+
+    pub(crate) fn call_in<T: FromRedisValue>(&mut self, database: u64, command: &Cmd) -> anyhow::Result<T> {
+        self.retry(|connection| {
+            connection.select(database)?;
+            connection.call(command)
+        })
+    }
+
+    /// This server's keys of a database, page by page. It ends after an error.
+    pub(crate) fn scan_all(&mut self, database: u64) -> impl Iterator<Item = anyhow::Result<Vec<Bytes>>> {
+        let mut cursor = Some(0);
+        std::iter::from_fn(move || {
+            let page = self.call_in(database, cmd("SCAN").arg(cursor.take()?).arg("COUNT").arg(SCAN_COUNT));
+            Some(page.map(|(next, keys): (u64, Vec<Vec<u8>>)| {
+                cursor = (next != 0).then_some(next);
+                keys.into_iter().map(Bytes::from).collect()
+            }))
+        })
+    }
+
+    pub(crate) fn setting<T: FromRedisValue>(&mut self, name: &str) -> anyhow::Result<T> {
+        let mut settings: HashMap<String, T> = self.call(cmd("CONFIG").arg("GET").arg(name))?;
+        settings.remove(name).with_context(|| format!("the server has no setting {name}"))
+    }
+
+    pub(crate) fn info(&mut self, section: &str) -> anyhow::Result<HashMap<String, String>> {
+        Ok(info_fields(&self.call::<String>(cmd("INFO").arg(section))?))
+    }
+
+    pub(crate) fn is_tercet(&mut self) -> anyhow::Result<bool> {
+        Ok(self.info("server")?.contains_key("tercet_version"))
+    }
+
+    /// The databases that may hold keys.
+    pub(crate) fn databases(&mut self) -> anyhow::Result<Vec<u64>> {
+        if self.info("server")?.contains_key(shards::INFO_FIELD) {
+            return Ok(vec![0]);
+        }
+        // Tercet's INFO leaves the keyspace out when counting takes too long.
+        if self.is_tercet()? {
+            return Ok((0..self.setting("databases")?).collect());
+        }
+        Ok(self.info("keyspace")?.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok()).collect())
+    }
+
+    /// For progress bars; 0 if the server does not say.
+    pub(crate) fn key_estimate(&mut self) -> u64 {
+        let keys = |line: &String| line.strip_prefix("keys=")?.split(',').next()?.parse().ok();
+        self.info("keyspace").unwrap_or_default().values().filter_map(keys).fold(0, u64::saturating_add)
+    }
+
+    /// The source texts of the function libraries.
+    pub(crate) fn libraries(&mut self) -> anyhow::Result<Vec<Vec<u8>>> {
+        let text = |mut library: HashMap<String, Value>| {
+            Ok(Vec::from_redis_value(library.remove("library_code").context("a library has no code")?)?)
+        };
+        self.list(cmd("FUNCTION").arg("LIST").arg("WITHCODE"))?.into_iter().map(text).collect()
+    }
+
+    /// The lines of ACL LIST.
+    pub(crate) fn users(&mut self) -> anyhow::Result<Vec<Vec<u8>>> {
+        self.list(cmd("ACL").arg("LIST"))
+    }
+
+    /// The definitions of Tercet's search indexes. Empty if there are none.
+    pub(crate) fn indexes(&mut self) -> anyhow::Result<Vec<u8>> {
+        self.list(cmd("SNAPSHOT").arg("INDEXES"))
+    }
+
+    /// Empty if the server is too old to know the command.
+    fn list<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<Vec<T>> {
+        self.call(command).or_else(|error| match error.downcast_ref::<Refusal>() {
+            Some(refusal) if refusal.text.starts_with("unknown ") => Ok(Vec::new()),
+            _ => Err(error),
+        })
+    }
+}
+
+/// The fields of a reply to INFO.
+pub(crate) fn info_fields(text: &str) -> HashMap<String, String> {
+    let fields = text.lines().filter_map(|line| line.split_once(':'));
+    fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// Runs `work` again after a lost connection or a transient refusal. `server` is named in the error.
+pub(crate) fn retry<T>(server: &str, mut work: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let (mut first_failure, mut pause) = (None, PAUSE_MIN);
+    loop {
+        let error = match work() {
+            Ok(result) => return Ok(result),
+            Err(error) => error,
+        };
+        if !error.is::<std::io::Error>() && !error.downcast_ref().is_some_and(Refusal::is_transient) {
+            return Err(error);
+        }
+        if first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_FOR {
+            return Err(error.context(format!("gave up on {server}")));
+        }
+        std::thread::sleep(pause);
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}

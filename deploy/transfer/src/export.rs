@@ -1,0 +1,138 @@
+//! `tercet export`: writes a snapshot in a format that other programs read.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::bail;
+use serde::Serialize;
+use tercet_cli::output;
+use tercet_common::Value;
+use tercet_coordinator::status::describe_key;
+
+use super::rdb_writer::Writer;
+use super::snapshot::{Sink, Snapshot, left_out, moments};
+use super::{Record, json, keys_bar, write_whole};
+use crate::client::{Client, ClusterAt};
+
+/// Write all keys as of one moment to an RDB file for Redis, or as JSON lines
+#[derive(clap::Args, Debug)]
+pub struct ExportArgs {
+    /// FILE.rdb, FILE.jsonl, or - for JSON lines on standard output
+    file: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterAt,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Exported {
+    keys: u64,
+    moment: String,
+    /// The latest moment of any shard, if they differ. `moment` is the earliest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_moment: Option<String>,
+    /// The keys that were left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    damaged: Vec<String>,
+    /// The keys that were left out because Redis cannot load them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    not_exported: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    left_out: BTreeMap<&'static str, u64>,
+}
+
+impl fmt::Display for Exported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "exported {} keys as of {}{}",
+            self.keys,
+            moments(&self.moment, self.last_moment.as_deref()),
+            left_out(&self.damaged)
+        )?;
+        for key in &self.not_exported {
+            write!(f, "\nNOT EXPORTED, because Redis cannot load a Bloom filter of Tercet: {key}")?;
+        }
+        self.left_out.iter().try_for_each(|(what, count)| {
+            write!(f, "\nNOT EXPORTED: {what}: {count} (an .rdb file holds them)")
+        })
+    }
+}
+
+pub fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
+    let mut client = args.cluster.connect()?;
+    if args.file != Path::new("-") {
+        return export(&mut client, &args.file).map(output::report);
+    }
+    eprintln!("{}", json_lines(&mut client, io::stdout().lock())?);
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn export(client: &mut Client, path: &Path) -> anyhow::Result<Exported> {
+    match path.extension().and_then(|extension| extension.to_str()) {
+        Some("rdb") => write_whole(path, |file| {
+            let mut writer = Writer::new(file)?;
+            client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
+            let mut sink = ForRedis { writer, not_exported: Vec::new() };
+            let exported = copy(client, &mut sink)?;
+            sink.writer.finish()?;
+            let keys = exported.keys - sink.not_exported.len() as u64;
+            Ok(Exported { keys, not_exported: sink.not_exported, ..exported })
+        }),
+        Some("jsonl" | "ndjson" | "json") => write_whole(path, |file| json_lines(client, file)),
+        _ => bail!("the file's name must end in .rdb or .jsonl, which chooses the format"),
+    }
+}
+
+/// Leaves out Bloom filters, since one of them would make Redis refuse the whole file.
+struct ForRedis {
+    writer: Writer,
+    not_exported: Vec<String>,
+}
+
+impl Sink for ForRedis {
+    fn record(&mut self, record: &Record) -> io::Result<()> {
+        if matches!(record.value, Value::Bloom(_)) {
+            self.not_exported.push(describe_key(record.database, &record.key));
+            return Ok(());
+        }
+        self.writer.record(record)
+    }
+
+    fn media_type(&mut self, record: &[u8]) -> io::Result<()> {
+        self.writer.media_type(record)
+    }
+}
+
+fn json_lines(client: &mut Client, out: impl Write) -> anyhow::Result<Exported> {
+    let mut lines = json::Lines { out: BufWriter::new(out), left_out: BTreeMap::new() };
+    match client.libraries() {
+        Ok(libraries) => lines.leave_out("function libraries", libraries.len()),
+        // The user need not have the right to list them.
+        Err(error) => eprintln!("function libraries are not exported, and cannot be counted: {error:#}"),
+    }
+    let exported = copy(client, &mut lines)?;
+    lines.out.flush()?;
+    Ok(Exported { left_out: lines.left_out, ..exported })
+}
+
+fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
+    let bar = keys_bar(client.total_key_estimate());
+    let mut snapshot = Snapshot::begin(client)?;
+    let mut result = Ok(());
+    while result.is_ok() && !snapshot.is_done() {
+        result = snapshot.read_page(client, sink);
+        bar.set_position(snapshot.keys_read);
+    }
+    snapshot.end(client);
+    result.map(|()| Exported {
+        keys: snapshot.keys_read,
+        moment: snapshot.moment,
+        last_moment: snapshot.last_moment,
+        damaged: snapshot.damaged,
+        not_exported: Vec::new(),
+        left_out: BTreeMap::new(),
+    })
+}

@@ -1,0 +1,111 @@
+//! Reads Tercet's dialect of the stream on a thread, so that frames gather while the cluster applies earlier ones.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Context, bail};
+use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
+use redis::cmd;
+use tercet_formats::replication::{self, Position, Start};
+
+use crate::client::{Client, Connection, Refusal};
+use crate::link::{Link, TICK};
+
+/// The thread reads no further once this much waits. It bounds the transactions of the cluster, too.
+const WAITING_BYTES_MAX: u64 = 512 * 1024;
+
+/// Neighbouring frames with the same name.
+pub(super) struct Run {
+    pub(super) name: Bytes,
+    pub(super) arguments: Vec<Bytes>,
+    /// In the stream.
+    pub(super) len: u64,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// An error is the last item.
+    waiting: Mutex<Vec<anyhow::Result<Run>>>,
+    changed: Condvar,
+}
+
+/// Dropping it closes the connection.
+pub(super) struct Frames {
+    shared: Arc<Shared>,
+    /// The thread holds it weakly.
+    stored: Arc<AtomicU64>,
+}
+
+/// A connection on which PSYNC gives Tercet's dialect.
+pub(super) fn dial(source: &Client) -> anyhow::Result<Connection> {
+    let mut connection = source.dial()?;
+    connection.call::<()>(cmd("REPLCONF").arg(&["capa", "eof", "capa", "tercet"]))?;
+    Ok(connection)
+}
+
+impl Frames {
+    /// Also returns where the writes begin. A snapshot comes first, unless that is `at`.
+    pub(super) fn open(source: &Client, at: Option<&Position>) -> anyhow::Result<(Self, Position)> {
+        let this = Self { shared: Arc::default(), stored: Arc::default() };
+        let (shared, alive, stored) =
+            (this.shared.clone(), Arc::downgrade(&this.stored), Arc::downgrade(&this.stored));
+        let mut link =
+            Link::open(dial(source)?, at, move || Some(stored.upgrade()?.load(Ordering::Relaxed)))?;
+        let position = match replication::reply(&mut link, at)? {
+            Start::Fresh(position) => position,
+            Start::Continued(position) => {
+                this.acknowledge(position.offset);
+                position
+            }
+            Start::Refused(line) => {
+                let (code, text) = line.split_once(' ').context(line.clone())?;
+                bail!(Refusal { code: code.to_owned(), text: text.to_owned() });
+            }
+        };
+        link.get_mut().begin_acknowledging();
+        let mut offset = position.offset;
+        std::thread::spawn(move || {
+            let failure = loop {
+                let (words, len) = match replication::words(&mut link, offset) {
+                    Ok(frame) => frame,
+                    Err(failure) => break failure,
+                };
+                offset = offset.saturating_add(len);
+                shared.add(words, len, || alive.strong_count() > 0);
+            };
+            shared.waiting.lock().push(Err(failure));
+        });
+        Ok((this, position))
+    }
+
+    /// All that has arrived. It waits a moment if that is nothing.
+    pub(super) fn take(&self) -> Vec<anyhow::Result<Run>> {
+        let mut waiting = self.shared.waiting.lock();
+        self.shared.changed.wait_while_for(&mut waiting, |waiting| waiting.is_empty(), TICK);
+        self.shared.changed.notify_one();
+        std::mem::take(&mut waiting)
+    }
+
+    /// Tells the source that the cluster has stored the stream up to here.
+    pub(super) fn acknowledge(&self, offset: u64) {
+        self.stored.store(offset, Ordering::Relaxed);
+    }
+}
+
+impl Shared {
+    fn add(&self, mut words: Vec<Bytes>, len: u64, is_wanted: impl Fn() -> bool) {
+        let (mut waiting, name) = (self.waiting.lock(), words.remove(0));
+        match waiting.last_mut() {
+            Some(Ok(last)) if last.name == name => {
+                last.arguments.append(&mut words);
+                last.len += len;
+            }
+            _ => waiting.push(Ok(Run { name, arguments: words, len })),
+        }
+        self.changed.notify_one();
+        while waiting.iter().flatten().map(|run| run.len).sum::<u64>() >= WAITING_BYTES_MAX && is_wanted() {
+            self.changed.wait_for(&mut waiting, TICK);
+        }
+    }
+}

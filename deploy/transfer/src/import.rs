@@ -1,0 +1,188 @@
+//! `tercet import`: copies data from Redis or Valkey.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use redis::cmd;
+use tercet_common::UnixMillis;
+use tercet_formats::{Dataset, Entry, Part};
+use tercet_tls::{Files, Identity, Tls};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::dry_run::{Plan, plan};
+use super::live::{self, Source};
+use super::loader::{Loaded, Loader};
+use super::verify::{Compared, verify};
+use super::{VALUE_BYTES_MAX, bytes_bar, follow};
+use crate::client::{Client, ClusterAt, Server};
+
+const NO_INDEXES: &str = "the source has search indexes, which are not copied; create them with FT.CREATE";
+
+/// Copy keys and functions from a running Redis or Valkey, or from its files
+///
+/// Keys keep their database and expiry, and replace keys of the same name. Given one node of a
+/// Redis Cluster, all of it is copied. To see what changes during the copy, keyspace notifications
+/// are turned on at the source until the import ends; --follow uses replication instead if the
+/// source allows it. From another Tercet, --follow makes an empty or demoted cluster a second site,
+/// which takes no writes until `tercet promote`.
+#[derive(clap::Args, Debug)]
+pub struct ImportArgs {
+    /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE] (rediss:// for TLS); an RDB, AOF or JSON lines
+    /// file, which may be gzipped; an appendonlydir; or - for standard input
+    #[arg(env = "TERCET_IMPORT_SOURCE", hide_env_values = true)]
+    source: String,
+    /// Keep copying changes until Ctrl-C
+    #[arg(long)]
+    follow: bool,
+    /// Copy nothing, but compare the source with the cluster; with --follow, do so after the copy
+    #[arg(long)]
+    verify: bool,
+    /// Copy nothing, but list the keys that would not fit and the source's commands that Tercet lacks
+    #[arg(long, conflicts_with_all = ["follow", "verify"])]
+    dry_run: bool,
+    /// Copy the source's users too, except `default`
+    #[arg(long)]
+    users: bool,
+    /// Of a Redis Cluster, copy only the node that is named
+    #[arg(long)]
+    one_node: bool,
+    /// The authority that signed the source's certificate [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    source_ca: Option<PathBuf>,
+    /// A client certificate for the source
+    #[arg(long, value_name = "FILE", requires = "source_key")]
+    source_cert: Option<PathBuf>,
+    /// The private key of that certificate
+    #[arg(long, value_name = "FILE", requires = "source_cert")]
+    source_key: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterAt,
+}
+
+pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
+    let mut cluster = args.cluster.connect()?;
+    let origin = args.origin(&mut cluster)?;
+    if args.dry_run {
+        return plan(origin, &mut cluster).map(Plan::report);
+    }
+    if args.verify && !args.follow {
+        return verify(origin, &mut cluster).map(Compared::report);
+    }
+    let Origin::Live(mut source) = origin else { return load(origin, &mut cluster).map(Loaded::report) };
+    let options = live::Options { follow: args.follow, users: args.users, stop: on_signal()? };
+    let mut client = source.seed();
+    let code = if args.follow && follow::is_chosen(&mut client, source.database, &mut cluster)? {
+        follow::run(client, &mut cluster, &options).map(tercet_cli::exit::done)?
+    } else {
+        index_warning(&mut client).inspect(|warning| eprintln!("{warning}"));
+        live::import(&mut source, &mut cluster, &options)?.report()
+    };
+    if !args.verify {
+        return Ok(code);
+    }
+    let verified = verify(Origin::Live(source), &mut cluster)?.report();
+    Ok(if code == ExitCode::SUCCESS { verified } else { code })
+}
+
+/// A source without search, or a user who may not ask, is no reason to fail.
+pub(super) fn index_warning(source: &mut Client) -> Option<String> {
+    let names = source.attempt(|source| source.call::<Vec<String>>(&cmd("FT._LIST"))).ok()?;
+    (!names.is_empty()).then(|| format!("{NO_INDEXES}: {}", names.join(", ").escape_debug()))
+}
+
+impl ImportArgs {
+    fn origin(&self, cluster: &mut Client) -> anyhow::Result<Origin> {
+        if !self.source.contains("://") {
+            ensure!(!self.follow && !self.users, "--follow and --users need a running server, not a file");
+            return Origin::files(Path::new(&self.source));
+        }
+        let identity = self.source_cert.clone().zip(self.source_key.clone());
+        let files = Files {
+            identity: identity.map(|(cert, key)| Identity { cert, key }),
+            ca: self.source_ca.clone(),
+        };
+        let tls = (files != Files::default()).then(|| Tls::load(files)).transpose()?;
+        let server = Server::parse(&self.source, tls)?;
+        let database = server.database;
+        let mut client = Client::connect(server)?;
+        let is_apart = client.find_shards()?.addresses().is_disjoint(&cluster.slots().addresses());
+        ensure!(
+            is_apart && client.info("server")?.get("run_id") != cluster.info("server")?.get("run_id"),
+            "the source is also the target: name the cluster with --resp"
+        );
+        if self.dry_run
+            && let Some(warning) = index_warning(&mut client)
+        {
+            eprintln!("{warning}");
+        }
+        let source =
+            if self.one_node { Source::node(client, database) } else { Source::whole(client, database)? };
+        Ok(Origin::Live(Box::new(source)))
+    }
+}
+
+/// Where the keys come from.
+pub(super) enum Origin {
+    Files(Vec<Part>),
+    Live(Box<Source>),
+}
+
+impl Origin {
+    pub(super) fn files(path: &Path) -> anyhow::Result<Self> {
+        Part::open_all(path).map(Self::Files)
+    }
+
+    /// Gives all entries to `take`, but none of a damaged file. Returns where an AOF is cut off.
+    pub(super) fn read(
+        self,
+        mut take: impl FnMut(Entry) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Option<String>> {
+        let parts = match self {
+            Self::Files(parts) => parts,
+            Self::Live(mut source) => return source.read(&mut take).map(|()| None),
+        };
+        let len = Dataset::stored_len(&parts);
+        let bar = bytes_bar(len);
+        let dataset = Dataset::check(parts, VALUE_BYTES_MAX, &|bytes| bar.inc(bytes))?;
+        let unfinished = dataset.unfinished().map(str::to_owned);
+        if dataset.has_indexes() {
+            bar.suspend(|| eprintln!("{NO_INDEXES}"));
+        }
+        bar.reset();
+        dataset.read(UnixMillis::now(), &|bytes| bar.inc(bytes), take)?;
+        Ok(unfinished)
+    }
+}
+
+pub(super) fn load(origin: Origin, cluster: &mut Client) -> anyhow::Result<Loaded> {
+    let mut loader = Loader::new(cluster);
+    if let Some(unfinished) = origin.read(|entry| loader.entry(entry))? {
+        // Shown even after many refused keys.
+        eprintln!("the end of the AOF is not loaded: {unfinished}");
+        return loader.finish().map(|loaded| Loaded { refused: loaded.refused + 1, ..loaded });
+    }
+    loader.finish()
+}
+
+/// The first SIGINT or SIGTERM cancels the token; the second ends the process.
+fn on_signal() -> anyhow::Result<CancellationToken> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (mut interrupt, mut terminate) = {
+        let _entered = runtime.enter();
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
+    };
+    let token = CancellationToken::new();
+    let stop = token.clone();
+    std::thread::spawn(move || {
+        for _ in 0..2 {
+            runtime.block_on(async {
+                tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
+            });
+            stop.cancel();
+        }
+        std::process::exit(tercet_cli::exit::FAILED.into());
+    });
+    Ok(token)
+}

@@ -1,0 +1,228 @@
+//! Makes keys in the cluster what they are at the source.
+//!
+//! To copy a large collection after each change would stall the source. So such a key is read once
+//! together with the offset of the replication stream, and from there on its edits are passed on.
+//! After anything else, such as an error or a command on several keys, it is copied again.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
+
+use anyhow::ensure;
+use bytes::Bytes;
+use tercet_common::{UnixMillis, Value};
+use tercet_formats::Entry;
+use tokio_util::sync::CancellationToken;
+
+use super::changes::{Change, Changes, Edit, Name};
+use super::source::{Found, Source, WINDOW_KEYS};
+use crate::client::Client;
+use crate::keys_bar;
+use crate::loader::{Loaded, Loader};
+
+/// Smaller values are copied whole after each change.
+const LARGE_BYTES: usize = 32 * 1024;
+/// An edit must not meet a key that has expired only here. This allows for clocks that differ.
+const EXPIRY_MARGIN_MILLIS: i64 = 10_000;
+
+pub(super) struct Mirror<'a> {
+    pub(super) source: &'a mut Source,
+    cluster: Client,
+    loader: Loader,
+    hasher: RandomState,
+    /// By database, the hashes of the keys that this import has written: a flush at the source
+    /// deletes no others. `None` unless the source is followed.
+    written: Option<BTreeMap<u64, HashSet<u64>>>,
+    /// Hashes of the keys that were named as not loaded, so that each is named once.
+    skipped: HashSet<u64>,
+    /// Large keys, with their version once they have changed.
+    large: HashMap<Name, Option<Version>>,
+    /// Streams with consumer groups. They are copied again at the end, because reading entries
+    /// sends no notification and is not replicated in full.
+    streams: BTreeSet<Name>,
+}
+
+/// The cluster's version of a large key.
+struct Version {
+    /// It has all changes up to this offset in this history of the replication stream.
+    history: String,
+    offset: u64,
+    expires_at: Option<UnixMillis>,
+    field_expires_at: Option<UnixMillis>,
+}
+
+impl<'a> Mirror<'a> {
+    pub(super) fn new(source: &'a mut Source, cluster: &mut Client, follow: bool) -> Self {
+        Self {
+            source,
+            cluster: cluster.another(),
+            loader: Loader::new(cluster),
+            hasher: RandomState::new(),
+            written: follow.then(BTreeMap::new),
+            skipped: HashSet::new(),
+            large: HashMap::new(),
+            streams: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn copy_all(&mut self, stop: &CancellationToken) -> anyhow::Result<()> {
+        let bar = keys_bar(self.source.key_estimate());
+        for node in self.source.primaries() {
+            for database in self.source.databases(&node)? {
+                for keys in self.source.client(&node).another().scan_all(database) {
+                    ensure!(!stop.is_cancelled(), "interrupted before all keys were copied");
+                    let keys = keys?;
+                    self.copy(Some(&node), database, &keys)?;
+                    bar.inc(keys.len() as u64);
+                }
+            }
+        }
+        self.loader.flush()
+    }
+
+    /// Stores what has changed on a node.
+    pub(super) fn apply(&mut self, node: &str, changes: Changes) -> anyhow::Result<()> {
+        changes.emptied.iter().try_for_each(|database| self.prune(*database))?;
+        if changes.is_refilled {
+            let is_emptied =
+                |database: &u64| [None, Some(*database)].iter().any(|it| changes.emptied.contains(it));
+            for database in self.source.databases(node)?.into_iter().filter(is_emptied) {
+                for keys in self.source.client(node).another().scan_all(database) {
+                    self.copy(Some(node), database, &keys?)?;
+                }
+            }
+        }
+        let (mut changed, only) = (Vec::new(), self.source.database);
+        for (name, change) in
+            changes.keys.into_iter().filter(|(name, _)| only.is_none_or(|only| only == name.0))
+        {
+            let is_done = match (change, changes.position.as_ref().filter(|_| self.large.contains_key(&name)))
+            {
+                (Change::Edits(edits), Some(position)) => {
+                    self.pass_on(&name, &position.history, &edits) || self.copy_with_version(node, &name)?
+                }
+                _ => false,
+            };
+            changed.extend((!is_done).then_some(name));
+        }
+        self.copy_names(Some(node), changed)
+    }
+
+    /// Deletes the keys that this import has written and the source no longer has. `None` stands
+    /// for all databases.
+    pub(super) fn prune(&mut self, only: Option<u64>) -> anyhow::Result<()> {
+        self.loader.flush()?;
+        // A key may have been replaced by another of its name.
+        self.large.values_mut().for_each(|version| *version = None);
+        let databases = self.written.iter().flat_map(BTreeMap::keys).copied();
+        for database in Vec::from_iter(databases.filter(|database| only.is_none_or(|only| only == *database)))
+        {
+            for keys in self.cluster.another().scan_shards(database) {
+                let mut keys = keys?;
+                let written = self.written.as_ref().and_then(|written| written.get(&database));
+                keys.retain(|key| {
+                    written.is_some_and(|written| written.contains(&self.hasher.hash_one(key)))
+                });
+                for (exists, key) in self.source.has(database, &keys)?.into_iter().zip(keys) {
+                    if !exists {
+                        self.store((database, key), None)?;
+                    }
+                }
+            }
+        }
+        self.loader.flush()
+    }
+
+    pub(super) fn finish(mut self, with_users: bool) -> anyhow::Result<Loaded> {
+        let streams = Vec::from_iter(std::mem::take(&mut self.streams));
+        self.copy_names(None, streams)?;
+        self.source.libraries()?.iter().try_for_each(|text| self.loader.library(text))?;
+        if with_users {
+            self.loader.users(self.source.users()?.iter().map(Vec::as_slice))?;
+        }
+        self.loader.finish()
+    }
+
+    /// Runs the edits of a large key that the cluster lacks. Returns false if it must be copied.
+    fn pass_on(&mut self, name: &Name, history: &str, edits: &[Edit]) -> bool {
+        let version = self.large.get_mut(name).and_then(Option::as_mut);
+        let Some(version) = version.filter(|version| version.history == history) else { return false };
+        let edits = &edits[edits.partition_point(|edit| edit.offset <= version.offset)..];
+        let expiries = || edits.iter().filter_map(|edit| edit.expires_at);
+        let earliest = expiries().chain(version.expires_at).chain(version.field_expires_at).min();
+        let is_far = || earliest.is_none_or(|at| at.0 > UnixMillis::now().0 + EXPIRY_MARGIN_MILLIS);
+        version.expires_at = expiries().next_back().or(version.expires_at);
+        is_far()
+            && self.loader.edit((name.0, &name.1), edits.iter().map(|edit| &edit.command[..])).is_ok()
+            && is_far()
+    }
+
+    /// Returns false if the source does not tell the version, for example because MULTI is forbidden.
+    fn copy_with_version(&mut self, node: &str, name: &Name) -> anyhow::Result<bool> {
+        let Ok((found, history, offset)) = self.source.fetch_with_offset(node, name.0, &name.1) else {
+            return Ok(false);
+        };
+        let version = match &found {
+            Some(Entry::Record(record)) => {
+                let field_expires_at =
+                    if let Value::Hash(hash) = &record.value { hash.next_expiry() } else { None };
+                Some(Version { history, offset, expires_at: record.expires_at, field_expires_at })
+            }
+            _ => None,
+        };
+        let refusals = self.loader.refusals();
+        self.store(name.clone(), found)?;
+        self.loader.flush()?;
+        if let Some(known) = self.large.get_mut(name).filter(|_| self.loader.refusals() == refusals) {
+            *known = version;
+        }
+        Ok(true)
+    }
+
+    /// Takes names in the order of their databases.
+    fn copy_names(&mut self, node: Option<&str>, names: Vec<Name>) -> anyhow::Result<()> {
+        for group in names.chunk_by(|a, b| a.0 == b.0) {
+            self.copy(node, group[0].0, &Vec::from_iter(group.iter().map(|(_, key)| key.clone())))?;
+        }
+        self.loader.flush()
+    }
+
+    fn copy(&mut self, node: Option<&str>, database: u64, keys: &[Bytes]) -> anyhow::Result<()> {
+        for keys in keys.chunks(WINDOW_KEYS) {
+            for (key, found) in keys.iter().zip(self.source.fetch(node, database, keys)?) {
+                self.store((database, key.clone()), found)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, name: Name, found: Found) -> anyhow::Result<()> {
+        let (database, hash) = (name.0, self.hasher.hash_one(&name.1));
+        self.large.remove(&name);
+        self.streams.remove(&name);
+        let written = self.written.as_mut().map(|written| written.entry(database).or_default());
+        match found {
+            Some(Entry::Record(record)) if self.loader.record(&record)? => {
+                if matches!(&record.value, Value::Stream(stream) if stream.group_count() > 0) {
+                    self.streams.insert(name.clone());
+                }
+                if let Some(written) = written {
+                    written.insert(hash);
+                    self.large.extend((record.value.stored_len() >= LARGE_BYTES).then_some((name, None)));
+                }
+                Ok(())
+            }
+            Some(skipped @ Entry::Skipped { .. }) => {
+                if self.skipped.insert(self.hasher.hash_one(&name)) {
+                    self.loader.entry(skipped)?;
+                }
+                // An earlier value of the key must not pass for this one.
+                let was_written = written.is_some_and(|written| written.remove(&hash));
+                if was_written { self.loader.delete(database, name.1) } else { Ok(()) }
+            }
+            _ => {
+                written.into_iter().for_each(|written| _ = written.remove(&hash));
+                self.loader.delete(database, name.1)
+            }
+        }
+    }
+}

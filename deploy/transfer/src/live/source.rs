@@ -1,0 +1,308 @@
+//! Reads keys from a running server, or from all primaries of a Redis Cluster.
+//!
+//! There is no map of slots. A key is asked for at the node that has listed or changed it, and
+//! redirections are followed from there.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use bytes::Bytes;
+use redis::{Cmd, FromRedisValue, Value, cmd};
+use tercet_commands::rdb::file::read_dump;
+use tercet_common::UnixMillis;
+use tercet_formats::Entry;
+
+use super::topology::{Topology, redirection};
+use crate::client::{Client, Refusal, Reply, SlotMap, info_fields, retry};
+use crate::{Record, VALUE_BYTES_MAX, keys_bar};
+
+/// The source holds the replies for this many keys in memory at once.
+pub(super) const WINDOW_KEYS: usize = 250;
+const REDIRECTIONS_MAX: usize = 5;
+
+/// A key's entry, or `None` if there is no such key.
+pub(crate) type Found = Option<Entry>;
+
+pub(crate) struct Source {
+    /// The node that the user has named.
+    seed: Client,
+    clients: HashMap<String, Client>,
+    topology: Topology,
+    is_cluster: bool,
+    /// Present if the source is a whole Tercet cluster.
+    shards: Option<SlotMap>,
+    /// `None`: all of them.
+    pub(crate) database: Option<u64>,
+    /// Before Redis 7 an expiry can only be had relative to the present.
+    pub(crate) has_expiretime: bool,
+}
+
+impl Source {
+    /// One server, even if it belongs to a Redis Cluster.
+    pub(crate) fn node(mut seed: Client, database: Option<u64>) -> Self {
+        let probe = seed.call::<Value>(cmd("PEXPIRETIME").arg(""));
+        let is_redirected = |error: anyhow::Error| error.downcast_ref().is_some_and(is_redirection);
+        let topology = Topology { primaries: [seed.address().to_owned()].into(), ..Topology::default() };
+        let has_expiretime = probe.map_or_else(is_redirected, |_| true);
+        Self {
+            seed,
+            clients: HashMap::new(),
+            topology,
+            is_cluster: false,
+            shards: None,
+            database,
+            has_expiretime,
+        }
+    }
+
+    /// A further client of the node that the user has named.
+    pub(crate) fn seed(&self) -> Client {
+        self.seed.another()
+    }
+
+    /// The server, or the Redis Cluster to which it belongs.
+    pub(crate) fn whole(mut seed: Client, database: Option<u64>) -> anyhow::Result<Self> {
+        let is_cluster = seed.info("default")?.get("cluster_enabled").is_some_and(|enabled| enabled == "1");
+        let shards = if seed.is_tercet()? { Some(seed.find_shards()?.clone()) } else { None };
+        let mut source = Self { is_cluster, shards, ..Self::node(seed, database) };
+        source
+            .refresh()
+            .context("the nodes of the Redis Cluster cannot be listed; --one-node imports a single node")?;
+        for node in source.primaries() {
+            let reached = source.client(&node).connection().map(drop);
+            reached.context(
+                "a primary of the Redis Cluster cannot be reached; --one-node imports a single node",
+            )?;
+        }
+        Ok(source)
+    }
+
+    pub(super) fn primaries(&self) -> BTreeSet<String> {
+        self.topology.primaries.clone()
+    }
+
+    pub(super) fn client(&mut self, node: &str) -> &mut Client {
+        self.clients.entry(node.to_owned()).or_insert_with(|| self.seed.at(node))
+    }
+
+    /// Whether a Tercet's shards have moved since the last call. No notification tells of their keys.
+    pub(super) fn have_shards_moved(&mut self) -> anyhow::Result<bool> {
+        let Some(known) = &mut self.shards else { return Ok(false) };
+        let found = self.seed.find_shards()?;
+        self.is_cluster |= found.is_sharded();
+        Ok(std::mem::replace(known, found.clone()) != *found)
+    }
+
+    /// Asks the first node that answers which primaries there are.
+    pub(super) fn refresh(&mut self) -> anyhow::Result<()> {
+        if !self.is_cluster {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        for node in Vec::from_iter(self.topology.primaries.iter().chain(&self.topology.replicas).cloned()) {
+            let nodes = self
+                .client(&node)
+                .attempt(|connection| connection.call::<String>(cmd("CLUSTER").arg("NODES")));
+            result =
+                nodes.and_then(|nodes| Topology::parse(&nodes, &node)).map(|found| self.topology = found);
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    pub(super) fn key_estimate(&mut self) -> u64 {
+        self.primaries().iter().map(|node| self.client(node).key_estimate()).sum()
+    }
+
+    /// Those of a node's databases that are to be read and may hold keys.
+    pub(super) fn databases(&mut self, node: &str) -> anyhow::Result<Vec<u64>> {
+        self.database.map_or_else(|| self.client(node).databases(), |only| Ok(vec![only]))
+    }
+
+    /// Gives all keys and libraries to `take`, without regard to what changes meanwhile.
+    pub(crate) fn read(&mut self, take: &mut impl FnMut(Entry) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let bar = keys_bar(self.key_estimate());
+        for node in self.primaries() {
+            for database in self.databases(&node)? {
+                for keys in self.client(&node).another().scan_all(database) {
+                    for keys in keys?.chunks(WINDOW_KEYS) {
+                        self.fetch(Some(&node), database, keys)?
+                            .into_iter()
+                            .flatten()
+                            .try_for_each(&mut *take)?;
+                        bar.inc(keys.len() as u64);
+                    }
+                }
+            }
+        }
+        ensure!(!self.have_shards_moved()?, "shards of the source have moved meanwhile: run it again");
+        self.libraries()?.into_iter().try_for_each(|text| take(Entry::Library(text.into())))
+    }
+
+    /// A library may have been loaded on some primaries only.
+    pub(super) fn libraries(&mut self) -> anyhow::Result<BTreeSet<Vec<u8>>> {
+        let mut texts = BTreeSet::new();
+        for node in self.primaries() {
+            texts.extend(self.client(&node).libraries()?);
+        }
+        Ok(texts)
+    }
+
+    pub(super) fn users(&mut self) -> anyhow::Result<Vec<Vec<u8>>> {
+        self.seed.users()
+    }
+
+    /// How often each command has run, by names such as `get` and `client|list`.
+    pub(crate) fn command_calls(&mut self) -> anyhow::Result<BTreeMap<String, u64>> {
+        let mut all = BTreeMap::new();
+        for node in self.primaries() {
+            for (field, counts) in self.client(&node).info("commandstats")? {
+                let calls =
+                    counts.split(',').find_map(|count| count.strip_prefix("calls=")?.parse::<u64>().ok());
+                if let Some((name, calls)) = field.strip_prefix("cmdstat_").zip(calls) {
+                    let sum = all.entry(name.to_lowercase()).or_insert(0);
+                    *sum = calls.saturating_add(*sum);
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// The keys as they are now. `node` is where they probably are.
+    pub(crate) fn fetch(
+        &mut self,
+        node: Option<&str>,
+        database: u64,
+        keys: &[Bytes],
+    ) -> anyhow::Result<Vec<Found>> {
+        let names = self.dump_commands();
+        let replies = self.ask(node, database, keys, |key| names.map(|name| on(name, key)).into())?;
+        keys.iter().zip(replies).map(|(key, replies)| self.found(database, key, replies)).collect()
+    }
+
+    /// One key, with the history and offset of the replication stream at the same moment.
+    pub(super) fn fetch_with_offset(
+        &mut self,
+        node: &str,
+        database: u64,
+        key: &Bytes,
+    ) -> anyhow::Result<(Found, String, u64)> {
+        let [dump, expiry] = self.dump_commands();
+        let transaction = |key: &[u8]| {
+            vec![cmd("MULTI"), on(dump, key), on(expiry, key), on("INFO", b"replication"), cmd("EXEC")]
+        };
+        let replies = self.ask(Some(node), database, std::slice::from_ref(key), transaction)?;
+        let result = replies.into_iter().flatten().last().unwrap_or(Value::Nil);
+        let (dump, expiry, info): (Value, Value, String) = FromRedisValue::from_redis_value(result)?;
+        let mut info = info_fields(&info);
+        let mut field = |name| info.remove(name).with_context(|| format!("INFO has no {name}"));
+        let (history, offset) = (field("master_replid")?, field("master_repl_offset")?.parse()?);
+        Ok((self.found(database, key, vec![dump, expiry])?, history, offset))
+    }
+
+    /// Whether each of the keys exists.
+    pub(super) fn has(&mut self, database: u64, keys: &[Bytes]) -> anyhow::Result<Vec<bool>> {
+        let replies = self.ask(None, database, keys, |key| vec![on("EXISTS", key)])?;
+        Ok(replies.iter().map(|replies| *replies != [Value::Int(0)]).collect())
+    }
+
+    fn dump_commands(&self) -> [&'static str; 2] {
+        ["DUMP", if self.has_expiretime { "PEXPIRETIME" } else { "PTTL" }]
+    }
+
+    /// Makes an entry of the replies to [`Self::dump_commands`].
+    fn found(&self, database: u64, key: &Bytes, replies: Vec<Value>) -> anyhow::Result<Found> {
+        let (payload, expiry): (Option<Vec<u8>>, i64) =
+            FromRedisValue::from_redis_value(Value::Array(replies))?;
+        // -1: it does not expire. -2: it went away between the two commands.
+        let Some(payload) = payload.filter(|_| expiry != -2) else { return Ok(None) };
+        let base = if self.has_expiretime { 0 } else { UnixMillis::now().0 };
+        let (key, expires_at) =
+            (key.clone(), (expiry >= 0).then_some(UnixMillis(base.saturating_add(expiry))));
+        Ok(Some(match read_dump(&payload, VALUE_BYTES_MAX) {
+            Ok(value) => Entry::Record(Box::new(Record { database, key, value, expires_at })),
+            Err(error) => Entry::Skipped { database, key, reason: error.to_string() },
+        }))
+    }
+
+    /// The replies to each key's commands, from the node that has the key.
+    fn ask(
+        &mut self,
+        mut node: Option<&str>,
+        database: u64,
+        keys: &[Bytes],
+        commands: impl Fn(&[u8]) -> Vec<Cmd>,
+    ) -> anyhow::Result<Vec<Vec<Value>>> {
+        let asked = retry("the source", || {
+            node = node.filter(|node| self.topology.primaries.contains(*node));
+            let first =
+                node.or(self.topology.primaries.first().map(String::as_str)).unwrap_or_default().to_owned();
+            // The node may have failed over. If no node answers, the first error says why.
+            self.ask_from(first, database, keys, &commands).inspect_err(|_| drop(self.refresh()))
+        });
+        asked.with_context(|| format!("reading keys of {}", self.seed.address()))
+    }
+
+    fn ask_from(
+        &mut self,
+        node: String,
+        database: u64,
+        keys: &[Bytes],
+        commands: &impl Fn(&[u8]) -> Vec<Cmd>,
+    ) -> anyhow::Result<Vec<Vec<Value>>> {
+        let mut answers = vec![Vec::new(); keys.len()];
+        // The indexes of keys by their node, and by whether an ASK has led there.
+        let mut open = BTreeMap::from([((node, false), Vec::from_iter(0..keys.len()))]);
+        for _ in 0..=REDIRECTIONS_MAX {
+            for ((node, is_asking), indexes) in std::mem::take(&mut open) {
+                let groups = Vec::from_iter(indexes.iter().map(|index| commands(&keys[*index])));
+                let replies = self.pipeline(&node, database, &groups, is_asking)?;
+                for (index, replies) in indexes.into_iter().zip(replies) {
+                    match replies.into_iter().collect() {
+                        Ok(values) => answers[index] = values,
+                        Err(refusal) if is_redirection(&refusal) => {
+                            let next =
+                                redirection(&refusal.text, &node).ok_or_else(|| anyhow!("{refusal}"))?;
+                            open.entry((next, refusal.code == "ASK")).or_default().push(index);
+                        }
+                        Err(refusal) => return Err(refusal.into()),
+                    }
+                }
+            }
+            if open.is_empty() {
+                return Ok(answers);
+            }
+        }
+        bail!(Refusal::try_again("the nodes keep redirecting to each other"))
+    }
+
+    /// The replies to each group of commands.
+    fn pipeline(
+        &mut self,
+        node: &str,
+        database: u64,
+        groups: &[Vec<Cmd>],
+        is_asking: bool,
+    ) -> anyhow::Result<Vec<Vec<Reply>>> {
+        let asking = is_asking.then(|| cmd("ASKING"));
+        let commands = groups.iter().flatten().flat_map(|command| asking.iter().chain([command]));
+        let replies = self.client(node).attempt(|connection| {
+            connection.select(database)?;
+            Ok(connection.pipeline(commands.map(Cmd::get_packed_command))?)
+        })?;
+        let mut replies = replies.into_iter().skip(is_asking.into()).step_by(1 + usize::from(is_asking));
+        Ok(groups.iter().map(|group| replies.by_ref().take(group.len()).collect()).collect())
+    }
+}
+
+fn is_redirection(refusal: &Refusal) -> bool {
+    refusal.is_moved() || refusal.code == "ASK"
+}
+
+fn on(name: &str, key: &[u8]) -> Cmd {
+    let mut command = cmd(name);
+    command.arg(key);
+    command
+}

@@ -1,0 +1,243 @@
+//! The client side of `SNAPSHOT`. With several shards, a snapshot is made of one at each active frontend.
+
+use std::collections::VecDeque;
+
+use anyhow::{Context, bail};
+use redis::{Cmd, FromRedisValue, cmd};
+use serde::{Deserialize, Serialize};
+use tercet_cli::output::timestamp;
+use tercet_commands::rdb::file::read_dump;
+use tercet_common::key::SLOTS;
+use tercet_common::value::Damaged;
+use tercet_common::{DataType, UnixMillis, Value};
+use tercet_coordinator::status::describe_key;
+
+use super::{Record, VALUE_BYTES_MAX};
+use crate::client::{Client, Connection, Refusal, covers_once, retry};
+
+const GONE: &str = "NOSNAPSHOT";
+
+/// Database, key, expiry and DUMP payload.
+type Dumped = (u64, Vec<u8>, Option<i64>, Vec<u8>);
+
+/// An id, a moment, and ranges of slots.
+type Opened = (String, i64, Vec<(u16, u16)>);
+
+/// An open snapshot of all slots, and how far it has been read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Snapshot {
+    /// RFC 3339, by the frontend's clock. Of several frontends' moments, the earliest.
+    pub(super) moment: String,
+    /// The latest of them, if they differ.
+    pub(super) last_moment: Option<String>,
+    pub(super) keys_read: u64,
+    /// The keys that were left out.
+    #[serde(default)]
+    pub(super) damaged: Vec<String>,
+    #[serde(flatten)]
+    cursors: Cursors,
+}
+
+/// Releases without shards can resume only the first form.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Cursors {
+    One(Cursor),
+    /// They take turns, so that none is closed for being idle.
+    Several {
+        frontends: VecDeque<Cursor>,
+    },
+}
+
+/// The snapshot of one frontend.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Cursor {
+    /// `None` with one shard.
+    address: Option<String>,
+    id: String,
+    /// `None` after the last one.
+    next_page: Option<u64>,
+}
+
+/// Where the contents of a snapshot go.
+pub(super) trait Sink {
+    fn record(&mut self, record: &Record) -> std::io::Result<()>;
+    /// Takes the frontend's record of a `Content-Type`.
+    fn media_type(&mut self, record: &[u8]) -> std::io::Result<()>;
+}
+
+fn open(connection: &mut Connection) -> anyhow::Result<Opened> {
+    match connection.call(cmd("SNAPSHOT").arg("BEGIN").arg("SLOTS")) {
+        // Earlier releases know neither the option nor shards.
+        Err(error) if has_code(&error, "ERR") && error.to_string().contains("wrong number") => {
+            let (id, moment) = connection.call(cmd("SNAPSHOT").arg("BEGIN"))?;
+            Ok((id, moment, vec![(0, SLOTS - 1)]))
+        }
+        opened => opened,
+    }
+}
+
+/// Asks all active frontends at once, so that their moments are close.
+fn open_all(client: &mut Client) -> anyhow::Result<Vec<(Option<String>, anyhow::Result<Opened>)>> {
+    let addresses = client.find_shards()?.addresses();
+    if addresses.is_empty() {
+        return Ok(vec![(None, client.attempt(open))]);
+    }
+    let mut connections =
+        addresses.iter().map(|address| client.at(address).dial()).collect::<Result<Vec<_>, _>>()?;
+    std::thread::scope(|scope| {
+        let threads =
+            Vec::from_iter(connections.iter_mut().map(|connection| scope.spawn(|| open(connection))));
+        let opened = threads.into_iter().map(|thread| thread.join().ok().context("a thread panicked")?);
+        Ok(addresses.into_iter().map(Some).zip(opened).collect())
+    })
+}
+
+impl Snapshot {
+    pub(super) fn begin(client: &mut Client) -> anyhow::Result<Self> {
+        let server = client.address().to_owned();
+        retry(&server, || Self::try_begin(client)).context("opening a snapshot")
+    }
+
+    /// The map of slots only says whom to ask. What counts is the slots that each snapshot says it has.
+    fn try_begin(client: &mut Client) -> anyhow::Result<Self> {
+        let (mut cursors, mut moments, mut slots, mut failure) = (Vec::new(), Vec::new(), Vec::new(), None);
+        for (address, opened) in open_all(client)? {
+            match opened {
+                Ok((id, moment, ranges)) => {
+                    cursors.push(Cursor { address, id, next_page: Some(0) });
+                    moments.push(UnixMillis(moment));
+                    slots.extend(ranges);
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        if !covers_once(slots) {
+            cursors.iter().for_each(|cursor| cursor.end(client));
+            return Err(failure.unwrap_or_else(|| {
+                Refusal::try_again("the frontends do not have each slot exactly once").into()
+            }));
+        }
+        moments.sort();
+        moments.dedup();
+        let cursors = match &cursors[..] {
+            [only] => Cursors::One(only.clone()),
+            _ => Cursors::Several { frontends: cursors.into() },
+        };
+        let last_moment = moments[1..].last().copied().map(timestamp);
+        Ok(Self { moment: timestamp(moments[0]), last_moment, keys_read: 0, damaged: Vec::new(), cursors })
+    }
+
+    fn cursors(&self) -> Vec<&Cursor> {
+        match &self.cursors {
+            Cursors::One(cursor) => vec![cursor],
+            Cursors::Several { frontends } => frontends.iter().collect(),
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.cursors().iter().all(|cursor| cursor.next_page.is_none())
+    }
+
+    pub(super) fn read_page(&mut self, client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<()> {
+        let cursor = match &mut self.cursors {
+            Cursors::One(cursor) => cursor,
+            Cursors::Several { frontends } => {
+                let Some(nth) = frontends.iter().position(|cursor| cursor.next_page.is_some()) else {
+                    return Ok(());
+                };
+                frontends.rotate_left(nth + 1);
+                frontends.back_mut().expect("one was found")
+            }
+        };
+        let Some(page) = cursor.next_page else { return Ok(()) };
+        let mut read = |option: Option<&str>| {
+            cursor.call(client, cmd("SNAPSHOT").arg("READ").arg(&cursor.id).arg(page).arg(option))
+        };
+        let (is_last, keys, media_types): (bool, Vec<Dumped>, Vec<Vec<u8>>) = match read(Some("PARTS")) {
+            // Earlier releases do not know the option.
+            Err(error) if has_code(&error, "ERR") => read(None)?,
+            reply => reply?,
+        };
+        for (index, (database, key, expires_at, payload)) in keys.into_iter().enumerate() {
+            let value = if payload.is_empty() {
+                match cursor.read_parts(client, page, index) {
+                    Err(error) if error.root_cause().to_string().ends_with(&Damaged.to_string()) => {
+                        self.damaged.push(describe_key(database, &key));
+                        continue;
+                    }
+                    value => value?,
+                }
+            } else {
+                read_dump(&payload, VALUE_BYTES_MAX)?
+            };
+            sink.record(&Record {
+                database,
+                key: key.into(),
+                value,
+                expires_at: expires_at.map(UnixMillis),
+            })?;
+            self.keys_read += 1;
+        }
+        media_types.iter().try_for_each(|record| sink.media_type(record))?;
+        cursor.next_page = (!is_last).then_some(page + 1);
+        Ok(())
+    }
+
+    pub(super) fn end(&self, client: &mut Client) {
+        self.cursors().iter().for_each(|cursor| cursor.end(client));
+    }
+}
+
+impl Cursor {
+    fn call<T: FromRedisValue>(&self, client: &mut Client, command: &Cmd) -> anyhow::Result<T> {
+        let Some(address) = &self.address else { return client.call(command) };
+        retry(address, || {
+            if !client.slots().addresses().contains(address) {
+                let text = format!("the snapshot is gone: the shards of {address} have moved");
+                bail!(Refusal { code: GONE.to_owned(), text });
+            }
+            client.attempt_at(Some(address), |connection| connection.call(command))
+        })
+    }
+
+    fn read_parts(&self, client: &mut Client, page: u64, index: usize) -> anyhow::Result<Value> {
+        let (mut stored, mut cursor) = (Vec::new(), 0);
+        loop {
+            let (code, part, next): (u8, Vec<u8>, Option<u64>) =
+                self.call(client, cmd("SNAPSHOT").arg("PART").arg((&self.id, page, index, cursor)))?;
+            stored.extend(part);
+            let Some(next) = next else {
+                let data_type = DataType::from_code(code).context("the type of a value is unknown")?;
+                return Ok(Value::decode(data_type, &stored.into())?);
+            };
+            cursor = next;
+        }
+    }
+
+    fn end(&self, client: &mut Client) {
+        // The frontend closes an idle snapshot by itself.
+        let _ = client.attempt_at(self.address.as_deref(), |connection| {
+            connection.call::<()>(cmd("SNAPSHOT").arg("END").arg(&self.id))
+        });
+    }
+}
+
+/// The moment of a snapshot in a report, or the range of its frontends' moments.
+pub(super) fn moments(first: &str, last: Option<&str>) -> String {
+    last.map_or_else(|| first.to_owned(), |last| format!("{first} to {last}"))
+}
+
+/// A further line of a report for each damaged key.
+pub(super) fn left_out(damaged: &[String]) -> String {
+    damaged.iter().map(|key| format!("\nleft out, because it is damaged: {key}")).collect()
+}
+
+/// Whether only a new snapshot can help.
+pub(super) fn is_gone(error: &anyhow::Error) -> bool {
+    has_code(error, GONE)
+}
+
+fn has_code(error: &anyhow::Error, code: &str) -> bool {
+    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code == code)
+}

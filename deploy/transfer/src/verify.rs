@@ -1,0 +1,230 @@
+//! `tercet import --verify`: compares every key of a source with the cluster, and writes nothing.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::process::ExitCode;
+
+use serde::Serialize;
+use tercet_cli::output;
+use tercet_common::value::{Stream, StreamId};
+use tercet_common::{UnixMillis, Value};
+use tercet_formats::{Entry, shown};
+
+use super::fit::Fit;
+use super::import::Origin;
+use super::live::Source;
+use super::{KEYS_SHOWN_MAX, Record, key_name};
+use crate::client::Client;
+
+const BATCH_KEYS: usize = 1000;
+const BATCH_BYTES: usize = 16 * 1024 * 1024;
+/// How far expiries may be apart if the source tells only the time that is left.
+const INEXACT_EXPIRY_MILLIS: u64 = 5_000;
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Compared {
+    pub(super) equal: u64,
+    pub(super) different: u64,
+    /// Keys and libraries that only the source has.
+    pub(super) missing: u64,
+    /// Keys that only the cluster has.
+    pub(super) extra: u64,
+}
+
+impl Compared {
+    fn differences(&self) -> u64 {
+        self.different + self.missing + self.extra
+    }
+
+    pub(super) fn report(self) -> ExitCode {
+        output::print(&self);
+        ExitCode::from(if self.differences() == 0 { 0 } else { tercet_cli::exit::FAILED })
+    }
+}
+
+impl fmt::Display for Compared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} keys are equal", self.equal)?;
+        let others =
+            [("DIFFERENT", self.different), ("MISSING", self.missing), ("ONLY IN THE CLUSTER", self.extra)];
+        super::write_counts(f, &others)
+    }
+}
+
+pub(super) fn verify(origin: Origin, cluster: &mut Client) -> anyhow::Result<Compared> {
+    let (only_database, is_exact) = match &origin {
+        Origin::Live(source) => (source.database, source.has_expiretime),
+        Origin::Files(_) => (None, true),
+    };
+    let mut comparison = Comparison {
+        fit: Fit::of(cluster),
+        libraries: cluster.libraries()?,
+        target: Source::node(cluster.another(), only_database),
+        expiry_tolerance: if is_exact { 0 } else { INEXACT_EXPIRY_MILLIS },
+        batch: Vec::new(),
+        batch_bytes: 0,
+        hasher: RandomState::new(),
+        seen: HashSet::new(),
+        compared: Compared::default(),
+    };
+    if let Some(unfinished) = origin.read(|entry| comparison.entry(entry))? {
+        comparison.compared.missing += 1;
+        comparison.tell(format_args!("the end of the AOF cannot be compared: {unfinished}"));
+    }
+    comparison.flush()?;
+    comparison.find_extra_keys(cluster)?;
+    Ok(comparison.compared)
+}
+
+struct Comparison {
+    fit: Fit,
+    libraries: Vec<Vec<u8>>,
+    target: Source,
+    expiry_tolerance: u64,
+    /// Records of one database.
+    batch: Vec<Record>,
+    batch_bytes: usize,
+    hasher: RandomState,
+    /// Hashes of the databases and names of the keys that are dealt with.
+    seen: HashSet<u64>,
+    compared: Compared,
+}
+
+impl Comparison {
+    fn entry(&mut self, entry: Entry) -> anyhow::Result<()> {
+        match entry {
+            Entry::Record(record) => return self.record(*record),
+            Entry::Skipped { database, key, reason } if self.is_new(database, &key) => {
+                self.miss(&key_name(database, &key), reason);
+            }
+            Entry::Library(text) if !self.libraries.iter().any(|own| *own == text) => {
+                let first_line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                self.miss(&format!("the function library {}", shown(first_line)), "none has the same code");
+            }
+            Entry::Skipped { .. } | Entry::Library(_) | Entry::MediaType(_) => {}
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, record: Record) -> anyhow::Result<()> {
+        // SCAN may list a key twice.
+        if record.has_expired(UnixMillis::now()) || !self.is_new(record.database, &record.key) {
+            return Ok(());
+        }
+        if let Err(fit_error) = self.fit.check_name(record.database, &record.key) {
+            self.miss(&key_name(record.database, &record.key), fit_error);
+            return Ok(());
+        }
+        let is_full = self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES;
+        if is_full || self.batch.last().is_some_and(|last| last.database != record.database) {
+            self.flush()?;
+        }
+        self.batch_bytes += record.value.stored_len();
+        self.batch.push(record);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> anyhow::Result<()> {
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        let Some(database) = batch.first().map(|record| record.database) else { return Ok(()) };
+        let keys = Vec::from_iter(batch.iter().map(|record| record.key.clone()));
+        let found = self.target.fetch(None, database, &keys)?;
+        let now = UnixMillis::now();
+        for (wanted, found) in batch.iter().zip(found).filter(|(wanted, _)| !wanted.has_expired(now)) {
+            let name = || key_name(database, &wanted.key);
+            let Some(Entry::Record(found)) = found else {
+                self.miss(&name(), "the cluster does not have it");
+                continue;
+            };
+            match difference(wanted, &found, self.expiry_tolerance, now) {
+                None => self.compared.equal += 1,
+                Some(part) => {
+                    self.compared.different += 1;
+                    self.tell(format_args!("{} differs in its {part}", name()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn find_extra_keys(&mut self, cluster: &mut Client) -> anyhow::Result<()> {
+        for database in self.target.database.map_or_else(|| cluster.databases(), |only| Ok(vec![only]))? {
+            for keys in cluster.scan_shards(database) {
+                for key in keys? {
+                    if self.is_new(database, &key) {
+                        self.compared.extra += 1;
+                        self.tell(format_args!("{} is only in the cluster", key_name(database, &key)));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_new(&mut self, database: u64, key: &[u8]) -> bool {
+        self.seen.insert(self.hasher.hash_one((database, key)))
+    }
+
+    fn miss(&mut self, what: &str, reason: impl fmt::Display) {
+        self.compared.missing += 1;
+        self.tell(format_args!("{what} is missing: {reason}"));
+    }
+
+    fn tell(&self, line: fmt::Arguments<'_>) {
+        if self.compared.differences() <= KEYS_SHOWN_MAX {
+            eprintln!("{line}");
+        }
+    }
+}
+
+/// The part in which two records differ.
+fn difference(a: &Record, b: &Record, expiry_tolerance: u64, now: UnixMillis) -> Option<&'static str> {
+    let has_same_expiry = match (a.expires_at, b.expires_at) {
+        (Some(a), Some(b)) => a.0.abs_diff(b.0) <= expiry_tolerance,
+        (a, b) => a == b,
+    };
+    let has_same_value = match (&a.value, &b.value) {
+        (a, b) if a.data_type().name() != b.data_type().name() => return Some("type"),
+        (Value::String(a), Value::String(b)) => without_cached_count(a) == without_cached_count(b),
+        (Value::List(a), Value::List(b)) => a.iter().eq(b.iter()),
+        (Value::Set(a), Value::Set(b)) => a.len() == b.len() && a.iter().all(|member| b.contains(&member)),
+        (Value::SortedSet(a), Value::SortedSet(b)) => a.iter().eq(b.iter()),
+        (Value::Hash(a), Value::Hash(b)) => {
+            a.len(now) == b.len(now) && a.iter(now).all(|(name, field)| b.get(&name, now) == Some(field))
+        }
+        (Value::Stream(a), Value::Stream(b)) => {
+            let entries = |stream: &'_ Stream| Vec::from_iter(stream.range(StreamId::MIN..=StreamId::MAX));
+            let is_same = a.counters() == b.counters() && entries(a) == entries(b);
+            if is_same && !groups(a).eq(groups(b)) {
+                return Some("consumer groups");
+            }
+            is_same
+        }
+        (Value::Json(a), Value::Json(b)) => tercet_commands::json::are_equal(a, b),
+        (a, b) => a.encode() == b.encode(),
+    };
+    [(has_same_value, "value"), (has_same_expiry, "expiry")]
+        .into_iter()
+        .find(|(same, _)| !same)
+        .map(|(_, part)| part)
+}
+
+/// Bytes 8 to 15 of a HyperLogLog hold its last count, which Redis's PFCOUNT updates and ours does not.
+fn without_cached_count(string: &[u8]) -> [&[u8]; 2] {
+    match string.get(16..) {
+        Some(registers) if string.starts_with(b"HYLL") => [&string[..8], registers],
+        _ => [string, &[]],
+    }
+}
+
+/// Each group's name, place and pending entries. Times are left out: even a read changes them.
+fn groups(stream: &Stream) -> impl Iterator<Item = impl PartialEq + use<>> {
+    stream.groups().map(|group| {
+        let pending = stream.pending_from(group.number, StreamId::MIN).map(|pending| {
+            (pending.id, pending.deliveries, stream.holder(&pending).map(|consumer| consumer.name))
+        });
+        (Vec::from_iter(pending), group.name, group.last_delivered_id)
+    })
+}
