@@ -1,7 +1,7 @@
 //! Ballots: the total order in which versions of a key are decided.
 //!
 //! A ballot is `(epoch, term, seq)` and holds no clock time: see
-//! `docs/protocol.md#ballots-and-promises`. `epoch` belongs to the partition and grows when its
+//! `docs/protocol/writes.md#ballots-and-promises`. `epoch` belongs to the partition and grows when its
 //! replicas change; `term` is a frontend's claim to own the partition; `seq` counts that owner's
 //! puts and never restarts within an incarnation.
 

@@ -6,7 +6,7 @@
 //! does not move the bytes.
 //!
 //! A body never changes. One that no row names any more is deleted after a while. See
-//! `docs/protocol.md#large-values`.
+//! `docs/protocol/large-values.md#large-values`.
 //!
 //! Data of format 2 has large collections as append-only logs, whose bodies share a file. They are
 //! read and copied, but nothing is appended to them:

@@ -1,5 +1,5 @@
 //! What tells one cluster from another with the same name, secret and addresses: see
-//! `docs/protocol.md#cluster-identity`.
+//! `docs/protocol/machines.md#cluster-identity`.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! What the answer of a damaged copy is worth. The rules: `docs/protocol.md#damaged-copies`.
+//! What the answer of a damaged copy is worth. The rules: `docs/protocol/damage.md#damaged-copies`.
 
 use std::ops::RangeInclusive;
 

@@ -107,7 +107,7 @@ impl ReplicaRequest {
     }
 }
 
-/// Asks for a read lease on the partitions that are promised to `holder`: `docs/protocol.md#read-leases`.
+/// Asks for a read lease on the partitions that are promised to `holder`: `docs/protocol/reads.md#read-leases`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseRequest {
     pub holder: Incarnation,

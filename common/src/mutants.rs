@@ -1,5 +1,5 @@
 //! Switches that each break one rule of the protocol, to show that a test would notice. The rules,
-//! each with the name of its switch, are in `docs/protocol.md`.
+//! each with the name of its switch, are in `docs/protocol/`.
 //!
 //! A switch works only with the `mutants` feature, on the thread that set it. Without the feature
 //! [`on`] is a constant `false`, so release builds contain none of this.

@@ -12,7 +12,7 @@
 //! missing replicas are more urgent. The target is always [`Ring::build`] of the wanted members, so
 //! an abandoned change is simply planned again.
 //!
-//! **Brakes** (`docs/protocol.md#ring-changes`): no worker goes out unless enough others remain.
+//! **Brakes** (`docs/protocol/ring-changes.md#ring-changes`): no worker goes out unless enough others remain.
 //! Nothing begins while more than one replica of a partition is suspected, or more than a third of
 //! the workers: then the network is more likely to be at fault than all of them, and copying would
 //! only add to the load. **Damping**: a worker that comes back from the dead waits twice as long

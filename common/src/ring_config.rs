@@ -7,7 +7,7 @@
 //! Configurations are numbered; each is decided once, by the workers (see `ring_register`). A
 //! partition's epoch is the number of the configuration that last changed its replicas. So it grows
 //! only for partitions that change, and no epoch of a decided configuration means two sets of
-//! replicas: see `docs/protocol.md#ring-configuration`.
+//! replicas: see `docs/protocol/ring-changes.md#ring-configuration`.
 //!
 //! ```text
 //! configuration 1   partition 7  epoch 1  [w1 w2 w3]
@@ -113,7 +113,7 @@ pub struct RingConfig {
     pub resharding: Option<Resharding>,
 }
 
-/// An active frontend: see `docs/protocol.md#the-active-frontend`.
+/// An active frontend: see `docs/protocol/failover.md#the-active-frontend`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Active {
     pub incarnation: Incarnation,

@@ -1,5 +1,5 @@
 //! Shards: the ranges of partitions that frontends serve, each with its own transaction log. The rules and
-//! their reasons: `docs/protocol.md#shards`.
+//! their reasons: `docs/protocol/shards.md#shards`.
 
 pub mod plan;
 

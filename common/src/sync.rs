@@ -6,7 +6,7 @@
 //!
 //! - A request for a partition carries its epoch, and is answered only after that epoch is durable
 //!   and all earlier writes have ended. So a digest shows everything that older epochs can still
-//!   acknowledge: see `docs/protocol.md#copies`.
+//!   acknowledge: see `docs/protocol/ring-changes.md#copies`.
 //! - A **joining replica** (in the new set of a joint epoch, not in the old one) shows no row of its own
 //!   from before that epoch until the copy has passed it: see [`SyncRequest::Begin`]. What it holds
 //!   may be a value that was deleted, and whose tombstone was collected, while it was no replica.
@@ -224,7 +224,7 @@ pub struct Changes {
     pub pruned: bool,
 }
 
-/// What a worker stores about its peers for crash recovery: see `docs/protocol.md#delta-sync` and
+/// What a worker stores about its peers for crash recovery: see `docs/protocol/repair.md#delta-sync` and
 /// `#lost-data`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerProgress {

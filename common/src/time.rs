@@ -2,7 +2,7 @@
 //!
 //! A frontend does not trust its machine's clock alone. Its membership sets a [`Reference`] from the workers'
 //! clocks, and the whole process goes by that while the machine's clock is far from it. See
-//! `docs/protocol.md#clocks`.
+//! `docs/protocol/machines.md#clocks`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-/* A key on three replicas, as its owner sees it (docs/protocol.md#bases).
+/* A key on three replicas, as its owner sees it (docs/protocol/writes.md#bases).
  *
  * A put that has not reached a quorum is an in-doubt write. Any later read may find it or miss it, until a
  * later put is chosen. Of several in-doubt writes at most one is ever chosen, so the register keeps one,

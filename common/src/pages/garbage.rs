@@ -1,6 +1,6 @@
 //! Finds the pages of a key that nothing needs, by mark and sweep.
 //!
-//! The caller keeps this order (`docs/protocol.md#deleting-pages`):
+//! The caller keeps this order (`docs/protocol/large-values.md#deleting-pages`):
 //!
 //! 1. List the key's pages, and begin a [`Sweep`] with them.
 //! 2. Seal the key, and pass its content to [`Sweep::keep`].

@@ -1,4 +1,4 @@
-//! Large values in pages. The rules are in `docs/protocol.md#pages`.
+//! Large values in pages. The rules are in `docs/protocol/large-values.md#pages`.
 //!
 //! Collections are made of trees: sorted maps with ranks, whose clones share their nodes. A small
 //! tree is a few blocks. A large one has nodes, which are stored apart from the key and loaded on

@@ -1,4 +1,4 @@
-//! The value that takes a key's place when logged edits do not fit it: `docs/protocol.md#damaged-keys`.
+//! The value that takes a key's place when logged edits do not fit it: `docs/protocol/damage.md#damaged-keys`.
 //!
 //! It is stored as a list, so workers of every release with a log accept it and the SQL views show its
 //! parts. Its first byte belongs to no collection, so no release decodes it.

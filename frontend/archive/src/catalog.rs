@@ -1,7 +1,7 @@
 //! What a whole archive can restore. A moment needs every track of its period.
 //!
 //! Until a track has a base, it continues from the end of the previous period. This *bridge* counts only
-//! if the heads prove that no write lies in between: `docs/protocol.md#the-archive`.
+//! if the heads prove that no write lies in between: `docs/protocol/archive.md#the-archive`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

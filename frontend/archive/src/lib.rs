@@ -1,5 +1,5 @@
 //! The continuous archive. `docs/archive.md` describes its use and its format, and
-//! `docs/protocol.md#the-archive` its rules.
+//! `docs/protocol/archive.md#the-archive` its rules.
 //!
 //! ```text
 //! transaction log ─▶ spool on the workers ─▶ log objects ─┐

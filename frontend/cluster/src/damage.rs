@@ -1,4 +1,4 @@
-//! The list of damaged keys that the status shows: `docs/protocol.md#damaged-keys`.
+//! The list of damaged keys that the status shows: `docs/protocol/damage.md#damaged-keys`.
 //!
 //! Code that meets undecodable bytes reports their key as a suspect. One task reads each suspect whole,
 //! lists it if that fails, and reads the listed keys again until they are deleted or replaced. No

@@ -2,7 +2,7 @@
 //!
 //! A put that a quorum acknowledged while a replica was down, or whose third acknowledgement never
 //! came, leaves its key here. When the worker can be asked again, each key is read from all
-//! replicas, and the read repairs the one that lags: see `docs/protocol.md#repair`. The queue saves
+//! replicas, and the read repairs the one that lags: see `docs/protocol/repair.md#repair`. The queue saves
 //! work but nothing relies on it: it is bounded, and it ends with the frontend. What it had no room
 //! for is found by comparing replicas, and what a read cannot repair by reading the other workers'
 //! journals. It counts both ([`Standing`]).

@@ -1,4 +1,4 @@
-//! What the commands of a frontend take turns at. Each has its place in `docs/protocol.md#the-order-of-waits`.
+//! What the commands of a frontend take turns at. Each has its place in `docs/protocol/transactions.md#the-order-of-waits`.
 
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 //!
 //! Workers only list rows whose time has passed. Whether they are expired is for the owner to say,
 //! and an ordinary read makes it do so: it answers "expired" once a tombstone is acknowledged. See
-//! `docs/protocol.md#expiry`.
+//! `docs/protocol/deletion.md#expiry`.
 
 use std::time::Duration;
 

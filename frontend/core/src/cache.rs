@@ -8,7 +8,7 @@
 //! An owner knows the last chosen version of each key that it has put or read in its term. But
 //! another frontend may have taken over and written since. So a cached answer needs a read-index check
 //! (`read_index`) that the partition was still owned after the read arrived.
-//! `docs/protocol.md#from-the-owners-cache` says what may be cached and when it becomes void.
+//! `docs/protocol/reads.md#from-the-owners-cache` says what may be cached and when it becomes void.
 
 use std::sync::Arc;
 use std::time::Duration;

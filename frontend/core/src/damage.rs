@@ -1,4 +1,4 @@
-//! Keys with damaged copies: `docs/protocol.md#damaged-copies`.
+//! Keys with damaged copies: `docs/protocol/damage.md#damaged-copies`.
 
 use tercet_common::damage::Flaw;
 use tercet_common::mutants::{self, Mutant};

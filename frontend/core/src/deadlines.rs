@@ -1,4 +1,4 @@
-//! Tells slow workers from failed ones: `docs/protocol.md#slow-is-not-dead`.
+//! Tells slow workers from failed ones: `docs/protocol/repair.md#slow-is-not-dead`.
 //!
 //! A live stream loses no message. So giving up on a slow worker only helps if others can take its
 //! place, and sending a request again only lengthens its queue.

@@ -1,5 +1,5 @@
 //! Bloom filters: they let the owner of a partition know that a key does not exist, without reading
-//! it. The rules: `docs/protocol.md#bloom-filters`.
+//! it. The rules: `docs/protocol/reads.md#bloom-filters`.
 //!
 //! A filter is built from the replicas' digests, in the order of hashes. Each read that finds no
 //! row fetches one more stretch. So filters are built only where they save reads, and at a cost in

@@ -12,7 +12,7 @@ use crate::op::OpError;
 pub type Replicas = SmallVec<[WorkerIx; 3]>;
 
 /// A partition's replicas in one epoch. While they change the epoch is joint: a quorum is then a
-/// majority of `replicas` and a majority of `next`. See `docs/protocol.md#ring-changes`.
+/// majority of `replicas` and a majority of `next`. See `docs/protocol/ring-changes.md#ring-changes`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
     pub epoch: Epoch,

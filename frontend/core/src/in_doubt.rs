@@ -1,5 +1,5 @@
 //! Which keys may have an in-doubt write that can still take effect. The rules:
-//! `docs/protocol.md#in-doubt-writes`.
+//! `docs/protocol/deletion.md#in-doubt-writes`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Read leases, which spare reads their read-index check. See `docs/protocol.md#read-leases`.
+//! Read leases, which spare reads their read-index check. See `docs/protocol/reads.md#read-leases`.
 //!
 //! While clients read, each question for a worker's promises also asks for a lease. The answer covers the
 //! partitions that it shows as promised to this frontend.

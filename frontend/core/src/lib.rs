@@ -24,7 +24,7 @@
 //! partition is taken over again, and get-for-write reveals the put's fate. If its ballot is the
 //! highest, it is put again and acknowledged. If the highest is below all that were sent, it never
 //! happened and never will, so the operations are applied again. Otherwise the answer is UNCERTAIN.
-//! See `docs/protocol.md#bases`.
+//! See `docs/protocol/writes.md#bases`.
 //!
 //! # Ring changes
 //!
@@ -849,7 +849,7 @@ impl Core {
         self.out.completions.push(Completion::Read { done: op.done, result, whole: op.whole, since });
     }
 
-    /// Ballots and clocks must not contradict each other (`docs/protocol.md#vector-clocks`). Where
+    /// Ballots and clocks must not contradict each other (`docs/protocol/writes.md#vector-clocks`). Where
     /// they do, the worker with the lower version is sent the higher one as it is, and keeps both
     /// for people to look at.
     fn check_clocks(&mut self, epoch: Epoch, answers: &[(WorkerIx, Held)]) {

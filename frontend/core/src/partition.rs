@@ -1,4 +1,4 @@
-//! Owning partitions: take-over and its retries. The rules: `docs/protocol.md#take-over`.
+//! Owning partitions: take-over and its retries. The rules: `docs/protocol/writes.md#take-over`.
 
 mod flush;
 

@@ -235,7 +235,7 @@ impl Core {
         let expired = self.is_base_expired(&batch, base.as_ref());
         match origin {
             // Nothing changed, and a quorum holds this very version: it is the answer, as for a
-            // read (`docs/protocol.md#puts`). Not after an earlier attempt that did change
+            // read (`docs/protocol/writes.md#puts`). Not after an earlier attempt that did change
             // something: only a put above that one keeps it from coming back.
             Origin::Replicas { chosen: true, ballot, holder }
                 if !must_put && (!expired || mutants::on(Mutant::ExpiryWithoutTombstone)) =>

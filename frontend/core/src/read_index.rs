@@ -2,7 +2,7 @@
 //!
 //! One round asks a few workers for their promises, on behalf of all waiting cached reads and
 //! flushes of empty partitions. A partition is proven if a quorum has promised nothing above the
-//! owner's term. See `docs/protocol.md#from-the-owners-cache`.
+//! owner's term. See `docs/protocol/reads.md#from-the-owners-cache`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Ring changes, as the owner of a partition sees them. See `docs/protocol.md#ring-changes`.
+//! Ring changes, as the owner of a partition sees them. See `docs/protocol/ring-changes.md#ring-changes`.
 //!
 //! ```text
 //! hold ─▶ is_drained ─▶ reconfigure(joint) ─▶ promise_of ─▶ … copies … ─▶ hold ─▶ reconfigure(new)

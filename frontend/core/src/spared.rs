@@ -1,5 +1,5 @@
 //! Flushes of partitions that are empty already. They put nothing, once it is proven that nobody
-//! else has written there: see `docs/protocol.md#flushes`.
+//! else has written there: see `docs/protocol/deletion.md#flushes`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Collects tombstones: deletes the rows of deleted keys. See `docs/protocol.md#tombstones`.
+//! Collects tombstones: deletes the rows of deleted keys. See `docs/protocol/deletion.md#tombstones`.
 //!
 //! A tombstone keeps every older version of its key from coming back. It may go once no older
 //! version is left, neither in a replica nor on its way to one:

@@ -1,4 +1,4 @@
-//! Copies one partition to a joining replica. See `docs/protocol.md#copies`.
+//! Copies one partition to a joining replica. See `docs/protocol/ring-changes.md#copies`.
 //!
 //! The worker may be empty, or hold what it had when it was a replica before: rows that were
 //! replaced or deleted since, rows that were never chosen, and mostly rows that are still right.

@@ -1,5 +1,5 @@
 //! Delta sync: what a worker missed while it was away, from its peers' journals. See
-//! `docs/protocol.md#delta-sync`.
+//! `docs/protocol/repair.md#delta-sync`.
 //!
 //! The target stores a *position* for each peer: the seq of that peer's journal up to which it has
 //! everything. Keys that the journal lists after the position are compared, and only missing rows

@@ -1,5 +1,5 @@
 //! Settles in-doubt writes: afterwards each has taken effect, or never will. See
-//! `docs/protocol.md#in-doubt-writes`.
+//! `docs/protocol/deletion.md#in-doubt-writes`.
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};

@@ -1,5 +1,5 @@
 //! Healing makes replicas equal: copies for ring changes, comparison and repair, delta sync, and
-//! tombstone collection. The rules are in `docs/protocol.md`, from `#tombstones` to `#lost-data`.
+//! tombstone collection. The rules are in `docs/protocol/`: `deletion.md`, `ring-changes.md` and `repair.md`.
 //!
 //! ```text
 //! schedule ── what next? ──▶ copy     a joining replica, from a majority of the old replicas
@@ -77,7 +77,7 @@ pub trait Peers: Sync {
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView>;
     /// Reports that the replicas were found equal while this frontend owned the partition under
     /// `promise`. Earlier writers can then be pruned from its clocks: see
-    /// `docs/protocol.md#vector-clocks`.
+    /// `docs/protocol/writes.md#vector-clocks`.
     fn passed(&self, partition: PartitionId, promise: Promise);
     /// The partition's replicas; `None` during a ring change.
     fn stable(&self, partition: PartitionId) -> Option<Stable>;

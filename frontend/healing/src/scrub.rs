@@ -1,5 +1,5 @@
 //! Scrubs a stable partition: the replicas read every row and piece, and what is damaged or missing is repaired
-//! from the others. See `docs/protocol.md#scrubs`.
+//! from the others. See `docs/protocol/damage.md#scrubs`.
 //!
 //! ```text
 //! a row without a checksum      gets that of the majority's bytes, which exposes a copy that differs

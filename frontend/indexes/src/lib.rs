@@ -1,5 +1,5 @@
 //! Keeps search indexes in step with the keys, and runs `FT.*` on them. The rules and their reasons:
-//! `docs/protocol.md#search`.
+//! `docs/protocol/search.md#search`.
 //!
 //! ```text
 //! catalog       the stored definitions and aliases

@@ -1,5 +1,5 @@
 //! What time it is, according to the workers' majority. Pure: readings of clocks go in, a time comes out. See
-//! `docs/protocol.md#clocks`.
+//! `docs/protocol/machines.md#clocks`.
 //!
 //! Each clock is kept as its *offset*: the milliseconds that it shows, less this frontend's monotonic time.
 //! An offset stays the same until the clock is stepped, so old readings can be compared with new ones.

@@ -4,7 +4,7 @@
 //! Each start raises a worker's boot generation, and each commit its journal seq. The frontend
 //! reads this *high-water mark* from heartbeats and passes it to the other workers, the *witnesses*,
 //! which store it. A worker that returns with a lower mark than any witness has is *lost*: it has
-//! forgotten promises and must not vote under its old identity. See `docs/protocol.md#lost-data`.
+//! forgotten promises and must not vote under its old identity. See `docs/protocol/repair.md#lost-data`.
 //!
 //! A worker is *sound* if no witness that was asked has a higher mark, and one of these holds:
 //!

@@ -1,5 +1,5 @@
 //! Keeps the commands of one client in order without waiting for their replies:
-//! `docs/protocol.md#the-order-of-a-connection`.
+//! `docs/protocol/transactions.md#the-order-of-a-connection`.
 //!
 //! A command executes as soon as the one before it has executed, which is usually at once. While it
 //! has to wait, its keys are fetched, so a pipeline's misses overlap.

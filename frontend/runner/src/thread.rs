@@ -1,5 +1,5 @@
 //! The threads on which programs may wait. A thread comes before databases and keys in the order of
-//! `docs/protocol.md#the-order-of-waits`, and this is the only place where a command waits for one.
+//! `docs/protocol/transactions.md#the-order-of-waits`, and this is the only place where a command waits for one.
 
 use tercet_commands::CommandError;
 use tercet_common::Databases;

@@ -1,5 +1,5 @@
 //! Keeps a frontend from acting on users or functions that another one has changed. The rules and their
-//! reasons: `docs/protocol.md#users-and-functions`.
+//! reasons: `docs/protocol/shards.md#users-and-functions`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

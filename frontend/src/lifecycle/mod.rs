@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Nothing here is needed to keep data consistent. The workers decide every claim, and refuse a
-//! frontend that has been replaced: see `docs/protocol.md#the-active-frontend`.
+//! frontend that has been replaced: see `docs/protocol/failover.md#the-active-frontend`.
 
 mod clients;
 mod contacts;

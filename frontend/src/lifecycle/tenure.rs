@@ -216,7 +216,7 @@ impl Task {
         }
     }
 
-    /// Empties the log for good: `docs/protocol.md#resharding`.
+    /// Empties the log for good: `docs/protocol/shards.md#resharding`.
     async fn close(&self) -> Result<(), String> {
         let Self { cluster, coordinator, .. } = self;
         let close_log = async {

@@ -1,4 +1,4 @@
-//! Ring changes (`docs/protocol.md#ring-changes`), from joint epoch to new epoch. All frontends
+//! Ring changes (`docs/protocol/ring-changes.md#ring-changes`), from joint epoch to new epoch. All frontends
 //! drive them, also at once.
 //!
 //! ```text

@@ -3,7 +3,7 @@
 //! A worker that loses its disk returns with the same id and an empty disk, as a new member in
 //! another slot. A worker whose disk is *set back* to a backup returns with its old identity,
 //! having forgotten promises and votes. A frontend detects that from the high-water marks that other
-//! workers keep, and tells it to take a new identity. See `docs/protocol.md#lost-data`.
+//! workers keep, and tells it to take a new identity. See `docs/protocol/repair.md#lost-data`.
 //!
 //! **Assumptions.** Only one disk is lost at a time, and only when every process knows the newest
 //! configuration, because some writes have just two copies. A rollback always goes back beyond the

@@ -1,5 +1,5 @@
 //! Detects versions whose clocks contradict their ballots. That must never happen
-//! (`docs/protocol.md#vector-clocks`); if it does, both are saved for inspection.
+//! (`docs/protocol/writes.md#vector-clocks`); if it does, both are saved for inspection.
 //!
 //! An incoming row is first compared with the cached one. Uncached rows are not looked up, because
 //! a put must not cost a read. A frontend that finds such a pair sends the higher version to the

@@ -1,4 +1,4 @@
-//! The damaged copies that a replica knows of. The rules: `docs/protocol.md#damaged-copies`.
+//! The damaged copies that a replica knows of. The rules: `docs/protocol/damage.md#damaged-copies`.
 //!
 //! Every read checks for itself, so this list only says what needs repair, and which writes may replace it.
 //! What a restart forgets is found again.

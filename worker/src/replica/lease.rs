@@ -1,4 +1,4 @@
-//! Read leases: while one lasts, no other frontend takes its partitions over. See `docs/protocol.md#read-leases`.
+//! Read leases: while one lasts, no other frontend takes its partitions over. See `docs/protocol/reads.md#read-leases`.
 //!
 //! Times are on the driver's clock, like [`super::Ticket::arrived_us`]. A clock that stands still only makes
 //! others wait longer.

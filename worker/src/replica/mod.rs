@@ -14,7 +14,7 @@
 //!
 //! The golden rule: *refused* means not applied, and never will be; *stored* means durable;
 //! everything else is *unknown*. The rules in short; their reasons are in
-//! `docs/protocol.md#ballots-and-promises`:
+//! `docs/protocol/writes.md#ballots-and-promises`:
 //!
 //! - A promise binds from its arrival. It is answered once it is durable **and** every earlier
 //!   write has ended; otherwise a write that had passed its check could commit after the answer.

@@ -1,5 +1,5 @@
 //! The copies that this tenure has seen end, and whose in-doubt rows its indexes therefore know. Pure.
-//! See `docs/protocol.md#keys-in-doubt`.
+//! See `docs/protocol/search.md#keys-in-doubt`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Decides which keys to sweep, and deletes their unused pages: `docs/protocol.md#deleting-pages`.
+//! Decides which keys to sweep, and deletes their unused pages: `docs/protocol/large-values.md#deleting-pages`.
 //!
 //! Each round sweeps the keys that were written. Every few rounds also sweep the next stretch of all
 //! pages, which finds those that deletions, flushes and crashes have left.

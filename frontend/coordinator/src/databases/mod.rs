@@ -1,4 +1,4 @@
-//! Whole databases: flushing and swapping them. The rules: `docs/protocol.md#whole-databases`.
+//! Whole databases: flushing and swapping them. The rules: `docs/protocol/deletion.md#whole-databases`.
 //!
 //! ```text
 //! locks        commands share their databases; a flush or a swap excludes them

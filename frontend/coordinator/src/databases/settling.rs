@@ -1,4 +1,4 @@
-//! Keeps uncertain writes from taking effect after a swap. The rules: `docs/protocol.md#in-doubt-writes`.
+//! Keeps uncertain writes from taking effect after a swap. The rules: `docs/protocol/deletion.md#in-doubt-writes`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

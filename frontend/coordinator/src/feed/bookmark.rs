@@ -1,5 +1,5 @@
 //! Tells a new active frontend which keys have changed since a moment of its predecessor's tenure. The rules:
-//! `docs/protocol.md#mirrors`.
+//! `docs/protocol/search.md#mirrors`.
 
 use std::future::ready;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Makes a write safe to send again: `docs/protocol.md#receipts`.
+//! Makes a write safe to send again: `docs/protocol/failover.md#receipts`.
 //!
 //! A *receipt* is the reply of a write, stored in a hidden list by the write's own transaction. So
 //! there is a receipt if and only if the write was applied (RIFL: Lee et al., SOSP 2015). This module

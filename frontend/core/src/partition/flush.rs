@@ -1,5 +1,5 @@
 //! Flushing a partition: hold new puts, wait for those in flight, then put one flush ballot.
-//! Requests that arrive before it is sent share it. The rules: `docs/protocol.md#flushes`.
+//! Requests that arrive before it is sent share it. The rules: `docs/protocol/deletion.md#flushes`.
 
 use std::time::Duration;
 
@@ -161,7 +161,7 @@ impl Core {
             let over = sent.ballot.promise();
             if flush.touched {
                 // Somebody may hold it, or have seen it: a second flush ballot would delete what
-                // was written since. See `docs/protocol.md#flushes`.
+                // was written since. See `docs/protocol/deletion.md#flushes`.
                 return self.end_flush(id, Err(OpError::Uncertain));
             }
             if sent.pending > 0 {

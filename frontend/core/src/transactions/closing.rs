@@ -1,4 +1,4 @@
-//! Closing the log, so that its keys can go to other logs: `docs/protocol.md#resharding`.
+//! Closing the log, so that its keys can go to other logs: `docs/protocol/shards.md#resharding`.
 
 use tercet_common::mutants::{self, Mutant};
 

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! This is a write-ahead log on top of the single-key registers of the [`Core`]s. It relies on
-//! one frontend being active for all of its keys. The rules and their reasons: `docs/protocol.md#transactions`.
+//! one frontend being active for all of its keys. The rules and their reasons: `docs/protocol/transactions.md#transactions`.
 //!
 //! Requests and the outcomes of register operations both arrive as [`Event`]s, which
 //! [`Transactions::handle`] takes as far as it can at once. [`Transactions::turn`] sends what has
@@ -136,7 +136,7 @@ pub enum Event {
     Ended(Outcome),
 }
 
-/// Where a commit stands among others: `docs/protocol.md#the-order-of-a-connection`.
+/// Where a commit stands among others: `docs/protocol/transactions.md#the-order-of-a-connection`.
 #[derive(Default)]
 pub struct Order {
     /// It is answered in the order of all commits even if it has no changes.

@@ -1,4 +1,4 @@
-//! The keys that a squashed pipeline takes only if that needs no wait: `docs/protocol.md#pipelines`.
+//! The keys that a squashed pipeline takes only if that needs no wait: `docs/protocol/transactions.md#pipelines`.
 
 use std::sync::Arc;
 

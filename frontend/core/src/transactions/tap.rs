@@ -1,4 +1,4 @@
-//! Hands the log's changes to the archive: `docs/protocol.md#the-archive`.
+//! Hands the log's changes to the archive: `docs/protocol/archive.md#the-archive`.
 //!
 //! The shell takes the durable batches, stores them, and releases them. Only then is their segment
 //! trimmed, so a successor finds in the log whatever was not released.

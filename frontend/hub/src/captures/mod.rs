@@ -1,5 +1,5 @@
 //! Change data capture for search indexes: the writes under some prefixes of database 0, in their serial
-//! order, each with its outcome and with what it has replaced. The rules: `docs/protocol.md#search`.
+//! order, each with its outcome and with what it has replaced. The rules: `docs/protocol/search.md#search`.
 
 mod log;
 mod status;

@@ -1,5 +1,5 @@
 //! A standby's copies of the active frontend's indexes. No search sees one: it only spares the standby's first
-//! build most of its reads. The rules: `docs/protocol.md#mirrors`.
+//! build most of its reads. The rules: `docs/protocol/search.md#mirrors`.
 //!
 //! ```text
 //! active    index ─▶ recent keys ─▶ source ─┐ documents, and a bookmark in the journals

@@ -2,7 +2,7 @@
 //!
 //! A clone of a disk has the uuid of its original, and a later boot generation like any restart. Only
 //! liveness tells the two apart, so the *holder* of the place is asked before a *claimant* gets it. See
-//! `docs/protocol.md#clones`.
+//! `docs/protocol/machines.md#clones`.
 
 use std::time::Duration;
 

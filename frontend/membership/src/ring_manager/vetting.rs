@@ -2,7 +2,7 @@
 //!
 //! A worker's ring register and high-water marks can move every partition, and make every other worker count
 //! as lost. So neither reaches the proposer or the witnesses until the worker is *vetted*. See
-//! `docs/protocol.md#cluster-identity`.
+//! `docs/protocol/machines.md#cluster-identity`.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

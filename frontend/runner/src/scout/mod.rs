@@ -2,7 +2,7 @@
 //!
 //! Where their names follow a list that the script has seen, they are guessed ([`names`]). Otherwise its run
 //! goes on as a *dry run*, in which missing keys look absent. That collects their names, and is thrown away.
-//! A wrong guess costs a lock, and never changes a result: see `docs/protocol.md#scouting`.
+//! A wrong guess costs a lock, and never changes a result: see `docs/protocol/transactions.md#scouting`.
 //!
 //! Work is counted in *steps*. A step is a command, or a few thousand instructions of Lua.
 

@@ -1,4 +1,4 @@
-//! Runs neighbouring commands of a pipeline together: `docs/protocol.md#pipelines`.
+//! Runs neighbouring commands of a pipeline together: `docs/protocol/transactions.md#pipelines`.
 //!
 //! ```text
 //! gather ─┬─ reads ─▶ one read of the first keys, if they are in memory ─┬─▶ replies, in order

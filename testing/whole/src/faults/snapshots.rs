@@ -80,7 +80,7 @@ fn contents(disk: &Disk) -> Contents {
     Contents { number: records.number(), uuid: records.uuid, marks: records.marks, rows: disk.rows() }
 }
 
-/// Stays within the limits of `docs/protocol.md#lost-data`. Every other worker is a witness of the
+/// Stays within the limits of `docs/protocol/repair.md#lost-data`. Every other worker is a witness of the
 /// rollback, so any of them may be missing. The worker is not restarted again before it is found out.
 pub(super) async fn restore_disk(run: &Run) {
     let (scenario, workers) = (&run.scenario, run.scenario.worker_machines());

@@ -1,4 +1,4 @@
-//! Rebuilds a broken database from what can still be read. The rules: `docs/protocol.md#broken-databases`.
+//! Rebuilds a broken database from what can still be read. The rules: `docs/protocol/damage.md#broken-databases`.
 //!
 //! PostgreSQL can neither read nor overwrite a damaged block, so the readable rows of its table move to new
 //! files. That is one transaction together with the record of what is lost, and the old files stay until it commits.

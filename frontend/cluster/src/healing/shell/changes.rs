@@ -1,4 +1,4 @@
-//! Carries ring changes out. See `docs/protocol.md#ring-changes`.
+//! Carries ring changes out. See `docs/protocol/ring-changes.md#ring-changes`.
 //!
 //! ```text
 //! plan ─▶ hold and drain the partitions ─▶ decide the configuration ─▶ cores take it ─▶ copy ─▶ plan …
