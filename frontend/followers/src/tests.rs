@@ -166,6 +166,7 @@ async fn the_second_site_passes_only_through_states_that_the_first_has_had() {
 #[tokio::test(start_paused = true)]
 async fn large_collections_arrive_in_parts() {
     let (mut pair, mut store, long) = (Pair::new().await, Store::default(), "x".repeat(CHUNK_BYTES / 40));
+    store.keeps_edits = true;
     for n in 1..100 {
         for line in ["hset h # v", "lpush l #", "sadd s #", "zadd z 1 #", "xadd x * f #"] {
             store.run(&words(&line.replace('#', &format!("{long}{n}"))));

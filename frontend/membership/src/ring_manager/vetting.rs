@@ -97,7 +97,7 @@ impl RingManager {
         self.proposer
             .found_with(self.first.identity.filter(|_| workers.iter().all(|worker| worker.knows_identity)));
         let may_serve = |config: &&Arc<RingConfig>| match config.voting_members().collect::<Vec<_>>()[..] {
-            // One machine is a majority of itself, so the workers in the settings have to agree, or stay away.
+            // One machine is a majority of itself, so the other workers get time to bring a larger one.
             [only] => {
                 let agrees =
                     |member: &Member| self.known.get(&member.id).is_some_and(|known| known.fits(config));
