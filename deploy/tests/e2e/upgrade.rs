@@ -120,6 +120,18 @@ async fn a_crashed_cluster_of_format_9_opens_with_every_write_in_its_log() {
 }
 
 #[tokio::test]
+async fn a_crashed_cluster_of_format_10_opens_with_its_bloom_filters() {
+    let postgres = TestPostgres::start(&[]);
+    let (_parts, mut client, found) = open(&postgres, "format_10", &["logged-receipt"]).await;
+    assert_eq!(found, [[Database::TRANSACTIONS].into()]);
+    for (key, items) in [("large", 302), ("small", 2)] {
+        let answers = client.command(&format!("BF.MEXISTS {key} stored logged absent")).await;
+        assert_eq!(answers.to_string(), "[1, 1, 0]");
+        assert_eq!(client.command(&format!("BF.CARD {key}")).await, Reply::Integer(items));
+    }
+}
+
+#[tokio::test]
 async fn a_crashed_cluster_of_format_8_opens_with_its_search_index() {
     let postgres = TestPostgres::start(&[]);
     let (_parts, mut client, found) = open(&postgres, "format_8", &["logged-title"]).await;
