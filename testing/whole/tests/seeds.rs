@@ -20,21 +20,15 @@ fn a_seed_repeats_exactly_with_and_without_a_trace() {
     }
 }
 
-/// A mutant, the faults for `--only`, and a seed that notices it. A change to the program may need another seed,
-/// which `--mutant NAME --only FAULTS` finds in the test build.
-const MUTANTS: &[(&str, &str, &str)] = &[("mirror-as-is", "failover,crash", "16")];
-
+/// A seed takes another course in another build, so no single one can be named.
 #[test]
-fn broken_rules_are_noticed() {
-    for &(mutant, faults, seed) in MUTANTS {
-        let (report, _) = simulate(&["--seed", seed, "--only", faults, "--mutant", mutant]);
-        assert!(
-            report.lines().any(|line| line.starts_with("violation ")),
-            "seed {seed} misses {mutant}: {report}"
-        );
-        let (report, has_passed) = simulate(&["--seed", seed, "--only", faults]);
-        assert!(has_passed, "seed {seed} fails even without {mutant}: {report}");
-    }
+#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
+fn a_mirror_that_is_searched_as_it_is_gets_noticed() {
+    let passes = |seed: &u32, more: &[&str]| {
+        simulate(&[&["--seed", &seed.to_string(), "--only", "failover,crash"], more].concat()).1
+    };
+    let seed = (0..200).find(|seed| !passes(seed, &["--mutant", "mirror-as-is"])).expect("a seed notices it");
+    assert!(passes(&seed, &[]), "seed {seed} fails even without the mutant");
 }
 
 #[test]
