@@ -39,6 +39,8 @@ pub struct Replay {
     /// For each leg, the names of its shard, and the time from which its base shows no change.
     legs: Vec<(Names, UnixMillis)>,
     numbering: Numbering,
+    /// The stored databases that hold a snapshot which a second site had not loaded whole.
+    staging: Vec<u32>,
     /// Each record follows the index of its leg and its length.
     buckets: Vec<BufWriter<File>>,
 }
@@ -195,7 +197,7 @@ impl Replay {
     fn new(moment: UnixMillis) -> anyhow::Result<Self> {
         let buckets: Result<_, _> = (0..BUCKETS).map(|_| tempfile::tempfile().map(BufWriter::new)).collect();
         let buckets = buckets.with_context(in_temporary_files)?;
-        Ok(Self { moment, legs: Vec::new(), numbering: Numbering::default(), buckets })
+        Ok(Self { moment, legs: Vec::new(), numbering: Numbering::default(), staging: Vec::new(), buckets })
     }
 
     async fn read(
@@ -205,7 +207,8 @@ impl Replay {
         progress: &dyn Fn(u64),
     ) -> anyhow::Result<()> {
         let names = track.id.names();
-        let (numbering, retired) = (Names::UNSHARDED.numbering(), names.retired());
+        let (numbering, role, retired) =
+            (Names::UNSHARDED.numbering(), Names::UNSHARDED.role(), names.retired());
         let is_whole = partitions.len() == names.partitions.count();
         let mut sort = |record: Record| {
             if record.is_of(&retired) {
@@ -214,6 +217,13 @@ impl Replay {
                 return Ok(());
             } else if record.is_of(&numbering) {
                 self.numbering = Numbering::parse(&record.data)?;
+            } else if record.is_of(&role) {
+                // They come after the role's name and the source's identity.
+                self.staging = str::from_utf8(&record.data)?
+                    .split(' ')
+                    .skip(2)
+                    .map(str::parse)
+                    .collect::<Result<_, _>>()?;
             } else if record.is_of(&indexes()) {
                 // They are loaded last, so a resumed restore must not have passed them.
                 self.append(BUCKETS - 1, &record)?;
@@ -277,7 +287,7 @@ impl Replay {
             }
         }
         let mut restored = Vec::new();
-        for (stored, keys) in databases {
+        for (stored, keys) in databases.into_iter().filter(|(stored, _)| !self.staging.contains(stored)) {
             let database = self.numbering.shown(stored).try_into().ok().and_then(Database::new);
             let database = database.context("a record names no database")?;
             for (name, mut version) in keys {

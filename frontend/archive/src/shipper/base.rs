@@ -98,8 +98,13 @@ impl Shipper {
                 let _ = store.delete(abandoned.cloned().collect()).await;
                 self.source.checkpoint().await?;
                 // Several shards keep the numbering that the only one had.
-                let mut hidden =
-                    vec![Names::UNSHARDED.numbering(), names::users(), names::functions(), names::indexes()];
+                let mut hidden = vec![
+                    Names::UNSHARDED.numbering(),
+                    Names::UNSHARDED.role(),
+                    names::users(),
+                    names::functions(),
+                    names::indexes(),
+                ];
                 hidden.retain(|key| self.names.partitions.has(key.partition()));
                 self.copy(&mut writer, hidden, level).await?;
                 RowId::start_of(self.names.partition())

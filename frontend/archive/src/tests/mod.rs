@@ -407,3 +407,22 @@ async fn foreign_files_are_ignored_and_kept() {
     }
     assert!(foreign.iter().all(|path| path.exists()));
 }
+
+#[tokio::test]
+async fn a_snapshot_that_a_second_site_is_loading_is_not_restored() {
+    for is_in_base in [false, true] {
+        let dir = tempdir().unwrap();
+        let cluster = Cluster::with(dir.path(), State::default());
+        let (_, own) = cluster.push("list", "own");
+        if !is_in_base {
+            cluster.settle().await;
+        }
+        cluster.state.lock().write(Names::UNSHARDED.role(), Content::string("follower 0 16383", None));
+        cluster
+            .state
+            .lock()
+            .write(key("staged").within(Database::new(16_383).unwrap()), Content::string("", None));
+        cluster.settle().await;
+        assert_eq!(restore(dir.path(), None).await.unwrap(), own);
+    }
+}
