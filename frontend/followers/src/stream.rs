@@ -222,14 +222,23 @@ impl Stream {
 
     /// A follower deletes no key by itself.
     async fn send_expiries(&self) -> Infallible {
+        let (mut expired, mut named_by) = (Vec::new(), self.coordinator.numbering());
         loop {
             sleep(RETRY_AFTER).await;
-            for keys in self.recording.take_expired().chunks(KEYS_AT_ONCE) {
+            let earlier = std::mem::replace(&mut named_by, self.coordinator.numbering());
+            expired.append(&mut self.recording.take_expired());
+            for keys in expired.chunks(KEYS_AT_ONCE) {
                 // If this fails for good, the followers keep the keys, but hide them since their time is over.
                 while self.record_absent(keys).await.is_err_and(|error| error != OpError::Damaged) {
                     sleep(RETRY_AFTER).await;
                 }
             }
+            // After a swap, the followers have these keys in another database.
+            let present = self.coordinator.numbering();
+            expired.retain_mut(|key| {
+                let moved = present.shown_key(earlier.stored_key(key.clone()));
+                std::mem::replace(key, moved) != *key && key.database().get() < self.coordinator.databases()
+            });
         }
     }
 

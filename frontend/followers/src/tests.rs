@@ -303,3 +303,32 @@ async fn a_stream_that_cannot_settle_a_key_ends() {
     assert!(!pair.first.hub().recorder().is_active());
     while link.next().await.is_some() {}
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_expiry_just_before_a_swap_reaches_the_follower() {
+    let (mut pair, end) = (Pair::new().await, UnixMillis(i64::MAX / 2));
+    pair.first.set(key(0, "k"), Content::string("", Some(end))).await.unwrap();
+    let mut link = pair.follow().await;
+    pair.engine.set_now(UnixMillis(end.0 + 1));
+    pair.first.hub().expired(&[key(0, "k")]);
+    pair.first.swap(Database::ZERO, Databases::OTHERS.first).await.unwrap();
+    sleep(SILENCE_MAX / 10).await;
+    pair.catch_up(&mut link).await;
+    assert_eq!(content(&pair.second, key(1, "k")).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_sweeps_its_own_keys_but_not_those_of_its_source() {
+    let (engine, keys) = (MemoryEngine::new(), [key(0, "k"), key(Database::SCRIPTS.get(), "k")]);
+    let coordinator = Coordinator::new(engine.clone());
+    engine.set_now(UnixMillis(1));
+    for key in keys.clone() {
+        coordinator.set(key, Content::string("", Some(UnixMillis(2)))).await.unwrap();
+    }
+    let site = Site::new(coordinator.clone());
+    site.demote().await.unwrap();
+    site.begin("first".to_owned(), true, "c").await.unwrap();
+    tercet_coordinator::sweeper::sweep(&coordinator, None).await;
+    let stored = coordinator.begin(keys.to_vec()).await.unwrap();
+    assert_eq!(keys.map(|key| stored.get(&key).is_some()), [true, false]);
+}

@@ -222,8 +222,9 @@ impl Scripts {
     }
 
     async fn store(&self, script: &Script, is_permanent: bool) -> Result<(), Failure> {
-        let text = script.text.clone();
-        let stored = self.coordinator.update_outline(key(&script.sha)?, move |row, now| {
+        // The time of a follower's engine stands still.
+        let (text, now) = (script.text.clone(), UnixMillis::now());
+        let stored = self.coordinator.update_outline(key(&script.sha)?, move |row, _| {
             if row.is_some_and(|row| row.content.expires_at().is_none()) {
                 return (Change::Keep, ());
             }
