@@ -16,7 +16,7 @@ use super::super::{
 use super::columns::{
     HashColumn, TOMBSTONE, ballot_at, database_column, has_damaged_header, key_at, place_at, smallint,
 };
-use super::prefixes::{self, Access};
+use super::prefixes::{self, Access, SCAN_ROWS, SCAN_TIME_MAX};
 use super::read::{Reading, query};
 use super::{Session, excerpts};
 
@@ -36,7 +36,13 @@ pub(super) static LIST_NUMBERED: LazyLock<String> =
 
 /// For a rare prefix.
 pub(super) fn list_by(access: Access) -> String {
-    list_statement(&access.rows("$5::smallint", "$7::bytea"), "true")
+    let rows = access.rows("$5::smallint", "$7::bytea");
+    match access {
+        Access::Index => list_statement(&rows, "true"),
+        Access::SequentialScan => {
+            format!("SELECT * FROM ({} LIMIT $4) AS e ORDER BY 1, 2", selection(&rows, "true"))
+        }
+    }
 }
 
 /// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows, `$5` database, `$6`
@@ -46,6 +52,10 @@ pub(super) fn list_by(access: Access) -> String {
 /// limit, so the statement ends soon even if everything is deleted, and its last row shows where to
 /// continue.
 fn list_statement(rows: &str, among: &str) -> String {
+    format!("{} ORDER BY e.partition, e.key_hash LIMIT $4", selection(rows, among))
+}
+
+fn selection(rows: &str, among: &str) -> String {
     let damaged = has_damaged_header();
     format!(
         "SELECT e.partition, e.key_hash, e.key, e.kind, e.expires_at, e.epoch, e.n, e.incarnation, e.seq, \
@@ -54,8 +64,7 @@ fn list_statement(rows: &str, among: &str) -> String {
          WHERE (e.partition, e.key_hash) >= ($1::smallint, $2::bytea) AND e.partition <= $3::smallint AND {among} \
            AND (e.kind <> 0 AND e.database = $5::smallint AND ($6::smallint IS NULL OR e.kind = $6 OR (e.kind, $6) = (7, 1)) \
                AND ($7::bytea IS NULL OR substring(e.key FROM 1 FOR octet_length($7)) = $7) \
-             OR get_byte(e.key_hash, 15) < $8::int OR {damaged}) \
-         ORDER BY e.partition, e.key_hash LIMIT $4"
+             OR get_byte(e.key_hash, 15) < $8::int OR {damaged})"
     )
 }
 
@@ -67,19 +76,29 @@ pub(super) async fn list(
     if let Some(listing) = excerpts::list(session, from, &options).await? {
         return Ok(listing);
     }
-    let rare = prefixes::access(session, &options.filter).await?.map(list_by);
-    let sql = rare.as_ref().unwrap_or(if options.filter.database == Database::ZERO {
-        &LIST
-    } else {
-        &LIST_NUMBERED
-    });
+    let mut access = prefixes::access(session, &options.filter).await?;
+    let walk = if options.filter.database == Database::ZERO { &LIST } else { &LIST_NUMBERED };
     let began = Instant::now();
     let mut lister = Lister::new(options);
     let (mut at, mut seen) = ((from.partition, from.hash), Seen::default());
     loop {
-        let limit = seen.next_step(lister.missing());
+        let (rare, is_scan) = (access.map(list_by), access == Some(Access::SequentialScan));
+        let limit = if is_scan { SCAN_ROWS } else { seen.next_step(lister.missing()) };
         let reading = Reading::begin(session).await;
-        let stored = query_step(session, sql, at, &lister.options, limit).await?;
+        let stored = query_step(session, rare.as_ref().unwrap_or(walk), at, &lister.options, limit).await;
+        if is_scan {
+            let has_given_up = stored
+                .as_ref()
+                .map_or_else(|error| matches!(error, StoreError::Timeout(_)), |rows| rows.len() == limit);
+            if has_given_up || began.elapsed() > SCAN_TIME_MAX {
+                prefixes::note_common(session, &lister.options.filter);
+            }
+            if has_given_up {
+                access = None;
+                continue;
+            }
+        }
+        let stored = stored?;
         let last = stored.last().filter(|_| stored.len() == limit).map(|row| place_at(row, 0)).transpose()?;
         let next = last.and_then(behind);
         let mut table = Vec::with_capacity(stored.len());

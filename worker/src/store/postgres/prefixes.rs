@@ -32,10 +32,10 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const BUILD_SETTINGS: &str = "SET statement_timeout = 0; SET lock_timeout = 0; \
     SET max_parallel_maintenance_workers = 0; SET client_min_messages = error";
 /// A sequential scan cannot be split into steps, and other reads may have to wait for it.
-const IS_SMALL: &str = "pg_relation_size('tercet.entry') < 1 << 30";
-const SCAN_TIME_MAX: Duration = Duration::from_secs(1);
-/// Each further step of a listing would scan the table again.
-const SCANNED_KEYS_MAX: i64 = 999;
+const IS_SMALL: &str = "SELECT WHERE pg_relation_size('tercet.entry') < 1 << 30";
+pub(super) const SCAN_TIME_MAX: Duration = Duration::from_secs(1);
+/// A sequential scan gives up at this many keys. They come in no order, so it could not say where to continue.
+pub(super) const SCAN_ROWS: usize = 1_000;
 
 /// How much of a key the index has.
 const HEAD_BYTES: usize = 128;
@@ -73,21 +73,18 @@ impl Access {
         };
         format!("(SELECT * FROM tercet.entry WHERE database = {database} AND {condition} OFFSET 0)")
     }
+}
 
-    /// `$1` database, `$2` prefix, `$3` keys. It has no row if this way is not open.
-    pub(super) fn has_more(self) -> String {
-        let is_open = if self == Self::Index { IS_BUILT } else { IS_SMALL };
-        format!(
-            "SELECT EXISTS (SELECT FROM {} AS e OFFSET $3::bigint) WHERE {is_open}",
-            self.rows("$1::smallint", "$2::bytea")
-        )
-    }
+/// `$1` database, `$2` prefix, `$3` keys. It has no row if there is no index.
+pub(super) fn has_more() -> String {
+    let rows = Access::Index.rows("$1::smallint", "$2::bytea");
+    format!("SELECT EXISTS (SELECT FROM {rows} AS e OFFSET $3::bigint) WHERE {IS_BUILT}")
 }
 
 /// `None` if a listing should walk the primary key.
 pub(super) async fn access(
     session: &Session,
-    KeyFilter { database, prefix, .. }: &KeyFilter,
+    filter @ KeyFilter { database, prefix, .. }: &KeyFilter,
 ) -> Result<Option<Access>, StoreError> {
     let (rows, prefix) = (session.rows.load(Ordering::Relaxed), &prefix[..prefix.len().min(HEAD_BYTES)]);
     let is_known_as_common = || {
@@ -99,34 +96,36 @@ pub(super) async fn access(
     if rows < TABLE_ROWS_MIN || prefix.is_empty() || database.is_hidden() || is_known_as_common() {
         return Ok(None);
     }
-    let began = Instant::now();
-    // The walk of any other database leaves out database 0 already.
-    let scan = (*database == Database::ZERO).then_some((Access::SequentialScan, SCANNED_KEYS_MAX));
-    for (access, keys_max) in [(Access::Index, RARE_KEYS_MAX.min(rows / 8) as i64)].into_iter().chain(scan) {
-        let found = match query(
-            session,
-            &access.has_more(),
-            &[&database_column(*database), &prefix, &keys_max],
-        )
-        .await
-        {
-            Err(StoreError::Timeout(_)) => break,
-            found => found?,
+    let keys_max = RARE_KEYS_MAX.min(rows / 8) as i64;
+    let is_common =
+        match query(session, &has_more(), &[&database_column(*database), &prefix, &keys_max]).await {
+            Err(StoreError::Timeout(_)) => Some(true),
+            found => found?.first().map(|row| row.get(0)),
         };
-        match found.first().map(|row| row.get(0)) {
-            Some(false) if access == Access::Index || began.elapsed() < SCAN_TIME_MAX => {
-                return Ok(Some(access));
-            }
-            Some(_) => break,
-            None => {}
+    Ok(match is_common {
+        Some(false) => Some(Access::Index),
+        // The walk of any other database leaves out database 0 already.
+        None if *database == Database::ZERO && !query(session, IS_SMALL, &[]).await?.is_empty() => {
+            Some(Access::SequentialScan)
         }
-    }
+        _ => {
+            note_common(session, filter);
+            None
+        }
+    })
+}
+
+/// Lets the next listings of this prefix walk the primary key.
+pub(super) fn note_common(session: &Session, KeyFilter { database, prefix, .. }: &KeyFilter) {
     let mut common = session.common_prefixes.lock();
     if common.len() == COMMON_MAX {
         common.pop_front();
     }
-    common.push_back((Instant::now(), *database, Bytes::copy_from_slice(prefix)));
-    Ok(None)
+    common.push_back((
+        Instant::now(),
+        *database,
+        Bytes::copy_from_slice(&prefix[..prefix.len().min(HEAD_BYTES)]),
+    ));
 }
 
 /// Builds the index beside the writes, once the table needs it and the disk has room. Drops one that is not wanted.

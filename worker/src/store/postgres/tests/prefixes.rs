@@ -11,10 +11,10 @@ fn filter(prefix: &[u8]) -> KeyFilter {
     KeyFilter { prefix: prefix.to_vec().into(), ..KeyFilter::default() }
 }
 
-async fn listed(store: &PostgresStore, prefix: &[u8]) -> BTreeSet<Vec<u8>> {
+async fn listed(store: &PostgresStore, prefix: &[u8], limit: usize) -> BTreeSet<Vec<u8>> {
     let options = ListOptions {
         last_partition: PartitionId::MAX,
-        limit: 2,
+        limit,
         bytes_max: 1 << 20,
         now: UnixMillis(0),
         filter: filter(prefix),
@@ -44,16 +44,17 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     let finds_rare_keys_by = async |store: &PostgresStore, way| {
         let access = async |prefix: &[u8]| prefixes::access(&store.session().unwrap(), &filter(prefix)).await;
         until("the setting is followed", async || access(b"r").await == Ok(Some(way))).await;
+        assert_eq!(listed(store, b"common:", 5_000).await.len(), 12_000);
         assert_eq!(access(b"common:").await, Ok(None));
         for prefix in rare.into_iter().chain([&b"\xff"[..], b"q", &long[..130]]) {
             let expected = rare.iter().filter(|key| key.starts_with(prefix)).map(|key| key.to_vec());
-            assert_eq!(listed(store, prefix).await, expected.collect());
+            assert_eq!(listed(store, prefix, 2).await, expected.collect());
         }
     };
     finds_rare_keys_by(&store, Access::Index).await;
     let reader = session.readers.get().await.unwrap();
     for (name, sql, arguments) in [
-        ("has_more", Access::Index.has_more(), "0, 'r', 9"),
+        ("has_more", prefixes::has_more(), "0, 'r', 9"),
         ("list", list::list_by(Access::Index), "0, '', 1023, 9, 0, NULL, 'r', 1"),
     ] {
         reader.batch_execute(&format!("PREPARE {name} AS {sql}")).await.unwrap();
