@@ -52,6 +52,7 @@ impl Expected {
 
 /// Covers a restart, a worker's death and return, and reads from new replicas.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes a minute: a long test with a command of its own, see docs/testing.md"]
 async fn large_collections_keep_every_change() {
     let dir = directory();
     let cluster = Cluster::start_in(dir.path(), &[]).await;

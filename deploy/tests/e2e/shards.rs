@@ -111,6 +111,7 @@ async fn wait_for_size(frontends: &[SocketAddr], range: RangeInclusive<i64>) {
 }
 
 #[tokio::test]
+#[ignore = "takes a minute: a long test with a command of its own, see docs/testing.md"]
 async fn maxmemory_holds_while_one_shard_after_another_is_filled() {
     const LIMIT: i64 = 80 * KEY_BYTES;
     let _turn = turn().await;
