@@ -18,14 +18,15 @@ fn a_seed_repeats_exactly_with_and_without_a_trace() {
     assert!(has_passed && report.contains("digest") && first.ends_with(&report), "{report}");
 }
 
-/// A seed takes another course in another build, so no single one can be named.
+/// A seed takes another course in another build, so no single one can be named. About one in 70 notices it.
 #[test]
 #[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
 fn a_mirror_that_is_searched_as_it_is_gets_noticed() {
     let passes = |seed: &u32, more: &[&str]| {
         simulate(&[&["--seed", &seed.to_string(), "--only", "failover,crash"], more].concat()).1
     };
-    let seed = (0..200).find(|seed| !passes(seed, &["--mutant", "mirror-as-is"])).expect("a seed notices it");
+    let seed =
+        (0..1_000).find(|seed| !passes(seed, &["--mutant", "mirror-as-is"])).expect("a seed notices it");
     assert!(passes(&seed, &[]), "seed {seed} fails even without the mutant");
 }
 
