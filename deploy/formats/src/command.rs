@@ -3,6 +3,8 @@
 use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
+use redis_protocol::resp2::decode::decode_range;
+use redis_protocol::resp2::types::RangeFrame;
 
 /// A marker, 20 digits and the line's end.
 const HEAD_BYTES_MAX: u64 = 23;
@@ -29,6 +31,15 @@ pub(crate) fn read(input: &mut impl BufRead) -> Result<(Vec<Bytes>, u64), Error>
     }
     let mut words = Vec::new();
     for _ in 0..count {
+        let arrived = match input.fill_buf() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => &[][..],
+            arrived => arrived?,
+        };
+        if let Some((word, len)) = whole_word(arrived) {
+            words.push(word);
+            input.consume(len);
+            continue;
+        }
         let len = head(&mut input, &mut line, b'$', "a word does not start with $ and a length")?;
         let len = len.saturating_add(2);
         let mut word = Vec::with_capacity(len.min(RESERVED_BYTES_MAX) as usize);
@@ -42,6 +53,17 @@ pub(crate) fn read(input: &mut impl BufRead) -> Result<(Vec<Bytes>, u64), Error>
         words.push(word.into());
     }
     Ok((words, u64::MAX - input.limit()))
+}
+
+/// The first word and how many bytes it takes, if it is intact and all of it has arrived.
+///
+/// `redis-protocol` gets only strings. Given an array, it would recurse into nested ones, and parse
+/// all words again whenever more bytes arrive. It does not check the two bytes that end a string.
+fn whole_word(arrived: &[u8]) -> Option<(Bytes, usize)> {
+    let [b'$', b'0'..=b'9', ..] = arrived else { return None };
+    let (RangeFrame::BulkString((start, end)), len) = decode_range(arrived).ok()?? else { return None };
+    let is_intact = start as u64 <= HEAD_BYTES_MAX && arrived[end..].starts_with(b"\r\n");
+    is_intact.then(|| (Bytes::copy_from_slice(&arrived[start..end]), len))
 }
 
 /// The number in a line such as `*3`.
@@ -63,4 +85,43 @@ pub(crate) fn number<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {
 
 pub(crate) fn is(word: &[u8], keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::BufReader;
+
+    use super::*;
+
+    #[test]
+    fn a_command_is_the_same_however_its_bytes_arrive() {
+        let command = b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$10\r\n\r\n$1\r\n*1\r\n\r\n";
+        let words = ["SET", "", "\r\n$1\r\n*1\r\n"].map(Bytes::from).to_vec();
+        let twice = command.repeat(2);
+        for piece in 1..=twice.len() {
+            for cut in command.len()..twice.len() {
+                let mut input = BufReader::with_capacity(piece, &twice[..cut]);
+                assert_eq!(read(&mut input).unwrap(), (words.clone(), command.len() as u64));
+                assert!(matches!(read(&mut input), Err(Error::CutOff)), "{piece}, {cut}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_strings_of_the_declared_length_are_words() {
+        let (nested, padded) = ("*1\r\n".repeat(100_000), format!("${}\r\n\r\n", "0".repeat(100)));
+        for word in [&*nested, &*padded, ":1\r\n", "$-1\r\n", "$\r\n", "$+1\r\na\r\n", "$1\r\nabc", "$x"] {
+            let command = format!("*1\r\n{word}");
+            for piece in [1, command.len()] {
+                let outcome = read(&mut BufReader::with_capacity(piece, command.as_bytes()));
+                assert!(matches!(outcome, Err(Error::Damaged(_))), "{word:.30}");
+            }
+        }
+    }
+
+    #[test]
+    fn declared_sizes_are_not_allocated() {
+        let command = format!("*{0}\r\n${0}\r\nab", isize::MAX);
+        assert!(matches!(read(&mut command.as_bytes()), Err(Error::CutOff)));
+    }
 }

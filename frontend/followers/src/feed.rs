@@ -4,6 +4,9 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::BytesMut;
+use redis_protocol::resp2::encode::extend_encode_borrowed;
+use redis_protocol::resp2::types::BorrowedFrame;
 use tercet_common::UnixMillis;
 use tercet_coordinator::OpError;
 use tercet_coordinator::replication::FollowerStatus;
@@ -95,6 +98,16 @@ impl Out {
     }
 }
 
+fn status(text: &str) -> BytesMut {
+    line(BorrowedFrame::SimpleString(text.as_bytes()))
+}
+
+fn line(frame: BorrowedFrame<'_>) -> BytesMut {
+    let mut line = BytesMut::new();
+    extend_encode_borrowed(&mut line, &frame, false).expect("the buffer grows");
+    line
+}
+
 pub(crate) async fn run(
     stream: Arc<Stream>,
     follower: Arc<Follower>,
@@ -112,7 +125,7 @@ pub(crate) async fn run(
     tracing::warn!(follower = name, %cause, "a follower is disconnected");
     if follower.start.get().is_none() {
         // After any other error word, Redis would go on to SYNC instead of trying again.
-        let _ = out.send(format!("-LOADING {cause}\r\n")).await;
+        let _ = out.send(line(BorrowedFrame::Error(&format!("LOADING {cause}")))).await;
     }
 }
 
@@ -133,7 +146,7 @@ async fn feed(
     let mut backlog = follower.start.get_or_init(|| (channel.backlog.subscribe(), from.offset)).0.clone();
     if let Some(snapshot) = snapshot {
         let load = async {
-            out.send(format!("+FULLRESYNC {} {}\r\n", from.history, from.offset)).await?;
+            out.send(status(&format!("FULLRESYNC {} {}", from.history, from.offset))).await?;
             snapshot.send(out).await?;
             // Redis sees the end of the file only if nothing follows. It acknowledges once it has loaded it.
             acknowledged.changed().await.map_err(|_| Stop::Gone)
@@ -145,7 +158,7 @@ async fn feed(
         }
     } else {
         follower.acknowledge(from.offset);
-        out.send(format!("+CONTINUE {}\r\n", from.history)).await?;
+        out.send(status(&format!("CONTINUE {}", from.history))).await?;
     }
     drop(channel);
     tokio::select! {

@@ -1,6 +1,11 @@
 //! From replies to bytes, in RESP2 or RESP3. Upstash's protocol can ask for these bytes too.
+//!
+//! `redis-protocol` encodes what it can at little cost. ARCHITECTURE.md says why it does not encode the rest.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use redis_protocol::resp2::types::BorrowedFrame as Resp2Frame;
+use redis_protocol::resp3::types::{BorrowedFrame as Resp3Frame, VerbatimStringFormat};
+use redis_protocol::{resp2, resp3};
 use smallvec::SmallVec;
 use tercet_commands::{Message, Reply, double};
 
@@ -84,7 +89,7 @@ impl Slices {
 /// Appends a scalar, or the header of an aggregate.
 fn head(reply: &Reply, version: Version, out: &mut BytesMut) {
     match reply {
-        Reply::Simple(text) => line(b'+', text.as_bytes(), out),
+        Reply::Simple(text) => resp2_frame(&Resp2Frame::SimpleString(text.as_bytes()), out),
         Reply::Error(text) => error(text, out),
         Reply::Integer(n) => integer(b':', *n, out),
         Reply::Bulk(bytes) => bulk(bytes, out),
@@ -103,13 +108,18 @@ fn head(reply: &Reply, version: Version, out: &mut BytesMut) {
             bulk(digits.as_bytes(), out);
         }
         Reply::Number(digits) => line(b',', digits.as_bytes(), out),
-        Reply::BigNumber(digits) => line(b'(', digits.as_bytes(), out),
+        Reply::BigNumber(digits) => {
+            resp3_frame(&Resp3Frame::BigNumber { data: digits.as_bytes(), attributes: None }, out)
+        }
         Reply::Double(value) if version == Version::Resp2 => bulk(double::format(*value).as_bytes(), out),
         Reply::Double(value) => line(b',', double::format(*value).as_bytes(), out),
         Reply::Boolean(value) if version == Version::Resp2 => integer(b':', (*value).into(), out),
         Reply::Boolean(value) => line(b'#', if *value { b"t" } else { b"f" }, out),
         Reply::Verbatim(text) if version == Version::Resp2 => bulk(text, out),
-        Reply::Verbatim(text) => verbatim(text, out),
+        Reply::Verbatim(text) => {
+            let format = VerbatimStringFormat::Text;
+            resp3_frame(&Resp3Frame::VerbatimString { data: text, format, attributes: None }, out);
+        }
     }
 }
 
@@ -130,21 +140,24 @@ pub fn encode_push_of_strings(items: &[&[u8]], version: Version, out: &mut Bytes
 
 /// An error line is the same in both versions. Texts may quote what a client sent, so CR and LF are
 /// taken out here, once for all.
-fn error(text: &str, out: &mut BytesMut) {
+pub(crate) fn error(text: &str, out: &mut BytesMut) {
     let clean = if text.contains(['\r', '\n']) {
         std::borrow::Cow::Owned(text.replace(['\r', '\n'], " "))
     } else {
         text.into()
     };
-    line(b'-', clean.as_bytes(), out);
+    resp2_frame(&Resp2Frame::Error(&clean), out);
 }
 
-fn verbatim(text: &[u8], out: &mut BytesMut) {
-    const FORMAT: &[u8] = b"txt:";
-    length(b'=', FORMAT.len() + text.len(), out);
-    out.put_slice(FORMAT);
-    out.put_slice(text);
-    out.put_slice(b"\r\n");
+/// The crate estimates the room that a frame needs, and leaves any excess in the buffer.
+fn resp2_frame(frame: &Resp2Frame<'_>, out: &mut BytesMut) {
+    let end = resp2::encode::extend_encode_borrowed(out, frame, false).expect("the buffer grows");
+    out.truncate(end);
+}
+
+fn resp3_frame(frame: &Resp3Frame<'_>, out: &mut BytesMut) {
+    let end = resp3::encode::complete::extend_encode_borrowed(out, frame, false).expect("the buffer grows");
+    out.truncate(end);
 }
 
 /// RESP2 has one aggregate.
@@ -236,6 +249,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn frames_of_any_length_are_appended_exactly() {
+        for len in 0..1_100 {
+            let digits = "1".repeat(len);
+            let reply = Reply::Array(vec![
+                Reply::Verbatim(digits.clone().into()),
+                Reply::Error(digits.clone().into()),
+                Reply::OK,
+            ]);
+            let expected = format!("*3\r\n={}\r\ntxt:{digits}\r\n-{digits}\r\n+OK\r\n", len + 4);
+            assert_eq!(text(&reply, Version::Resp3), expected);
+        }
+    }
+
     fn any_reply() -> impl Strategy<Value = Reply> {
         let leaf = prop_oneof![
             any::<i64>().prop_map(Reply::Integer),
@@ -280,11 +307,11 @@ mod tests {
         fn the_redis_protocol_crate_reads_it(reply in any_reply()) {
             let mut out = BytesMut::new();
             encode(&reply, Version::Resp2, &mut out);
-            let (_, used) = redis_protocol::resp2::decode::decode(&out).unwrap().unwrap();
+            let (_, used) = resp2::decode::decode(&out).unwrap().unwrap();
             prop_assert_eq!(used, out.len());
             out.clear();
             encode(&reply, Version::Resp3, &mut out);
-            let (_, used) = redis_protocol::resp3::decode::complete::decode(&out).unwrap().unwrap();
+            let (_, used) = resp3::decode::complete::decode(&out).unwrap().unwrap();
             prop_assert_eq!(used, out.len());
         }
     }

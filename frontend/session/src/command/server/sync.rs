@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::BytesMut;
 use tercet_commands::rdb::file;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
 use tercet_coordinator::snapshot::Page;
@@ -14,6 +15,7 @@ use tokio::sync::mpsc;
 use super::ROW;
 use super::snapshot::failure;
 use crate::command::{Handler, SessionContext, Spec};
+use crate::encode;
 use crate::gateway::Gateway;
 
 /// That of Redis 7.0. The header goes out before it is known whether any hash field expires.
@@ -124,7 +126,11 @@ fn sync(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
             Ok(()) => {}
             // The client can tell, because the connection ends without the mark.
             Err(error) if transfer.has_begun => tracing::warn!(%error, "an RDB download was cut short"),
-            Err(error) => drop(transfer.send(format!("-{}\r\n", error.line()).into()).await),
+            Err(error) => {
+                let mut line = BytesMut::new();
+                encode::error(&error.line(), &mut line);
+                drop(transfer.send(line.into()).await);
+            }
         }
         if let Some(id) = &transfer.snapshot {
             transfer.gateway.coordinator.snapshots().end(id);
