@@ -1,13 +1,15 @@
 //! A cache that is bounded in bytes: entries that have not been used for a while are evicted.
 //!
 //! Nearly every command looks something up here, and most of the cost is waiting for memory. So a
-//! use only marks the entry; nothing is moved, as it would be in a list ordered by use. To make
-//! room, the cache goes round its entries, clears the marks and evicts the first entry without one
-//! (CLOCK: Corbató, "A Paging Experiment with the Multics System", 1968).
+//! use only marks the entry; nothing is moved, as it would be in a list ordered by use.
+
+pub(crate) mod clock;
 
 use std::hash::{BuildHasher, Hash};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
+
+use self::clock::Clock;
 
 /// The bytes of memory that a value takes, with everything it owns. Must not change while the value
 /// is in the cache.
@@ -20,9 +22,6 @@ pub trait Footprint {
 const SHARE: usize = 8;
 /// Bytes of an entry besides its value: key, hash and its place in the table.
 const ENTRY_BYTES: usize = 64;
-/// Entries are allocated in blocks of this size. Growing one large vector would move all entries at
-/// once, and the command that adds the entry would wait for it.
-const PIECE: usize = 1024;
 /// After this many marked entries in a row, the next one is evicted even if it is marked.
 const SCAN_STEPS_MAX: usize = 64;
 
@@ -45,10 +44,7 @@ struct Place {
 /// A map with CLOCK eviction and a limit in bytes.
 pub struct Cache<K, V> {
     places: HashTable<Place>,
-    pieces: Vec<Vec<Option<Entry<K, V>>>>,
-    free: Vec<u32>,
-    /// Where the next search for room begins.
-    hand: usize,
+    entries: Clock<Entry<K, V>>,
     hasher: DefaultHashBuilder,
     bytes: usize,
     bytes_max: usize,
@@ -69,9 +65,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     fn sharing(bytes_max: usize, share: usize) -> Self {
         Self {
             places: HashTable::new(),
-            pieces: Vec::new(),
-            free: Vec::new(),
-            hand: 0,
+            entries: Clock::default(),
             hasher: DefaultHashBuilder::default(),
             bytes: 0,
             bytes_max,
@@ -82,7 +76,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     /// Counts as a use.
     pub fn get(&mut self, key: &K) -> Option<&V> {
         let at = self.find(self.print(key), key)?;
-        let entry = self.pieces[at / PIECE][at % PIECE].as_mut()?;
+        let entry = self.entries.get_mut(at)?;
         entry.used = true;
         Some(&entry.value)
     }
@@ -90,7 +84,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     /// Does not count as a use.
     pub fn peek(&self, key: &K) -> Option<&V> {
         let at = self.find(self.print(key), key)?;
-        self.entry(at).map(|entry| &entry.value)
+        self.entries.get(at).map(|entry| &entry.value)
     }
 
     /// Prefetches what [`Self::get`] will read for each of these keys, and what `look` reads of the
@@ -105,7 +99,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
             self.places.find(spread(print), |place| place.print == print).map(|place| place.at as usize)
         };
         let places: Vec<usize> = keys.filter_map(likely).collect();
-        let entries: Vec<&Entry<K, V>> = places.into_iter().filter_map(|at| self.entry(at)).collect();
+        let entries: Vec<&Entry<K, V>> = places.into_iter().filter_map(|at| self.entries.get(at)).collect();
         let read = entries.iter().fold(0, |sum, entry| look(&entry.key, &entry.value).wrapping_add(sum));
         std::hint::black_box(read);
     }
@@ -125,7 +119,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     pub fn insert_over(&mut self, key: K, value: V, yields: impl FnOnce(&V) -> bool) {
         let print = self.print(&key);
         let found = self.find(print, &key);
-        if found.and_then(|at| self.entry(at)).is_some_and(|entry| !yields(&entry.value)) {
+        if found.and_then(|at| self.entries.get(at)).is_some_and(|entry| !yields(&entry.value)) {
             return;
         }
         if !self.keeps(value.footprint()) {
@@ -137,10 +131,10 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         self.bytes += weight(&value);
         let entry = Entry { print, used: found.is_some(), key, value };
         if let Some(at) = found {
-            let old = self.pieces[at / PIECE][at % PIECE].replace(entry);
+            let old = self.entries.get_mut(at).map(|held| std::mem::replace(held, entry));
             self.bytes -= old.map_or(0, |old| weight(&old.value));
         } else {
-            let place = Place { print, at: self.settle(entry) as u32 };
+            let place = Place { print, at: self.entries.insert(entry) as u32 };
             self.places.insert_unique(spread(print), place, |place| spread(place.print));
         }
         while self.bytes > self.bytes_max {
@@ -156,8 +150,8 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
 
     /// Visits every entry. Slow, so only for rare events.
     pub fn remove_where(&mut self, goes: impl Fn(&K) -> bool) {
-        for at in 0..self.places_made() {
-            if self.entry(at).is_some_and(|entry| goes(&entry.key)) {
+        for at in 0..self.entries.places() {
+            if self.entries.get(at).is_some_and(|entry| goes(&entry.key)) {
                 self.take(at);
             }
         }
@@ -192,41 +186,16 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         self.hasher.hash_one(key) as u32
     }
 
-    fn entry(&self, at: usize) -> Option<&Entry<K, V>> {
-        self.pieces[at / PIECE][at % PIECE].as_ref()
-    }
-
     fn find(&self, print: u32, key: &K) -> Option<usize> {
         let is_it = |place: &Place| {
-            place.print == print && self.entry(place.at as usize).is_some_and(|entry| entry.key == *key)
+            place.print == print && self.entries.get(place.at as usize).is_some_and(|entry| entry.key == *key)
         };
         self.places.find(spread(print), is_it).map(|place| place.at as usize)
     }
 
-    /// Length of the blocks, free places included.
-    fn places_made(&self) -> usize {
-        self.pieces.last().map_or(0, |last| (self.pieces.len() - 1) * PIECE + last.len())
-    }
-
-    /// Stores an entry in a free place and returns its index.
-    fn settle(&mut self, entry: Entry<K, V>) -> usize {
-        if let Some(at) = self.free.pop() {
-            let at = at as usize;
-            self.pieces[at / PIECE][at % PIECE] = Some(entry);
-            return at;
-        }
-        let at = self.places_made();
-        match self.pieces.last_mut().filter(|last| last.len() < PIECE) {
-            Some(last) => last.push(Some(entry)),
-            None => self.pieces.push(vec![Some(entry)]),
-        }
-        at
-    }
-
     fn take(&mut self, at: usize) {
-        let Some(entry) = self.pieces[at / PIECE][at % PIECE].take() else { return };
+        let Some(entry) = self.entries.remove(at) else { return };
         self.bytes -= weight(&entry.value);
-        self.free.push(at as u32);
         if let Ok(place) = self.places.find_entry(spread(entry.print), |place| place.at as usize == at) {
             place.remove();
         }
@@ -235,18 +204,11 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     /// Evicts an entry that has not been used recently.
     fn turn_out(&mut self) {
         let mut looks = 0;
-        loop {
-            let at = self.hand;
-            self.hand = (at + 1) % self.places_made();
-            match &mut self.pieces[at / PIECE][at % PIECE] {
-                None => {}
-                Some(entry) if entry.used && looks < SCAN_STEPS_MAX => {
-                    entry.used = false;
-                    looks += 1;
-                }
-                Some(_) => return self.take(at),
-            }
-        }
+        let chosen = self.entries.choose(|entry| {
+            looks += 1;
+            !std::mem::take(&mut entry.used) || looks > SCAN_STEPS_MAX
+        });
+        self.take(chosen.expect("a cache above its limit has an entry"));
     }
 }
 
@@ -303,7 +265,7 @@ mod tests {
     #[test]
     fn where_all_are_used_some_leave_nevertheless() {
         let each = weight(&"1234");
-        let most = 3 * PIECE;
+        let most = 3 * clock::PIECE;
         let mut cache = Cache::new(each * most);
         for key in 0..5 * most {
             cache.insert(key, "1234");

@@ -1,20 +1,20 @@
-//! The memory budget of stored nodes, with CLOCK eviction.
+//! The memory budget of stored nodes.
 //!
 //! Nodes hold their own content, so using one takes no shared lock, and dropping a value frees its
 //! memory at once. The cache only knows which nodes can be asked to drop theirs.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
 use super::node::Node;
+use crate::cache::clock::Clock;
 
 pub(super) struct PageCache {
     bytes: Arc<AtomicUsize>,
     bytes_max: AtomicUsize,
-    clock: Mutex<VecDeque<Weak<Node>>>,
+    clock: Mutex<Clock<Weak<Node>>>,
 }
 
 /// Bytes that count against the budget until this is dropped.
@@ -56,16 +56,15 @@ impl PageCache {
     /// Adds a node that has come into memory, and evicts others to make room.
     pub(super) fn admit(&self, node: &Arc<Node>) {
         let mut clock = self.clock.lock();
-        // Each node in memory has a charge. Further entries are those of dropped nodes.
-        if clock.len() > 2 * Arc::strong_count(&self.bytes) {
-            clock.retain(|node| node.strong_count() > 0);
+        // Each node in memory has a charge. Further places are free, or those of dropped nodes.
+        if clock.places() > 2 * Arc::strong_count(&self.bytes) {
+            clock.compact(|node| node.strong_count() > 0);
         }
-        for _ in 0..2 * clock.len() {
-            let Some(oldest) = clock.pop_front_if(|_| self.bytes() > self.bytes_max()) else { break };
-            if oldest.upgrade().is_some_and(|node| !node.evict()) {
-                clock.push_back(oldest);
-            }
+        while self.bytes() > self.bytes_max()
+            && let Some(at) = clock.choose(|node| node.upgrade().is_none_or(|node| node.evict()))
+        {
+            clock.remove(at);
         }
-        clock.push_back(Arc::downgrade(node));
+        clock.insert(Arc::downgrade(node));
     }
 }
