@@ -63,8 +63,7 @@ pub fn push_expiry(out: &mut Vec<u8>, key: &[u8], expires_at: Option<UnixMillis>
 }
 
 /// Turns `before`, which the follower holds, into `after`. `edits` are those of
-/// [`tercet_common::value::Open::settle`]. A plain string that has become a rope has no edits: with
-/// empty ones, the two are compared.
+/// [`tercet_common::value::Open::settle`].
 ///
 /// The result may leave out an omission that was already reported for `before`.
 pub fn push_edit(
@@ -102,7 +101,6 @@ fn edit(
     }
     let touched = &Touched::by(edits).map_err(|_| Inexpressible)?;
     match (before, after) {
-        (Value::String(old), Value::Rope(new)) if edits.is_empty() => string::compare(to, old, new)?,
         _ if edits.is_empty() => {}
         (_, Value::String(_) | Value::Rope(_)) => string::edit(to, before.stored_len(), touched)?,
         (_, Value::Hash(new)) => return Ok(members::edit_hash(to, new, touched, abilities)),

@@ -3,13 +3,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use tercet_common::value::{Rope, Touched};
+use tercet_common::value::Touched;
 
 use crate::Inexpressible;
 use crate::target::{PIECE_BYTES, Target, word};
-
-/// Strings are compared in blocks of this length.
-const BLOCK_BYTES: usize = 512;
 
 pub(crate) fn whole(to: &mut Target<'_>, len: usize, read: impl Fn(Range<usize>) -> Bytes) {
     for start in (0..len.max(1)).step_by(PIECE_BYTES) {
@@ -25,24 +22,7 @@ pub(crate) fn edit(to: &mut Target<'_>, mut len: usize, touched: &Touched<'_>) -
     Ok(())
 }
 
-/// Sends the blocks that differ. It costs about as much as making the rope did.
-pub(crate) fn compare(to: &mut Target<'_>, before: &[u8], after: &Rope) -> Result<(), Inexpressible> {
-    let mut len = before.len();
-    if after.len() < len {
-        return Err(Inexpressible);
-    }
-    for offset in (0..after.len()).step_by(BLOCK_BYTES) {
-        let new = after.read(offset..offset + BLOCK_BYTES);
-        let old = before.get(offset..before.len().min(offset + BLOCK_BYTES)).unwrap_or_default();
-        if new.strip_prefix(old).is_none_or(|growth| growth.iter().any(|byte| *byte != 0)) {
-            write(to, &mut len, offset, &new);
-        }
-    }
-    write(to, &mut len, after.len(), &[]);
-    Ok(())
-}
-
-/// Like [`Rope::write`], and unlike SETRANGE, it makes the string grow even if there are no bytes.
+/// Like `Rope::write`, and unlike SETRANGE, it makes the string grow even if there are no bytes.
 fn write(to: &mut Target<'_>, len: &mut usize, offset: usize, bytes: &[u8]) {
     if !bytes.is_empty() {
         to.command("SETRANGE", &[&word(offset), bytes]);

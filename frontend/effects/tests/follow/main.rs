@@ -119,7 +119,8 @@ fn one_edit_of_a_large_value_is_short() {
     let many = |item: &str| String::from_iter((0..1_500).map(|n| item.replace('#', &n.to_string())));
     let crowded = |line: &str| format!("|{line}").repeat(50);
     for (setup, edits) in [
-        (format!("set k {}", many("################")), "setrange k 9 x|setbit k 999999 1|append k x".to_owned()),
+        // The first edit of a plain string makes it a rope, which is sent whole.
+        (format!("set k {};setrange k 0 x", many("################")), "setrange k 9 x|setbit k 999999 1|append k x".to_owned()),
         (format!("hset k{}", many(" # v")), "hset k 7 w|hdel k 8|hexpire k 9 fields 1 9|expire k 9".to_owned()),
         (format!("sadd k{}", many(" #")), "sadd k x|spop k".to_owned()),
         (format!("zadd k{}", many(" # #")), "zincrby k 1 7|zremrangebyscore k 9 900|zpopmax k 99".to_owned()),

@@ -38,16 +38,10 @@ impl Source {
 
 impl Step {
     pub(crate) fn effects(&self, abilities: Abilities) -> (Vec<u8>, Option<Omission>) {
-        use tercet_common::Value::{Rope, String};
         let mut out = Vec::new();
         let omission = match (&self.before, &self.after, &self.edits) {
             (Some(before), Some(after), Some(edits)) => {
                 push_edit(&mut out, b"k", before, after, edits, abilities)
-            }
-            (Some(before), Some(after), None)
-                if matches!((&before.value, &after.value), (String(_), Rope(_))) =>
-            {
-                push_edit(&mut out, b"k", before, after, &[], abilities)
             }
             (_, Some(after), _) => push_whole(&mut out, b"k", after, abilities),
             (_, None, _) => {
