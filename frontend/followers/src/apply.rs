@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tercet_commands::Entry;
-use tercet_common::value::{Damaged, Open};
+use tercet_common::value::Damaged;
 use tercet_common::{Content, Key, Row, Value};
 use tercet_coordinator::{Change, CommitError, OpError, Transaction, with_pages};
 use tercet_runner::KEYS_MAX;
+use tercet_runner::rows::{content_of, entry_of};
 
-use crate::dialect::entry_of;
 use crate::wire::{KeyStep, Received};
 
 /// What the steps have left in each key, by its place in the transaction. A swap renames keys, but keeps their places.
@@ -53,7 +53,9 @@ pub(crate) async fn run(
     }
     Ok(entries
         .into_iter()
-        .map(|(at, entry)| (transaction.keys()[at].clone(), Change::Write(content_of(entry))))
+        .map(|(at, entry)| {
+            (transaction.keys()[at].clone(), Change::Write(entry.map_or(Content::Tombstone, content_of)))
+        })
         .collect())
 }
 
@@ -77,12 +79,4 @@ fn change(mut entries: Entries, steps: Vec<(usize, Option<Arc<Row>>, KeyStep)>) 
         entries.insert(at, next);
     }
     Ok(entries)
-}
-
-pub(crate) fn content_of(entry: Option<Entry>) -> Content {
-    match entry {
-        None => Content::Tombstone,
-        Some(Entry { value: Value::String(bytes), expires_at }) => Content::string(bytes, expires_at),
-        Some(Entry { value, expires_at }) => Content::Open { open: Arc::new(Open::made(value)), expires_at },
-    }
 }

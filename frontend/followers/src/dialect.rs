@@ -1,12 +1,12 @@
 //! Encodes transactions for one kind of follower. It may need pages, but is otherwise pure.
 
 use bytes::Bytes;
-use tercet_commands::Entry;
 use tercet_common::value::Damaged;
-use tercet_common::{Content, Database, Databases, Key, Value};
+use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::transactions::names;
 use tercet_effects::{Abilities, Omission, push_command, push_edit, push_expiry, push_whole};
 use tercet_hub::recording::Step;
+use tercet_runner::rows::entry_of;
 
 use crate::backlog::Moment;
 use crate::wire;
@@ -34,17 +34,6 @@ pub(crate) fn command(words: &[&[u8]]) -> Bytes {
     let mut out = Vec::new();
     push_command(&mut out, words);
     out.into_boxed_slice().into()
-}
-
-/// `None` for a tombstone.
-pub(crate) fn entry_of(content: &Content) -> Result<Option<Entry>, Damaged> {
-    let value = match content {
-        Content::Tombstone => return Ok(None),
-        Content::Value { data_type, data, .. } => Value::decode(*data_type, data)?,
-        Content::Open { open, .. } => open.value().clone(),
-        Content::Large { .. } => return Err(Damaged),
-    };
-    Ok(Some(Entry { value, expires_at: content.expires_at() }))
 }
 
 impl Dialect {

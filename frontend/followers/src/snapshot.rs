@@ -15,11 +15,12 @@ use tercet_coordinator::{Coordinator, OpError, with_pages};
 use tercet_core::transactions::names;
 use tercet_effects::{Abilities, push_to_file};
 use tercet_hub::recording::{Event, Step};
+use tercet_runner::rows::entry_of;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::backlog::{Moment, Position};
-use crate::dialect::{CHUNK_BYTES, Dialect, command, entry_of};
+use crate::dialect::{CHUNK_BYTES, Dialect, command};
 use crate::feed::{Out, SILENCE_MAX, Stop};
 use crate::rdb::MarkedFile;
 use crate::site::identity;

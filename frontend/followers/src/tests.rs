@@ -11,7 +11,7 @@ use tercet_commands::testing::{Store, words};
 use tercet_common::{Content, Database, Databases, Key, UnixMillis};
 use tercet_coordinator::memory::MemoryEngine;
 use tercet_coordinator::{Change, Coordinator, OpError};
-use tercet_runner::Failure;
+use tercet_runner::{Failure, rows};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -179,8 +179,7 @@ async fn large_collections_arrive_in_parts() {
     (0..10_000).for_each(|n| drop(store.run(&words(&format!("bf.add b {n}")))));
     store.run(&words("xgroup create x g 0"));
     store.run(&words("xreadgroup group g c count 50 streams x >"));
-    let values =
-        Vec::from_iter(store.entries.into_iter().map(|(key, entry)| (key, apply::content_of(Some(entry)))));
+    let values = Vec::from_iter(store.entries.into_iter().map(|(key, entry)| (key, rows::content_of(entry))));
     for (key, value) in values.clone() {
         pair.first.set(key, value).await.unwrap();
     }

@@ -81,17 +81,22 @@ pub(super) fn slice(used: &KeyUse, row: &Row) -> Option<Range<usize>> {
 pub fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
     let Some(row) = row else { return Ok(None) };
     match &row.content {
-        Content::Tombstone => Ok(None),
-        Content::Value { data_type, data, expires_at } => {
-            let value = Value::decode(*data_type, data).map_err(damaged)?;
-            Ok(Some(Entry { value, expires_at: *expires_at }))
-        }
-        Content::Open { open, expires_at } => {
-            Ok(Some(Entry { value: open.value().clone(), expires_at: *expires_at }))
-        }
         // A read of the whole value has fetched its bytes.
         Content::Large { .. } => Err(CommandError::text("ERR the bytes of a value are missing")),
+        content => entry_of(content).map_err(damaged),
     }
+}
+
+/// `None` for a tombstone. A large value without its bytes counts as damaged.
+#[inline]
+pub fn entry_of(content: &Content) -> Result<Option<Entry>, Damaged> {
+    let (value, expires_at) = match content {
+        Content::Tombstone => return Ok(None),
+        Content::Value { data_type, data, expires_at } => (Value::decode(*data_type, data)?, *expires_at),
+        Content::Open { open, expires_at } => (open.value().clone(), *expires_at),
+        Content::Large { .. } => return Err(Damaged),
+    };
+    Ok(Some(Entry { value, expires_at }))
 }
 
 pub(super) fn damaged(error: Damaged) -> CommandError {
@@ -120,11 +125,14 @@ pub(super) fn change(change: tercet_commands::Change) -> Change {
     match change {
         tercet_commands::Change::Keep => Change::Keep,
         tercet_commands::Change::Delete => Change::Write(Content::Tombstone),
-        tercet_commands::Change::Write(Entry { value: Value::String(bytes), expires_at }) => {
-            Change::Write(Content::string(bytes, expires_at))
-        }
-        tercet_commands::Change::Write(Entry { value, expires_at }) => {
-            Change::Write(Content::Open { open: Arc::new(Open::made(value)), expires_at })
-        }
+        tercet_commands::Change::Write(entry) => Change::Write(content_of(entry)),
+    }
+}
+
+#[inline]
+pub fn content_of(Entry { value, expires_at }: Entry) -> Content {
+    match value {
+        Value::String(bytes) => Content::string(bytes, expires_at),
+        value => Content::Open { open: Arc::new(Open::made(value)), expires_at },
     }
 }
