@@ -56,6 +56,7 @@ struct State {
     /// The next commit takes effect, but is reported as uncertain.
     loses_answer: bool,
     refusal: Option<CommitError>,
+    damaged: Vec<Key>,
     /// How many more writes, commits and flushes succeed. `None`: all.
     writes_left: Option<usize>,
     /// Uncertain writes, which take effect when they are settled, each with the time that this takes.
@@ -123,6 +124,11 @@ impl MemoryEngine {
     /// workers, [`OpError::Abstained`] spares a transaction that reads nothing.
     pub fn fail_with(&self, failure: Option<OpError>) {
         *self.failure.lock() = failure;
+    }
+
+    /// Makes all later transactions fail that read this stored key.
+    pub fn damage(&self, key: Key) {
+        self.state.lock().damaged.push(key);
     }
 
     pub fn lose_next_commit_answer(&self) {

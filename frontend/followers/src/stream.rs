@@ -228,9 +228,12 @@ impl Stream {
             let earlier = std::mem::replace(&mut named_by, self.coordinator.numbering());
             expired.append(&mut self.recording.take_expired());
             for keys in expired.chunks(KEYS_AT_ONCE) {
-                // If this fails for good, the followers keep the keys, but hide them since their time is over.
-                while self.record_absent(keys).await.is_err_and(|error| error != OpError::Damaged) {
-                    sleep(RETRY_AFTER).await;
+                if self.record_unless_damaged(keys).await {
+                    continue;
+                }
+                // The followers keep only the damaged keys, and hide them since their time is over.
+                for key in keys.chunks(1) {
+                    self.record_unless_damaged(key).await;
                 }
             }
             // After a swap, the followers have these keys in another database.
@@ -239,6 +242,17 @@ impl Stream {
                 let moved = present.shown_key(earlier.stored_key(key.clone()));
                 std::mem::replace(key, moved) != *key && key.database().get() < self.coordinator.databases()
             });
+        }
+    }
+
+    /// Tries until the absent keys are recorded. If any key is damaged, it records none and returns false.
+    async fn record_unless_damaged(&self, keys: &[Key]) -> bool {
+        loop {
+            match self.record_absent(keys).await {
+                Ok(()) => return true,
+                Err(OpError::Damaged) => return false,
+                Err(_) => sleep(RETRY_AFTER).await,
+            }
         }
     }
 

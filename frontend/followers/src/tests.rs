@@ -317,6 +317,24 @@ async fn an_expiry_just_before_a_swap_reaches_the_follower() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn damaged_keys_hold_back_no_other_expiry() {
+    let (mut pair, end) = (Pair::new().await, UnixMillis(i64::MAX / 2));
+    let (keys, damaged) = (Vec::from_iter((0..300).map(|n| key(0, n))), [0, 100, 299]);
+    for key in keys.clone() {
+        pair.first.set(key, Content::string("", Some(end))).await.unwrap();
+    }
+    let mut link = pair.follow().await;
+    damaged.iter().for_each(|n| pair.engine.damage(key(0, n)));
+    pair.engine.set_now(UnixMillis(end.0 + 1));
+    pair.first.hub().expired(&keys);
+    sleep(SILENCE_MAX / 10).await;
+    pair.catch_up(&mut link).await;
+    for (n, key) in keys.into_iter().enumerate() {
+        assert_eq!(content(&pair.second, key).await.is_some(), damaged.contains(&n), "{n}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_sweeps_its_own_keys_but_not_those_of_its_source() {
     let (engine, keys) = (MemoryEngine::new(), [key(0, "k"), key(Database::SCRIPTS.get(), "k")]);
     let coordinator = Coordinator::new(engine.clone());

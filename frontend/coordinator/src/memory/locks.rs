@@ -71,6 +71,9 @@ impl MemoryEngine {
         for key in keys.iter().collect::<std::collections::BTreeSet<_>>() {
             locks.push(self.clone().lock_key(key.clone()).await?);
         }
+        if need != Need::Nothing && self.state.lock().damaged.iter().any(|key| keys.contains(key)) {
+            return Err(OpError::Damaged);
+        }
         let is_met = |failure: &OpError| *failure != OpError::Abstained || need != Need::Nothing;
         if let Some(failure) = self.failure.lock().clone().filter(is_met) {
             return Err(failure);
