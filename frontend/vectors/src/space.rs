@@ -1,17 +1,14 @@
 //! Vectors, and the distances between them.
 
-use std::array;
-
 use bytes::Bytes;
+use multiversion::multiversion;
 
 use crate::element::Element;
-use crate::kernels::{Term, compare};
+use crate::kernels::{Term, compare, compare_all};
 
 pub const MAX_DIMENSIONS: usize = 32_768;
 /// The allocation in which [`Bytes`] counts its references.
 const COUNTER_BYTES: usize = 32;
-/// The vectors that are compared in one pass.
-const ROWS: usize = 4;
 /// Below this, a cosine distance is mostly the rounding error of 32-bit sums.
 const COSINE_NOISE: f64 = 4.0 * f32::EPSILON as f64;
 
@@ -73,42 +70,30 @@ impl Space {
     }
 
     fn vector(&self, blob: Vec<u8>) -> Vector {
-        Vector { squared_norm: compare(Term::Product, self.element, &blob, [&blob])[0], bytes: blob.into() }
+        Vector { squared_norm: compare(Term::Product, self.element, &blob, &blob), bytes: blob.into() }
     }
 
     /// Has the precision of `f32`, except for [`Element::Float64`]. A NaN is positive, so
     /// [`f64::total_cmp`] sorts it last.
     pub fn distance(&self, a: &Vector, b: &Vector) -> f64 {
-        let [sum] = compare(self.term(), self.element, &a.bytes, [&b.bytes]);
-        self.distance_from_sum(a, b, sum)
+        let sum = compare(self.term(), self.element, &a.bytes, &b.bytes);
+        self.distance_from_sum(a.squared_norm, b.squared_norm, sum)
     }
 
     /// Replaces `out` by the distance to each vector.
-    ///
-    /// Memory is the limit, and it delivers several distant streams faster than one. So each pass
-    /// reads one vector from each of [`ROWS`] parts of the list.
     pub(crate) fn distances(&self, from: &Vector, to: &[&Vector], out: &mut Vec<f64>) {
         out.resize(to.len(), 0.0);
-        let passes = to.len().div_ceil(ROWS);
-        for pass in 0..passes {
-            let positions: [_; ROWS] = array::from_fn(|row| (row * passes + pass).min(to.len() - 1));
-            let rows: [_; ROWS] = array::from_fn(|row| &*to[positions[row]].bytes);
-            let sums = compare(self.term(), self.element, &from.bytes, rows);
-            for row in 0..ROWS {
-                out[positions[row]] = sums[row];
-            }
-        }
-        for (sum, vector) in out.iter_mut().zip(to) {
-            *sum = self.distance_from_sum(from, vector, *sum);
-        }
+        compare_all(self.term(), self.element, &from.bytes, to, out);
+        distances_from_sums(*self, from, to, out);
     }
 
     fn term(&self) -> Term {
         if self.metric == Metric::L2 { Term::SquaredDifference } else { Term::Product }
     }
 
-    #[inline]
-    fn distance_from_sum(&self, a: &Vector, b: &Vector, sum: f64) -> f64 {
+    /// `a` and `b` are the squared norms of the vectors.
+    #[inline(always)]
+    fn distance_from_sum(&self, a: f64, b: f64, sum: f64) -> f64 {
         let distance = match self.metric {
             Metric::L2 => sum,
             Metric::InnerProduct => 1.0 - sum,
@@ -164,9 +149,8 @@ impl Space {
 }
 
 impl Vector {
-    /// Reads its first byte. Doing so for many vectors in a row lets their cache misses overlap.
-    pub(crate) fn touch(&self) {
-        std::hint::black_box(self.bytes[0]);
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
     }
 
     /// Its bytes on the heap.
@@ -194,8 +178,18 @@ pub(crate) fn least(distances: impl Iterator<Item = f64>) -> f64 {
     distances.min_by(f64::total_cmp).expect("a document has a vector")
 }
 
-/// Takes a single root where the range allows: that puts equal vectors at a distance of exactly 0.
-fn product_of_norms(a: &Vector, b: &Vector) -> f64 {
-    let squared = a.squared_norm * b.squared_norm;
-    if squared.is_normal() { squared.sqrt() } else { a.squared_norm.sqrt() * b.squared_norm.sqrt() }
+#[multiversion(targets("x86_64+avx2"))]
+fn distances_from_sums(space: Space, from: &Vector, to: &[&Vector], sums: &mut [f64]) {
+    for (sum, vector) in sums.iter_mut().zip(to) {
+        *sum = space.distance_from_sum(from.squared_norm, vector.squared_norm, *sum);
+    }
+}
+
+/// Given their squares. Takes the root of the product where the range allows: that puts equal vectors at a
+/// distance of exactly 0. Either way only one root depends on `b`, so a vectorized loop takes no more.
+#[inline(always)]
+fn product_of_norms(a: f64, b: f64) -> f64 {
+    let is_normal = (f64::MIN_POSITIVE..=f64::MAX).contains(&(a * b));
+    let (factor, squared) = if is_normal { (1.0, a * b) } else { (a.sqrt(), b) };
+    factor * squared.sqrt()
 }

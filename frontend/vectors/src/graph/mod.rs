@@ -21,6 +21,7 @@ use smallvec::{SmallVec, smallvec};
 
 use self::owners::Owners;
 pub(crate) use self::walk::Walk;
+use crate::kernels::prefetch;
 use crate::paged::PagedMap;
 use crate::{Documents, Space, Vector};
 
@@ -66,7 +67,10 @@ pub(crate) struct Graph {
 }
 
 #[derive(Clone)]
+#[repr(C)]
 struct Node {
+    /// Gives the address of its first byte, for prefetching.
+    start: [u8; 0],
     owners: Owners,
     /// By layer.
     links: SmallVec<[Links; 1]>,
@@ -245,6 +249,11 @@ impl Graph {
         &self.nodes[node].links[layer]
     }
 
+    /// Starts to load a node, which holds its links unless it has many.
+    fn prefetch_links(&self, node: u32) {
+        prefetch(&self.nodes[node].start, size_of::<Node>());
+    }
+
     fn node_mut(&mut self, node: u32) -> &mut Node {
         Arc::make_mut(&mut self.nodes[node])
     }
@@ -254,7 +263,7 @@ impl Graph {
         self.points.insert(node, point);
         self.nodes.insert(
             node,
-            Arc::new(Node { owners: Owners::None, links: smallvec![Links::default(); layers] }),
+            Arc::new(Node { start: [], owners: Owners::None, links: smallvec![Links::default(); layers] }),
         );
         self.layers.resize_with(layers.max(self.layers.len()), RoaringBitmap::new);
         for members in &mut self.layers[..layers] {

@@ -52,6 +52,7 @@ impl<E> Walk<'_, E> {
             for (&id, &distance) in met.iter().zip(&distances) {
                 let candidate = Candidate { id, distance };
                 if ranking.admits(candidate) {
+                    graph.prefetch_links(id);
                     frontier.push(Reverse(candidate));
                     if passes(candidate.id) {
                         ranking.offer(candidate);
@@ -65,7 +66,6 @@ impl<E> Walk<'_, E> {
             (self.spend)(met.len())?;
             points.clear();
             points.extend(met.iter().map(|&id| &graph.points[id]));
-            points.iter().for_each(|point| point.touch());
             graph.space.distances(self.target, &points, &mut distances);
         }
     }
