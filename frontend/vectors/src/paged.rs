@@ -3,6 +3,8 @@
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
+use prefetch_index::prefetch_index;
+
 const FANOUT: usize = 64;
 
 /// `None` instead of a page without entries.
@@ -69,8 +71,14 @@ impl<T: Clone> PagedMap<T> {
 
     /// In the order of the keys.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
-        let leaves = entries(0, &self.root).flat_map(|(prefix, branch)| entries(prefix, &branch[..]));
-        leaves.flat_map(|(prefix, leaf)| entries(prefix, &leaf[..]))
+        entries(0, &self.root).flat_map(|(prefix, branch)| {
+            entries(prefix, &branch[..]).flat_map(|(prefix, leaf)| {
+                // The processor cannot guess where the next leaf lies.
+                let next = &branch[(prefix as usize + 1) % FANOUT].as_ref().unwrap_or(leaf)[..];
+                entries(prefix, &leaf[..])
+                    .inspect(move |(key, _)| prefetch_index(next, *key as usize % FANOUT))
+            })
+        })
     }
 
     fn slot(&mut self, key: u32) -> &mut Option<T> {

@@ -35,6 +35,14 @@ impl Ranking {
             || self.others.peek().is_some_and(|farthest| candidate <= *farthest)
     }
 
+    /// True only if no candidate at any of these distances would be kept.
+    pub(crate) fn rejects_all(&self, distances: &[f64]) -> bool {
+        let limit = self.others.peek().map(|farthest| farthest.distance).or(self.radius);
+        // Without an early exit, the loop is vectorized.
+        let are_beyond = |limit| distances.iter().fold(true, |all, &distance| all & (distance > limit));
+        self.others.len() == self.count && limit.is_some_and(are_beyond)
+    }
+
     pub(crate) fn offer(&mut self, candidate: Candidate) {
         if self.is_inside(candidate) {
             self.inside.push(candidate);

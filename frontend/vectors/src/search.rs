@@ -1,6 +1,7 @@
 //! Answers a query: chooses between the graph and a scan, and ranks the documents.
 
 use roaring::RoaringBitmap;
+use smallvec::SmallVec;
 
 use crate::graph::{Graph, Walk};
 use crate::ranking::{Candidate, Ranking};
@@ -180,31 +181,63 @@ impl Search<'_> {
 
     /// Ranks these documents, or all.
     fn scan(&mut self, among: Option<&RoaringBitmap>, ranking: &mut Ranking) -> Result<(), Stopped> {
-        let Vectors { space, documents, .. } = self.index;
-        let chosen: &mut dyn Iterator<Item = _> = match among {
-            None => &mut documents.iter(),
-            Some(among) => &mut among.iter().filter_map(|id| Some((id, documents.get(id)?))),
-        };
-        let mut sizes = Vec::with_capacity(BATCH);
-        let (mut batch, mut distances) = (Vec::with_capacity(BATCH), Vec::with_capacity(BATCH));
-        loop {
-            batch.clear();
-            while batch.len() < BATCH
-                && let Some((id, vectors)) = chosen.next()
-            {
-                sizes.push((id, vectors.len()));
-                batch.extend(vectors);
-            }
-            if batch.is_empty() {
-                return Ok(());
-            }
-            self.spend(batch.len())?;
-            space.distances(self.query.vector, &batch, &mut distances);
-            let mut distances = distances.iter().copied();
-            for (id, size) in sizes.drain(..) {
-                ranking.offer(Candidate { id, distance: least(distances.by_ref().take(size)) });
+        let documents = &self.index.documents;
+        match among {
+            None => self.rank_all(documents.iter(), ranking),
+            Some(among) => {
+                self.rank_all(among.iter().filter_map(|id| Some((id, documents.get(id)?))), ranking)
             }
         }
+    }
+
+    fn rank_all<'v>(
+        &mut self,
+        mut documents: impl Iterator<Item = (u32, &'v SmallVec<[Vector; 1]>)>,
+        ranking: &mut Ranking,
+    ) -> Result<(), Stopped> {
+        let (mut owners, mut batch) = (Vec::with_capacity(BATCH), Vec::with_capacity(BATCH));
+        let mut distances = Vec::new();
+        // Unlike `for`, this becomes one tight loop over each page.
+        documents.try_for_each(
+            #[inline(always)]
+            |(id, vectors)| {
+                for vector in vectors {
+                    owners.push(id);
+                    batch.push(vector);
+                }
+                if batch.len() >= BATCH {
+                    self.rank(&owners, &batch, &mut distances, ranking)?;
+                    owners.clear();
+                    batch.clear();
+                }
+                Ok(())
+            },
+        )?;
+        self.rank(&owners, &batch, &mut distances, ranking)
+    }
+
+    /// `owners` names the document of each vector. All vectors of a document are next to each other.
+    #[inline(never)]
+    fn rank(
+        &mut self,
+        owners: &[u32],
+        batch: &[&Vector],
+        distances: &mut Vec<f64>,
+        ranking: &mut Ranking,
+    ) -> Result<(), Stopped> {
+        self.spend(batch.len())?;
+        self.index.space.distances(self.query.vector, batch, distances);
+        if ranking.rejects_all(distances) {
+            return Ok(());
+        }
+        let mut distances = distances.iter().copied();
+        for same in owners.chunk_by(u32::eq) {
+            let candidate = Candidate { id: same[0], distance: least(distances.by_ref().take(same.len())) };
+            if ranking.admits(candidate) {
+                ranking.offer(candidate);
+            }
+        }
+        Ok(())
     }
 
     fn spend(&mut self, comparisons: usize) -> Result<(), Stopped> {

@@ -169,6 +169,40 @@ fn distances_follow_their_definitions() {
 }
 
 #[test]
+fn a_distance_has_the_same_bits_alone_and_at_every_place_in_a_batch() {
+    for element in ELEMENTS {
+        for metric in METRICS {
+            for dimensions in [1, 15, 16, 17, 64, 100, 384] {
+                let space = Space { element, dimensions, metric };
+                let mut model = Model::new(space, None, dimensions as u64);
+                let vectors = Vec::from_iter((0..40).map(|_| model.any_vector()));
+                let mut distances = Vec::new();
+                for (count, from) in vectors.iter().enumerate().rev() {
+                    let batch = Vec::from_iter(&vectors[..count]);
+                    space.distances(from, &batch, &mut distances);
+                    let alone = batch.iter().map(|to| space.distance(from, to).to_bits());
+                    assert!(alone.eq(distances.iter().copied().map(f64::to_bits)), "{count} in {space:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_scan_of_many_batches_skips_no_result() {
+    for metric in METRICS {
+        let mut model = Model::new(Space { element: Element::Float32, dimensions: 3, metric }, None, 1);
+        // The ranking is full of NaN when the first numbers come.
+        (0..300).for_each(|document| model.insert(document, vec![model.constant(f64::NAN)]));
+        for document in (300..6000).step_by(3) {
+            let vectors = (0..document % 4).map(|_| model.around(0.0)).collect();
+            model.insert(document, vectors);
+        }
+        (0..200).for_each(|_| model.check_a_query());
+    }
+}
+
+#[test]
 fn blobs_are_little_endian_and_of_one_length() {
     let space = Space { element: Element::BFloat16, dimensions: 2, metric: Metric::L2 };
     assert_eq!(space.parse(&[0x80, 0x3f, 0, 0xc0]).unwrap(), space.convert(&[1.0, -2.0]).unwrap());
