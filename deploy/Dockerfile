@@ -6,15 +6,18 @@ ARG BASE_IMAGE=debian:bookworm-slim
 ARG PROGRAM_IMAGE=build
 
 FROM ${RUST_IMAGE} AS build
+# What deploy/pgo/build trains with. If the Rust image cannot install them, that script makes a plain build, and says so.
+RUN llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p') && apt-get update && \
+    DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends curl "llvm-$llvm" postgresql redis-tools || true
 WORKDIR /src
 COPY . .
 # For `tercet --version`, since the context has no .git. It may be left out.
 ARG TERCET_COMMIT
-# The registry and the target directory outlive the build in caches, so a change of ours compiles our crates only.
+# The registry and the target directory outlive the build in caches, so the first of the two compilations repeats only what has changed.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target,sharing=locked \
-    cargo build --profile dist --locked -p tercet && \
-    install -s -m 0755 target/dist/tercet /usr/local/bin/tercet
+    program=$(deploy/pgo/build) && \
+    install -s -m 0755 "$program" /usr/local/bin/tercet
 
 FROM ${PROGRAM_IMAGE} AS program
 

@@ -1,6 +1,7 @@
 //! Checks the image's build context without a container engine.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -54,5 +55,16 @@ fn the_build_context_has_every_crate_and_no_secrets() {
     }
     for private in ["deploy/secrets/own/db_password", "target/debug/tercet", "certs/ca.key"] {
         assert!(is_ignored(Path::new(private)), "{private}");
+    }
+}
+
+#[test]
+fn the_build_context_has_the_scripts_that_compile_the_program() {
+    assert!(include_str!("../../Dockerfile").contains("$(deploy/pgo/build)"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    for script in ["deploy/pgo/build", "deploy/pgo/train"] {
+        let path = root.join(script);
+        assert_included(root, &path);
+        assert_ne!(fs::metadata(path).unwrap().permissions().mode() & 0o100, 0, "{script} is not executable");
     }
 }
