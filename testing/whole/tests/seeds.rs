@@ -31,6 +31,7 @@ fn a_mirror_that_is_searched_as_it_is_gets_noticed() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "optimized builds have no trace events")]
 fn pipelines_are_squashed() {
     let (trace, _) = simulate(&["--trace", "5", "--without-faults", "--log", "tercet_runner=trace"]);
     assert!(trace.contains("commands share a transaction") && trace.contains("commands share a read"));
