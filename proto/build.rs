@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(["tercet.proto", "frontends.proto"], ["."])?;
     tonic_prost_build::configure()
         .bytes(".")
+        .codec_path("crate::codec::Protobuf")
         .extern_path(".tercet.v1.VectorClock", "crate::clock::VectorClock")
         // Rare and large: every request and reply would have their size.
         .boxed(".tercet.v1.Request.op.sync")

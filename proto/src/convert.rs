@@ -87,8 +87,12 @@ impl TryFrom<v1::Ballot> for Ballot {
 
 impl From<&VectorClock> for wire::VectorClock {
     fn from(clock: &VectorClock) -> Self {
-        let (incarnations, counters) = clock.entries().iter().map(|(i, c)| (i.0, *c)).unzip();
-        Self { incarnations, counters }
+        let mut wire = Self::default();
+        for (incarnation, counter) in clock.entries() {
+            wire.incarnations.push(incarnation.0);
+            wire.counters.push(*counter);
+        }
+        wire
     }
 }
 
@@ -101,7 +105,7 @@ impl TryFrom<wire::VectorClock> for VectorClock {
         for n in clock.incarnations.iter().chain(&clock.counters) {
             bounded(*n)?;
         }
-        let entries = clock.incarnations.into_iter().map(Incarnation).zip(clock.counters);
+        let entries = clock.incarnations.iter().zip(&clock.counters).map(|(i, n)| (Incarnation(*i), *n));
         Ok(Self::from_entries(entries)?)
     }
 }

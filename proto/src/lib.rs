@@ -5,6 +5,7 @@
 
 mod active;
 pub mod clock;
+pub mod codec;
 pub mod convert;
 pub mod echo;
 pub mod life;
