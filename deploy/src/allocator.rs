@@ -1,14 +1,49 @@
 //! The memory allocator. Commands and rows make many small allocations, which one task allocates and
 //! another frees.
 
-#![allow(unsafe_code)] // mimalloc's options are set through its C interface.
+#![allow(unsafe_code)] // mimalloc has a C interface.
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_long;
 
-use libmimalloc_sys::{mi_option_set_default, mi_option_t};
+use libmimalloc_sys::{mi_malloc, mi_option_set_default, mi_option_t, mi_realloc};
+use mimalloc::MiMalloc;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// Like [`MiMalloc`], but it asks for an alignment only where that is needed. Asking doubles the cost.
+struct Allocator;
+
+/// Every block of mimalloc is aligned to a word.
+fn is_aligned_anyway(layout: Layout) -> bool {
+    layout.align() <= align_of::<usize>()
+}
+
+// SAFETY: all blocks come from mimalloc with the alignment of their layout, and it frees them all alike.
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        match is_aligned_anyway(layout) {
+            true => unsafe { mi_malloc(layout.size()).cast() },
+            false => unsafe { MiMalloc.alloc(layout) },
+        }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        match is_aligned_anyway(layout) {
+            true => unsafe { mi_realloc(block.cast(), size).cast() },
+            false => unsafe { MiMalloc.realloc(block, layout, size) },
+        }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+}
 
 /// `mi_option_purge_delay`, which the bindings do not name.
 const PURGE_DELAY: mi_option_t = 15;
@@ -20,4 +55,28 @@ const PURGE_DELAY_MS: c_long = 30_000;
 pub(crate) fn configure() {
     // SAFETY: it only stores a number, and no other thread can be reading it.
     unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_are_aligned_and_keep_their_bytes_when_they_grow() {
+        for align in (0..13).map(|bits| 1 << bits) {
+            for size in (1..70).chain([1_000, 100_000]) {
+                let [small, large] =
+                    [size, 3 * size].map(|size| Layout::from_size_align(size, align).unwrap());
+                // SAFETY: the sizes are not zero, and each block is used within its layout.
+                unsafe {
+                    let block = Allocator.alloc(small);
+                    assert_eq!(block.addr() % align, 0);
+                    block.add(size - 1).write(7);
+                    let block = Allocator.realloc(block, small, large.size());
+                    assert_eq!((block.addr() % align, block.add(size - 1).read()), (0, 7));
+                    Allocator.dealloc(block, large);
+                }
+            }
+        }
+    }
 }

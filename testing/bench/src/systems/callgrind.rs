@@ -34,7 +34,8 @@ const SETTINGS: [(&str, &str); 6] = [
 const FIRST_CHECK: Duration = Duration::from_secs(40);
 const DEADLINE: Duration = Duration::from_secs(60);
 /// mimalloc's entry points. Unlike Rust's own, they are never inlined.
-const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+const ALLOCATORS: [&str; 5] =
+    ["mi_malloc", "mi_realloc", "mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
 
 pub(crate) const ROLES: [&str; 2] = ["frontend", "worker"];
 pub(crate) const UNITS: [&str; 3] = ["instructions", "allocations", "system calls"];
