@@ -5,8 +5,9 @@
 //! `docs/protocol/machines.md#clocks`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use nix::sys::time::TimeSpec;
 use nix::time::ClockId;
 
 /// Clocks that differ by more than this many milliseconds are far apart.
@@ -32,7 +33,7 @@ impl Reference {
 
     /// The reference that shows `time` at this moment.
     pub fn showing(time: UnixMillis) -> Self {
-        Self(time.0.saturating_mul(1_000).saturating_sub(uptime().as_micros() as i64))
+        Self(time.0.saturating_mul(1_000).saturating_sub(micros(UPTIME)))
     }
 
     /// Makes it the reference of this process, and returns the previous one.
@@ -43,18 +44,27 @@ impl Reference {
 
 /// A monotonic clock that also counts the time for which the machine was suspended.
 pub fn uptime() -> Duration {
-    UPTIME.now().expect("every supported kernel has this clock").into()
+    read(UPTIME).into()
+}
+
+fn read(clock: ClockId) -> TimeSpec {
+    clock.now().expect("every supported kernel has this clock")
+}
+
+#[allow(clippy::useless_conversion, reason = "the fields have 32 bits on some platforms")]
+fn micros(clock: ClockId) -> i64 {
+    let time = read(clock);
+    i64::from(time.tv_sec()).saturating_mul(1_000_000).saturating_add(i64::from(time.tv_nsec()) / 1_000)
 }
 
 fn machine_micros() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
+    micros(ClockId::CLOCK_REALTIME).max(0)
 }
 
 /// The reference's time, if the machine's is far from it.
 fn corrected(machine_micros: i64) -> Option<i64> {
     let at_start = Some(REFERENCE.load(Ordering::Relaxed)).filter(|it| *it != Reference::NONE.0)?;
-    let reference = at_start.saturating_add(uptime().as_micros() as i64);
+    let reference = at_start.saturating_add(micros(UPTIME));
     (reference.abs_diff(machine_micros) > SKEW_MAX_MS * 1_000).then_some(reference)
 }
 
