@@ -48,7 +48,7 @@ impl Core {
         let Some(queue) = self.queues.get_mut(id) else { return };
         queue.round += 1;
         let (asked, answers) = (SmallVec::new(), SmallVec::new());
-        queue.phase = Phase::Base(Base {
+        queue.phase = Phase::Base(Box::new(Base {
             batch,
             promise,
             generation,
@@ -56,7 +56,7 @@ impl Core {
             answers,
             votes: SmallVec::new(),
             attempts: 0,
-        });
+        }));
         let quorum = self.quorum_up_to_date(partition);
         self.send_base(id, &quorum);
         self.set_queue_timer(id, self.tuning.hedge_after);
@@ -176,7 +176,7 @@ impl Core {
     pub(super) fn take_base(&mut self, id: Id) -> Option<Base> {
         let queue = self.queues.get_mut(id)?;
         match std::mem::replace(&mut queue.phase, Phase::Idle) {
-            Phase::Base(base) => Some(base),
+            Phase::Base(base) => Some(*base),
             other => {
                 queue.phase = other;
                 None

@@ -47,7 +47,7 @@ impl Group {
     /// All replicas, in the best order to ask them: those in both sets, those that leave, then the
     /// joining replicas, which may still be copying.
     pub fn everyone(&self) -> Replicas {
-        let Some(next) = &self.next else { return self.replicas.clone() };
+        let Some(next) = &self.next else { return Replicas::from_slice(&self.replicas) };
         let both = next.iter().filter(|w| self.replicas.contains(w));
         let leaving = self.replicas.iter().filter(|w| !next.contains(w));
         let coming = next.iter().filter(|w| !self.replicas.contains(w));
@@ -55,7 +55,8 @@ impl Group {
     }
 
     pub fn is_quorum(&self, of: impl Fn(WorkerIx) -> bool) -> bool {
-        self.sets().all(|set| set.iter().filter(|w| of(**w)).count() >= majority(set.len()))
+        let is_majority = |set: &Replicas| set.iter().filter(|w| of(**w)).count() >= majority(set.len());
+        if self.is_joint() { self.sets().all(is_majority) } else { is_majority(&self.replicas) }
     }
 
     /// A minimal quorum among the replicas that can be asked, or all of them if they form none.

@@ -98,17 +98,17 @@ pub(super) struct LastPut {
     pub(super) holders: Replicas,
 }
 
-#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation per write")]
+/// The large states are boxed, since copying them at each step would cost more than an allocation.
 pub(super) enum Phase {
     Idle,
     /// Waiting for ownership or a reachable quorum. `batch` holds operations whose put was refused.
     Waiting {
-        batch: Option<Batch>,
+        batch: Option<Box<Batch>>,
     },
-    Base(Base),
+    Base(Box<Base>),
     /// Bytes of a large value are on their way.
     Moving(Box<Moving>),
-    Put(Put),
+    Put(Box<Put>),
 }
 
 /// Operations that share one put and its outcome.
@@ -219,7 +219,7 @@ impl Core {
         self.stop_waiting(partition, id);
         if let Some(waited) = batch.take_if(|b| self.is_late(partition, b.deadline())) {
             let error = waited.failure(self.no_quorum(partition));
-            self.fail_batch(id, waited, error);
+            self.fail_batch(id, *waited, error);
         }
         self.expire_queue(id);
         if batch.is_none() {
@@ -233,10 +233,10 @@ impl Core {
         }
         let open = self.partition(partition).and_then(|p| p.open_promise().map(|_| p.generation()));
         let Some(generation) = open.filter(|_| self.is_reachable(partition)) else {
-            return self.wait(id, batch);
+            return self.wait(id, batch.map(|batch| *batch));
         };
         if let Some(batch) = batch {
-            return self.start_base(id, batch);
+            return self.start_base(id, *batch);
         }
         let Some(queue) = self.queues.get_mut(id) else { return };
         let known = queue
@@ -259,16 +259,13 @@ impl Core {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
         let Some(queue) = self.queues.get(id) else { return };
         let partition = queue.partition;
-        let hopeless = !self.has_quorum(partition);
-        let late =
-            |op: &&Queued| self.is_late(partition, op.deadline) || (hopeless && now >= op.since + grace);
+        let late = |op: &&Queued| {
+            self.is_late(partition, op.deadline) || now >= op.since + grace && !self.has_quorum(partition)
+        };
         // In order of arrival, so the late ones come first.
         let count = queue.waiting.iter().take_while(late).count();
-        let Some(queue) = self.queues.get_mut(id) else { return };
+        let Some(queue) = self.queues.get_mut(id).filter(|_| count > 0) else { return };
         let expired: Vec<Queued> = queue.waiting.drain(..count).collect();
-        if expired.is_empty() {
-            return;
-        }
         let error = self.no_quorum(partition);
         for op in expired {
             self.finish_op(op, Err(error.clone()));
@@ -278,13 +275,13 @@ impl Core {
     /// Restarts a batch from its base read, as soon as the partition is ready.
     pub(super) fn resume(&mut self, id: Id, batch: Batch) {
         let Some(queue) = self.queues.get_mut(id) else { return };
-        queue.phase = Phase::Waiting { batch: Some(batch) };
+        queue.phase = Phase::Waiting { batch: Some(Box::new(batch)) };
         self.advance(id);
     }
 
     pub(super) fn wait(&mut self, id: Id, batch: Option<Batch>) {
         let Some(queue) = self.queues.get_mut(id) else { return };
-        queue.phase = Phase::Waiting { batch };
+        queue.phase = Phase::Waiting { batch: batch.map(Box::new) };
         queue.round += 1;
         let (round, partition) = (queue.round, queue.partition);
         let delay = self.tuning.quorum_grace.min(self.tuning.replica_timeout);

@@ -391,7 +391,7 @@ struct Call {
     /// The version that a put or repair carries. The call may outlive its key queue.
     row: Option<(Key, Ballot)>,
     /// The body that the row refers to.
-    body: Option<(Key, Body)>,
+    body: Option<Box<(Key, Body)>>,
 }
 
 impl Call {
@@ -658,7 +658,7 @@ impl Core {
     fn answer(&mut self, call: Call, answer: Answer, outcome: CallOutcome) {
         self.bytes_in_flight[usize::from(call.worker)] -= call.weight;
         if let (Answer::Reply(ReplicaReply::Refused(Refusal::NoBody)), Some((key, body))) =
-            (&answer, &call.body)
+            (&answer, call.body.as_deref())
         {
             self.out.lacking.push(Lacking { worker: call.worker, key: key.clone(), body: *body });
         }
@@ -789,7 +789,7 @@ impl Core {
             }
             _ => None,
         };
-        let body = request.bodies().first().map(|&(key, body)| (key.clone(), body));
+        let body = request.bodies().first().map(|&(key, body)| Box::new((key.clone(), body)));
         self.bytes_in_flight[usize::from(worker)] += weight;
         self.repairs[usize::from(worker)] += usize::from(matches!(target, Target::Repair(_)));
         let id = self.calls.insert(Call { worker, target, kind, sent: self.now, weight, row, body });

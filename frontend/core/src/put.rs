@@ -289,7 +289,7 @@ impl Core {
                 self.call_deferrable(worker, Target::KeyQueue(id, round), request, deferred == Some(worker));
             deliveries.push((worker, if sent { Delivery::Pending } else { Delivery::Again }));
         }
-        let put = Put {
+        let put = Box::new(Put {
             batch,
             row,
             replicas: deliveries,
@@ -300,7 +300,7 @@ impl Core {
             timer_set: false,
             began: self.now,
             deferred,
-        };
+        });
         self.cacheable.remove(&put.row.key);
         self.put_began(partition);
         if let Some(queue) = self.queues.get_mut(id) {
@@ -429,7 +429,7 @@ impl Core {
         self.expire_queue(id);
     }
 
-    fn take_put(&mut self, id: Id) -> Option<Put> {
+    fn take_put(&mut self, id: Id) -> Option<Box<Put>> {
         let queue = self.queues.get_mut(id)?;
         match std::mem::replace(&mut queue.phase, Phase::Idle) {
             Phase::Put(put) => {
@@ -446,7 +446,7 @@ impl Core {
 
     /// Removes an unacknowledged put from its key queue and drops the key from the owner cache. No
     /// read used that entry meanwhile, because the key was busy.
-    pub(super) fn abandon_put(&mut self, id: Id) -> Option<Put> {
+    pub(super) fn abandon_put(&mut self, id: Id) -> Option<Box<Put>> {
         let put = self.take_put(id)?;
         self.cache.forget(&put.row.key);
         if let Some(partition) = self.partition_mut(put.row.key.partition()).filter(|_| put.may_be_stored()) {
@@ -524,7 +524,7 @@ impl Core {
         let holders: Replicas = holders.collect();
         match generation {
             Some(generation) => {
-                self.cache.keep(&put.row.key, generation, Some(&put.row), holders.clone());
+                self.cache.keep(&put.row.key, generation, Some(&put.row), Replicas::from_slice(&holders));
                 match open {
                     Some(open) if is_collection(&put.row) => drop(self.opened.keep(&put.row, open)),
                     // Only the expiry changed, so what is decoded still has this body.

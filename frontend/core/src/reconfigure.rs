@@ -87,7 +87,7 @@ impl Core {
         let of_batch = |batch: &Batch| batch.sent.iter().chain(&batch.abandoned).copied().min();
         let of_queue = |phase: &Phase| match phase {
             Phase::Put(put) => Some(put.row.ballot).into_iter().chain(of_batch(&put.batch)).min(),
-            Phase::Waiting { batch } => batch.as_ref().and_then(of_batch),
+            Phase::Waiting { batch } => batch.as_deref().and_then(of_batch),
             Phase::Base(base) => of_batch(&base.batch),
             Phase::Moving(moving) => of_batch(&moving.batch),
             Phase::Idle => None,
