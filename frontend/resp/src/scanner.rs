@@ -157,8 +157,10 @@ impl Scanner {
     }
 
     fn multibulk_header(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<bool, ProtocolError> {
-        let Some(len) = self.line(buf, ProtocolError::MultibulkLineTooLong)? else { return Ok(false) };
-        let count = parse_i64(&buf[1..len]).ok_or(ProtocolError::MultibulkLength)?;
+        let Some((count, len)) = self.length_line(buf, ProtocolError::MultibulkLineTooLong)? else {
+            return Ok(false);
+        };
+        let count = count.ok_or(ProtocolError::MultibulkLength)?;
         end_line(buf, len, ProtocolError::MultibulkLength)?;
         // Redis takes counts below one for an empty command.
         let count = usize::try_from(count).unwrap_or(0);
@@ -176,11 +178,13 @@ impl Scanner {
     }
 
     fn bulk_header(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<bool, ProtocolError> {
-        let Some(len) = self.line(buf, ProtocolError::BulkLineTooLong)? else { return Ok(false) };
+        let Some((length, len)) = self.length_line(buf, ProtocolError::BulkLineTooLong)? else {
+            return Ok(false);
+        };
         if buf[0] != b'$' {
             return Err(ProtocolError::ExpectedBulk { got: char::from(buf[0]) });
         }
-        let length = parse_i64(&buf[1..len]).and_then(|n| usize::try_from(n).ok());
+        let length = length.and_then(|n| usize::try_from(n).ok());
         let length = length.filter(|n| *n <= limits.bulk_bytes_max).ok_or(ProtocolError::BulkLength)?;
         end_line(buf, len, ProtocolError::BulkLength)?;
         if length > UNAUTHENTICATED_BULK_BYTES_MAX && !limits.authenticated {
@@ -194,24 +198,41 @@ impl Scanner {
         Ok(true)
     }
 
+    /// The number after the first byte of a complete line, if it is one, and the line's length.
+    #[inline]
+    fn length_line(
+        &mut self,
+        buf: &[u8],
+        too_long: ProtocolError,
+    ) -> Result<Option<(Option<i64>, usize)>, ProtocolError> {
+        let digit = |byte: u8| i64::from(byte - b'0');
+        // Nearly all lines are so short that a search for their end would not pay.
+        let (number, len) = match *buf {
+            [b'*' | b'$', ones @ b'0'..=b'9', b'\r', _, ..] => (digit(ones), 2),
+            [b'*' | b'$', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] => {
+                (10 * digit(tens) + digit(ones), 3)
+            }
+            _ => return Ok(self.line(buf, too_long)?.map(|len| (buf.get(1..len).and_then(parse_i64), len))),
+        };
+        self.searched = 0;
+        Ok(Some((Some(number), len)))
+    }
+
     fn bulk(&mut self, buf: &mut BytesMut, len: usize) -> Result<bool, ProtocolError> {
         let Some(end) = buf.get(len..len + 2) else { return Ok(false) };
         if end != b"\r\n" {
             return Err(ProtocolError::BulkEnd);
         }
-        let arg = if len >= SHARED_BULK_BYTES_MIN {
-            buf.split_to(len).freeze()
-        } else {
-            let copy = self.copy(&buf[..len]);
-            buf.advance(len);
-            copy
+        let (arg, rest) = match len >= SHARED_BULK_BYTES_MIN {
+            true => (buf.split_to(len).freeze(), 2),
+            false => (self.copy(&buf[..len]), len + 2),
         };
         if self.args.is_empty() {
             // As many as are announced, but for commands that announce more than most have.
-            self.args.reserve_exact(self.missing.min(ARGS_RESERVED_MAX));
+            self.args = Vec::with_capacity(self.missing.min(ARGS_RESERVED_MAX));
         }
         self.args.push(arg);
-        buf.advance(2);
+        buf.advance(rest);
         self.missing -= 1;
         self.state = if self.missing == 0 { State::Start } else { State::BulkHeader };
         Ok(true)
