@@ -159,11 +159,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.dispatcher.follow_channels();
         let turn_ends_at = Instant::now() + TURN_MAX;
         for _ in 0..STEPS_MAX {
-            if self.registration.client.is_killed() {
-                return Poll::Ready(End::Killed);
-            }
-            if self.registration.client.inbox.is_closed() {
-                return Poll::Ready(End::SlowReader);
+            if let Some(end) = self.forced_end() {
+                return Poll::Ready(end);
             }
             if self.dispatcher.gateway.is_draining() && self.input_state == Input::Open {
                 self.close_input(Input::Closed);
@@ -174,10 +171,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let mut progress = self.continue_reply();
             // This loop ends when the buffered input does, which is little more than one read.
             while self.take_replies(cx) | self.start_commands(turn_ends_at, cx) {
-                progress = true;
+                // In any other case the loop leaves nothing for a further step, so this one may read and write.
+                progress |= self.long_reply.is_some() || self.dispatcher.started_at > turn_ends_at;
             }
-            if self.cross_protocol {
-                return Poll::Ready(End::CrossProtocol);
+            // No reply may be written if a push that came before it was dropped meanwhile.
+            if let Some(end) = self.forced_end() {
+                return Poll::Ready(end);
             }
             if self.dispatcher.gateway.failover.is_leaving()
                 && let Some(end) = self.leave()
@@ -224,6 +223,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    /// Why the connection has to end without sending its output.
+    fn forced_end(&self) -> Option<End> {
+        let client = &self.registration.client;
+        if client.is_killed() {
+            Some(End::Killed)
+        } else if client.inbox.is_closed() {
+            Some(End::SlowReader)
+        } else {
+            self.cross_protocol.then_some(End::CrossProtocol)
+        }
     }
 
     /// A client that has sent a whole transaction has no use for its QUEUEDs before the result.
