@@ -1,7 +1,7 @@
 //! Applies ring configurations and heartbeats to the cores and links.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -123,12 +123,7 @@ impl Cluster {
         }
         let log = self.names().partition();
         core.use_leases(self.config.read_lease, Box::new(time::uptime), Some((log, ring.group(log))));
-        CoreCell {
-            core: Mutex::new(Some(core)),
-            next_timer: AtomicU64::new(u64::MAX),
-            read_index_due: AtomicBool::new(false),
-            replies: Mutex::default(),
-        }
+        CoreCell { core: Mutex::new(Some(core)), next_timer: AtomicU64::new(u64::MAX) }
     }
 
     /// Applies the latest heartbeats to links and cores, divides the caches between the cores, and

@@ -1,14 +1,38 @@
 //! Feeds events to the cores, and carries out their decisions.
 
+use std::mem::take;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
+use parking_lot::MappedMutexGuard;
 use smallvec::SmallVec;
 use tercet_common::{Key, PartitionId, UnixMillis};
 use tercet_coordinator::databases::numbering::NO_EXPIRY;
 use tercet_core::{CallId, Completion, Core, Counts, Ended, Outgoing, SideEffects, WorkerIx};
+use tercet_links::link::Company;
 
 use super::fail_stop::or_abort;
 use super::{Cluster, Formed};
+
+/// The links whose new requests have yet to be flushed.
+#[derive(Default)]
+pub(super) struct Unflushed {
+    /// One bit for each worker, modulo 64.
+    workers: u64,
+}
+
+impl Unflushed {
+    pub(super) fn flush(self, formed: &Formed, company: Company) {
+        if self.workers != 0 {
+            let now = Instant::now();
+            formed.roster.with_links(|peers| {
+                for peer in peers.iter().filter(|peer| self.workers & (1 << (peer.ix % 64)) != 0) {
+                    peer.link.flush(company, now);
+                }
+            });
+        }
+    }
+}
 
 impl Cluster {
     /// The core that serves a partition.
@@ -70,48 +94,62 @@ impl Cluster {
         cell: usize,
         event: impl FnOnce(&mut Core) -> T,
     ) -> Option<T> {
-        let result;
-        let (completions, ended, counts, missed, side_effects) = {
-            let mut core = formed.cells[cell].lock()?;
-            core.at(self.origin.elapsed(), self.expiry_time(UnixMillis::now()));
-            result = or_abort(|| event(&mut core));
-            if core.out.internal_operations > 0 {
-                self.in_flight
-                    .fetch_add(std::mem::take(&mut core.out.internal_operations), Ordering::Relaxed);
-            }
-            core.out.in_doubt_bases.drain(..).for_each(|key| self.doubt(key));
-            or_abort(|| send_all(&mut core, formed, cell));
-            let next = core.next_timer().map_or(u64::MAX, |at| at.as_micros() as u64);
-            let before = formed.cells[cell].next_timer.swap(next, Ordering::Relaxed);
-            if before == u64::MAX && next != u64::MAX {
-                self.timers_set.notify_one();
-            }
-            if std::mem::take(&mut core.out.read_index_due)
-                && !formed.cells[cell].read_index_due.swap(true, Ordering::Relaxed)
-            {
-                self.core_due[cell].notify_one();
-            }
-            let out = &mut core.out;
-            if !out.parked.is_empty() {
-                self.transactor.parked(std::mem::take(&mut out.parked));
-            }
-            if !out.transfers.is_empty() || !out.lacking.is_empty() || !out.packings.is_empty() {
-                let lacking = std::mem::take(&mut out.lacking);
-                self.bodies.start(
-                    std::mem::take(&mut out.transfers),
-                    lacking,
-                    std::mem::take(&mut out.packings),
-                );
-            }
-            (
-                std::mem::take(&mut out.completions),
-                std::mem::take(&mut out.ended),
-                std::mem::take(&mut out.counts),
-                std::mem::take(&mut out.missed),
-                std::mem::take(&mut out.side_effects),
-            )
-        };
-        self.account(formed, &completions, &ended, &counts);
+        let mut unflushed = Unflushed::default();
+        let result = self.feed(formed, cell, &mut unflushed, event);
+        let is_alone = self.in_flight.load(Ordering::Relaxed) <= 1;
+        unflushed.flush(formed, if is_alone { Company::Unlikely } else { Company::Likely });
+        result
+    }
+
+    /// Like [`Self::with_core`], but the caller flushes the links.
+    pub(super) fn feed<T>(
+        &self,
+        formed: &Formed,
+        cell: usize,
+        unflushed: &mut Unflushed,
+        event: impl FnOnce(&mut Core) -> T,
+    ) -> Option<T> {
+        let (mut core, now) = (formed.cells[cell].lock()?, Instant::now());
+        core.at(now - self.origin, self.expiry_time(UnixMillis::now()));
+        let result = or_abort(|| event(&mut core));
+        self.carry_out(formed, (cell, core), now, unflushed);
+        Some(result)
+    }
+
+    /// Queues a core's requests, unlocks it, and delivers its completions.
+    fn carry_out(
+        &self,
+        formed: &Formed,
+        (cell, mut core): (usize, MappedMutexGuard<'_, Core>),
+        now: Instant,
+        unflushed: &mut Unflushed,
+    ) {
+        if core.out.internal_operations > 0 {
+            self.in_flight.fetch_add(take(&mut core.out.internal_operations), Ordering::Relaxed);
+        }
+        take(&mut core.out.in_doubt_bases).into_iter().for_each(|key| self.doubt(key));
+        if !core.out.sends.is_empty() {
+            or_abort(|| push_all(&mut core, formed, cell, now, unflushed));
+        }
+        let next = core.next_timer().map_or(u64::MAX, |at| at.as_micros() as u64);
+        let before = formed.cells[cell].next_timer.swap(next, Ordering::Relaxed);
+        if before == u64::MAX && next != u64::MAX {
+            self.timers_set.notify_one();
+        }
+        self.rounds.note(cell, &mut core);
+        let out = &mut core.out;
+        if !out.parked.is_empty() {
+            self.transactor.parked(take(&mut out.parked));
+        }
+        if !out.transfers.is_empty() || !out.lacking.is_empty() || !out.packings.is_empty() {
+            self.bodies.start(take(&mut out.transfers), take(&mut out.lacking), take(&mut out.packings));
+        }
+        let (completions, ended, missed) =
+            (take(&mut out.completions), take(&mut out.ended), take(&mut out.missed));
+        let (counts, side_effects) = (take(&mut out.counts), take(&mut out.side_effects));
+        drop(core);
+
+        self.account(formed, &completions, &ended, &counts, now);
         if !missed.is_empty() {
             let workers: SmallVec<[WorkerIx; 4]> = missed.iter().map(|(worker, _)| *worker).collect();
             // Queue it first, so that healing never hears of a miss that the queue does not have
@@ -124,7 +162,6 @@ impl Cluster {
         for completion in completions {
             self.bodies.deliver(completion);
         }
-        Some(result)
     }
 
     /// The time by which the cores judge expiry. Until the log is recovered, the cluster may be a follower.
@@ -144,13 +181,21 @@ impl Cluster {
             self.hub.tracking().invalidate_all();
         }
         self.hub.tracking().invalidate(&doubtful, None);
-        let shown = |key| self.numbering.get().shown_key(key);
-        self.hub.expired(&expired.into_iter().map(shown).collect::<Vec<_>>());
+        if !expired.is_empty() {
+            let shown = |key| self.numbering.get().shown_key(key);
+            self.hub.expired(&expired.into_iter().map(shown).collect::<Vec<_>>());
+        }
     }
 
-    fn account(&self, formed: &Formed, completions: &[Completion], ended: &[Ended], counts: &Counts) {
+    fn account(
+        &self,
+        formed: &Formed,
+        completions: &[Completion],
+        ended: &[Ended],
+        counts: &Counts,
+        now: Instant,
+    ) {
         if !completions.is_empty() {
-            let now = self.origin.elapsed();
             let left = self.in_flight.fetch_sub(completions.len(), Ordering::Relaxed) - completions.len();
             let has_succeeded = |done: &Completion| {
                 matches!(
@@ -164,7 +209,7 @@ impl Cluster {
             let is_write =
                 |done: &&Completion| matches!(done, Completion::Write { .. } | Completion::Flush { .. });
             self.census.wrote(completions.iter().filter(is_write).count() as u64 + counts.expired);
-            self.instruments.completions(completions, now, left);
+            self.instruments.completions(completions, now - self.origin, left);
         }
         self.instruments.calls(ended);
         if counts.expired > 0 {
@@ -183,23 +228,16 @@ impl Cluster {
 }
 
 /// Moves requests into the links' queues; a full queue is a refusal, which may make more requests.
-fn send_all(core: &mut Core, formed: &Formed, cell: usize) {
-    if core.out.sends.is_empty() {
-        return;
-    }
+fn push_all(core: &mut Core, formed: &Formed, cell: usize, now: Instant, unflushed: &mut Unflushed) {
     formed.roster.with_links(|peers| {
-        let mut touched = 0u64;
         while !core.out.sends.is_empty() {
-            for Outgoing { worker, call, request, deferred } in std::mem::take(&mut core.out.sends) {
+            for Outgoing { worker, call, request, deferred } in take(&mut core.out.sends) {
                 let id = (cell as u64) << CallId::BITS | call.raw();
-                match peers[usize::from(worker)].link.push(id, request, deferred) {
-                    Ok(()) => touched |= 1 << (worker % 64),
+                match peers[usize::from(worker)].link.push(id, request, deferred, now) {
+                    Ok(()) => unflushed.workers |= 1 << (worker % 64),
                     Err(_) => core.not_sent(call),
                 }
             }
-        }
-        for peer in peers.iter().filter(|peer| touched & (1 << (peer.ix % 64)) != 0) {
-            peer.link.wake();
         }
     });
 }

@@ -1,21 +1,15 @@
 //! The events that no client causes: replies, changes of links, and timers.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use smallvec::SmallVec;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Refusal, ReplicaReply};
 use tercet_core::{CallId, Core, WorkerIx};
 use tercet_links::link::Events;
 
 use super::asks::Asks;
-use super::{Cluster, Formed, TICK};
-
-/// With more cores than this, each handles its replies in its own task. The links' tasks would limit
-/// that work to one thread for each worker.
-const INLINE_CORES_MAX: usize = 2;
+use super::{Cluster, TICK};
 
 /// A tick that is later than this says that the process was held up.
 const HELD_UP: Duration = Duration::from_millis(50);
@@ -53,35 +47,6 @@ impl Cluster {
         }
     }
 
-    /// One task for each core, which handles its replies and begins its rounds of read-index checks.
-    pub fn core_tasks(self: &Arc<Self>) -> impl Iterator<Item = impl Future<Output = ()> + use<>> {
-        (0..self.cores).map(|cell| self.clone().run_core(cell))
-    }
-
-    async fn run_core(self: Arc<Self>, cell: usize) {
-        loop {
-            self.core_due[cell].notified().await;
-            let Some(formed) = self.formed() else { continue };
-            let replies = std::mem::take(&mut *formed.cells[cell].replies.lock());
-            self.handle_replies(formed, cell, replies);
-            if formed.cells[cell].read_index_due.load(Ordering::Relaxed) {
-                // Yield, so that other ready tasks can add their reads to the round.
-                tokio::task::yield_now().await;
-                formed.cells[cell].read_index_due.store(false, Ordering::Relaxed);
-                self.with_core(formed, cell, Core::prove);
-            }
-        }
-    }
-
-    fn handle_replies(&self, formed: &Formed, cell: usize, replies: Vec<(CallId, ReplicaReply)>) {
-        if !replies.is_empty() {
-            self.with_core(formed, cell, |core| {
-                core.expect(replies.iter().map(|(call, _)| *call));
-                replies.into_iter().for_each(|(call, reply)| core.reply(call, reply));
-            });
-        }
-    }
-
     fn micros(&self) -> u64 {
         self.origin.elapsed().as_micros() as u64
     }
@@ -89,32 +54,26 @@ impl Cluster {
 
 /// The links' way back into the cores.
 impl Events for Cluster {
-    fn replies(&self, worker: WorkerIx, replies: Vec<(u64, ReplicaReply)>) {
+    fn replies(&self, worker: WorkerIx, mut replies: Vec<(u64, ReplicaReply)>) {
         let Some(formed) = self.formed() else { return };
-        let capacity = replies.len().div_ceil(self.cores);
-        let mut by_cell: SmallVec<[Vec<_>; INLINE_CORES_MAX]> =
-            (0..self.cores).map(|_| Vec::with_capacity(capacity)).collect();
-        for (id, reply) in replies {
-            if let ReplicaReply::Refused(Refusal::Epoch { .. }) = reply {
-                self.is_epoch_refused.store(true, Ordering::Relaxed);
-            }
-            if Asks::owns(id) {
-                self.asks.reply(id, reply);
+        if replies.iter().any(|(_, reply)| matches!(reply, ReplicaReply::Refused(Refusal::Epoch { .. }))) {
+            self.is_epoch_refused.store(true, Ordering::Relaxed);
+        }
+        replies.extract_if(.., |(id, _)| Asks::owns(*id)).for_each(|(id, reply)| self.asks.reply(id, reply));
+        let cell_of = |(id, _): &(u64, ReplicaReply)| (id >> CallId::BITS) as usize;
+        let call_of = |id: u64| CallId::from_raw(id & ((1 << CallId::BITS) - 1));
+        // The sort is stable, so each core gets its replies in their order.
+        replies.sort_by_key(cell_of);
+        while let Some(cell) = replies.last().map(cell_of) {
+            let theirs = replies.drain(replies.partition_point(|reply| cell_of(reply) < cell)..);
+            if cell >= self.cores {
+                tracing::warn!(worker, "reply to a request that was never made");
                 continue;
             }
-            let (cell, call) = ((id >> CallId::BITS) as usize, id & ((1 << CallId::BITS) - 1));
-            match by_cell.get_mut(cell) {
-                Some(replies) => replies.push((CallId::from_raw(call), reply)),
-                None => tracing::warn!(worker, id, "reply to a request that was never made"),
-            }
-        }
-        for (cell, replies) in by_cell.into_iter().enumerate() {
-            if self.cores <= INLINE_CORES_MAX {
-                self.handle_replies(formed, cell, replies);
-            } else if !replies.is_empty() {
-                formed.cells[cell].replies.lock().extend(replies);
-                self.core_due[cell].notify_one();
-            }
+            self.with_core(formed, cell, |core| {
+                core.expect(theirs.as_slice().iter().map(|(id, _)| call_of(*id)));
+                theirs.for_each(|(id, reply)| core.reply(call_of(id), reply));
+            });
         }
     }
 

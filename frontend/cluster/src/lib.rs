@@ -29,6 +29,7 @@ mod reach;
 pub mod repair;
 mod requests;
 pub(crate) mod roster;
+mod rounds;
 mod scan;
 mod shares;
 mod transactor;
@@ -40,12 +41,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
-use tercet_common::{Incarnation, Key, Partitions, ReplicaReply};
+use tercet_common::{Incarnation, Key, Partitions};
 use tercet_config::Config;
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_coordinator::status::ClusterStatus;
+use tercet_core::Core;
 use tercet_core::transactions::names::Names;
-use tercet_core::{CallId, Core};
 use tercet_hub::Hub;
 use tercet_membership::MembershipHandle;
 use tokio::sync::Notify;
@@ -60,8 +61,10 @@ use self::repair::RepairQueue;
 use self::roster::{RingState, Roster};
 use self::transactor::Transactor;
 
-/// There is one core per runtime thread, up to this many. A request's id names its core in one byte.
-const CORES_MAX: usize = 128;
+/// Threads spend less than half of their time in a core, and each further core adds a request to every round of
+/// read-index checks.
+const THREADS_PER_CORE: usize = 2;
+const CORES_MAX: usize = 8;
 
 /// Small collections and roots get one part in this many of `collection-memory-bytes`. Pages get the
 /// rest.
@@ -78,10 +81,6 @@ struct CoreCell {
     core: Mutex<Option<Core>>,
     /// Microseconds since the origin; `u64::MAX`: no timer.
     next_timer: AtomicU64,
-    /// Reads wait for a read-index check.
-    read_index_due: AtomicBool,
-    /// Replies that wait for the core's task.
-    replies: Mutex<Vec<(CallId, ReplicaReply)>>,
 }
 
 impl CoreCell {
@@ -127,8 +126,7 @@ pub struct Cluster {
     /// How many cores.
     cores: usize,
     timers_set: Notify,
-    /// Wakes the task of each core.
-    core_due: Vec<Notify>,
+    rounds: rounds::Rounds,
     census: Census,
     traffic: upkeep::Traffic,
     /// By their stored names: see [`damage`].
@@ -158,7 +156,7 @@ impl Cluster {
         let threads =
             tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         let partitions = numbering.names().partitions;
-        let cores = threads.clamp(1, CORES_MAX.min(partitions.count()));
+        let cores = threads.div_ceil(THREADS_PER_CORE).clamp(1, CORES_MAX.min(partitions.count()));
         Arc::new_cyclic(|this| Self {
             archive: archive::Archive::new(&config),
             pages: pages::Pages::new(this.clone(), me, page_bytes(&config)),
@@ -175,7 +173,7 @@ impl Cluster {
             numbering,
             cores,
             timers_set: Notify::new(),
-            core_due: (0..cores).map(|_| Notify::new()).collect(),
+            rounds: rounds::Rounds::default(),
             census: Census::default(),
             traffic: upkeep::Traffic::default(),
             damaged: Mutex::default(),

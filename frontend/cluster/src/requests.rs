@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tercet_common::{Ballot, Key, PartitionId, ReplicaReply, ReplicaRequest, VectorClock};
 use tercet_coordinator::api::{Busy, Op, OpError};
 use tercet_core::WorkerIx;
 use tercet_core::transactions::{Event, tap};
-use tercet_links::link::Link;
+use tercet_links::link::{Company, Link};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
@@ -31,8 +31,9 @@ impl Cluster {
         }
         let (id, reply) = self.asks.register(worker);
         let forgotten = GiveUp { asks: &self.asks, id };
-        link.push(id, request, false).ok()?;
-        link.wake();
+        let now = Instant::now();
+        link.push(id, request, false, now).ok()?;
+        link.flush(Company::Likely, now);
         let reply = tokio::time::timeout(timeout, reply).await;
         drop(forgotten);
         reply.ok()?.ok()

@@ -340,7 +340,7 @@ impl Cluster {
             transactions.open_tap();
         }
         *self.transactor.transactions.lock() = Some(transactions);
-        let mut events = Vec::new();
+        let (mut events, mut was_alone) = (Vec::new(), true);
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.origin.into()));
         self.refresh();
         loop {
@@ -367,8 +367,13 @@ impl Cluster {
             tokio::select! {
                 biased;
                 _ = inbox.recv_many(&mut events, TURN_EVENTS_MAX) => {}
-                // Let the other clients that are ready add their commands to the batch.
-                () = self.transactor.turn_due.notified() => tokio::task::yield_now().await,
+                () = self.transactor.turn_due.notified() => {
+                    // Let the other clients that are ready add their commands to the batch.
+                    if !was_alone || self.load() > 1 {
+                        tercet_os::lull::lull().await;
+                    }
+                    was_alone = self.load() <= 1;
+                }
                 () = &mut timer, if due.is_some() => {}
             }
         }

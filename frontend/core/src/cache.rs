@@ -130,7 +130,7 @@ impl Core {
     }
 
     /// Looks up the queued reads. Misses go to the replicas.
-    pub(super) fn look_up(&mut self) {
+    pub fn look_up(&mut self) {
         let arrived = std::mem::take(&mut self.cache.arrived);
         self.cache.warm(arrived.iter().map(|read| &read.op.key));
         for Arrived { op, since, deadline } in arrived {

@@ -25,7 +25,7 @@ pub(super) struct ReadIndex {
     /// Flushes for the next round.
     spared: Vec<Spared>,
     rounds: Arena<Round>,
-    /// The number of rounds so far, used to rotate the workers asked.
+    /// The number of the last round, which rotates the workers asked.
     turn: usize,
 }
 
@@ -136,15 +136,25 @@ impl ReadIndex {
 }
 
 impl Core {
-    /// Looks up new reads and starts a round of read-index checks, unless a round that is not late still
-    /// lacks most of its answers. Call it soon after [`super::Outbox::read_index_due`] is set; reads that
-    /// arrive until then join the round.
+    /// Whether a round that is not late still lacks most of its answers.
+    pub fn is_proving(&self) -> bool {
+        let rounds = &self.read_index.rounds;
+        rounds.len() > 0 && rounds.iter().any(|(_, round)| !round.late && round.ended * 2 < round.asked)
+    }
+
+    /// Looks up new reads and starts a round of read-index checks, unless it [is proving](Self::is_proving). Call it
+    /// soon after [`super::Outbox::read_index_due`] is set; reads that arrive until then join the round.
     pub fn prove(&mut self) {
+        self.prove_in_round(self.read_index.turn.wrapping_add(1));
+    }
+
+    /// Like [`Self::prove`]. Cores that are given the same number prefer the same workers. Returns whether a round began.
+    pub fn prove_in_round(&mut self, number: usize) -> bool {
         self.look_up();
-        let is_open = |round: &Round| !round.late && round.ended * 2 < round.asked;
-        if !self.read_index.has_waiting() || self.read_index.rounds.iter().any(|(_, round)| is_open(round)) {
-            return;
+        if !self.read_index.has_waiting() || self.is_proving() {
+            return false;
         }
+        self.read_index.turn = number;
         let reads = std::mem::take(&mut self.read_index.waiting);
         let flushes = std::mem::take(&mut self.read_index.spared);
         let workers = self.provers(&reads, &flushes);
@@ -165,6 +175,7 @@ impl Core {
         }
         self.timers.set(self.now + self.late_after(), Timer::ReadIndex(id));
         self.judge_round(id);
+        true
     }
 
     /// Returns whether the worker may be asked.
@@ -177,10 +188,9 @@ impl Core {
 
     /// A minimal set of reachable workers that gives each provable partition a quorum. The choice
     /// rotates between rounds.
-    fn provers(&mut self, reads: &[CachedRead], flushes: &[Spared]) -> Replicas {
+    fn provers(&self, reads: &[CachedRead], flushes: &[Spared]) -> Replicas {
         let mut workers: Replicas =
             (0..self.names.len() as WorkerIx).filter(|w| self.is_available(*w)).collect();
-        self.read_index.turn = self.read_index.turn.wrapping_add(1);
         let first = self.read_index.turn % workers.len().max(1);
         workers.rotate_left(first);
         // Consider each partition once.
@@ -189,7 +199,8 @@ impl Core {
         let group_of = |(id, promise)| Some((&self.partition(id)?.group, id, promise));
         let reads = reads.iter().map(|read| (read.partition, read.promise));
         let flushes = flushes.iter().map(|flush| (flush.partition, flush.promise));
-        let groups: Vec<_> = reads.chain(flushes).filter(first).filter_map(group_of).collect();
+        let groups: smallvec::SmallVec<[_; 2]> =
+            reads.chain(flushes).filter(first).filter_map(group_of).collect();
         let mut at = 0;
         while at < workers.len() {
             let spared = workers[at];
@@ -244,7 +255,7 @@ impl Core {
         if !over && !round.late {
             return;
         }
-        let (reads, answered) = (std::mem::take(&mut round.reads), round.answered.clone());
+        let (reads, answered) = (std::mem::take(&mut round.reads), Replicas::from_slice(&round.answered));
         let flushes = std::mem::take(&mut round.flushes);
         let mut left = Vec::new();
         self.out.completions.reserve(reads.len());

@@ -105,7 +105,10 @@ impl Waiting {
     fn release(&mut self) {
         let Some((last, _)) = self.held.last() else { return };
         self.unanswered = Some(*last);
-        self.ready.append(&mut self.held);
+        match self.ready.is_empty() {
+            true => self.ready = std::mem::take(&mut self.held),
+            false => self.ready.append(&mut self.held),
+        }
         (self.held_bytes, self.held_since, self.wanted) = (0, None, false);
     }
 

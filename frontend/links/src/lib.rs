@@ -2,6 +2,7 @@
 
 mod lane;
 pub mod link;
+mod outbox;
 mod peer;
 
 pub use self::peer::peer;

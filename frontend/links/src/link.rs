@@ -15,6 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use metrics::{Gauge, Histogram};
 use parking_lot::Mutex;
 use tercet_common::backoff::BackoffPolicy;
@@ -32,17 +34,16 @@ use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::v1::{self, RequestBatch};
 use tercet_proto::{MESSAGE_BYTES_MAX, convert, life};
 use tercet_tls::{Tls, grpc};
-use tokio::sync::{Notify, mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use super::lane::{Batch, Due, Full, Waiting};
+use super::lane::{Batch, Full};
+pub use super::outbox::Company;
+use super::outbox::Outbox;
 
 /// Requests larger than this travel on the bulk lane.
 const BULK_BYTES: usize = 128 * 1024;
-/// Batches buffered ahead of the stream.
-const BATCHES_AHEAD: usize = 2;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection that answers no ping for interval + timeout is dead.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -84,55 +85,12 @@ pub trait Events: Send + Sync + 'static {
     fn left(&self, last: HighWaterMark);
 }
 
-#[derive(Default)]
-struct Lane {
-    waiting: Mutex<Waiting>,
-    /// Wakes the sender.
-    stirred: Notify,
-}
+/// Ends the streams of a connection when it is dropped.
+struct Closing<'a>(&'a Link);
 
-impl Lane {
-    fn clear(&self) {
-        *self.waiting.lock() = Waiting::default();
-    }
-
-    /// Wakes the sender if a push has made something due earlier.
-    fn wake(&self) {
-        if self.waiting.lock().is_news(Instant::now()) {
-            self.stirred.notify_one();
-        }
-    }
-
-    /// Waits for the next batch that may be sent.
-    async fn next_batch(&self) -> Batch {
-        loop {
-            let due = self.waiting.lock().next(Instant::now());
-            match due {
-                Due::Now => {}
-                Due::Never => {
-                    self.stirred.notified().await;
-                    continue;
-                }
-                Due::At(at) => {
-                    // Check again after a wake-up or the timeout.
-                    let _ = tokio::time::timeout_at(at.into(), self.stirred.notified()).await;
-                    continue;
-                }
-            }
-            // The first push woke this task. Yield, so that other ready tasks can add their
-            // requests to the same batch.
-            tokio::task::yield_now().await;
-            let batch = self.waiting.lock().take(Instant::now());
-            if !batch.is_empty() {
-                return batch;
-            }
-        }
-    }
-
-    fn answered(&self, replies: &[(u64, ReplicaReply)]) {
-        if self.waiting.lock().answered(replies.iter().map(|(id, _)| *id)) {
-            self.stirred.notify_one();
-        }
+impl Drop for Closing<'_> {
+    fn drop(&mut self) {
+        self.0.lanes.iter().for_each(|lane| lane.close());
     }
 }
 
@@ -149,7 +107,7 @@ struct ReportedState {
 pub struct Link {
     worker: WorkerIx,
     id: WorkerId,
-    lanes: [Lane; 2],
+    lanes: [Arc<Outbox>; 2],
     connected: AtomicBool,
     /// The durable journal seq in the worker's last reply; 0 if there was none on this connection.
     journal_seq: AtomicU64,
@@ -209,9 +167,9 @@ impl Link {
         &self.id
     }
 
-    /// Queues a request. Call [`Link::wake`] after a round of pushes. A `deferred` put may be held
+    /// Queues a request. Call [`Link::flush`] after a round of pushes. A `deferred` put may be held
     /// longer.
-    pub fn push(&self, id: u64, request: ReplicaRequest, deferred: bool) -> Result<(), Full> {
+    pub fn push(&self, id: u64, request: ReplicaRequest, deferred: bool, now: Instant) -> Result<(), Full> {
         // Healing is never urgent, and its replies are large.
         let bulk = request.weight() > BULK_BYTES || matches!(request, ReplicaRequest::Sync(_));
         let spans = tercet_proto::trace::call(&request);
@@ -219,7 +177,7 @@ impl Link {
             spans.iter().for_each(|span| span.set("tercet.worker", self.id.to_string()));
             self.spans.with(|open| open.insert(id, spans));
         }
-        let pushed = self.lanes[usize::from(bulk)].waiting.lock().push(id, request, deferred, Instant::now());
+        let pushed = self.lanes[usize::from(bulk)].push(id, request, deferred, now);
         if pushed.is_err() {
             self.end_spans(&[(id, ReplicaReply::Refused(Refusal::Busy))]);
         }
@@ -236,8 +194,8 @@ impl Link {
     }
 
     /// Sends what was pushed.
-    pub fn wake(&self) {
-        self.lanes.iter().for_each(Lane::wake);
+    pub fn flush(&self, company: Company, now: Instant) {
+        self.lanes.iter().for_each(|lane| lane.flush(company, now));
     }
 
     /// Records that a call timed out.
@@ -388,15 +346,13 @@ impl Link {
             tracing::warn!(worker = %self.id, "link to worker lost");
         }
         self.tell(events);
-        for lane in &self.lanes {
-            lane.clear();
-        }
+        self.lanes.iter().for_each(|lane| lane.close());
         self.spans.if_any(std::mem::take).values().flatten().for_each(|span| span.fail("link lost"));
         events.lost(self.worker);
     }
 
     async fn connect_and_serve(
-        &self,
+        self: &Arc<Self>,
         target: &Target,
         tls: Option<&Tls>,
         events: &dyn Events,
@@ -414,11 +370,9 @@ impl Link {
         let bulk = grpc::connect(&endpoint, tls.cloned()).await?;
         *self.channel.lock() = Some(bulk.clone());
         let [small_lane, bulk_lane] = &self.lanes;
-        for lane in &self.lanes {
-            lane.clear();
-        }
-        let mut small_stream = self.open(small, target).await?;
-        let mut bulk_stream = self.open(bulk.clone(), target).await?;
+        let _closing = Closing(self);
+        let small_replies = self.open(small, small_lane, target).await?;
+        let bulk_replies = self.open(bulk.clone(), bulk_lane, target).await?;
         if self.error().is_some() {
             echo::returns(client(bulk).echo(self.authorize(echo::padding()))).await?;
             *self.error.lock() = None;
@@ -427,51 +381,54 @@ impl Link {
         self.connected.store(true, Ordering::SeqCst);
         tracing::info!(worker = %self.id, address = target.address, "link to worker up");
         self.tell(events);
-        tokio::select! {
-            end = self.send(small_lane, &small_stream.0) => end,
-            end = self.send(bulk_lane, &bulk_stream.0) => end,
-            end = self.receive(small_lane, &mut small_stream.1, events) => end,
-            end = self.receive(bulk_lane, &mut bulk_stream.1, events) => end,
-            end = self.probe(small_lane) => end,
-        }
+        // Unlike `select!`, this polls only the part that was woken.
+        let mut parts = FuturesUnordered::from_iter([
+            self.receive(small_lane, small_replies, events).boxed(),
+            self.receive(bulk_lane, bulk_replies, events).boxed(),
+            self.probe(small_lane).boxed(),
+        ]);
+        parts.next().await.unwrap_or(Ok(()))
     }
 
+    /// Has the lane's batches sent until it is closed, and returns the replies.
     async fn open(
-        &self,
+        self: &Arc<Self>,
         channel: Channel,
+        lane: &Arc<Outbox>,
         target: &Target,
-    ) -> Result<(mpsc::Sender<RequestBatch>, tonic::Streaming<v1::ReplyBatch>), LinkError> {
-        let (tx, rx) = mpsc::channel(BATCHES_AHEAD);
-        let mut request = self.authorize(ReceiverStream::new(rx));
+    ) -> Result<tonic::Streaming<v1::ReplyBatch>, LinkError> {
+        let mut request = self.authorize(self.clone().messages(lane));
         life::name_life(request.metadata_mut(), &target.uuid, target.boot_generation);
         let mut client = client(channel);
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, client.exchange(request)).await;
-        Ok((tx, stream.map_err(|_| LinkError::Silent)??.into_inner()))
+        Ok(stream.map_err(|_| LinkError::Silent)??.into_inner())
     }
 
-    async fn send(&self, lane: &Lane, stream: &mpsc::Sender<RequestBatch>) -> Result<(), LinkError> {
-        loop {
-            // Reserve first, so that all requests queued during the wait go into one batch.
-            let permit = stream.reserve().await.map_err(|_| LinkError::Closed)?;
-            let batch = lane.next_batch().await;
-            self.batch_sizes.record(batch.len() as f64);
-            let traces = self.spans.if_any(|open| {
-                let traced = batch.iter().filter_map(|(id, _)| Some((*id, open.get(id)?)));
-                let to_wire = |(id, spans): (u64, &Vec<Span>)| v1::RequestTrace {
-                    id,
-                    traceparents: spans.iter().map(Span::traceparent).collect(),
-                };
-                traced.map(to_wire).collect::<Vec<_>>()
-            });
-            let requests = batch.into_iter().map(|(id, request)| convert::request_to_wire(id, request));
-            permit.send(RequestBatch { requests: requests.collect(), traces });
-        }
+    fn messages(
+        self: Arc<Self>,
+        lane: &Arc<Outbox>,
+    ) -> impl futures_util::Stream<Item = RequestBatch> + use<> {
+        lane.open().map(move |batch| self.message(batch))
+    }
+
+    fn message(&self, batch: Batch) -> RequestBatch {
+        self.batch_sizes.record(batch.len() as f64);
+        let traces = self.spans.if_any(|open| {
+            let traced = batch.iter().filter_map(|(id, _)| Some((*id, open.get(id)?)));
+            let to_wire = |(id, spans): (u64, &Vec<Span>)| v1::RequestTrace {
+                id,
+                traceparents: spans.iter().map(Span::traceparent).collect(),
+            };
+            traced.map(to_wire).collect::<Vec<_>>()
+        });
+        let requests = batch.into_iter().map(|(id, request)| convert::request_to_wire(id, request));
+        RequestBatch { requests: requests.collect(), traces }
     }
 
     async fn receive(
         &self,
-        lane: &Lane,
-        stream: &mut tonic::Streaming<v1::ReplyBatch>,
+        lane: &Outbox,
+        mut stream: tonic::Streaming<v1::ReplyBatch>,
         events: &dyn Events,
     ) -> Result<(), LinkError> {
         while let Some(batch) = stream.message().await? {
@@ -496,13 +453,13 @@ impl Link {
                 }
             }
             {
-                let mut breaker = self.breaker.lock();
-                if breaker.state(self.origin.elapsed()) == BreakerState::Closed {
-                    breaker.on_success(self.origin.elapsed());
+                let (mut breaker, now) = (self.breaker.lock(), self.origin.elapsed());
+                if breaker.state(now) == BreakerState::Closed {
+                    breaker.on_success(now);
                 }
             }
             if !replies.is_empty() {
-                lane.answered(&replies);
+                lane.answered(replies.iter().map(|(id, _)| *id));
                 self.end_spans(&replies);
                 events.replies(self.worker, replies);
             }
@@ -512,7 +469,7 @@ impl Link {
 
     /// While the breaker is not closed, probes the worker with a dummy read, so that no client
     /// request is put at risk.
-    async fn probe(&self, lane: &Lane) -> Result<(), LinkError> {
+    async fn probe(&self, lane: &Outbox) -> Result<(), LinkError> {
         const POLL_INTERVAL: Duration = Duration::from_millis(50);
         loop {
             if self.breaker_state() == BreakerState::Closed {
@@ -524,8 +481,8 @@ impl Link {
                 // The worker refuses epoch 0, which is enough to show that it responds.
                 let request = ReplicaRequest::Get { epoch: Epoch(0), key, digest: true };
                 // If the queue is full, the queued requests test the worker just as well.
-                let _ = lane.waiting.lock().push(PROBE, request, false, Instant::now());
-                lane.wake();
+                let _ = lane.push(PROBE, request, false, Instant::now());
+                lane.flush(Company::Unlikely, Instant::now());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -141,9 +141,8 @@ impl Task {
         let (tasks, stopped) = (TaskTracker::new(), CancellationToken::new());
         let timers = cluster.clone();
         tasks.spawn(stopped.clone().run_until_cancelled_owned(async move { timers.run_timers().await }));
-        for core in cluster.core_tasks() {
-            tasks.spawn(stopped.clone().run_until_cancelled_owned(core));
-        }
+        let rounds = cluster.clone();
+        tasks.spawn(stopped.clone().run_until_cancelled_owned(async move { rounds.run_rounds().await }));
         let archive = tasks.spawn(cluster.clone().run_archive(&ring));
         tokio::select! {
             () = background::run(cluster, coordinator, &self.membership, ring, &tasks, &stopped) => {}

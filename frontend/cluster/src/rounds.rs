@@ -1,0 +1,73 @@
+//! Begins the read-index checks of all cores together, so that they share their messages.
+//!
+//! This decides only when a round begins. Each core proves its own reads, from the answers to its own requests.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tercet_core::Core;
+use tercet_links::link::Company;
+use tokio::sync::Notify;
+
+use super::cores::Unflushed;
+use super::{CORES_MAX, Cluster};
+
+const _: () = assert!(CORES_MAX <= u32::BITS as usize);
+
+/// Each set has one bit for each core.
+#[derive(Default)]
+pub(super) struct Rounds {
+    /// The cores with reads that the task has not seen.
+    due: AtomicU32,
+    /// The cores that [are proving](Core::is_proving). A bit changes only under its core's lock.
+    proving: AtomicU32,
+    /// The cores whose reads wait until none is proving.
+    held: AtomicU32,
+    changed: Notify,
+}
+
+impl Rounds {
+    /// Call it after each event of a core.
+    pub(super) fn note(&self, cell: usize, core: &mut Core) {
+        let bit = 1 << cell;
+        let is_due =
+            std::mem::take(&mut core.out.read_index_due) && self.due.fetch_or(bit, Ordering::SeqCst) == 0;
+        let has_changed = core.is_proving() != (self.proving.load(Ordering::SeqCst) & bit != 0);
+        let was_last = has_changed && self.proving.fetch_xor(bit, Ordering::SeqCst) == bit;
+        if is_due || was_last && self.held.load(Ordering::SeqCst) != 0 {
+            self.changed.notify_one();
+        }
+    }
+}
+
+impl Cluster {
+    /// Begins rounds for as long as it is polled.
+    pub async fn run_rounds(&self) {
+        let Rounds { due, proving, held, changed } = &self.rounds;
+        let cells = |set: u32| (0..self.cores).filter(move |cell| set & (1 << cell) != 0);
+        let (mut number, mut was_alone) = (0usize, true);
+        loop {
+            changed.notified().await;
+            let Some(formed) = self.formed() else { continue };
+            // The clients of a shared round tend to come back together.
+            if !was_alone || self.load() > 1 {
+                tercet_os::lull::lull().await;
+            }
+            was_alone = self.load() <= 1;
+            let new = due.swap(0, Ordering::SeqCst);
+            // This comes before the check, so that the last core to end its round sees it.
+            held.fetch_or(new, Ordering::SeqCst);
+            let mut unflushed = Unflushed::default();
+            if proving.load(Ordering::SeqCst) == 0 {
+                let mut has_begun = false;
+                for cell in cells(held.swap(0, Ordering::SeqCst)) {
+                    self.feed(formed, cell, &mut unflushed, |core| has_begun |= core.prove_in_round(number));
+                }
+                number = number.wrapping_add(has_begun.into());
+            } else {
+                // Reads that miss the cache need no round.
+                cells(new).for_each(|cell| _ = self.feed(formed, cell, &mut unflushed, Core::look_up));
+            }
+            unflushed.flush(formed, Company::Unlikely);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The shell of a [lane](super::lane). The task that writes a stream takes its batches from here.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Instant;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, Stream};
+use parking_lot::{Mutex, MutexGuard};
+use tercet_common::ReplicaRequest;
+use tokio::time::Sleep;
+
+use super::lane::{Batch, Due, Full, Waiting};
+
+/// Whether other tasks are about to add requests to a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Company {
+    /// The batch waits until they have run.
+    Likely,
+    /// Waiting would only cost a system call.
+    Unlikely,
+}
+
+#[derive(Default)]
+pub(super) struct Outbox(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    waiting: Waiting,
+    /// Only the [`Batches`] with this number may take requests.
+    stream: u64,
+    sender: Option<Waker>,
+    /// The next batch is to wait for [`Company`].
+    expects_company: bool,
+}
+
+impl Outbox {
+    /// Drops all requests, and ends the stream.
+    pub(super) fn close(&self) {
+        let mut state = self.0.lock();
+        (state.waiting, state.stream) = (Waiting::default(), state.stream + 1);
+        wake(state, Company::Unlikely);
+    }
+
+    /// Begins a stream of the requests that are pushed from here on.
+    pub(super) fn open(self: &Arc<Self>) -> Batches {
+        self.close();
+        let timer = Box::pin(tokio::time::sleep_until(Instant::now().into()));
+        Batches { outbox: self.clone(), number: self.0.lock().stream, timer, lull: None }
+    }
+
+    pub(super) fn push(
+        &self,
+        id: u64,
+        request: ReplicaRequest,
+        deferred: bool,
+        now: Instant,
+    ) -> Result<(), Full> {
+        self.0.lock().waiting.push(id, request, deferred, now)
+    }
+
+    /// Wakes the sender if a push has made something due earlier.
+    pub(super) fn flush(&self, company: Company, now: Instant) {
+        let state = self.0.lock();
+        if state.waiting.is_news(now) {
+            wake(state, company);
+        }
+    }
+
+    pub(super) fn answered(&self, ids: impl Iterator<Item = u64>) {
+        let mut state = self.0.lock();
+        if state.waiting.answered(ids) {
+            wake(state, Company::Likely);
+        }
+    }
+}
+
+fn wake(mut state: MutexGuard<'_, State>, company: Company) {
+    state.expects_company |= company == Company::Likely;
+    let sender = state.sender.take();
+    drop(state);
+    if let Some(sender) = sender {
+        sender.wake();
+    }
+}
+
+/// Yields each batch once it may be sent. While the transport does not ask, requests gather.
+pub(super) struct Batches {
+    outbox: Arc<Outbox>,
+    number: u64,
+    timer: Pin<Box<Sleep>>,
+    /// Present while a batch that is due waits for company.
+    lull: Option<BoxFuture<'static, ()>>,
+}
+
+impl Stream for Batches {
+    type Item = Batch;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Batch>> {
+        let Self { outbox, number, timer, lull } = self.get_mut();
+        loop {
+            if let Some(lull) = lull {
+                ready!(lull.poll_unpin(cx));
+            }
+            let has_waited = lull.take().is_some();
+            let (mut state, now) = (outbox.0.lock(), Instant::now());
+            if state.stream != *number {
+                return Poll::Ready(None);
+            }
+            let due = state.waiting.next(now);
+            if due != Due::Now {
+                state.sender = Some(cx.waker().clone());
+            }
+            let waits = std::mem::take(&mut state.expects_company) && !has_waited;
+            match due {
+                Due::Now if waits => *lull = Some(Box::pin(tercet_os::lull::lull())),
+                Due::Now => return Poll::Ready(Some(state.waiting.take(now))),
+                Due::Never => return Poll::Pending,
+                Due::At(at) => {
+                    drop(state);
+                    if timer.deadline() != at.into() {
+                        timer.as_mut().reset(at.into());
+                    }
+                    ready!(timer.poll_unpin(cx));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt;
+    use tercet_common::{Content, Database, Key, Promise, Row, VectorClock};
+
+    use super::*;
+
+    fn put(outbox: &Outbox, id: u64, deferred: bool, company: Company) {
+        let (key, ballot) = (Key::new(Database::ZERO, "k").unwrap(), Promise::ZERO.ballot(1));
+        let row = Row { key, ballot, clock: VectorClock::new(), content: Content::Tombstone, checksum: None };
+        outbox.push(id, ReplicaRequest::Put { row }, deferred, Instant::now()).unwrap();
+        outbox.flush(company, Instant::now());
+    }
+
+    async fn next(batches: &mut Batches) -> Option<Vec<u64>> {
+        Some(batches.next().await?.into_iter().map(|(id, _)| id).collect())
+    }
+
+    #[tokio::test]
+    async fn a_batch_waits_for_other_tasks_only_if_company_is_likely() {
+        let outbox = Arc::<Outbox>::default();
+        let mut batches = outbox.open();
+        put(&outbox, 1, false, Company::Unlikely);
+        assert_eq!(next(&mut batches).now_or_never(), Some(Some(vec![1])));
+        outbox.answered([1].into_iter());
+        put(&outbox, 2, false, Company::Likely);
+        assert_eq!(next(&mut batches).now_or_never(), None);
+        put(&outbox, 3, false, Company::Likely);
+        assert_eq!(next(&mut batches).await, Some(vec![2, 3]));
+    }
+
+    #[tokio::test]
+    async fn a_deferred_put_is_sent_when_its_time_is_over() {
+        let outbox = Arc::<Outbox>::default();
+        let mut batches = outbox.open();
+        for id in 1..3 {
+            put(&outbox, id, true, Company::Unlikely);
+            assert_eq!(next(&mut batches).await, Some(vec![id]));
+        }
+    }
+
+    #[tokio::test]
+    async fn an_earlier_stream_ends_and_takes_no_request_of_the_next() {
+        let outbox = Arc::<Outbox>::default();
+        let mut earlier = outbox.open();
+        let earlier = tokio::spawn(async move { next(&mut earlier).await });
+        tokio::task::yield_now().await;
+        let mut later = outbox.open();
+        put(&outbox, 1, false, Company::Unlikely);
+        assert_eq!(earlier.await.unwrap(), None);
+        assert_eq!(next(&mut later).await, Some(vec![1]));
+    }
+}

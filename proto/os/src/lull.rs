@@ -1,0 +1,134 @@
+//! Lets a task that sends batches wait until the other tasks have added to them.
+//!
+//! On one thread, a yield does that. With several, the other tasks may be running elsewhere, so the sender waits for
+//! a *lull*: the moment at which all threads have run out of work.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::runtime::Builder;
+use tokio::sync::Notify;
+
+/// After this long, any thread that runs out of work ends the wait. If none does, a timer ends it, which may take 2 ms.
+const WAIT_MAX: Duration = Duration::from_micros(250);
+/// After a wait that the timer had to end, nobody waits for this long. Some thread is busy with long work, and other
+/// clients should not pay for that with each command.
+const PAUSE: Duration = Duration::from_millis(20);
+
+static THREADS: Threads = Threads::new(WAIT_MAX, PAUSE);
+
+/// Has [`lull`] wait for the threads of this runtime. A process may call it once.
+pub fn watch(runtime: &mut Builder, threads: usize) {
+    THREADS.awake.store(threads, Ordering::SeqCst);
+    runtime.on_thread_unpark(|| _ = THREADS.awake.fetch_add(1, Ordering::SeqCst));
+    runtime.on_thread_park(|| THREADS.park());
+}
+
+/// Returns once the tasks that are ready have run, or after a short time.
+pub async fn lull() {
+    tokio::task::yield_now().await;
+    THREADS.others_parked().await;
+}
+
+struct Threads {
+    /// Zero unless a runtime is watched.
+    awake: AtomicUsize,
+    state: Mutex<State>,
+    released: Notify,
+    wait_max: Duration,
+    pause: Duration,
+}
+
+#[derive(Clone, Copy)]
+enum State {
+    Unawaited,
+    Awaited { until: Instant },
+    Paused { until: Instant },
+}
+
+impl Threads {
+    const fn new(wait_max: Duration, pause: Duration) -> Self {
+        let (awake, state) = (AtomicUsize::new(0), Mutex::new(State::Unawaited));
+        Self { awake, state, released: Notify::const_new(), wait_max, pause }
+    }
+
+    fn park(&self) {
+        let is_last = self.awake.fetch_sub(1, Ordering::SeqCst) == 1;
+        let is_over =
+            matches!(*self.state.lock(), State::Awaited { until } if is_last || until <= Instant::now());
+        if is_over {
+            self.release(State::Unawaited);
+        }
+    }
+
+    fn release(&self, next: State) {
+        *self.state.lock() = next;
+        self.released.notify_waiters();
+    }
+
+    async fn others_parked(&self) {
+        if self.awake.load(Ordering::SeqCst) <= 1 {
+            return;
+        }
+        // The caller's thread parks after this, so the last thread to park cannot be missed.
+        let (released, now) = (self.released.notified(), Instant::now());
+        match &mut *self.state.lock() {
+            State::Paused { until } if now < *until => return,
+            State::Awaited { .. } => {}
+            state => *state = State::Awaited { until: now + self.wait_max },
+        }
+        if tokio::time::timeout(self.wait_max, released).await.is_err() {
+            self.release(State::Paused { until: Instant::now() + self.pause });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::{Pin, pin};
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    fn awake(count: usize) -> Threads {
+        Threads { awake: count.into(), ..Threads::new(HOUR, HOUR) }
+    }
+
+    fn is_over(wait: Pin<&mut impl Future>) -> bool {
+        wait.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[tokio::test]
+    async fn the_last_thread_to_park_ends_the_wait() {
+        assert!(is_over(pin!(awake(1).others_parked())), "a lone thread waits for nobody");
+        let threads = awake(2);
+        let mut wait = pin!(threads.others_parked());
+        for _ in 0..2 {
+            assert!(!is_over(wait.as_mut()));
+            threads.park();
+        }
+        assert!(is_over(wait));
+    }
+
+    #[tokio::test]
+    async fn any_thread_ends_a_wait_that_is_overdue() {
+        let threads = awake(3);
+        let mut wait = pin!(threads.others_parked());
+        assert!(!is_over(wait.as_mut()));
+        *threads.state.lock() = State::Awaited { until: Instant::now() };
+        threads.park();
+        assert!(is_over(wait));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_thread_that_stays_busy_is_awaited_once_in_each_pause() {
+        let threads = awake(2);
+        threads.others_parked().await;
+        assert!(is_over(pin!(threads.others_parked())));
+        *threads.state.lock() = State::Paused { until: Instant::now() };
+        assert!(!is_over(pin!(threads.others_parked())));
+    }
+}
