@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 
-use futures_util::{Stream, stream};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tercet_common::message::COUNT_EXCEPTIONS_MAX;
 use tercet_common::ring_register::Ask;
 use tercet_common::{
@@ -98,12 +100,7 @@ impl ReplicaService for Service {
         };
         tokio::spawn(receiver.run(request.into_inner(), self.stop.clone(), gone.clone()));
         let sender = Sender { registration, boot_generation, _gone: gone.drop_guard() };
-        let replies = stream::unfold(sender, async |sender| {
-            let Registration { engine, replies, .. } = &sender.registration;
-            let replies = replies.next_batch().await?;
-            let journal_seq = engine.journal_seq_in(sender.boot_generation);
-            Some((Ok(v1::ReplyBatch { replies, journal_seq }), sender))
-        });
+        let replies = stream::poll_fn(move |cx| sender.poll_next(cx).map(|batch| batch.map(Ok)));
         Ok(Response::new(Box::pin(replies)))
     }
 
@@ -243,6 +240,15 @@ struct Sender {
     _gone: DropGuard,
 }
 
+impl Sender {
+    fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Option<v1::ReplyBatch>> {
+        let Registration { engine, replies, .. } = &self.registration;
+        let batch =
+            |replies| v1::ReplyBatch { replies, journal_seq: engine.journal_seq_in(self.boot_generation) };
+        replies.poll_batch(cx).map(|replies| replies.map(batch))
+    }
+}
+
 /// The half of a stream that receives requests.
 struct Receiver {
     engine: Arc<Engine>,
@@ -274,12 +280,14 @@ impl Receiver {
                 }
             }
         };
-        tokio::select! {
-            () = take_in => {}
-            () = self.replies.send_keepalives() => {}
-            () = stop.cancelled() => {}
-            () = gone.cancelled() => {}
-        }
+        // Unlike `select!`, this polls only the part that was woken.
+        let parts = [
+            take_in.boxed(),
+            self.replies.send_keepalives().boxed(),
+            stop.cancelled().boxed(),
+            gone.cancelled().boxed(),
+        ];
+        FuturesUnordered::from_iter(parts).next().await;
         self.replies.finish();
     }
 

@@ -5,8 +5,10 @@
 //! batch is a *keepalive*: it tells the frontend that its requests are slow, and not lost.
 
 use std::collections::VecDeque;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tercet_common::{ReplicaReply, Row, SyncReply};
 use tercet_proto::convert::reply_to_wire;
@@ -47,7 +49,7 @@ impl State {
 pub(crate) struct ReplyQueue {
     state: Mutex<State>,
     /// Wakes the one sender.
-    ready: Notify,
+    ready: AtomicWaker,
     /// Wakes the one receiver, when answers have left.
     capacity: Notify,
     /// Wakes [`Self::send_keepalives`].
@@ -75,7 +77,7 @@ impl ReplyQueue {
                     break;
                 }
                 state.is_sign_due = true;
-                self.ready.notify_one();
+                self.ready.wake();
             }
         }
     }
@@ -88,38 +90,20 @@ impl ReplyQueue {
                 state.ready.push_back((id, reply));
             }
         }
-        self.ready.notify_one();
+        self.ready.wake();
     }
 
-    /// No more requests will come: once all are answered, [`Self::next_batch`] ends.
+    /// No more requests will come: once all are answered, [`Self::poll_batch`] ends.
     pub(crate) fn finish(&self) {
         self.state.lock().finished = true;
-        self.ready.notify_one();
+        self.ready.wake();
     }
 
-    /// All ready replies, up to the bounds of a batch. Cancel-safe. For one task at a time.
-    pub(crate) async fn next_batch(&self) -> Option<Vec<v1::Reply>> {
-        loop {
-            if let Some(batch) = self.take() {
-                self.capacity.notify_one();
-                return Some(batch.into_iter().map(|(id, reply)| reply_to_wire(id, reply)).collect());
-            }
-            if self.is_done() {
-                return None;
-            }
-            self.ready.notified().await;
-        }
-    }
-
-    fn is_done(&self) -> bool {
-        let state = self.state.lock();
-        state.finished && state.unanswered == 0
-    }
-
-    fn take(&self) -> Option<Vec<(u64, ReplicaReply)>> {
+    /// All ready replies, up to the bounds of a batch. For one task at a time.
+    pub(crate) fn poll_batch(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<v1::Reply>>> {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_sign_due) {
-            return Some(Vec::new());
+            return Poll::Ready(Some(Vec::new()));
         }
         let (mut n, mut bytes) = (0, 0);
         for (_, reply) in state.ready.iter().take(BATCH_LEN_MAX) {
@@ -131,11 +115,16 @@ impl ReplyQueue {
             bytes += weight;
         }
         if n == 0 {
-            return None;
+            // Every change takes the lock before it wakes, so none is missed.
+            self.ready.register(cx.waker());
+            return if state.finished && state.unanswered == 0 { Poll::Ready(None) } else { Poll::Pending };
+        }
+        if state.is_full() {
+            self.capacity.notify_one();
         }
         state.bytes -= bytes;
         state.unanswered -= n;
-        Some(state.ready.drain(..n).collect())
+        Poll::Ready(Some(state.ready.drain(..n).map(|(id, reply)| reply_to_wire(id, reply)).collect()))
     }
 
     /// Waits until the stream has taken enough of its answers. Cancel-safe. For one task at a time.
@@ -189,7 +178,9 @@ mod tests {
     }
 
     fn next(queue: &ReplyQueue) -> Option<Option<usize>> {
-        queue.next_batch().now_or_never().map(|batch| batch.map(|batch| batch.len()))
+        std::future::poll_fn(|cx| queue.poll_batch(cx))
+            .now_or_never()
+            .map(|batch| batch.map(|batch| batch.len()))
     }
 
     #[test]
