@@ -277,7 +277,7 @@ fn wanted_members(
     candidates: &[Candidate<'_>],
     states: &[State],
 ) -> (Vec<Member>, ChangeKind) {
-    let holds = holders(config);
+    let holds = config.holders();
     // A drained member gets no partitions until it is told to stay. One that lost its partitions by
     // dying must wait like any returning worker.
     let is_ready = |m: &Member| candidates.iter().any(|c| c.is_ready() && m.is(&c.seen.id, &c.seen.uuid));
@@ -328,15 +328,6 @@ fn wanted_members(
     (placed(None), what)
 }
 
-/// Which members hold a partition, or are about to.
-fn holders(config: &RingConfig) -> Vec<bool> {
-    let mut holds = vec![false; config.members.len()];
-    for row in &config.partitions {
-        row.everyone().iter().for_each(|member| holds[usize::from(*member)] = true);
-    }
-    holds
-}
-
 /// How much longer a worker must wait that was lost `times` times and has been back for `up_for`.
 fn wait_left(times: u32, up_for: Duration) -> Duration {
     let Some(doublings) = times.checked_sub(1) else { return Duration::ZERO };
@@ -346,7 +337,7 @@ fn wait_left(times: u32, up_for: Duration) -> Duration {
 
 /// Why a worker that could come in does not.
 fn held_back(config: &RingConfig, candidates: &[Candidate<'_>]) -> Option<Wait> {
-    let holds = holders(config);
+    let holds = config.holders();
     let could_come = |c: &&Candidate<'_>| {
         let index = config.index_of_identity(&c.seen.id, &c.seen.uuid);
         index.is_none_or(|ix| !holds[ix] && !config.members[ix].leaving)
@@ -522,7 +513,7 @@ fn go_on(situation: &Situation<'_>, states: &[State], mut give_up: impl FnMut(&M
 /// Whether joining replicas that get a vote with some of their partitions could, by dying, leave too few
 /// voters to decide on giving up the others.
 fn goes_together(config: &RingConfig, states: &[State]) -> bool {
-    let (votes, holds) = (config.voters(), holders(config));
+    let (votes, holds) = (config.voters(), config.holders());
     let voters = votes.iter().filter(|votes| **votes).count();
     let joining_replicas = holds.iter().filter(|holds| **holds).count() - voters;
     let alive = votes.iter().zip(states).filter(|(votes, s)| **votes && **s == State::Alive).count();
@@ -531,7 +522,7 @@ fn goes_together(config: &RingConfig, states: &[State]) -> bool {
 
 /// Removes dead members that hold no partition.
 fn drop_idle_members(config: &mut RingConfig, states: &[State]) {
-    let holds = holders(config);
+    let holds = config.holders();
     let stays: Vec<bool> = holds.iter().zip(states).map(|(holds, s)| *holds || *s != State::Dead).collect();
     let mut place = Vec::with_capacity(stays.len());
     let mut kept = 0;
@@ -1076,7 +1067,7 @@ mod tests {
                 other => prop_assert!(false, "{other:?}"),
             }
             let config = &rig.config;
-            let holds = holders(config);
+            let holds = config.holders();
             let mut placed = config.members.clone();
             let mut held = holds.iter();
             placed.retain(|_| *held.next().unwrap());

@@ -69,6 +69,7 @@ pub struct Assignment {
 }
 
 impl Assignment {
+    #[inline]
     pub fn is_joint(&self) -> bool {
         self.next.is_some()
     }
@@ -216,6 +217,7 @@ impl RingConfig {
         })
     }
 
+    #[inline]
     pub fn assignment(&self, partition: PartitionId) -> &Assignment {
         &self.partitions[partition.index()]
     }
@@ -258,11 +260,29 @@ impl RingConfig {
     /// A worker that is only joining has no vote, so that its death cannot block its removal. Neither has a
     /// member that holds nothing, since it may be stopped at any time.
     pub fn voters(&self) -> Vec<bool> {
-        let mut voters = vec![false; self.members.len()];
-        for member in self.partitions.iter().flat_map(|row| &row.replicas) {
-            voters[usize::from(*member)] = true;
+        self.mark_members(self.partitions.iter().map(|row| &row.replicas))
+    }
+
+    /// Which members hold a partition, or are about to.
+    pub(crate) fn holders(&self) -> Vec<bool> {
+        self.mark_members(
+            self.partitions.iter().flat_map(|row| std::iter::once(&row.replicas).chain(&row.next)),
+        )
+    }
+
+    /// Which members are in any of the sets. Usually the first few sets name them all.
+    fn mark_members<'a>(&self, sets: impl Iterator<Item = &'a Replicas>) -> Vec<bool> {
+        let mut marked = vec![false; self.members.len()];
+        let mut unmarked = marked.len();
+        for member in sets.flatten() {
+            if !std::mem::replace(&mut marked[usize::from(*member)], true) {
+                unmarked -= 1;
+                if unmarked == 0 {
+                    break;
+                }
+            }
         }
-        voters
+        marked
     }
 
     /// The members that [vote](Self::voters).
@@ -285,9 +305,13 @@ impl RingConfig {
             if let Some(first) = row.replicas.first() {
                 owned[usize::from(*first)].primaries += 1;
             }
-            for member in row.everyone() {
-                owned[usize::from(member)].replicas += 1;
+            let mut hold = |member: &u16| {
+                owned[usize::from(*member)].replicas += 1;
                 total += 1;
+            };
+            row.replicas.iter().for_each(&mut hold);
+            if row.is_joint() {
+                row.joining_replicas().iter().for_each(hold);
             }
         }
         for ownership in &mut owned {
