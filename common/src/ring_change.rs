@@ -393,25 +393,31 @@ impl Planner {
         }
         let ring = self.ring(wanted, config.replicas)?;
         let wanted = ring.members();
-        let mut next = config.clone();
-        next.epoch = after(config.epoch);
-        next.members
-            .extend(wanted.iter().filter(|w| config.index_of_identity(&w.id, &w.uuid).is_none()).cloned());
+        let added = wanted.iter().filter(|w| config.index_of_identity(&w.id, &w.uuid).is_none());
+        let members: Vec<Member> = config.members.iter().chain(added).cloned().collect();
+        let place = |(ix, member): (usize, &Member)| {
+            members.iter().position(|m| m.id == member.id && m.uuid == member.uuid).unwrap_or(ix) as u16
+        };
+        let places: Vec<u16> = wanted.iter().enumerate().map(place).collect();
+        let mut misplaced: Vec<(PartitionId, Replicas)> = Vec::new();
+        for (id, row) in PartitionId::all().zip(&config.partitions) {
+            let target = ring.preference_list(id).iter().map(|ix| places[*ix]);
+            if !target.clone().eq(row.replicas.iter().copied()) {
+                misplaced.push((id, target.collect()));
+            }
+        }
+        // A cluster at rest gets here several times a second, and needs no copy of the table.
+        if misplaced.is_empty() && members.len() == config.members.len() && !states.contains(&State::Dead) {
+            return Ok(None);
+        }
+        let mut next = RingConfig { epoch: after(config.epoch), members, ..config.clone() };
         let mut states = states.to_vec();
         states.resize(next.members.len(), State::Alive);
-        let place = |ix: &usize| {
-            let member = &wanted[*ix];
-            next.members.iter().position(|m| m.id == member.id && m.uuid == member.uuid).unwrap_or(*ix) as u16
-        };
-        let targets: Vec<Replicas> =
-            PartitionId::all().map(|id| ring.preference_list(id).iter().map(place).collect()).collect();
         let reached: Vec<bool> =
             next.members.iter().map(|m| unreachable_for(situation, m).is_zero()).collect();
         let (mut partitions, mut out_of_reach) = (0, None);
-        for (row, target) in next.partitions.iter_mut().zip(targets) {
-            if row.replicas == target {
-                continue;
-            }
+        for (id, target) in misplaced {
+            let row = &mut next.partitions[id.index()];
             let comes_new = |member: &&u16| !row.replicas.contains(member) && !reached[usize::from(**member)];
             if let Some(member) = target.iter().find(comes_new) {
                 out_of_reach = Some(*member);
