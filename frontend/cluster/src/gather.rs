@@ -11,8 +11,8 @@ use tercet_common::{Member, PARTITIONS, PartitionId, RingConfig};
 use tercet_coordinator::status::{
     Breaker, ClusterStatus, DamageStatus, NextFailure, PartitionStatus, Role, WorkerStatus,
 };
+use tercet_core::WorkerIx;
 use tercet_core::transactions::names;
-use tercet_core::{Group, WorkerIx};
 use tercet_membership::beat::Identity;
 use tercet_membership::{Health, MembersView, Standing, WorkerView};
 
@@ -142,8 +142,13 @@ fn start_obstacles(cluster: &Cluster, formed: &Formed, ring: &RingState) -> Vec<
 
 /// The workers that vote, are copying nothing, and lack no write that this frontend knows of.
 pub(super) fn caught_up(cluster: &Cluster, ring: &RingState, members: &MembersView) -> Vec<Identity> {
-    let joining_replicas: HashSet<u16> =
-        ring.config.partitions.iter().flat_map(Assignment::joining_replicas).collect();
+    let joining_replicas: HashSet<u16> = ring
+        .config
+        .partitions
+        .iter()
+        .filter(|row| row.is_joint())
+        .flat_map(Assignment::joining_replicas)
+        .collect();
     let identity = |(nth, (member, worker)): (u16, (&Member, &WorkerIx))| {
         let view = members.get(&member.id).filter(|view| view.standing == Standing::Member)?;
         let seen = view.seen.as_ref().filter(|seen| member.is(&view.id, &seen.identity.uuid))?;
@@ -176,19 +181,23 @@ impl Survey {
         let mut status = PartitionStatus { total: usize::from(PARTITIONS), ..PartitionStatus::default() };
         let mut lost = vec![0; config.members.len()];
         let reaches = |ix: &u16| up[usize::from(*ix)];
-        for id in PartitionId::all() {
-            let row = config.assignment(id);
-            let group = Group { epoch: row.epoch, replicas: row.replicas.clone(), next: row.next.clone() };
+        let reached = |set: &[u16]| set.iter().filter(|ix| reaches(ix)).count();
+        for row in &config.partitions {
+            let (old, new) = (row.replicas.as_slice(), row.next.as_deref());
             status.moving += usize::from(row.is_joint());
-            let copies = row.replicas.iter().filter(|ix| reaches(ix)).count();
+            let copies = reached(old);
             status.under_replicated += usize::from(copies < config.replicas.min(config.members.len()));
-            if !group.is_quorum(|ix| reaches(&ix)) {
+            // How many more replicas each set can lose; `None` if it has no majority.
+            let old_margin = copies.checked_sub(majority(old.len()));
+            let new_margin = new.map_or(old_margin, |new| reached(new).checked_sub(majority(new.len())));
+            if old_margin.is_none() || new_margin.is_none() {
                 status.unavailable += 1;
-                continue;
-            }
-            for ix in group.everyone().iter().filter(|ix| reaches(ix)) {
-                let without = |other: WorkerIx| other != *ix && reaches(&other);
-                lost[usize::from(*ix)] += usize::from(!group.is_quorum(without));
+            } else if old_margin == Some(0) || new_margin == Some(0) {
+                for ix in row.everyone().into_iter().filter(reaches) {
+                    let is_needed = (old_margin == Some(0) && old.contains(&ix))
+                        || (new_margin == Some(0) && new.is_some_and(|new| new.contains(&ix)));
+                    lost[usize::from(ix)] += usize::from(is_needed);
+                }
             }
         }
         let worst = (0..lost.len()).max_by_key(|ix| (lost[*ix], std::cmp::Reverse(*ix)));
@@ -286,6 +295,7 @@ fn role(standing: Standing) -> Role {
 #[cfg(test)]
 mod tests {
     use tercet_common::{Epoch, WorkerId};
+    use tercet_core::Group;
 
     use super::*;
 
@@ -324,6 +334,32 @@ mod tests {
         assert_eq!(survey.partitions.moving, 1);
         assert_eq!(alone(&[true, true, false, false]), 0);
         assert_eq!(alone(&[true, false, true, false]), 1, "one of the new set is not enough");
+    }
+
+    #[test]
+    fn the_survey_agrees_with_the_quorums_of_the_core() {
+        let set = |bits: u16| (0..4u16).filter(move |ix| bits & (1 << *ix) != 0);
+        let mut config = config();
+        for (old, new) in (1..16).flat_map(|old| (0..16).map(move |new| (old, new))) {
+            let group = Group {
+                epoch: Epoch(1),
+                replicas: set(old).collect(),
+                next: (new > 0).then(|| set(new).collect()),
+            };
+            let Group { epoch, replicas, next } = group.clone();
+            config.partitions = vec![Assignment { epoch, replicas, next }];
+            for up in 0..16 {
+                let is_up = |ix: u16| set(up).any(|other| other == ix);
+                let survey = Survey::count(&config, &[0, 1, 2, 3].map(is_up));
+                let has_quorum = group.is_quorum(is_up);
+                let needed =
+                    set(up).find(|lost| has_quorum && !group.is_quorum(|ix| ix != *lost && is_up(ix)));
+                let worker = needed.map(|ix| config.members[usize::from(ix)].id.clone());
+                let expected = NextFailure { worker, partitions: usize::from(needed.is_some()), impaired: 0 };
+                assert_eq!(survey.partitions.unavailable, usize::from(!has_quorum), "{group:?}, {up:04b}");
+                assert_eq!(survey.next_failure, expected, "{group:?}, {up:04b}");
+            }
+        }
     }
 
     #[test]
