@@ -473,9 +473,10 @@ impl Members {
         let is_held = |id: &PartitionId| {
             let holds = |member: &u16| {
                 reports[usize::from(*member)]
-                    .is_some_and(|it| it.damage.is_none_or(|damage| !damage.is_in(*id)))
+                    .is_some_and(|it| it.damage.as_ref().is_none_or(|damage| !damage.is_in(*id)))
             };
-            !ring.assignment(*id).is_joint() && ring.assignment(*id).replicas.iter().all(holds)
+            let row = ring.assignment(*id);
+            !row.is_joint() && row.replicas.iter().all(holds)
         };
         match in_step(worker) {
             Some(_) => (ring.epoch, PartitionId::all().filter(is_held).collect()),

@@ -127,12 +127,11 @@ impl View {
 
 /// Whether these workers have a quorum of the replicas of each of the partitions among them.
 fn covers(ring: &RingState, partitions: Partitions, workers: &[bool]) -> bool {
-    partitions.iter().all(|id| {
-        let row = ring.config.assignment(id);
-        std::iter::once(&row.replicas)
-            .chain(&row.next)
-            .all(|set| set.iter().filter(|ix| workers[usize::from(**ix)]).count() >= majority(set.len()))
-    })
+    let has_majority =
+        |set: &[u16]| set.iter().filter(|ix| workers[usize::from(**ix)]).count() >= majority(set.len());
+    let mut rows = partitions.iter().map(|id| ring.config.assignment(id));
+    !workers.contains(&false)
+        || rows.all(|row| has_majority(&row.replicas) && row.next.as_deref().is_none_or(has_majority))
 }
 
 fn holes_of(reply: &v1::ScanReply) -> Result<Vec<(PartitionId, Holes)>, String> {
