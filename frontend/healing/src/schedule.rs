@@ -382,12 +382,22 @@ impl Schedule {
         }
         let ring =
             PartitionId::all().skip(self.routine_from).chain(PartitionId::all().take(self.routine_from));
-        let works = ring.map(|partition| Work::Compare { partition });
-        // A failed comparison waits among the other tasks; the routine comparison goes on with the next
-        // partition.
-        let in_turn = works.filter(|work| !self.waiting.contains_key(&(Kind::Touched, *work)));
-        let startable = in_turn.filter(|work| self.may_begin(*work, usable));
-        startable.min_by_key(|work| work.partition().map(|partition| self.places[partition.index()].compared))
+        let mut oldest: Option<(Option<Duration>, Work)> = None;
+        for partition in ring {
+            let (compared, work) = (self.compared(partition), Work::Compare { partition });
+            // A failed comparison waits among the other tasks; the routine comparison goes on with the next
+            // partition.
+            if oldest.is_none_or(|(at, _)| compared < at)
+                && !self.waiting.contains_key(&(Kind::Touched, work))
+                && self.may_begin(work, usable)
+            {
+                if compared.is_none() {
+                    return Some(work);
+                }
+                oldest = Some((compared, work));
+            }
+        }
+        oldest.map(|(_, work)| work)
     }
 
     fn begin(&mut self, kind: Kind, work: Work, failures: u32, now: Duration) -> Task {
