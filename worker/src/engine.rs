@@ -27,6 +27,7 @@ mod work;
 use std::collections::BTreeMap;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -421,6 +422,7 @@ impl Engine {
     }
 
     async fn commit_until(&self, stop: &CancellationToken) {
+        let mut stopped = pin!(stop.cancelled());
         loop {
             let gate = self.gate.read().await;
             let mut next = self.with(Replica::next_commit);
@@ -436,8 +438,9 @@ impl Engine {
             }
             drop(gate);
             tokio::select! {
+                biased;
                 () = self.commits.notified() => {}
-                () = stop.cancelled() => return,
+                () = &mut stopped => return,
             }
         }
     }
@@ -459,6 +462,7 @@ impl Engine {
     }
 
     async fn read_until(&self, stop: &CancellationToken) {
+        let mut stopped = pin!(stop.cancelled());
         loop {
             let gate = self.gate.read().await;
             let mut next = self.with(Replica::next_read);
@@ -474,13 +478,15 @@ impl Engine {
             }
             drop(gate);
             tokio::select! {
+                biased;
                 () = self.reads.notified() => {}
-                () = stop.cancelled() => return,
+                () = &mut stopped => return,
             }
         }
     }
 
     async fn scan_until(&self, stop: &CancellationToken) {
+        let mut stopped = pin!(stop.cancelled());
         loop {
             let gate = self.gate.read().await;
             let mut next = self.with(Replica::next_scan);
@@ -496,8 +502,9 @@ impl Engine {
             }
             drop(gate);
             tokio::select! {
+                biased;
                 () = self.scans.notified() => {}
-                () = stop.cancelled() => return,
+                () = &mut stopped => return,
             }
         }
     }
