@@ -21,8 +21,19 @@ pub const CLOCK_ENTRIES_MAX: usize = 1_024;
 
 /// A clock: entries sorted by incarnation, counters above zero, never more than
 /// [`CLOCK_ENTRIES_MAX`].
-#[derive(Clone, PartialEq, Eq, Debug, Default, Hash)]
+#[derive(PartialEq, Eq, Debug, Default, Hash)]
 pub struct VectorClock(SmallVec<[(Incarnation, u64); 2]>);
+
+/// Copies the entries at once. `SmallVec` would clone them one by one through an iterator.
+impl Clone for VectorClock {
+    #[inline]
+    fn clone(&self) -> Self {
+        Self(match *self.entries() {
+            [only] => SmallVec::from_buf_and_len([only; 2], 1),
+            _ => SmallVec::from_slice(self.entries()),
+        })
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClockError {
@@ -52,6 +63,7 @@ impl VectorClock {
         Ok(Self(entries))
     }
 
+    #[inline]
     pub fn entries(&self) -> &[(Incarnation, u64)] {
         &self.0
     }

@@ -16,7 +16,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use crc::{CRC_16_XMODEM, Crc};
+use crc::{CRC_16_XMODEM, Crc, Table};
 use hashbrown::DefaultHashBuilder;
 
 /// Number of slots of Redis Cluster.
@@ -27,7 +27,8 @@ pub const PARTITIONS: u16 = if cfg!(feature = "few-partitions") { 16 } else { 1_
 /// The longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
 
-const CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+/// Takes 16 bytes at a step.
+static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 /// Differs between processes, so that clients cannot choose keys that collide in hash tables.
 static HASHER: LazyLock<DefaultHashBuilder> = LazyLock::new(DefaultHashBuilder::default);
 
