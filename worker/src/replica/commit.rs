@@ -188,16 +188,15 @@ impl Replica {
             return None;
         }
         let taken = self.writes.take(self.limits.batch_rows_max, self.limits.batch_bytes_max);
-        let mut touched: Vec<_> = taken.partitions().collect();
-        touched.sort_unstable();
-        touched.dedup();
         // A write must never be durable without the promise that it was accepted under.
-        let promises: Vec<_> = touched
-            .into_iter()
+        let mut promises: Vec<_> = taken
+            .partitions()
             .map(|id| (id, &self.partitions[id.index()]))
             .filter(|(_, partition)| partition.promise > partition.durable)
             .map(|(id, partition)| (id, partition.promise))
             .collect();
+        promises.sort_unstable_by_key(|(id, _)| *id);
+        promises.dedup();
         let batch = CommitBatch {
             promises: promises.clone(),
             flushes: taken.flushes.iter().map(|f| (f.partition, f.ballot, f.clock.clone())).collect(),
@@ -236,6 +235,7 @@ impl Replica {
         }
         let mut touched: Vec<_> = taken.partitions().collect();
         touched.dedup();
+        self.answers.reserve(taken.keys.len());
         match outcome {
             CommitOutcome::Committed { rows, .. } if rows.len() == taken.keys.len() => {
                 for (id, promise) in promises {

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
 use smallvec::SmallVec;
 use tercet_common::{Ballot, PartitionId, Row, VectorClock};
 
@@ -160,12 +161,13 @@ impl WriteQueue {
 
     /// Ends a key's commit and readies the write behind it.
     pub(super) fn landed(&mut self, row_id: &RowId) {
-        let Some(state) = self.keys.get_mut(row_id) else { return };
+        let Entry::Occupied(mut entry) = self.keys.entry(*row_id) else { return };
+        let state = entry.get_mut();
         state.is_in_flight = false;
         if state.waiting.is_some() {
             self.ready.push_back(*row_id);
         } else {
-            self.keys.remove(row_id);
+            entry.remove();
         }
     }
 

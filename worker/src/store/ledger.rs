@@ -29,8 +29,8 @@ pub(super) struct Ledger {
     /// Committed since the journal checkpoint.
     advances: u64,
     partitions: Vec<Seen>,
-    /// Partitions that changed since the journal checkpoint.
-    dirty: BTreeSet<PartitionId>,
+    /// For each partition, whether it changed since the journal checkpoint.
+    dirty: Vec<bool>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,7 +56,9 @@ impl Seen {
             of.iter().for_each(|(_, ballot, clock)| sum.follow(*ballot, clock));
             (of[0].0, sum)
         };
-        versions.chunk_by(|a, b| a.0 == b.0).map(sum).collect()
+        let mut sums = Vec::with_capacity(versions.len());
+        sums.extend(versions.chunk_by(|a, b| a.0 == b.0).map(sum));
+        sums
     }
 
     /// The sums that a change adds. Evicted rows were counted when they were stored.
@@ -85,7 +87,8 @@ impl Ledger {
         replayed: BTreeSet<PartitionId>,
     ) -> Self {
         let (durable_seq, in_flight) = (last_seq, BTreeSet::new());
-        Self { last_seq, durable_seq, in_flight, checkpoint_seq, advances: 0, partitions, dirty: replayed }
+        let dirty = PartitionId::all().map(|p| replayed.contains(&p)).collect();
+        Self { last_seq, durable_seq, in_flight, checkpoint_seq, advances: 0, partitions, dirty }
     }
 
     /// Starts a transaction that adds these sums. Returns its seq and the advances for its journal
@@ -108,7 +111,7 @@ impl Ledger {
         self.advances += advances.len() as u64;
         for advance in advances {
             self.partitions[advance.partition.index()].follow(advance.highest, &advance.vector);
-            self.dirty.insert(advance.partition);
+            self.dirty[advance.partition.index()] = true;
         }
     }
 
@@ -140,8 +143,8 @@ impl Ledger {
     /// Starts a journal checkpoint. Call [`Self::checkpointed`] once it is durable, or else
     /// [`Self::not_checkpointed`].
     pub(super) fn checkpoint(&mut self) -> JournalCheckpoint {
-        let dirty = mem::take(&mut self.dirty);
-        let partitions = dirty.into_iter().map(|p| (p, self.partitions[p.index()].clone())).collect();
+        let dirty = PartitionId::all().filter(|p| mem::take(&mut self.dirty[p.index()]));
+        let partitions = dirty.map(|p| (p, self.partitions[p.index()].clone())).collect();
         JournalCheckpoint { seq: self.settled_seq(), partitions }
     }
 
@@ -151,7 +154,7 @@ impl Ledger {
     }
 
     pub(super) fn not_checkpointed(&mut self, checkpoint: JournalCheckpoint) {
-        self.dirty.extend(checkpoint.partitions.into_iter().map(|p| p.0));
+        checkpoint.partitions.iter().for_each(|(p, _)| self.dirty[p.index()] = true);
     }
 }
 

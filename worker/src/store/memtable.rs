@@ -142,7 +142,9 @@ impl Memtable {
     ) -> bool {
         let (empty, pressed) = (self.log.is_empty(), self.is_pressed());
         let rows: Vec<_> = rows.into_iter().collect();
-        self.approach(&rows);
+        if rows.len() > 1 {
+            self.approach(&rows);
+        }
         for (place, row) in rows {
             let partition = &mut self.partitions[place.0.index()];
             let (expires, weight) = (row.content.expires_at().is_some(), row.weight());
