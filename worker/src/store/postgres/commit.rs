@@ -10,6 +10,7 @@
 //! then partitions by id), because arrays are unnested in order and the entries come first.
 
 use std::collections::HashSet;
+use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::Instant;
 
@@ -212,7 +213,7 @@ impl<'a> Routes<'a> {
         let mut routes = Self {
             outcomes: Vec::with_capacity(batch.rows.len()),
             table: Vec::new(),
-            redo: Vec::new(),
+            redo: Vec::with_capacity(batch.rows.len()),
             replaced: Vec::new(),
         };
         let memtable = session.memtable.lock();
@@ -265,8 +266,9 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
         true => Vec::new(),
         false => encode_rows(routes.redo.iter().map(|write| &*write.row)),
     };
-    let raised = PartitionColumns::new(&batch.promises, &batch.flushes)?;
-    let sql = commit_statement(rows.len() > 0, !redo.is_empty(), !raised.id.is_empty());
+    let raises = !batch.promises.is_empty() || !batch.flushes.is_empty();
+    let raised = raises.then(|| PartitionColumns::new(&batch.promises, &batch.flushes)).transpose()?;
+    let sql = commit_statement(rows.len() > 0, !redo.is_empty(), raises);
     let (client, statement) = prepared(session, sql).await?;
     let flight = InFlight::begin(session, Seen::sums_of(batch))?;
     let seq = flight.seq();
@@ -280,7 +282,7 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
     if !redo.is_empty() {
         params.extend([&seq as &(dyn ToSql + Sync), &redo, &checksum]);
     }
-    if !raised.id.is_empty() {
+    if let Some(raised) = &raised {
         params.extend(raised.params());
     }
     let landed = |seq| {
@@ -319,7 +321,11 @@ pub(super) async fn execute(
     rows: &RowColumns<'_>,
     landed: impl FnOnce(u64),
 ) -> CommitOutcome {
-    let answer = tokio::time::timeout(session.timeout, client.query_one(statement, params)).await;
+    let answer = {
+        // Pinned here, so that the large future is not copied into the timer's.
+        let query = pin!(client.query_one(statement, params));
+        tokio::time::timeout(session.timeout, query).await
+    };
     let written: Option<Vec<HashColumn>> = match answer {
         Ok(Ok(row)) => row.get(0),
         Ok(Err(error)) if is_clean_abort(&error) => {
@@ -337,7 +343,9 @@ pub(super) async fn execute(
     let Some(written) = written else {
         return CommitOutcome::Committed { journal_seq, rows: vec![RowOutcome::Stored; rows.len()] };
     };
-    match outcomes(session, &client, rows, written.into_iter().collect()).await {
+    // Boxed, because this rare step would set the size of every commit's future.
+    let found = Box::pin(outcomes(session, &client, rows, written.into_iter().collect())).await;
+    match found {
         Ok(rows) => CommitOutcome::Committed { journal_seq, rows },
         // Durable, but which rows it wrote cannot be said any more.
         Err(error) => {

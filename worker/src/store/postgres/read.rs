@@ -1,6 +1,7 @@
 //! Rows by key, and pages in the order of (partition, hash). All on read-only connections.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::Instant;
 
@@ -290,14 +291,16 @@ async fn query_once(
     params: &[&(dyn ToSql + Sync)],
 ) -> Result<Vec<Stored>, StoreError> {
     let client: Client = session.readers.get().await?;
-    let rows = async {
-        let statement = client.prepare_cached(sql).await?;
-        client.query(&statement, params).await
-    };
-    let result = tokio::select! {
-        result = within(session.timeout, rows) => result,
-        // Give up at once, since reopening the store waits for this call.
-        () = session.lost.wait() => Err(StoreError::Unreachable("the connection was lost".to_owned())),
+    let result = {
+        let rows = pin!(async {
+            let statement = client.prepare_cached(sql).await?;
+            client.query(&statement, params).await
+        });
+        tokio::select! {
+            result = within(session.timeout, rows) => result,
+            // Give up at once, since reopening the store waits for this call.
+            () = session.lost.wait() => Err(StoreError::Unreachable("the connection was lost".to_owned())),
+        }
     };
     if matches!(result, Err(StoreError::Timeout(_) | StoreError::Unreachable(_))) {
         // Discard the connection: a late reply may still arrive on it.
