@@ -108,13 +108,11 @@ impl Connections {
             // Reuse the most recent connection, whose backend has warm caches.
             .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
-            .wait_timeout(Some(target.timeout()))
             .create_timeout(Some(target.connect_timeout))
-            .recycle_timeout(Some(target.connect_timeout))
             .pre_recycle(Hook::async_fn(|client, metrics| {
                 Box::pin(async move {
                     if metrics.last_used() > TRY_AFTER_IDLE {
-                        client.simple_query("").await.map_err(HookError::Backend)?;
+                        Box::pin(client.simple_query("")).await.map_err(HookError::Backend)?;
                     }
                     Ok(())
                 })
@@ -126,8 +124,8 @@ impl Connections {
     /// A connection that was alive a moment ago. Nothing was sent on it for the caller yet.
     pub(super) async fn get(&self) -> Result<Pooled, StoreError> {
         let started = Instant::now();
-        // Around the pool's own time-outs: the hook has none.
-        let client = tokio::time::timeout(self.timeout, self.acquire())
+        // This also bounds the wait for a free connection, and the test of an idle one.
+        let client = tokio::time::timeout(self.timeout, std::pin::pin!(self.acquire()))
             .await
             .unwrap_or_else(|_| Err(StoreError::Timeout("no connection was free".to_owned())));
         self.metrics.pool_wait.record(started.elapsed());
