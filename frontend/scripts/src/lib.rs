@@ -25,6 +25,7 @@ mod reply;
 mod run;
 mod sandbox;
 mod script;
+mod tables;
 
 pub use self::functions::{FunctionInfo, Library};
 pub use self::host::{Host, LogLevel, Stop};

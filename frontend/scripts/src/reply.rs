@@ -6,6 +6,7 @@ use tercet_commands::{Reply, double};
 
 use crate::raise::{error_table, number};
 use crate::run::check;
+use crate::tables;
 
 /// Nested tables in what a script answers.
 const DEPTH_MAX: usize = 128;
@@ -67,15 +68,6 @@ pub(crate) fn with_code(text: &str) -> String {
     if text.contains(' ') { text.to_owned() } else { format!("ERR {text}") }
 }
 
-/// Bytes that become a Lua string.
-pub(crate) struct Text<'a>(pub(crate) &'a [u8]);
-
-impl mlua::IntoLua for Text<'_> {
-    fn into_lua(self, lua: &Lua) -> mlua::Result<Value> {
-        string(lua, self.0)
-    }
-}
-
 fn string(lua: &Lua, bytes: &[u8]) -> mlua::Result<Value> {
     lua.create_string(bytes).map(Value::String)
 }
@@ -91,7 +83,7 @@ fn array(lua: &Lua, items: impl IntoIterator<Item = Reply>, resp: u8) -> mlua::R
     // In RESP3 an item may be nil, and then the result of `#` depends on how the table has grown.
     let table = lua.create_table_with_capacity(if resp == 2 { items.size_hint().0 } else { 0 }, 0)?;
     for (at, item) in items.enumerate() {
-        table.raw_set(at + 1, to_lua(lua, item, resp)?)?;
+        tables::insert(lua, &table, at, Value::Integer(at as i64 + 1), to_lua(lua, item, resp)?)?;
     }
     Ok(Value::Table(table))
 }

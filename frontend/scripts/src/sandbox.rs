@@ -12,9 +12,10 @@ use crate::functions::Registered;
 use crate::host::{Host, Stop};
 use crate::library::{base, bit, json, msgpack, random, redis, string, structure};
 use crate::raise::{OWN_CHUNK, function, thrown, type_name};
-use crate::reply::{Fields, FromLua, Text};
+use crate::reply::{Fields, FromLua};
 use crate::run::{Run, void_trial, watch, with_run};
 use crate::script::Script;
+use crate::tables;
 
 /// Garbage that is left to Lua's own collector between runs.
 const IDLE_MEMORY_MAX: usize = 8 * 1024 * 1024;
@@ -139,7 +140,7 @@ impl Sandbox {
     }
 
     pub(crate) fn strings(&self, words: &[Bytes]) -> mlua::Result<Table> {
-        self.lua.create_sequence_from(words.iter().map(|word| Text(word)))
+        tables::arguments(&self.lua, words)
     }
 
     /// Carries out `start`, whose answer is true with a value, or false with what [`explain`] says

@@ -4,6 +4,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::raise::{Args, Raise, function};
 use crate::run::{check, check_text};
+use crate::tables;
 
 /// Deeper tables are written as nil. Circles end there.
 const ENCODE_DEPTH_MAX: usize = 16;
@@ -236,7 +237,7 @@ impl Reader<'_> {
             let Some(last) = open.last_mut() else { return Ok(Some(value)) };
             match std::mem::replace(&mut last.place, Place::Key) {
                 Place::Index(at) => {
-                    last.table.raw_set(at, value)?;
+                    tables::insert(self.lua, &last.table, self.count, Value::Integer(at), value)?;
                     last.place = Place::Index(at + 1);
                 }
                 Place::Key => {
@@ -246,7 +247,7 @@ impl Reader<'_> {
                 Place::Value(key) => match key {
                     Value::Nil => return Err(Raise::text("table index is nil")),
                     Value::Number(n) if n.is_nan() => return Err(Raise::text("table index is NaN")),
-                    key => last.table.raw_set(key, value)?,
+                    key => tables::insert(self.lua, &last.table, self.count, key, value)?,
                 },
             }
             last.left -= 1;
