@@ -20,6 +20,9 @@ use crate::rare::Branch;
 /// The puts that one commit has under way, so that other clients' puts do not wait behind many.
 const PUTS_MAX: usize = 8;
 
+/// Most records fit into this.
+const RECORD_BYTES: usize = 256;
+
 /// The next content of a key.
 pub struct KeyChange {
     pub key: Key,
@@ -142,13 +145,13 @@ impl Transactions {
             && (is_large || transaction.caller.needs_ballots() || !self.log.is_up(cores));
         let commit = Commit {
             staged: Vec::with_capacity(changes.len()),
+            records: Vec::with_capacity(RECORD_BYTES * changes.len().min(self.limits.slice_keys)),
             rest: changes.into(),
             tapped,
             is_direct,
             is_squashed: transaction.optional.is_some(),
             _unplaced: unplaced,
             parts: Vec::new(),
-            records: Vec::with_capacity(256),
             overflow_rows: Vec::new(),
             roots: Vec::new(),
             weight: 0,

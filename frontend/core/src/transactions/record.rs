@@ -118,7 +118,7 @@ impl Redo {
             action: Some(action),
             origin: origin.map(Into::into),
         };
-        append(&v1::TransactionLog { steps: vec![step], ..Default::default() }, out);
+        append_step(&step, out);
     }
 }
 
@@ -127,9 +127,14 @@ fn append(piece: &v1::TransactionLog, out: &mut Vec<u8>) {
     piece.encode(out).expect("a vector grows");
 }
 
+/// Appends a piece that has only this step.
+fn append_step(step: &v1::RedoStep, out: &mut Vec<u8>) {
+    const STEPS_FIELD: u32 = 1;
+    prost::encoding::message::encode(STEPS_FIELD, step, out);
+}
+
 fn append_action(action: Action, out: &mut Vec<u8>) {
-    let step = v1::RedoStep { action: Some(action), ..Default::default() };
-    append(&v1::TransactionLog { steps: vec![step], ..Default::default() }, out);
+    append_step(&v1::RedoStep { action: Some(action), ..Default::default() }, out);
 }
 
 pub(super) fn encode_part(name: &Key, out: &mut Vec<u8>) {
