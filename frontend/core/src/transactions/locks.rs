@@ -86,8 +86,7 @@ impl Transactions {
         let rank = if keys.len() > self.limits.slice_keys { Rank::Large(id) } else { Rank::Ordinary };
         let phase = Phase::Locking { from: 0, missing: 0, rest: keys.into_iter(), rank };
         let transaction = Transaction::new(need, deadline, phase, Caller::Lock(granted));
-        self.open.insert(id, Transaction { optional, ..transaction });
-        self.join_queues(cores, id);
+        self.open_and_queue(cores, id, Transaction { optional, ..transaction });
     }
 
     pub(super) fn begin_read(&mut self, cores: &mut impl Cores, lock: Lock) {
@@ -164,7 +163,13 @@ impl Transactions {
 
     /// Queues a transaction at its next slice of keys.
     pub(super) fn join_queues(&mut self, cores: &mut impl Cores, id: TransactionId) {
-        let Some(mut transaction) = self.open.remove(&id) else { return };
+        if let Some(transaction) = self.open.remove(&id) {
+            self.open_and_queue(cores, id, transaction);
+        }
+    }
+
+    /// As [`Self::join_queues`], for a transaction that is not among the open ones.
+    fn open_and_queue(&mut self, cores: &mut impl Cores, id: TransactionId, mut transaction: Transaction) {
         let mut must_restart = false;
         if let Phase::Locking { missing, rest, rank, .. } = &mut transaction.phase {
             for key in rest.take(self.limits.slice_keys) {

@@ -4,11 +4,12 @@
 //! transaction.
 
 use std::collections::VecDeque;
+use std::hash::BuildHasher;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::HashMap;
+use hashbrown::{DefaultHashBuilder, HashMap};
 use tercet_common::{Database, Key, PartitionId, Row};
 
 use super::exit::Marker;
@@ -157,13 +158,20 @@ pub(super) struct WorkingSet {
     entries: Arena<Box<Entry>>,
     /// Has the key of each entry, and no other.
     index: [HashMap<Key, EntryId>; INDEX_PARTS],
+    /// Chooses the part. The slot would not do, because all keys may have one hash tag.
+    hasher: DefaultHashBuilder,
     /// The number of entries in database 0, which flush ballots concern.
     pub(super) flushable: usize,
 }
 
 impl Default for WorkingSet {
     fn default() -> Self {
-        Self { entries: Arena::new(CallId::BITS), index: Default::default(), flushable: 0 }
+        Self {
+            entries: Arena::new(CallId::BITS),
+            index: Default::default(),
+            hasher: Default::default(),
+            flushable: 0,
+        }
     }
 }
 
@@ -181,7 +189,7 @@ impl WorkingSet {
     }
 
     pub(super) fn find(&self, key: &Key) -> Option<EntryId> {
-        self.index[part_of(key)].get(key).copied()
+        self.index[self.part_of(key)].get(key).copied()
     }
 
     /// Adds a key that has no entry.
@@ -205,7 +213,8 @@ impl WorkingSet {
             load_failure: None,
             progress_at: now,
         }));
-        let earlier = self.index[part_of(&key)].insert(key, id);
+        let part = self.part_of(&key);
+        let earlier = self.index[part].insert(key, id);
         assert!(earlier.is_none(), "a key has one entry");
         id
     }
@@ -214,14 +223,15 @@ impl WorkingSet {
         if let Some(entry) = self.entries.remove(id) {
             assert!(entry.steps.is_empty(), "a key is unpinned only when its replicas have all its changes");
             self.flushable -= usize::from(entry.key.database() == Database::ZERO);
-            self.index[part_of(&entry.key)].remove(&entry.key);
+            let part = self.part_of(&entry.key);
+            self.index[part].remove(&entry.key);
             cores.with(entry.partition, |core| core.unpin(&entry.key));
         }
     }
-}
 
-fn part_of(key: &Key) -> usize {
-    key.as_bytes().iter().map(|byte| usize::from(*byte)).sum::<usize>() % INDEX_PARTS
+    fn part_of(&self, key: &Key) -> usize {
+        (self.hasher.hash_one(key) >> 32) as usize % INDEX_PARTS
+    }
 }
 
 /// An entry stays while it is locked, logged or working.
