@@ -237,16 +237,10 @@ impl Transaction {
         self.writes = writes;
     }
 
-    /// Has these sent if the commit succeeds.
-    pub fn with_notices(mut self, notices: Vec<Notice>) -> Self {
-        self.announcement.notices = notices;
-        self
-    }
-
-    /// The blocked commands that have run last, in order.
-    pub fn with_unblocked(mut self, unblocked: Vec<Unblocked>) -> Self {
-        self.announcement.unblocked = unblocked;
-        self
+    /// Has the notices sent if the commit succeeds. `unblocked` are the blocked commands that have run last,
+    /// in order.
+    pub fn announce(&mut self, notices: Vec<Notice>, unblocked: Vec<Unblocked>) {
+        (self.announcement.notices, self.announcement.unblocked) = (notices, unblocked);
     }
 
     /// Makes all changes or none, each to a different key. [`Change::Keep`] only tells the key's

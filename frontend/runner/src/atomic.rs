@@ -413,10 +413,11 @@ impl<T: Send + 'static> Execution<T> {
 /// `key_counts` has the number of keys of each command. Metrics count those with several as transactions.
 pub(super) fn commit(mut draft: Draft, key_counts: impl IntoIterator<Item = usize>) -> Commit {
     let changes = draft.take_changes();
-    let Draft { transaction, notices, served, unblocked, .. } = draft;
+    let Draft { mut transaction, notices, served, unblocked, .. } = draft;
     served.iter().for_each(|(claim, _)| claim.waiter().leave_lines());
     let key_counts: SmallVec<[_; 2]> = key_counts.into_iter().filter(|keys| *keys > 1).collect();
-    transaction.with_notices(notices).with_unblocked(unblocked).commit_then(changes, move |outcome| {
+    transaction.announce(notices, unblocked);
+    transaction.commit_then(changes, move |outcome| {
         served.into_iter().for_each(|(claim, reply)| claim.end(reply, outcome));
         for keys in key_counts {
             ACTIVITY.transaction_keys.record(keys as f64);

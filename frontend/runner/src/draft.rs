@@ -176,10 +176,11 @@ impl Draft {
         places: &[Option<usize>],
     ) -> Result<Reply, CommandError> {
         let mut others = HashMap::new();
-        let (reply, changes) = loop {
+        let mut changes = SmallVec::new();
+        let reply = loop {
             let pool = self.slow_calls.as_ref().filter(|_| call.is_slow).cloned();
             let turn = pool.and_then(|pool| self.wait(pool.enter()));
-            match self.with_pages(|draft| draft.attempt(call, places, &others)) {
+            match self.with_pages(|draft| draft.attempt(call, places, &others, &mut changes)) {
                 Err(CommandError::Undeclared(found)) => {
                     drop(turn);
                     self.lock_if(self.may_extend, &found)?;
@@ -190,13 +191,13 @@ impl Draft {
                 ran => break ran?,
             }
         };
-        for (at, change) in places.iter().copied().zip(changes) {
+        for (at, change) in places.iter().copied().zip(&mut changes) {
             let Some(at) = at else { continue };
             let existed = self.cells[at]
                 .entry
                 .as_ref()
                 .map_or(self.is_blind || self.transaction.rows()[at].is_some(), Option::is_some);
-            self.cells[at].entry = match change {
+            self.cells[at].entry = match std::mem::replace(change, Change::Keep) {
                 Change::Keep => continue,
                 Change::Delete if !existed => continue,
                 Change::Delete => Some(None),
@@ -211,13 +212,14 @@ impl Draft {
         Ok(reply)
     }
 
-    /// Runs a call once. Returns its reply, and a change for each of its keys.
+    /// Runs a call once. If it succeeds, `changes` has one for each of its keys.
     fn attempt(
         &mut self,
         call: &mut Call,
         places: &[Option<usize>],
         others: &HashMap<Key, Option<Entry>>,
-    ) -> Result<(Reply, SmallVec<[Change; 2]>), CommandError> {
+        changes: &mut SmallVec<[Change; 2]>,
+    ) -> Result<Reply, CommandError> {
         let (now, mut slots) = (self.now(), SmallVec::<[Slot; 2]>::new());
         for (used, place) in call.keys.iter().zip(places) {
             slots.push(match place {
@@ -235,15 +237,20 @@ impl Draft {
             return Err(error);
         }
         let (returned, notices) = (lent.and_then(|_| view.entry(0).cloned()), view.into_notices());
-        let changes: SmallVec<_> = slots.into_iter().map(|slot| slot.into_change(now)).collect();
+        changes.clear();
+        for slot in slots.drain(..) {
+            changes.push(slot.into_change(now));
+        }
         match (lent, &changes[..]) {
             (Some(at), [Change::Keep]) => (self.cells[at].entry, self.is_spoiled) = (Some(returned), false),
             (Some(_), _) => self.is_spoiled = reply.is_err(),
             (None, _) => {}
         }
         let reply = reply?;
-        self.notices.extend(notices);
-        Ok((reply, changes))
+        if !notices.is_empty() {
+            self.notices.extend(notices);
+        }
+        Ok(reply)
     }
 
     /// Leaves the call's slot as the only owner of its collection, if it may be edited in place. Returns the
