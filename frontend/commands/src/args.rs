@@ -207,15 +207,18 @@ pub fn quoted_to(word: &[u8], max: usize) -> Cow<'_, str> {
 /// Redis's `string2ll`: no spaces, no plus sign, no leading zeros, 64-bit signed.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let canonical = match digits {
-        [b'0'] => text.len() == 1,
-        [b'1'..=b'9', rest @ ..] => rest.iter().all(u8::is_ascii_digit),
-        _ => false,
-    };
-    if !canonical || text.len() > 20 {
-        return None;
+    // Nineteen digits cannot overflow the magnitude.
+    if digits.len() > 19 || !matches!(digits, [b'1'..=b'9', ..]) {
+        return (text == b"0").then_some(0);
     }
-    std::str::from_utf8(text).ok()?.parse().ok()
+    let magnitude = digits
+        .iter()
+        .try_fold(0_u64, |sum, digit| digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0')))?;
+    if digits.len() < text.len() {
+        0_i64.checked_sub_unsigned(magnitude)
+    } else {
+        i64::try_from(magnitude).ok()
+    }
 }
 
 #[cfg(test)]

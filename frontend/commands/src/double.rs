@@ -11,6 +11,9 @@ const PLAIN_MIN: f64 = 1e-6;
 /// anything else, for NaN, and for what is too large or too small for a double.
 pub fn parse(text: &[u8]) -> Option<f64> {
     let value = parse_clamped(text)?;
+    if value.is_normal() {
+        return Some(value);
+    }
     let mark = if hexadecimal_digits(text).is_some() { b'p' } else { b'e' };
     let mantissa = text.split(|b| b.to_ascii_lowercase() == mark).next().unwrap_or_default();
     let is_lost = match value {
