@@ -231,6 +231,15 @@ pub(super) fn open(siblings: &[Child], nth: usize) -> Arc<Children> {
 
 /// Changes the children of the `nth` of these nodes. It is copied first if it is shared or stored.
 pub(super) fn edit<T>(siblings: &mut [Child], nth: usize, change: impl FnOnce(&mut Children) -> T) -> T {
+    if let Child { count, bytes, link: Link::Node(node) } = &mut siblings[nth]
+        && let Some(Node { first, state, .. }) = Arc::get_mut(node)
+        && let State::Dirty { children, .. } = state.get_mut()
+    {
+        let result = change(Arc::make_mut(children));
+        (*count, *bytes) = totals(children);
+        *first = SmallVec::from_slice(children[0].first());
+        return result;
+    }
     let node = node_at(siblings, nth);
     let height = node.height;
     let dirty = match &*node.state.lock() {

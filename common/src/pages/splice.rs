@@ -42,11 +42,11 @@ fn put(children: &mut Children, ranks: Range<usize>, record: Pair<'_>, place: Pl
         children[nth] = spliced(block, child.count, ranks, Some(record));
         return split_block(children, nth);
     }
-    let fits = edit(children, nth, |below| {
+    let (height, width) = edit(children, nth, |below| {
         put(below, ranks, record, place);
-        node_fits(below)
+        (height_above(below), below.len())
     });
-    if !fits {
+    if !fits(height, width, children[nth].bytes) {
         split_node(children, nth, place);
     }
 }
