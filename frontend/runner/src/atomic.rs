@@ -453,7 +453,7 @@ pub fn start(reply: impl Future<Output = Result<Reply, Failure>> + Send + 'stati
     }
 }
 
-pub(super) fn spawn(reply: impl Future<Output = Result<Reply, Failure>> + Send + Unpin + 'static) -> Pending {
+pub(super) fn spawn(reply: BoxFuture<'static, Result<Reply, Failure>>) -> Pending {
     let task = tokio::spawn(trace::carry(reply));
     // It ends early only with the runtime.
     Pending::later(async move { task.await.unwrap_or(Err(OpError::Uncertain.into())) })
