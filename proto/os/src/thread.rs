@@ -1,14 +1,40 @@
 //! Work that must not occupy the threads of the runtime.
 
+use std::any::Any;
 use std::io;
+use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::mpsc::Receiver;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 /// As [`tokio::task::spawn_blocking`]. The work waits for futures with [`block_on`].
-pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
+    Blocking { task: spawn_erased(Box::new(|| Box::new(work()))), output: PhantomData }
+}
+
+/// Waits for the output of [`spawn_blocking`]. The work goes on if this is dropped.
+pub struct Blocking<T> {
+    task: JoinHandle<Erased>,
+    output: PhantomData<fn() -> T>,
+}
+
+impl<T: 'static> Future for Blocking<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let ended = Pin::new(&mut self.task).poll(context);
+        ended.map_ok(|output| *output.downcast().expect("the work returns this type"))
+    }
+}
+
+type Erased = Box<dyn Any + Send>;
+
+/// It is not generic, so that tokio's code for a task is compiled once for all callers.
+fn spawn_erased(work: Box<dyn FnOnce() -> Erased + Send>) -> JoinHandle<Erased> {
     #[cfg(feature = "simulation")]
     if let Some(simulator) = crate::simulation::installed() {
         let (tell, told) = tokio::sync::oneshot::channel();
