@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tercet_hub::size_limit::Holding;
 use tercet_proto::frontends::{StatusReply, StatusRequest};
@@ -57,9 +57,11 @@ pub(crate) struct Answer {
     pub(crate) holding: Option<Holding>,
 }
 
-pub(crate) async fn ask(Neighbour { peer, .. }: &Neighbour) -> Option<Answer> {
-    let reply = tokio::time::timeout(TIMEOUT, peer.client().status(peer.request(StatusRequest {}))).await;
-    serde_json::from_slice(&reply.ok()?.ok()?.into_inner().json).ok()
+pub(crate) fn ask(Neighbour { peer, .. }: &Neighbour) -> BoxFuture<'_, Option<Answer>> {
+    Box::pin(async move {
+        let reply = tokio::time::timeout(TIMEOUT, peer.client().status(peer.request(StatusRequest {}))).await;
+        serde_json::from_slice(&reply.ok()?.ok()?.into_inner().json).ok()
+    })
 }
 
 /// The other end of [`ask`].
