@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::BoxFuture;
 use tercet_common::{Key, KeyFilter, KeyHash, PartitionId, UnixMillis};
 use tercet_proto::convert::{database_from_wire, partition_from_wire};
 use tercet_proto::frontends::{NameKeysReply, NameKeysRequest, StoredKey};
@@ -73,56 +74,87 @@ impl Coordinator {
     }
 
     /// As [`Self::keys`], over all shards.
-    pub async fn keys_anywhere(
-        &self,
+    pub fn keys_anywhere<'a>(
+        &'a self,
         from: RowId,
         limit: usize,
-        filter: &KeyFilter,
-    ) -> Result<KeyPage, OpError> {
-        let here = |shard: Self| async move { shard.keys_onward(from, limit, filter.clone()).await };
-        let there = |neighbour: Arc<Neighbour>| async move {
-            let (ScanPosition { partition, hash }, limit) = (from.into(), limit.min(PAGE_KEYS_MAX) as u32);
-            let request =
-                ScanRequest { first_partition: partition, from_hash: hash, limit, ..ScanRequest::default() };
-            let (peer, at) = (&neighbour.peer, UnixMillis::now());
-            let reply =
-                peer.client().list_keys(peer.request(with_filter(request, filter))).await?.into_inner();
-            let keys = keys_from_wire(reply.keys.unwrap_or_default(), filter.database).map_err(malformed)?;
-            Ok(KeyPage { keys, next: reply.next.map(RowId::try_from).transpose().map_err(malformed)?, at })
-        };
-        self.anywhere(from.partition, here, there).await
+        filter: &'a KeyFilter,
+    ) -> BoxFuture<'a, Result<KeyPage, OpError>> {
+        Box::pin(async move {
+            let here = |shard: Self| async move { shard.keys_onward(from, limit, filter.clone()).await };
+            let there = |neighbour: Arc<Neighbour>| async move {
+                let (ScanPosition { partition, hash }, limit) =
+                    (from.into(), limit.min(PAGE_KEYS_MAX) as u32);
+                let request = ScanRequest {
+                    first_partition: partition,
+                    from_hash: hash,
+                    limit,
+                    ..ScanRequest::default()
+                };
+                let (peer, at) = (&neighbour.peer, UnixMillis::now());
+                let reply =
+                    peer.client().list_keys(peer.request(with_filter(request, filter))).await?.into_inner();
+                let keys =
+                    keys_from_wire(reply.keys.unwrap_or_default(), filter.database).map_err(malformed)?;
+                Ok(KeyPage {
+                    keys,
+                    next: reply.next.map(RowId::try_from).transpose().map_err(malformed)?,
+                    at,
+                })
+            };
+            self.anywhere(from.partition, here, there).await
+        })
     }
 
     /// As [`Self::read_stored`], in any shard. A value above `bytes_max` may come without its bytes.
-    pub async fn read_anywhere(&self, key: &Key, bytes_max: usize) -> Result<Option<Found>, OpError> {
-        let here = |shard: Self| async move {
-            let mut found = shard.read_stored(key.clone(), false).await?;
-            if let Some(found) = found.as_mut().filter(|found| found.row.content.data_len() <= bytes_max) {
-                found.row = loaded_if_intact(found.row.clone()).await?;
-            }
-            Ok(found)
-        };
-        let there =
-            |neighbour: Arc<Neighbour>| async move { read(&neighbour, key, false, bytes_max as u32).await };
-        self.anywhere(key.partition(), here, there).await
+    pub fn read_anywhere<'a>(
+        &'a self,
+        key: &'a Key,
+        bytes_max: usize,
+    ) -> BoxFuture<'a, Result<Option<Found>, OpError>> {
+        Box::pin(async move {
+            let here = |shard: Self| async move {
+                let mut found = shard.read_stored(key.clone(), false).await?;
+                if let Some(found) = found.as_mut().filter(|found| found.row.content.data_len() <= bytes_max)
+                {
+                    found.row = loaded_if_intact(found.row.clone()).await?;
+                }
+                Ok(found)
+            };
+            let there = |neighbour: Arc<Neighbour>| async move {
+                read(&neighbour, key, false, bytes_max as u32).await
+            };
+            self.anywhere(key.partition(), here, there).await
+        })
     }
 
     /// Those of these keys whose stored names the partition's shard has kept.
-    pub(crate) async fn names_anywhere(
-        &self,
+    pub(crate) fn names_anywhere<'a>(
+        &'a self,
         id: PartitionId,
-        hashes: &[KeyHash],
-    ) -> Result<Vec<Key>, OpError> {
-        let here = |shard: Self| async move { Ok(kept_names(&shard, hashes.iter().copied()).collect()) };
-        let there = |neighbour: Arc<Neighbour>| async move {
-            let hashes = hashes.iter().flat_map(|hash| hash.0).collect();
-            let request = neighbour.peer.request(NameKeysRequest { partition: id.get().into(), hashes });
-            let key = |StoredKey { database, name }| {
-                Key::new(database_from_wire(database).map_err(malformed)?, name).map_err(malformed)
+        hashes: &'a [KeyHash],
+    ) -> BoxFuture<'a, Result<Vec<Key>, OpError>> {
+        Box::pin(async move {
+            let here = |shard: Self| async move { Ok(kept_names(&shard, hashes.iter().copied()).collect()) };
+            let there = |neighbour: Arc<Neighbour>| async move {
+                let hashes = hashes.iter().flat_map(|hash| hash.0).collect();
+                let request = neighbour.peer.request(NameKeysRequest { partition: id.get().into(), hashes });
+                let key = |StoredKey { database, name }| {
+                    Key::new(database_from_wire(database).map_err(malformed)?, name).map_err(malformed)
+                };
+                neighbour
+                    .peer
+                    .client()
+                    .name_keys(request)
+                    .await?
+                    .into_inner()
+                    .keys
+                    .into_iter()
+                    .map(key)
+                    .collect()
             };
-            neighbour.peer.client().name_keys(request).await?.into_inner().keys.into_iter().map(key).collect()
-        };
-        self.anywhere(id, here, there).await
+            self.anywhere(id, here, there).await
+        })
     }
 }
 
