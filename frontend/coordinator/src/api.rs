@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 pub use tercet_common::RowId;
 use tercet_common::pools::PoolSizes;
 use tercet_common::{
@@ -243,13 +244,15 @@ impl Coordinator {
 
     /// A handle that holds these databases exclusively, until it and its transactions have ended.
     /// The caller must hold no transaction.
-    pub async fn excluding(&self, databases: Vec<Databases>) -> Result<Self, OpError> {
-        let is_for_client = !databases.is_empty();
-        let exclusive = self.engine.locks.exclude(databases).await?;
-        if is_for_client && self.shows_retired() {
-            return Err(OpError::Loading(Loading::Flushing));
-        }
-        Ok(self.with_exclusive(Some(exclusive)))
+    pub fn excluding(&self, databases: Vec<Databases>) -> BoxFuture<'_, Result<Self, OpError>> {
+        Box::pin(async move {
+            let is_for_client = !databases.is_empty();
+            let exclusive = self.engine.locks.exclude(databases).await?;
+            if is_for_client && self.shows_retired() {
+                return Err(OpError::Loading(Loading::Flushing));
+            }
+            Ok(self.with_exclusive(Some(exclusive)))
+        })
     }
 
     pub fn with_exclusive(&self, exclusive: Option<Exclusive>) -> Self {

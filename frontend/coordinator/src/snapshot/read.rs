@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tercet_common::{Database, KeyFilter, Partitions, Row, UnixMillis};
 use tercet_core::transactions::names::Names;
@@ -72,39 +73,45 @@ impl Coordinator {
 
     /// The page with this number, counted from 0: either the next one, or the last one again.
     /// Cancel-safe.
-    pub async fn snapshot_page(&self, id: &str, number: u64) -> Result<Arc<Page>, SnapshotError> {
-        let unknown = SnapshotError::Gone("it was closed, or its frontend has stopped");
-        let snapshot = self.snapshots().find(id).ok_or(unknown)?;
-        snapshot.activity.notify_one();
-        let mut last = snapshot.last.lock().await;
-        let next = match &*last {
-            Some((read, page)) if *read == number => return Ok(page.clone()),
-            Some((read, _)) => read + 1,
-            None => 0,
-        };
-        if number != next {
-            return Err(SnapshotError::WrongPage { next });
-        }
-        let unread = snapshot.ledger.lock().unread()?;
-        let (rows, next) = match unread {
-            Some(from) => self.fenced_rows(&snapshot, from).await?,
-            None => (Vec::new(), None),
-        };
-        // A listing may lack keys that a successor has deleted. A read beside the log proves that there is none.
-        if let (None, Scope::Shards { own, .. }) = (next, &snapshot.scope) {
-            for &partitions in own {
-                self.outline(Names { partitions }.flushed()).await?;
+    pub fn snapshot_page<'a>(
+        &'a self,
+        id: &'a str,
+        number: u64,
+    ) -> BoxFuture<'a, Result<Arc<Page>, SnapshotError>> {
+        Box::pin(async move {
+            let unknown = SnapshotError::Gone("it was closed, or its frontend has stopped");
+            let snapshot = self.snapshots().find(id).ok_or(unknown)?;
+            snapshot.activity.notify_one();
+            let mut last = snapshot.last.lock().await;
+            let next = match &*last {
+                Some((read, page)) if *read == number => return Ok(page.clone()),
+                Some((read, _)) => read + 1,
+                None => 0,
+            };
+            if number != next {
+                return Err(SnapshotError::WrongPage { next });
             }
-        }
-        if self.scope() != snapshot.scope {
-            snapshot.ledger.lock().abort("another frontend was active meanwhile");
-        }
-        let mut page = snapshot.ledger.lock().page(rows, next)?;
-        // A follower also writes to spares.
-        page.rows.retain(|row| row.key.database().get() < self.databases());
-        let page = Arc::new(page);
-        *last = Some((number, page.clone()));
-        Ok(page)
+            let unread = snapshot.ledger.lock().unread()?;
+            let (rows, next) = match unread {
+                Some(from) => self.fenced_rows(&snapshot, from).await?,
+                None => (Vec::new(), None),
+            };
+            // A listing may lack keys that a successor has deleted. A read beside the log proves that there is none.
+            if let (None, Scope::Shards { own, .. }) = (next, &snapshot.scope) {
+                for &partitions in own {
+                    self.outline(Names { partitions }.flushed()).await?;
+                }
+            }
+            if self.scope() != snapshot.scope {
+                snapshot.ledger.lock().abort("another frontend was active meanwhile");
+            }
+            let mut page = snapshot.ledger.lock().page(rows, next)?;
+            // A follower also writes to spares.
+            page.rows.retain(|row| row.key.database().get() < self.databases());
+            let page = Arc::new(page);
+            *last = Some((number, page.clone()));
+            Ok(page)
+        })
     }
 }
 
