@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tercet_common::{Ballot, Content, Key, Row, VectorClock};
 use tercet_coordinator::feed::bookmark;
 use tercet_coordinator::{OpError, with_pages};
@@ -27,32 +27,35 @@ const KEY_WEIGHT: usize = 512;
 const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 
 impl Indexes {
-    pub async fn update_mirrors(&self, request: MirrorRequest) -> Result<MirrorReply, Failure> {
-        let mut all = self.all_live();
-        // The mirror of one that skips its scan would pass for complete. That of an earlier build would pass for warm.
-        all.retain(|live| !live.skips_scan && live.capture.status.lock().progress.is_none());
-        // The bookmark comes first, so that it lies before every write that the indexes lack.
-        let workers = self.coordinator.engine().inspect().filter(|_| !all.is_empty());
-        let Some(bookmark) = workers.and_then(|workers| bookmark::place(&*workers)) else {
-            return Ok(MirrorReply::default());
-        };
-        let mut cursors = BTreeMap::from_iter(request.cursors.into_iter().map(|it| (it.index.clone(), it)));
-        let (deadline, mut weight, mut updates) = (Instant::now() + EXACT_TIMEOUT, 0, Vec::new());
-        let exact = all.iter().map(|live| is_exact(live, deadline));
-        for (is_exact, live) in join_all(exact).await.into_iter().zip(&all) {
-            let index = live.definition.name().clone();
-            let mut cursor =
-                cursors.remove(&index).unwrap_or(MirrorCursor { index, ..MirrorCursor::default() });
-            let update = if is_exact && weight < REPLY_WEIGHT_MAX / 2 {
-                update(live, &mut cursor, &mut weight).await?
-            } else {
-                MirrorUpdate::default()
+    pub fn update_mirrors(&self, request: MirrorRequest) -> BoxFuture<'_, Result<MirrorReply, Failure>> {
+        Box::pin(async move {
+            let mut all = self.all_live();
+            // The mirror of one that skips its scan would pass for complete. That of an earlier build would pass for warm.
+            all.retain(|live| !live.skips_scan && live.capture.status.lock().progress.is_none());
+            // The bookmark comes first, so that it lies before every write that the indexes lack.
+            let workers = self.coordinator.engine().inspect().filter(|_| !all.is_empty());
+            let Some(bookmark) = workers.and_then(|workers| bookmark::place(&*workers)) else {
+                return Ok(MirrorReply::default());
             };
-            updates.push(MirrorUpdate { cursor: Some(cursor), ..update });
-        }
-        // A deposed frontend hears of its successor's journal entries, but not of its writes.
-        self.confirm().await?;
-        Ok(MirrorReply { updates, bookmark: bookmark.to_string(), has_more: weight >= REPLY_WEIGHT })
+            let mut cursors =
+                BTreeMap::from_iter(request.cursors.into_iter().map(|it| (it.index.clone(), it)));
+            let (deadline, mut weight, mut updates) = (Instant::now() + EXACT_TIMEOUT, 0, Vec::new());
+            let exact = all.iter().map(|live| is_exact(live, deadline));
+            for (is_exact, live) in join_all(exact).await.into_iter().zip(&all) {
+                let index = live.definition.name().clone();
+                let mut cursor =
+                    cursors.remove(&index).unwrap_or(MirrorCursor { index, ..MirrorCursor::default() });
+                let update = if is_exact && weight < REPLY_WEIGHT_MAX / 2 {
+                    update(live, &mut cursor, &mut weight).await?
+                } else {
+                    MirrorUpdate::default()
+                };
+                updates.push(MirrorUpdate { cursor: Some(cursor), ..update });
+            }
+            // A deposed frontend hears of its successor's journal entries, but not of its writes.
+            self.confirm().await?;
+            Ok(MirrorReply { updates, bookmark: bookmark.to_string(), has_more: weight >= REPLY_WEIGHT })
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tercet_common::{Content, Database, Key, Row, UnixMillis};
 use tercet_proto::frontends::{MirrorReply, MirrorRequest, MirrorUpdate};
 use tokio::time::sleep;
@@ -66,66 +67,72 @@ impl Indexes {
     }
 
     /// If it is cut short, the cursor stays, and the same keys come again.
-    async fn apply_update(&self, update: MirrorUpdate, bookmark: Arc<Bookmark>) -> Option<()> {
-        let MirrorUpdate { cursor, definition, documents, deleted_keys, skipped_keys, is_complete } = update;
-        let mut cursor = cursor?;
-        if !definition.is_empty() {
-            let mirror = Mirror::new(definition_of(&definition)?, self.memory.clone());
-            work::drop_on_thread(self.mirrors.lock().insert(mirror.definition.name().clone(), mirror));
-        }
-        let Some(mirror) = self.mirrors.lock().get(&cursor.index).cloned() else { return Some(()) };
-        if !mirror.has(|_| true).await && mirror.begun_at.elapsed() >= GIVEN_UP_FOR {
-            self.mirrors.lock().remove(&cursor.index);
-            return Some(());
-        }
-        let mut images = Vec::new();
-        for document in documents {
-            let Row { key, content, .. } = document.try_into().ok()?;
-            images.push((key, Some(content)));
-        }
-        for (names, image) in [(deleted_keys, Some(Content::Tombstone)), (skipped_keys, None)] {
-            for name in names {
-                images.push((Key::new(Database::ZERO, name).ok()?, image.clone()));
+    fn apply_update(&self, update: MirrorUpdate, bookmark: Arc<Bookmark>) -> BoxFuture<'_, Option<()>> {
+        Box::pin(async move {
+            let MirrorUpdate { cursor, definition, documents, deleted_keys, skipped_keys, is_complete } =
+                update;
+            let mut cursor = cursor?;
+            if !definition.is_empty() {
+                let mirror = Mirror::new(definition_of(&definition)?, self.memory.clone());
+                work::drop_on_thread(self.mirrors.lock().insert(mirror.definition.name().clone(), mirror));
             }
-        }
-        let mut intake = Intake::new(&mirror.definition, images);
-        while !intake.is_done() {
-            let (entries, is_long) = intake.next_slice().await;
-            let insert = |contents: &mut Contents| {
-                entries.into_iter().for_each(|(key, entry)| contents.set(key, entry))
-            };
-            mirror.change(is_long, insert).await.ok()?;
-        }
-        if is_complete {
-            mirror.change(false, |contents| contents.bookmark = Some(bookmark)).await.ok()?;
-        }
-        // The name that has come would keep the whole reply in memory.
-        cursor.index = mirror.definition.name().clone();
-        self.mirrors.lock().get_mut(mirror.definition.name())?.cursor = cursor;
-        Some(())
+            let Some(mirror) = self.mirrors.lock().get(&cursor.index).cloned() else { return Some(()) };
+            if !mirror.has(|_| true).await && mirror.begun_at.elapsed() >= GIVEN_UP_FOR {
+                self.mirrors.lock().remove(&cursor.index);
+                return Some(());
+            }
+            let mut images = Vec::new();
+            for document in documents {
+                let Row { key, content, .. } = document.try_into().ok()?;
+                images.push((key, Some(content)));
+            }
+            for (names, image) in [(deleted_keys, Some(Content::Tombstone)), (skipped_keys, None)] {
+                for name in names {
+                    images.push((Key::new(Database::ZERO, name).ok()?, image.clone()));
+                }
+            }
+            let mut intake = Intake::new(&mirror.definition, images);
+            while !intake.is_done() {
+                let (entries, is_long) = intake.next_slice().await;
+                let insert = |contents: &mut Contents| {
+                    entries.into_iter().for_each(|(key, entry)| contents.set(key, entry))
+                };
+                mirror.change(is_long, insert).await.ok()?;
+            }
+            if is_complete {
+                mirror.change(false, |contents| contents.bookmark = Some(bookmark)).await.ok()?;
+            }
+            // The name that has come would keep the whole reply in memory.
+            cursor.index = mirror.definition.name().clone();
+            self.mirrors.lock().get_mut(mirror.definition.name())?.cursor = cursor;
+            Some(())
+        })
     }
 
     /// Drops expired documents, and links vectors into their graphs. A write that postpones an expiry brings its
     /// whole document again.
-    async fn maintain_mirrors(&self) {
-        loop {
-            let (mirrors, now) = (Vec::from_iter(self.mirrors.lock().values().cloned()), UnixMillis::now());
-            let mut is_idle = true;
-            for mirror in mirrors {
-                let turn = move |Contents { index, .. }: &mut Contents| {
-                    index.expire(now, EXPIRED_AT_ONCE);
-                    for _ in 0..GRAPH_STEPS_AT_ONCE {
-                        let Some(step) = index.plan() else { break };
-                        index.apply(step);
+    fn maintain_mirrors(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                let (mirrors, now) =
+                    (Vec::from_iter(self.mirrors.lock().values().cloned()), UnixMillis::now());
+                let mut is_idle = true;
+                for mirror in mirrors {
+                    let turn = move |Contents { index, .. }: &mut Contents| {
+                        index.expire(now, EXPIRED_AT_ONCE);
+                        for _ in 0..GRAPH_STEPS_AT_ONCE {
+                            let Some(step) = index.plan() else { break };
+                            index.apply(step);
+                        }
+                    };
+                    if mirror.has(|index| index.has_expired(now) || index.backlog() > 0).await {
+                        is_idle &= mirror.change(true, turn).await.is_err();
                     }
-                };
-                if mirror.has(|index| index.has_expired(now) || index.backlog() > 0).await {
-                    is_idle &= mirror.change(true, turn).await.is_err();
+                }
+                if is_idle {
+                    sleep(IDLE_INTERVAL).await;
                 }
             }
-            if is_idle {
-                sleep(IDLE_INTERVAL).await;
-            }
-        }
+        })
     }
 }
