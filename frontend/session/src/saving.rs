@@ -14,6 +14,7 @@ use tercet_commands::CommandError;
 use tercet_coordinator::snapshot::{Page, SnapshotError};
 use tercet_coordinator::{Coordinator, OpError, check_loadable, with_pages};
 use tercet_runner::{Failure, rows};
+use tokio::sync::oneshot;
 
 use super::gateway::{Gateway, unix_seconds};
 use crate::rdb_writer::Writer;
@@ -111,8 +112,8 @@ impl Save {
         Ok(Some(Self { gateway: gateway.clone(), dir, snapshot: None, is_written: false }))
     }
 
-    /// Writes the file. `begun` is called once the snapshot has its moment.
-    pub(super) async fn run(mut self, begun: impl FnOnce()) -> Result<(), SaveError> {
+    /// Writes the file. `begun` is told once the snapshot has its moment.
+    pub(super) async fn run(mut self, begun: oneshot::Sender<()>) -> Result<(), SaveError> {
         let (result, dir) = (self.write(begun).await, self.dir.display());
         match &result {
             Ok(()) => tracing::info!(%dir, "saved a snapshot"),
@@ -122,7 +123,7 @@ impl Save {
         result
     }
 
-    async fn write(&mut self, begun: impl FnOnce()) -> Result<(), SaveError> {
+    async fn write(&mut self, begun: oneshot::Sender<()>) -> Result<(), SaveError> {
         let (gateway, dir) = (self.gateway.clone(), self.dir.clone());
         let catalog = gateway.scripting.functions.catalog().await?;
         let (unfinished, mut writer) = on_thread(move || {
@@ -133,7 +134,7 @@ impl Save {
         })
         .await?;
         let id = &*self.snapshot.insert(gateway.coordinator.begin_snapshot().await?.0);
-        begun();
+        _ = begun.send(());
         for number in 0.. {
             let page = read_page(&gateway, id, number).await?;
             let (is_last, coordinator) = (page.is_last, gateway.coordinator.clone());

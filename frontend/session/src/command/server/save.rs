@@ -51,7 +51,8 @@ pub(super) const LASTSAVE: Spec = Spec {
 
 fn save(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let Some(save) = claim(context)? else { return Ok(Pending::Ready(Reply::OK)) };
-    Ok(atomic::start(async move { Ok(Box::pin(save.run(|| ())).await.map(|()| Reply::OK).map_err(failed)?) }))
+    let (tell, _) = oneshot::channel();
+    Ok(atomic::start(async move { Ok(Box::pin(save.run(tell)).await.map(|()| Reply::OK).map_err(failed)?) }))
 }
 
 fn save_in_background(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
@@ -61,7 +62,7 @@ fn save_in_background(context: &mut SessionContext<'_>, mut args: Args) -> Resul
     let reply = Reply::Simple(text.into());
     let Some(save) = claim(context)? else { return Ok(Pending::Ready(reply)) };
     let (tell, begun) = oneshot::channel();
-    let task = tokio::spawn(Box::pin(save.run(|| _ = tell.send(()))));
+    let task = tokio::spawn(Box::pin(save.run(tell)));
     // The snapshot waits for the transaction that this command may be a part of.
     if !context.may_wait {
         return Ok(Pending::Ready(reply));
