@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_config::Config;
@@ -102,11 +103,11 @@ impl Frontend {
         let tasks = TaskTracker::new();
         let port = if sentinel.is_some() { Port::Data } else { Port::Combined };
         if let Some(sentinel) = sentinel {
-            tasks.spawn(listeners::serve_resp(sentinel, Port::Sentinel, shared.clone()));
+            tasks.spawn(listeners::serve_resp(sentinel, Port::Sentinel, shared.clone()).boxed());
         }
-        let resp = tasks.spawn(listeners::serve_resp(resp, port, shared.clone()));
+        let resp = tasks.spawn(listeners::serve_resp(resp, port, shared.clone()).boxed());
         let rest_in_stalls = liveness.spawn(listeners::serve_rest_in_stalls(rest_in_stalls, shared.clone()));
-        let rest = tasks.spawn(listeners::serve_rest(rest, shared));
+        let rest = tasks.spawn(listeners::serve_rest(rest, shared).boxed());
         let stopping = shutdown.clone();
         tasks.spawn(async move {
             driver.run(reports, stopping, async { tokio::join!(resp, rest, rest_in_stalls) }).await;

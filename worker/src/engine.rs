@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use parking_lot::{Mutex, RwLock};
 use tercet_common::backoff::{Backoff, BackoffPolicy};
 use tercet_common::damage::Holes;
@@ -313,20 +314,20 @@ impl Engine {
         }
         for _ in 0..SCANNERS {
             let (engine, stop) = (self.clone(), stop.clone());
-            tasks.spawn(async move { engine.scan_until(&stop).await });
+            tasks.spawn(async move { engine.scan_until(&stop).await }.boxed());
         }
         for _ in 0..CHANGERS {
             let (engine, stop) = (self.clone(), stop.clone());
-            tasks.spawn(async move { engine.change_until(&stop).await });
+            tasks.spawn(async move { engine.change_until(&stop).await }.boxed());
         }
         let (engine, token) = (self.clone(), stop.clone());
-        tasks.spawn(async move { engine.keep_promises_until(&token).await });
+        tasks.spawn(async move { engine.keep_promises_until(&token).await }.boxed());
         let (engine, token) = (self.clone(), stop.clone());
-        tasks.spawn(async move { engine.keep_conflicts_until(&token).await });
+        tasks.spawn(async move { engine.keep_conflicts_until(&token).await }.boxed());
         let (engine, token) = (self.clone(), stop.clone());
-        tasks.spawn(async move { engine.drop_leftovers_until(&token).await });
+        tasks.spawn(async move { engine.drop_leftovers_until(&token).await }.boxed());
         let (engine, token) = (self.clone(), stop.clone());
-        tasks.spawn(async move { engine.drop_bodies_until(&token).await });
+        tasks.spawn(async move { engine.drop_bodies_until(&token).await }.boxed());
         let (engine, token) = (self.clone(), stop.clone());
         tasks.spawn(async move {
             tokio::select! {

@@ -415,7 +415,7 @@ impl Driver {
         self.clients.way = Way::Wait;
         self.shared.route.send_replace(Route::Wait);
         old.gateways.leave();
-        self.shared.ending.spawn(old.retire(self.shared.clone()));
+        self.shared.ending.spawn(old.retire(self.shared.clone()).boxed());
     }
 
     fn serve_clients(&mut self, now: Duration) {

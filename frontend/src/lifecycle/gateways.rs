@@ -48,14 +48,16 @@ pub(super) struct Gateways {
 impl Gateways {
     pub(super) fn new(resp: Arc<Gateway>, prometheus: Option<PrometheusHandle>) -> Arc<Self> {
         let ended = CancellationToken::new();
-        tokio::spawn(ended.clone().run_until_cancelled_owned(tercet_resp::server::sample(resp.clone())));
+        tokio::spawn(
+            ended.clone().run_until_cancelled_owned(tercet_resp::server::sample(resp.clone()).boxed()),
+        );
         let rest = Api::start(resp.clone(), prometheus, ended.clone());
         Arc::new(Self { resp, rest, requests: TaskTracker::new(), ended })
     }
 
     /// Runs background work until the gateways leave or close.
-    fn spawn(&self, work: impl Future<Output: Send> + Send + 'static) {
-        tokio::spawn(self.ended.clone().run_until_cancelled_owned(Box::pin(work)));
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.ended.clone().run_until_cancelled_owned(work.boxed()));
     }
 
     /// Arriving sessions name their users. If those are damaged, clients are told so.

@@ -76,7 +76,7 @@ impl Held {
             shared: shared.clone(),
             states: sender,
         };
-        shared.ending.spawn(task.run(ring, endings));
+        shared.ending.spawn(task.run(ring, endings).boxed());
         let (watchdog, began) = (Watchdog::default(), Instant::now());
         Self {
             shard,

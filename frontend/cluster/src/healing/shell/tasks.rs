@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use tercet_common::sync::PeerProgress;
 use tercet_common::{Epoch, PARTITIONS, PartitionId, Partitions, SyncRequest, UnixMillis};
 use tercet_coordinator::scrub::Findings;
@@ -352,7 +353,7 @@ impl Tasks {
     }
 
     fn run(&mut self, task: Task, run: impl Future<Output = Finished> + Send + 'static) {
-        let name = self.running.spawn(run).id();
+        let name = self.running.spawn(run.boxed()).id();
         self.names.insert(name, task);
     }
 
