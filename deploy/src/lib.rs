@@ -40,7 +40,6 @@
 //! - Logs are in `DATA/logs/ID.log`.
 //! - Exit codes: 0 success, 1 failed or not ready, 2 bad usage, bad settings or unreachable, 3 damage repaired.
 
-mod allocator;
 mod certs;
 mod cli;
 mod doctor;
@@ -79,7 +78,7 @@ const _: () =
     assert!(tercet_common::PARTITIONS == 1_024, "the feature few-partitions changes the stored format");
 
 pub fn run() -> ExitCode {
-    allocator::configure();
+    tercet_runtime::allocator::configure();
     let cli = cli::parse();
     output::set_json(cli.json);
     let result = match cli.command.unwrap_or_else(|| Command::Up(Box::new(cli::default_up()))) {

@@ -2,6 +2,7 @@
 //! that calls the two libraries.
 
 use std::io::Read;
+use std::pin::pin;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -116,11 +117,13 @@ where
     if exit_with_parent {
         cancel_at_end_of_input(shutdown.clone())?;
     }
-    let ended = runtime.block_on(async {
+    let main = async {
         cancel_on_signals(&shutdown)?;
         tracing::info!(role, version = VERSION, threads = process.threads, "starting");
         Box::pin(body(Some(handle), shutdown)).await
-    });
+    };
+    let mut ended = Ok(());
+    tercet_runtime::block_on(&runtime, pin!(async { ended = main.await }));
     // Do not wait for tasks that have outlived their shutdown deadline.
     runtime.shutdown_background();
     match &ended {

@@ -52,7 +52,7 @@ const PURGE_DELAY: mi_option_t = 15;
 const PURGE_DELAY_MS: c_long = 30_000;
 
 /// Must be called before any thread is started. `MIMALLOC_PURGE_DELAY` overrides it.
-pub(crate) fn configure() {
+pub fn configure() {
     // SAFETY: it only stores a number, and no other thread can be reading it.
     unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) }
 }
