@@ -95,9 +95,16 @@ pub(crate) struct Args {
     /// The program under test [default: the one of this workspace, built first if cargo runs this]
     #[arg(long, value_name = "FILE", env = "TERCET_BIN")]
     pub(crate) tercet: Option<PathBuf>,
-    /// Another build, which the rows cost, loops and counts measure too
+    /// Another build, which the rows applications, cost, loops and counts measure too
     #[arg(long, value_name = "FILE")]
     pub(crate) baseline: Option<PathBuf>,
+    /// A third build, for the rows applications, cost and loops
+    #[arg(long, value_name = "FILE")]
+    pub(crate) variant: Option<PathBuf>,
+    /// In the rows cost and loops, a cluster counts as idle once it has been quiet for this long. Less than
+    /// the default, a worker's maintenance interval, may miss some of the work that trails a load
+    #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=60))]
+    pub(crate) quiet_for: u16,
     /// Keep the callgrind files of the row counts there
     #[arg(long, value_name = "DIR")]
     pub(crate) profiles: Option<PathBuf>,

@@ -53,6 +53,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
     }
     let (rows, settings) = (args.rows(), args.settings());
     let baseline = args.baseline.as_deref().map(Path::canonicalize).transpose().context("--baseline")?;
+    let variant = args.variant.as_deref().map(Path::canonicalize).transpose().context("--variant")?;
     let place = Place {
         dir: args.dir.clone().unwrap_or_else(std::env::temp_dir),
         postgres: postgres_programs(args.postgres_bin.as_deref())?,
@@ -60,6 +61,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         has_long_deadlines: args.patient,
         tercet: Binary::locate(args.tercet.clone()).await?,
         baseline: baseline.map(Binary::new),
+        variant: variant.map(Binary::new),
         read_lease: args.read_lease.clone(),
     };
     // Nothing is written to an idle cluster, and its many databases start much sooner in memory.

@@ -40,7 +40,7 @@ pub(super) fn label(workload: &str, kind: Kind) -> String {
 }
 
 impl Bench<'_> {
-    /// Compares the first system, and the one with leases, with the others.
+    /// Compares the first system, the one with leases and the variant with the others.
     /// `targets` apply to the second: see [`add_ratios`].
     pub(super) async fn applications(
         &mut self,
@@ -54,6 +54,8 @@ impl Bench<'_> {
             let is_wanted = match kind {
                 Kind::RedisTrio => !self.args.no_redis_trio,
                 Kind::Leasing => self.place.read_lease.is_some(),
+                Kind::Variant => self.place.variant.is_some(),
+                Kind::Baseline => self.place.baseline.is_some(),
                 _ => true,
             };
             if is_wanted && self.have(kind, report).await? {
@@ -90,7 +92,7 @@ impl Bench<'_> {
             names.extend(PHASES.map(|phase| (format!("{library} {phase}"), in_mean)));
         }
         let (ours, peers): (Vec<Kind>, _) =
-            kinds.iter().partition(|kind| [systems[0], Kind::Leasing].contains(kind));
+            kinds.iter().partition(|kind| [systems[0], Kind::Leasing, Kind::Variant].contains(kind));
         for kind in ours {
             for &peer in &peers {
                 add_ratios(&names, [kind, peer], (peer == systems[1]).then_some(targets), report);

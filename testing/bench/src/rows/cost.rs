@@ -21,8 +21,6 @@ use crate::systems::{Kind, System};
 const BYTES: usize = 100;
 /// Commands in each pipeline of a bulk load.
 const PIPELINE: u64 = 200;
-/// A cluster is idle once it has been quiet for this many seconds, a worker's maintenance interval.
-const QUIET_SECONDS: usize = 5;
 /// Cores that a quiet system may use beyond its use before any load.
 const QUIET_MARGIN: f64 = 0.05;
 const TRAIL_MAX: Duration = Duration::from_secs(120);
@@ -73,7 +71,8 @@ impl Bench<'_> {
     ) -> anyhow::Result<()> {
         report.wide = true;
         let wanted: Vec<_> = workloads.iter().filter(|(name, _)| self.args.wants(name)).collect();
-        let ours = [Some(Kind::Tercet4), self.place.read_lease.as_ref().map(|_| Kind::Leasing)]
+        let variant = self.place.variant.as_ref().map(|_| Kind::Variant);
+        let ours = [Some(Kind::Tercet4), self.place.read_lease.as_ref().map(|_| Kind::Leasing), variant]
             .into_iter()
             .flatten();
         let baseline = self.place.baseline.as_ref().map(|_| Kind::Baseline);
@@ -83,7 +82,10 @@ impl Bench<'_> {
             let started = try_join_all(kinds.iter().map(|kind| System::start(*kind, self.place))).await?;
             let mut systems = Vec::new();
             for (kind, system) in kinds.into_iter().zip(started) {
-                systems.push((kind, Metered::new(system.context("Redis is not installed")?).await?));
+                systems.push((
+                    kind,
+                    Metered::new(system.context("Redis is not installed")?, self.args.quiet_for).await?,
+                ));
             }
             for (name, workload) in &wanted {
                 let mut pipelines = None;
@@ -148,7 +150,9 @@ impl Bench<'_> {
     /// `goal` is in percent of one core.
     pub(super) async fn idle(&self, goal: f64, report: &mut Report) -> anyhow::Result<()> {
         const UNIT: &str = "% of a core";
-        let mut metered = Metered::new(System::Tercet(Tercet::start(self.place, WORKERS).await?)).await?;
+        let mut metered =
+            Metered::new(System::Tercet(Tercet::start(self.place, WORKERS).await?), self.args.quiet_for)
+                .await?;
         metered.fill(Work::new(Set, CLIENTS, 1, BYTES).among(self.settings.keys)).await?;
         for _ in 0..self.settings.rounds {
             let used = per_second(&metered.pids, self.settings.span.lasting).await?;
@@ -178,10 +182,10 @@ struct Metered {
 }
 
 impl Metered {
-    async fn new(system: System) -> anyhow::Result<Self> {
+    async fn new(system: System, quiet_for: u16) -> anyhow::Result<Self> {
         system.check_durable().await?;
         let pids = system.pids().await?;
-        let quiet_seconds = if matches!(system, System::Tercet(_)) { QUIET_SECONDS } else { 1 };
+        let quiet_seconds = if matches!(system, System::Tercet(_)) { quiet_for.into() } else { 1 };
         let idle = per_second(&pids, Duration::from_secs(quiet_seconds as u64)).await?;
         Ok(Self { system, pids, idle, quiet_seconds, is_filled: false })
     }

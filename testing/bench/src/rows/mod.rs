@@ -154,7 +154,7 @@ use Target::{AtLeast, AtMost};
 /// Ordered so that each system starts as late and stops as early as possible.
 #[rustfmt::skip] // A table.
 pub(crate) const ROWS: &[Row] = &[
-    Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio, Kind::Leasing], [AtLeast(0.3), AtLeast(0.5)]) },
+    Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio, Kind::Leasing, Kind::Variant, Kind::Baseline], [AtLeast(0.3), AtLeast(0.5)]) },
     Row { name: "archive", says: "the same with an archive, to without", does: Does::Applications(&[Kind::Archiving, Kind::Tercet4], [AtLeast(0.85); 2]) },
     Row { name: "followers", says: "the same with a Redis follower, to without; the lag of a second Tercet", does: Does::Followers(AtLeast(0.85)) },
     Row { name: "cost", says: "plain commands and bulk loads", does: Does::Cost(cost::COMMANDS, AtLeast(0.5)) },

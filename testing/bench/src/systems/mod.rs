@@ -50,6 +50,8 @@ pub(crate) enum Kind {
     Leasing,
     /// Four workers of [`Place::baseline`].
     Baseline,
+    /// Four workers of [`Place::variant`].
+    Variant,
     /// A primary and two standbys, one of which must have the commit on its disk before it is
     /// acknowledged.
     Trio,
@@ -72,6 +74,7 @@ impl Kind {
             Self::Followed => "Tercet, Redis follows",
             Self::Leasing => "Tercet, read leases",
             Self::Baseline => "Tercet, baseline",
+            Self::Variant => "Tercet, variant",
             Self::Trio => "synchronous PostgreSQL trio",
             Self::Postgres => "one PostgreSQL",
             Self::Redis => "one Redis, appendfsync always",
@@ -89,6 +92,8 @@ pub(crate) struct Place {
     pub(crate) tercet: Binary,
     /// Another build to compare it with.
     pub(crate) baseline: Option<Binary>,
+    /// A build that is compared with the same systems as `tercet`.
+    pub(crate) variant: Option<Binary>,
     /// The setting `read-lease` of [`Kind::Leasing`].
     pub(crate) read_lease: Option<String>,
     /// PostgreSQL's programs.
@@ -120,8 +125,9 @@ impl System {
                 let tercet = Tercet::start_with(place, 4, &[], &[("TERCET_READ_LEASE", lease)]).await?;
                 Some(Self::Tercet(tercet.delayed(place).await?))
             }
-            Kind::Baseline => {
-                let Some(tercet) = place.baseline.clone() else { return Ok(None) };
+            Kind::Baseline | Kind::Variant => {
+                let build = if kind == Kind::Baseline { &place.baseline } else { &place.variant };
+                let Some(tercet) = build.clone() else { return Ok(None) };
                 let place = &Place { tercet, ..place.clone() };
                 Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?))
             }
