@@ -37,6 +37,10 @@ use self::machine::Machine;
 use self::rows::{Bench, Does, ROWS, Report};
 use self::systems::{Kind, Place};
 
+/// Vectors are searched in this process, and their speed depends on where the allocator puts them.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const NOT_MEASURED: u8 = 1;
 /// How often the progress bar is updated.
 const TICK: Duration = Duration::from_secs(1);
