@@ -359,8 +359,7 @@ pub(super) async fn execute(
 /// the next commit does not queue behind whatever blocks it.
 pub(super) async fn prepared(session: &Session, sql: &str) -> Result<(Client, Statement), StoreError> {
     let client = session.writers.get().await?;
-    let statement = within(session.timeout, pin!(client.prepare_cached(sql))).await;
-    match statement {
+    match session.writers.prepare(&client, sql).await {
         Ok(statement) => Ok((client, statement)),
         Err(error) => {
             drop(Object::take(client));

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use deadpool_postgres::{
-    Client as Pooled, Connect, Hook, HookError, Manager, ManagerConfig, Pool, PoolError, QueueMode,
+    Client as Pooled, Connect, Hook, HookError, Manager, ManagerConfig, ObjectId, Pool, PoolError, QueueMode,
     RecyclingMethod, Runtime, TimeoutType,
 };
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use tokio_postgres::{Client, Error};
+use tokio_postgres::{Client, Error, Statement};
 
 use super::super::StoreError;
-use super::connect::{Lost, Role, Target, connect, set_up};
+use super::connect::{Lost, Role, Target, connect, set_up, within};
 use super::error::{TAKEN_OVER, connect_error};
 use super::metrics::Metrics;
 
@@ -71,6 +71,8 @@ pub(super) struct Connections {
     refused_at: Arc<Mutex<Option<Instant>>>,
     /// Keeps callers in order while they wait after a refusal.
     queue: tokio::sync::Mutex<()>,
+    /// The latest result of [`Self::prepare`], with its connection and its text. The pool never reuses an id.
+    latest: Mutex<Option<(ObjectId, String, Statement)>>,
     timeout: Duration,
     lost: Lost,
     metrics: Arc<Metrics>,
@@ -92,6 +94,7 @@ impl Connections {
             sibling,
             refused_at: Arc::clone(&refused_at),
             queue: tokio::sync::Mutex::default(),
+            latest: Mutex::default(),
             timeout: target.timeout(),
             lost: lost.clone(),
             metrics: metrics.clone(),
@@ -133,6 +136,19 @@ impl Connections {
             self.lost.lose(reason);
         }
         client
+    }
+
+    /// The statement for a connection of this pool. Most commits repeat the latest one, and the connection's own cache
+    /// would hash its long text.
+    pub(super) async fn prepare(&self, client: &Pooled, sql: &str) -> Result<Statement, StoreError> {
+        if let Some((id, text, statement)) = &*self.latest.lock()
+            && (*id, text.as_str()) == (Pooled::id(client), sql)
+        {
+            return Ok(statement.clone());
+        }
+        let statement = Box::pin(within(self.timeout, client.prepare_cached(sql))).await?;
+        *self.latest.lock() = Some((Pooled::id(client), sql.to_owned(), statement.clone()));
+        Ok(statement)
     }
 
     async fn acquire(&self) -> Result<Pooled, StoreError> {
