@@ -25,7 +25,6 @@ pub mod verify;
 mod work;
 
 use std::collections::BTreeMap;
-use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,6 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 use tercet_common::backoff::{Backoff, BackoffPolicy};
 use tercet_common::damage::Holes;
