@@ -144,6 +144,9 @@ impl Cluster {
         if !out.transfers.is_empty() || !out.lacking.is_empty() || !out.packings.is_empty() {
             self.bodies.start(take(&mut out.transfers), take(&mut out.lacking), take(&mut out.packings));
         }
+        if !out.has_results() {
+            return;
+        }
         let (completions, ended, missed) =
             (take(&mut out.completions), take(&mut out.ended), take(&mut out.missed));
         let (counts, side_effects) = (take(&mut out.counts), take(&mut out.side_effects));

@@ -236,6 +236,15 @@ pub struct Outbox {
 }
 
 impl Outbox {
+    /// Whether there is anything to deliver, announce, repair or count.
+    pub fn has_results(&self) -> bool {
+        !self.completions.is_empty()
+            || !self.ended.is_empty()
+            || !self.missed.is_empty()
+            || self.counts != Counts::default()
+            || self.side_effects != SideEffects::default()
+    }
+
     /// Whether the shell has to act before the core's next event.
     pub fn is_urgent(&self) -> bool {
         !self.sends.is_empty()
