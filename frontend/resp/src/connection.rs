@@ -268,7 +268,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn take_replies(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
-        while self.long_reply.is_none() && self.may_add_output() {
+        while !self.dispatcher.pipeline.is_empty() && self.long_reply.is_none() && self.may_add_output() {
             let Poll::Ready(Some((call, answer))) = self.dispatcher.pipeline.poll_front(cx) else { break };
             if !self.take_back(&call, &answer) {
                 if self.dispatcher.pipeline.is_empty() {
