@@ -83,7 +83,7 @@ fn words(args: &Args<'_>) -> Result<Vec<Bytes>, Raise> {
         ends.push(text.len());
     }
     let (text, mut start) = (Bytes::from(text), 0);
-    Ok(ends.into_iter().map(|end| text.slice(std::mem::replace(&mut start, end)..end)).collect())
+    Ok(ends.iter().map(|&end| text.slice(std::mem::replace(&mut start, end)..end)).collect())
 }
 
 fn error(text: &str) -> Raise {
