@@ -3,7 +3,12 @@
 use super::{Reader, Setting, count};
 
 pub(crate) const SETTINGS: &[Setting] = &[
-    Setting::new("threads", "N", "one for each core, but one on two cores", "Threads that serve requests"),
+    Setting::new(
+        "threads",
+        "N",
+        "half of the cores",
+        "Threads that serve requests. The default is at least 1 and at most 8",
+    ),
     Setting::new(
         "log",
         "FILTER",
@@ -60,11 +65,8 @@ impl Process {
     }
 }
 
-/// On two cores one thread in each process was measured faster than two: fewer wake-ups beat
-/// parallelism when the parts of a cluster share the cores.
+/// Threads that compete for a core make each command dearer, and the kernel, PostgreSQL and long scripts need cores too.
+/// Beyond eight, a shard's mutex is the limit. See `docs/performance.md#threads`.
 fn default_threads() -> usize {
-    match std::thread::available_parallelism().map_or(1, usize::from) {
-        0..=2 => 1,
-        cores => cores,
-    }
+    (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, 8)
 }
