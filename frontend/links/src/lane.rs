@@ -102,10 +102,6 @@ impl Waiting {
         Ok(())
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.ready.is_empty() && self.held.is_empty()
-    }
-
     fn release(&mut self) {
         let Some((last, _)) = self.held.last() else { return };
         self.unanswered = Some(*last);

@@ -104,12 +104,10 @@ impl Stream for Batches {
                 ready!(lull.poll_unpin(cx));
             }
             let has_waited = lull.take().is_some();
-            let mut state = outbox.0.lock();
+            let (mut state, now) = (outbox.0.lock(), Instant::now());
             if state.stream != *number {
                 return Poll::Ready(None);
             }
-            // The transport asks twice more after each batch, and an empty queue is never due, whatever the time.
-            let now = if state.waiting.is_empty() { timer.deadline().into_std() } else { Instant::now() };
             let due = state.waiting.next(now);
             if due != Due::Now {
                 state.sender = Some(cx.waker().clone());
