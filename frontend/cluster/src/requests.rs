@@ -92,6 +92,15 @@ impl Cluster {
         self.in_flight.load(Ordering::Relaxed) + self.transactor.in_flight()
     }
 
+    /// Lets the other clients that are ready add their commands to a batch. The clients of a shared batch tend to
+    /// come back together, so a lone client skips the wait only if it `was_alone` in the caller's previous batch too.
+    pub(super) async fn await_other_clients(&self, was_alone: &mut bool) {
+        if !*was_alone || self.load() > 1 {
+            tercet_os::lull::lull().await;
+        }
+        *was_alone = self.load() <= 1;
+    }
+
     pub(super) fn repair_flush(
         &self,
         worker: WorkerIx,

@@ -48,11 +48,7 @@ impl Cluster {
         loop {
             changed.notified().await;
             let Some(formed) = self.formed() else { continue };
-            // The clients of a shared round tend to come back together.
-            if !was_alone || self.load() > 1 {
-                tercet_os::lull::lull().await;
-            }
-            was_alone = self.load() <= 1;
+            self.await_other_clients(&mut was_alone).await;
             let new = due.swap(0, Ordering::SeqCst);
             // This comes before the check, so that the last core to end its round sees it.
             held.fetch_or(new, Ordering::SeqCst);

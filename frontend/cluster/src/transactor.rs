@@ -367,13 +367,7 @@ impl Cluster {
             tokio::select! {
                 biased;
                 _ = inbox.recv_many(&mut events, TURN_EVENTS_MAX) => {}
-                () = self.transactor.turn_due.notified() => {
-                    // Let the other clients that are ready add their commands to the batch.
-                    if !was_alone || self.load() > 1 {
-                        tercet_os::lull::lull().await;
-                    }
-                    was_alone = self.load() <= 1;
-                }
+                () = self.transactor.turn_due.notified() => self.await_other_clients(&mut was_alone).await,
                 () = &mut timer, if due.is_some() => {}
             }
         }
