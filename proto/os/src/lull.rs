@@ -6,14 +6,14 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Builder;
 use tokio::sync::Notify;
 
 /// After this long, any thread that runs out of work ends the wait. If none does, a timer ends it, which may take 2 ms.
 const WAIT_MAX: Duration = Duration::from_micros(250);
-/// After a wait that the timer had to end, nobody waits for this long. Some thread is busy with long work, and other
-/// clients should not pay for that with each command.
+/// After a wait that the timer had to end, nobody waits until the next lull, or for this long. Some thread may be busy
+/// with long work, and other clients should not pay for that with each command.
 const PAUSE: Duration = Duration::from_millis(20);
 
 static THREADS: Threads = Threads::new(WAIT_MAX, PAUSE);
@@ -55,15 +55,19 @@ impl Threads {
 
     fn park(&self) {
         let is_last = self.awake.fetch_sub(1, Ordering::SeqCst) == 1;
-        let is_over =
-            matches!(*self.state.lock(), State::Awaited { until } if is_last || until <= Instant::now());
-        if is_over {
-            self.release(State::Unawaited);
+        let mut state = self.state.lock();
+        match *state {
+            State::Awaited { until } if is_last || until <= Instant::now() => {
+                self.release(state, State::Unawaited)
+            }
+            State::Paused { .. } if is_last => *state = State::Unawaited,
+            _ => {}
         }
     }
 
-    fn release(&self, next: State) {
-        *self.state.lock() = next;
+    fn release(&self, mut state: MutexGuard<'_, State>, next: State) {
+        *state = next;
+        drop(state);
         self.released.notify_waiters();
     }
 
@@ -79,7 +83,7 @@ impl Threads {
             state => *state = State::Awaited { until: now + self.wait_max },
         }
         if tokio::time::timeout(self.wait_max, released).await.is_err() {
-            self.release(State::Paused { until: Instant::now() + self.pause });
+            self.release(self.state.lock(), State::Paused { until: Instant::now() + self.pause });
         }
     }
 }
@@ -130,5 +134,16 @@ mod tests {
         assert!(is_over(pin!(threads.others_parked())));
         *threads.state.lock() = State::Paused { until: Instant::now() };
         assert!(!is_over(pin!(threads.others_parked())));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_lull_ends_a_pause_early() {
+        for (parked, waits_again) in [(1, false), (2, true)] {
+            let threads = awake(2);
+            threads.others_parked().await;
+            (0..parked).for_each(|_| threads.park());
+            threads.awake.store(2, Ordering::SeqCst);
+            assert_eq!(!is_over(pin!(threads.others_parked())), waits_again);
+        }
     }
 }
