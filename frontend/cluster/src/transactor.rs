@@ -14,6 +14,7 @@ use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, R
 use tercet_coordinator::api::{Coordinator, Loading, OpError, RowId};
 use tercet_coordinator::locking::{self, ask};
 use tercet_coordinator::transaction::{Intent, Locked, Need};
+use tercet_core::op::WriteOp;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
 use tercet_core::transactions::{Cores, Event, LogLimits, Transactions, Unapplied};
@@ -162,6 +163,8 @@ struct LockedCores<'a> {
     keeps_locks: bool,
     /// The cores that have decided something.
     due: SmallVec<[usize; 4]>,
+    /// Operations and their cores, to be submitted once the transactions' mutex is free.
+    unsubmitted: Vec<(usize, WriteOp)>,
 }
 
 impl LockedCores<'_> {
@@ -194,6 +197,10 @@ impl Cores for LockedCores<'_> {
     fn announce(&mut self, partition: PartitionId, event: impl FnOnce(&mut Core)) {
         self.unlock();
         self.cluster.with_partition(partition, event);
+    }
+
+    fn submit_soon(&mut self, op: WriteOp) {
+        self.unsubmitted.push((self.cluster.cell_of(op.key.partition()), op));
     }
 
     fn each_of(&mut self, keys: &[Key], mut visit: impl FnMut(&mut Core)) {
@@ -229,6 +236,7 @@ impl Cluster {
             locked: SmallVec::new(),
             keeps_locks: false,
             due: SmallVec::new(),
+            unsubmitted: Vec::new(),
         };
         transactions.at(time.0, time_of_day);
         transactions.expire_by(time.1);
@@ -237,7 +245,19 @@ impl Cluster {
         cells.unlock();
         drop(guard);
         cells.due.iter().for_each(|cell| _ = self.with_core(formed, *cell, |_| ()));
+        self.submit_past_pins(formed, cells.unsubmitted);
         Some(output)
+    }
+
+    /// Locks each core once.
+    fn submit_past_pins(&self, formed: &Formed, mut ops: Vec<(usize, WriteOp)>) {
+        while let Some(&(cell, _)) = ops.first() {
+            let own = ops.extract_if(.., |(other, _)| *other == cell);
+            if self.with_core(formed, cell, |core| own.for_each(|(_, op)| core.submit_past_pin(op))).is_none()
+            {
+                return;
+            }
+        }
     }
 
     /// See [`Transactions::debt`].

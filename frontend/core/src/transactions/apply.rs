@@ -115,6 +115,10 @@ impl Transactions {
         entry.is_working = true;
         if let Purpose::Apply(_, upto) = purpose {
             entry.put_upto = upto;
+            if !entry.is_recovered() {
+                // The key has steps until this put ends, so it stays pinned and all its writes go to the log.
+                return cores.submit_soon(self.operation(key, write, purpose));
+            }
         }
         self.start(cores, key, write, purpose);
     }

@@ -69,6 +69,12 @@ pub trait Cores {
         self.with(partition, event);
     }
 
+    /// Submits an operation past its key's pin, but perhaps only after further events. The caller must start
+    /// nothing else on that key until the operation has ended.
+    fn submit_soon(&mut self, op: WriteOp) {
+        self.with(op.key.partition(), |core| core.submit_past_pin(op));
+    }
+
     /// Calls `visit` once with each core that serves one of these keys.
     fn each_of(&mut self, keys: &[Key], visit: impl FnMut(&mut Core)) {
         if let Some(key) = keys.first() {

@@ -151,11 +151,14 @@ impl Update for Operation {
 
 impl Transactions {
     pub(super) fn start(&self, cores: &mut impl Cores, key: Key, write: Write, purpose: Purpose) {
-        let (partition, blind) =
-            (key.partition(), matches!(write, Write::Put(_) | Write::Edit { base: Some(_), .. }));
+        cores.with(key.partition(), |core| core.submit_past_pin(self.operation(key, write, purpose)));
+    }
+
+    pub(super) fn operation(&self, key: Key, write: Write, purpose: Purpose) -> WriteOp {
+        let blind = matches!(write, Write::Put(_) | Write::Edit { base: Some(_), .. });
         let update =
             Box::new(Operation { write, seen: None, is_refused: false, purpose, inbox: self.inbox.clone() });
-        cores.with(partition, |core| core.submit_past_pin(WriteOp { key, blind, update }));
+        WriteOp { key, blind, update }
     }
 
     /// Stores the pages of a version. The outcome has it with its root, or no row after a failure.
