@@ -36,6 +36,7 @@ mod gateway;
 mod history;
 mod judge;
 mod keys;
+mod late_puts;
 mod leases;
 mod loss;
 mod maintenance;

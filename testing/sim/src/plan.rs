@@ -41,6 +41,9 @@ impl Kind {
     /// Likewise for read leases.
     pub const LEASES_FROM: u64 = Self::DAMAGE_FROM / 2;
 
+    /// In every second range of this many seeds, the puts of logged steps reach their core some turns late.
+    pub const LATE_PUTS_FROM: u64 = 10_000;
+
     pub fn of(seed: u64) -> Self {
         let turns = [Self::Registers, Self::Transactions, Self::Recoveries, Self::Databases];
         if seed >= Self::SHARDS_FROM { Self::Shards } else { turns[(seed % turns.len() as u64) as usize] }
@@ -179,6 +182,8 @@ pub(crate) struct Plan {
     pub hot_key: u64,
     /// Checkpoints come so late that most frontends leave their whole log to the next.
     pub lazy_checkpoints: bool,
+    /// See [`crate::late_puts`].
+    pub late_puts: bool,
     /// Replicas are compared, tombstones collected and journals read all the time.
     pub maintenance: bool,
     /// The percentage of commands that delete.
@@ -458,6 +463,7 @@ impl Plan {
             sweeps: *random.pick(&[0, 5, 50]),
             hot_key: *random.pick(&[0, 80]),
             lazy_checkpoints: false,
+            late_puts: false,
             sets: *random.pick(&[4, 24, 24]),
             expiry: random.percent(50),
             planned: changes && random.percent(20),

@@ -15,12 +15,14 @@ use crate::agenda::{MILLISECOND, Time};
 use crate::archive::{self, Archive};
 use crate::client::wall;
 use crate::gateway::Gateway;
+use crate::late_puts::SharedCore;
 use crate::world::{Event, World};
 
 /// Messages that callbacks leave for the frontend's next turn.
 pub(crate) enum Mail {
     Event(transactions::Event),
     Op(tercet_core::op::Op),
+    LatePut(tercet_core::op::WriteOp),
     Core(Box<dyn FnOnce(&mut Core) + Send>),
     /// Runs after the turn.
     Later(Box<dyn FnOnce(&mut World) + Send>),
@@ -187,10 +189,13 @@ impl World {
         let mail: Vec<_> = std::iter::from_fn(|| tenure.mail.try_recv().ok()).collect();
         let (transactions, mut later) = (&mut tenure.transactions, Vec::new());
         transactions.at(Duration::from_micros(self.now), wall(self.now, frontend.skew));
+        let late = self.plan.late_puts.then_some(&tenure.mailbox);
         for mail in mail {
             match mail {
                 Mail::Event(_) if tenure.has_left_log => {}
-                Mail::Event(event) => transactions.handle(core, event),
+                Mail::Event(event) => transactions.handle(&mut SharedCore { core, late }, event),
+                Mail::LatePut(op) if self.random.percent(30) => core.submit_past_pin(op),
+                Mail::LatePut(_) => tenure.mailbox.post(mail),
                 Mail::Op(op) => archive::submit(transactions, tenure.is_tapped, core, op),
                 Mail::Core(work) => work(core),
                 Mail::Later(work) => later.push(work),
@@ -198,7 +203,7 @@ impl World {
             transactions.check_invariants(core);
         }
         if !tenure.has_left_log {
-            transactions.turn(core);
+            transactions.turn(&mut SharedCore { core, late });
             transactions.check_invariants(core);
         }
         let percent = if transactions.awaits_release() { 50 } else { 5 };

@@ -246,6 +246,7 @@ impl World {
         let mut random = Random::new(seed);
         let plan = Plan::draw(Kind::of(seed), &mut random)
             .with_slow_disks(seed, &mut random)
+            .with_late_puts(seed)
             .with_damage(seed, &mut random)
             .with_leases(seed, &mut random);
         let runtime = plan.gateways.then(Runtime::new);

@@ -17,7 +17,8 @@ fn survive(from: u64, seeds: u64) -> Totals {
 
 #[test]
 fn schedules_break_no_promise() {
-    survive(0, 500);
+    survive(0, 350);
+    survive(Kind::LATE_PUTS_FROM, 150);
 }
 
 #[test]

@@ -1,0 +1,36 @@
+//! A thread submits the put of a key's steps after it has left the transactions' mutex, so other threads can get in between.
+
+use tercet_common::PartitionId;
+use tercet_core::Core;
+use tercet_core::op::WriteOp;
+use tercet_core::transactions::Cores;
+
+use crate::plan::{Kind, Plan};
+use crate::tenure::{Mail, Mailbox};
+
+impl Plan {
+    pub(crate) fn with_late_puts(mut self, seed: u64) -> Self {
+        self.late_puts = seed / Kind::LATE_PUTS_FROM % 2 == 1;
+        self
+    }
+}
+
+/// A frontend's core, as its transactions see it.
+pub(crate) struct SharedCore<'a> {
+    pub core: &'a mut Core,
+    /// If present, such puts wait here for a later turn.
+    pub late: Option<&'a Mailbox>,
+}
+
+impl Cores for SharedCore<'_> {
+    fn with<T>(&mut self, _: PartitionId, event: impl FnOnce(&mut Core) -> T) -> T {
+        event(self.core)
+    }
+
+    fn submit_soon(&mut self, op: WriteOp) {
+        match self.late {
+            Some(mailbox) => mailbox.post(Mail::LatePut(op)),
+            None => self.core.submit_soon(op),
+        }
+    }
+}
