@@ -310,13 +310,13 @@ pub fn mark(config: &RingConfig, worker: &WorkerId, leaving: bool) -> Option<Cha
 /// Adds a worker from outside the ring as a leaving member, which gets no partitions. That tells every
 /// frontend that the operator has given the worker up. Once it is dead, the planner drops it like any
 /// drained worker. Returns `None` if the id is a member already, or if the ring cannot take it.
-pub fn retire(config: &RingConfig, worker: Member) -> Option<Change> {
+pub fn retire(config: &RingConfig, worker: &Sighting) -> Option<Change> {
     if config.index_of(&worker.id).is_some() {
         return None;
     }
     let (mut next, what) = (config.clone(), ChangeKind::Mark(worker.id.clone()));
     next.epoch = after(config.epoch);
-    next.members.push(Member { leaving: true, ..worker });
+    next.members.push(Member { leaving: true, ..worker.joining() });
     check_members(&next.members, next.replicas).ok()?;
     sort_members(&mut next);
     Some(Change { next, what, partitions: 0 })

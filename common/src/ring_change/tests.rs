@@ -115,10 +115,9 @@ impl Rig {
 #[test]
 fn a_retired_worker_gets_no_partitions_and_is_dropped_when_it_is_dead() {
     let mut rig = Rig::of(&["w1", "w3", "w4"]);
-    let member = |name: &str| Member { uuid: format!("{name}-data"), ..Member::named(id(name), 32, "") };
-    assert_eq!(retire(&rig.config, member("w3")), None, "a member is marked instead");
+    assert_eq!(retire(&rig.config, &alive("w3")), None, "a member is marked instead");
     rig.workers.push(alive("w2"));
-    rig.take(retire(&rig.config, member("w2")).unwrap(), &mut Vec::new());
+    rig.take(retire(&rig.config, &alive("w2")).unwrap(), &mut Vec::new());
     assert_eq!((rig.members().as_str(), rig.plan()), ("w1, w2, w3, w4", Decision::Rest));
     assert_eq!(rig.config.holders(), [true, false, true, true]);
     rig.worker("w2").verdict = Verdict::Dead;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tercet_common::ring_change::{self, Change, ChangeKind, Decision, Planner, Sighting, Situation, Wait};
-use tercet_common::{Member, PartitionId, RingConfig, WorkerId};
+use tercet_common::{PartitionId, RingConfig};
 use tercet_coordinator::DrainError;
 use tercet_healing::copy::Copied;
 use tercet_links::link::Target;
@@ -343,7 +343,8 @@ impl Driver {
 
     fn obey(&mut self, order: Order) {
         let Order { worker, leaving, decided } = order;
-        let retire = || ring_change::retire(&self.config, self.as_member(&worker).filter(|_| leaving)?);
+        let sighting = self.sightings().into_iter().find(|seen| leaving && seen.id == worker);
+        let retire = || ring_change::retire(&self.config, sighting.as_ref()?);
         let outcome = match ring_change::mark(&self.config, &worker, leaving).or_else(retire) {
             Some(change) => match self.ask_planner(|planner, now| planner.drain_shortfall(now, &worker)) {
                 Some(shortfall) if leaving => Err(DrainError::NoRoom(shortfall)),
@@ -357,12 +358,6 @@ impl Driver {
             None => Err(DrainError::Unknown(worker.to_string())),
         };
         let _ = decided.send(outcome);
-    }
-
-    /// The member that a worker would become, if it has ever registered with this frontend.
-    fn as_member(&self, id: &WorkerId) -> Option<Member> {
-        let seen = self.membership.members_now().get(id)?.seen.clone()?;
-        Some(Member { uuid: seen.identity.uuid, ..Member::named(id.clone(), seen.virtual_nodes, seen.zone) })
     }
 }
 
