@@ -176,15 +176,15 @@ pub(super) fn render_metrics(app: &App) -> Result<Response, Problem> {
         return Err(Problem::new(Kind::UnknownPath, "this process exports no metrics"));
     };
     gauges::collect(app);
-    let mut text = prometheus.render();
-    if app.gateway.failover.is_standby() {
-        text = without_cluster_gauges(&text);
-    } else {
-        let workers = app.coordinator.frontend_status().workers;
-        let known: Vec<_> = workers.iter().map(|worker| worker.id.as_str()).collect();
-        text = gauges::without_other_workers(&text, &known);
-    }
-    text += &gauges::conditions(&app.gateway.conditions());
+    let (all, status) = (prometheus.render(), app.gateway.own_status());
+    let mut text = match &status {
+        Some(status) => {
+            let known = Vec::from_iter(status.workers.iter().map(|worker| worker.id.as_str()));
+            gauges::without_other_workers(&all, &known)
+        }
+        None => without_cluster_gauges(&all),
+    };
+    text += &gauges::conditions(&app.gateway.conditions_in(status));
     Ok(([(header::CONTENT_TYPE, EXPOSITION)], text).into_response())
 }
 

@@ -42,12 +42,19 @@ impl Gateway {
         .judged()
     }
 
-    /// Those that this frontend knows of without asking another one. They name no key.
+    /// The conditions that this frontend knows of without asking another one. They name no key.
     pub fn conditions(&self) -> Vec<Condition> {
-        if self.failover.is_standby() {
-            return health::conditions(self.symptoms.lock().clone());
-        }
-        let mut status = self.coordinator.frontend_status();
+        self.conditions_in(self.own_status())
+    }
+
+    /// The status of this frontend's shards, before it is judged. `None` on a standby, which has no shard.
+    pub fn own_status(&self) -> Option<ClusterStatus> {
+        (!self.failover.is_standby()).then(|| self.coordinator.frontend_status())
+    }
+
+    /// Like [`Self::conditions`], for a caller that has gathered [`Self::own_status`] already.
+    pub fn conditions_in(&self, own_status: Option<ClusterStatus>) -> Vec<Condition> {
+        let Some(mut status) = own_status else { return health::conditions(self.symptoms.lock().clone()) };
         status.damaged.names.clear();
         self.judge(status).conditions.unwrap_or_default()
     }
