@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tercet_cli::datadir::DataDir;
 use tercet_common::UnixMillis;
 use tercet_coordinator::health::{CLUSTER, Condition, Severity};
-use tercet_coordinator::overview::{FailureCost, is_drained, worker_state};
+use tercet_coordinator::overview::{FailureCost, worker_state};
 use tercet_coordinator::status::{ClusterStatus, WorkerStatus, shared_address};
 
 use super::{archive, postgres};
@@ -72,7 +72,7 @@ fn show(report: &mut Report, status: &ClusterStatus) {
         report.ok("archive", archive);
     }
     for worker in status.workers.iter().filter(|worker| is_well(worker.id.as_str())) {
-        let address = worker.address.as_ref().filter(|_| !is_drained(worker));
+        let address = worker.address.as_ref().filter(|_| !worker.is_drained());
         let place = address.map(|address| format!(" at {address}")).unwrap_or_default();
         report.ok(worker.id.as_str(), format!("{}{place}", worker_state(worker)));
     }
@@ -80,7 +80,7 @@ fn show(report: &mut Report, status: &ClusterStatus) {
     let advice =
         if cost.has_standby { "" } else { "start another frontend, as with `tercet up --frontends 2`" };
     report.add(if cost.is_nothing { Level::Ok } else { Level::Warning }, CLUSTER, &cost, advice);
-    if status.workers.iter().filter(|worker| !is_drained(worker)).count() == status.replicas {
+    if status.workers.iter().filter(|worker| !worker.is_drained()).count() == status.replicas {
         report.warning(CLUSTER, "no spare worker can take over from one that fails", "add a worker");
     }
     if let Some(shared) = shared_address(&status.frontends).filter(|_| !status.is_sharded()) {

@@ -6,17 +6,11 @@ use std::fmt;
 use crate::health::Severity;
 use crate::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
 
-/// Whether a worker has handed over all its partitions on an operator's order.
-pub fn is_drained(worker: &WorkerStatus) -> bool {
-    worker.partitions == 0
-        && (worker.role == Role::Leaving || worker.role == Role::Spare && worker.was_drained)
-}
-
 /// Describes a worker in a word or two. States that need attention are in capitals.
 pub fn worker_state(worker: &WorkerStatus) -> &'static str {
     match (worker.health, worker.role) {
-        (Health::Alive, _) if is_drained(worker) => "drained",
-        _ if is_drained(worker) => "drained, stopped",
+        (Health::Alive, _) if worker.is_drained() => "drained",
+        _ if worker.is_drained() => "drained, stopped",
         (Health::Dead, _) if worker.partitions == 0 => "gone",
         _ if worker.database_commits == Some(false) => "DATABASE DOWN",
         (Health::Dead, _) => "DEAD",

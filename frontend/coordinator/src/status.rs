@@ -384,6 +384,14 @@ pub struct WorkerStatus {
     pub damage: Option<DamageStatus>,
 }
 
+impl WorkerStatus {
+    /// Whether the worker has handed over all its partitions on an operator's order. Frontends of release 0.5 and
+    /// earlier do not report `was_drained`, so the role counts too.
+    pub fn is_drained(&self) -> bool {
+        self.partitions == 0 && (self.was_drained || self.role == Role::Leaving)
+    }
+}
+
 /// Damage to one worker's storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DamageStatus {

@@ -274,8 +274,7 @@ impl Symptoms {
     fn of_worker(&mut self, worker: &WorkerStatus) {
         let (id, is_alive) = (&worker.id, worker.health == Health::Alive);
         match worker.role {
-            Role::Leaving if worker.partitions == 0 => return,
-            _ if worker.was_drained => return,
+            _ if worker.is_drained() => return,
             _ if worker.health == Health::Dead && worker.partitions == 0 => {
                 return self.add(Name::WorkerGone, id, "it is out of service, and holds no partition");
             }

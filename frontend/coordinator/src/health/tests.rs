@@ -64,7 +64,9 @@ fn each_state_of_a_worker_has_one_condition() {
     assert_eq!(of_worker(|it| (it.breaker, it.role) = (Breaker::Open, Role::Joining)), "WorkerNotVoting w1");
     assert_eq!(of_worker(|it| (it.partitions, it.health) = (0, Health::Dead)), "WorkerGone w1");
     assert_eq!(of_worker(|it| (it.partitions, it.health, it.role) = (0, Health::Dead, Role::Leaving)), "");
-    assert_eq!(of_worker(|it| (it.was_drained, it.health, it.role) = (true, Health::Dead, Role::Spare)), "");
+    assert_eq!(of_worker(|it| (it.partitions, it.was_drained, it.role) = (0, true, Role::Joining)), "");
+    assert_eq!(of_worker(|it| (it.partitions, it.was_drained, it.health) = (0, true, Health::Dead)), "");
+    assert_eq!(of_worker(|it| (it.health, it.role) = (Health::Dead, Role::Leaving)), "MemberDown w1");
     assert_eq!(of_worker(|it| it.clock_skew_seconds = -9), "ClockSkew w1");
     let damaged =
         |it: &mut WorkerStatus| it.damage = Some(DamageStatus { partitions: 1, ..Default::default() });

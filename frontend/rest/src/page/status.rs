@@ -6,7 +6,7 @@ use axum::response::Response;
 use http::Uri;
 use tercet_common::{Key, UnixMillis, WorkerId};
 use tercet_coordinator::health::{Condition, Severity};
-use tercet_coordinator::overview::{FailureCost, is_drained, latency, worker_state};
+use tercet_coordinator::overview::{FailureCost, latency, worker_state};
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, WorkerStatus};
 use tercet_session::slowlog::Slowlog;
 
@@ -126,7 +126,7 @@ fn safety(out: &mut Html, status: &ClusterStatus) {
             note
         );
     };
-    let in_service = status.workers.iter().filter(|worker| !is_drained(worker));
+    let in_service = status.workers.iter().filter(|worker| !worker.is_drained());
     let (up, all) = (in_service.clone().filter(|worker| is_up(worker)).count(), in_service.count());
     tile(
         "Workers alive",
@@ -161,7 +161,7 @@ fn is_up(worker: &WorkerStatus) -> bool {
 fn state<'a>(status: &'a ClusterStatus, worker: &WorkerStatus) -> (&'static str, &'a str) {
     match status.conditions().iter().find(|it| it.part == worker.id.as_str()) {
         Some(worst) => (tone_of(worst.severity), &worst.name),
-        None => (if is_drained(worker) { "warn" } else { "good" }, worker_state(worker)),
+        None => (if worker.is_drained() { "warn" } else { "good" }, worker_state(worker)),
     }
 }
 
