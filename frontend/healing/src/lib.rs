@@ -171,6 +171,15 @@ impl HealError {
         matches!(self, Self::Worker { why: Unanswered::Refused(Refusal::NoRoom), .. })
     }
 
+    /// The error's text for operators, who know a worker by its id and not by its index.
+    pub fn describe(&self, id_of: impl FnOnce(WorkerIx) -> Option<tercet_common::WorkerId>) -> String {
+        match (self, self.worker().and_then(id_of)) {
+            (Self::Worker { why, .. }, Some(id)) => format!("{id}: {why}"),
+            (Self::Malformed { .. }, Some(id)) => format!("{id} gave a malformed answer"),
+            _ => self.to_string(),
+        }
+    }
+
     /// The worker that caused the error, if any.
     pub fn worker(&self) -> Option<WorkerIx> {
         match self {

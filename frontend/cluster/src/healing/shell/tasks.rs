@@ -266,12 +266,7 @@ impl Tasks {
         if !found.is_empty() {
             tracing::warn!(partition = partition.get(), ?found, left, "a scrub has found damaged copies");
         }
-        let failure = error.map(|error| {
-            match (error, error.worker().and_then(|worker| self.cluster.worker_id(worker))) {
-                (HealError::Worker { why, .. }, Some(worker)) => format!("{worker}: {why}"),
-                _ => error.to_string(),
-            }
-        });
+        let failure = error.map(|error| error.describe(|worker| self.cluster.worker_id(worker)));
         self.cluster.healing.scrubs.ended(partition, Findings { rows: compared.rows, found, left }, failure);
     }
 
@@ -376,11 +371,13 @@ impl Tasks {
 
     pub(super) fn ended(&mut self, Finished { task, outcome, found }: Finished) {
         let (now, kind, began) = (self.now(), task.kind, task.began);
-        if let Err(error) = &outcome {
+        let error =
+            outcome.as_ref().err().map(|error| error.describe(|worker| self.cluster.worker_id(worker)));
+        if let Some(error) = &error {
             tracing::debug!(kind = kind.name(), work = ?task.work, %error, "a healing task failed; will try again");
         }
         let how = Ended::of(kind, &outcome);
-        let failure = outcome.as_ref().err().filter(|_| how != Ended::Obsolete);
+        let failure = error.filter(|_| how != Ended::Obsolete);
         // Copies are given up together, and the next change may never get to the same partition.
         let partition = task.work.partition().filter(|_| kind != Kind::Copy);
         self.cluster.hub.background().note_in(activity(kind), partition, failure.map_or(Ok(()), Err));
@@ -527,6 +524,15 @@ fn activity(kind: Kind) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_names_the_worker_by_its_id() {
+        let why = tercet_healing::Unanswered::Refused(tercet_common::Refusal::NoRoom);
+        let id_of = |worker| tercet_common::WorkerId::new(["kv-a", "kv-b"][usize::from(worker)]).ok();
+        assert_eq!(HealError::Worker { worker: 1, why: why.clone() }.describe(id_of), format!("kv-b: {why}"));
+        assert_eq!(HealError::Malformed { worker: 0 }.describe(id_of), "kv-a gave a malformed answer");
+        assert_eq!(HealError::Moved.describe(id_of), HealError::Moved.to_string());
+    }
 
     #[test]
     fn the_shards_share_a_workers_tasks_and_each_has_one() {
