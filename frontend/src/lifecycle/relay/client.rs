@@ -44,18 +44,19 @@ pub(in crate::lifecycle) async fn serve<S>(stream: S, peer: Peer, shared: Arc<Sh
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut client = Client {
-        socket: Socket::new(stream, shared.read_ahead.clone()),
-        peer,
-        handover: Handover::default(),
-        output: Output::default(),
-        is_input_complete: false,
-        has_overflowed: false,
-        is_past_resume_point: false,
-    };
-    if client.follow(&shared).await.is_err() {
-        server::report_slow_reader(&client.peer.remote);
-    }
+    Client::new(stream, peer, &shared).serve(&shared).await;
+}
+
+/// Like [`serve`], for a client that has sent `input`, and whose further input has been dropped.
+#[cfg(test)]
+pub(in crate::lifecycle) async fn serve_overflowed<S>(stream: S, peer: Peer, shared: Arc<Shared>, input: &str)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut client =
+        Client { is_input_complete: true, has_overflowed: true, ..Client::new(stream, peer, &shared) };
+    client.handover.input.extend_from_slice(input.as_bytes());
+    client.serve(&shared).await;
 }
 
 struct Client<S> {
@@ -86,6 +87,24 @@ struct Relaying<'a> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
+    fn new(stream: S, peer: Peer, shared: &Shared) -> Self {
+        Self {
+            socket: Socket::new(stream, shared.read_ahead.clone()),
+            peer,
+            handover: Handover::default(),
+            output: Output::default(),
+            is_input_complete: false,
+            has_overflowed: false,
+            is_past_resume_point: false,
+        }
+    }
+
+    async fn serve(&mut self, shared: &Shared) {
+        if self.follow(shared).await.is_err() {
+            server::report_slow_reader(&self.peer.remote);
+        }
+    }
+
     async fn follow(&mut self, shared: &Shared) -> io::Result<()> {
         let mut routes = shared.route.subscribe();
         loop {

@@ -507,6 +507,39 @@ async fn a_standby_tells_a_client_beyond_its_budget_where_the_pipeline_has_ended
     assert_eq!((replies.matches(':').count(), refusal), (count, &*format!("{PIPELINE_TOO_LONG}\n")));
 }
 
+/// The refusal says that its command and all later ones were not run, and a client may send them again.
+#[tokio::test]
+async fn a_standby_never_refuses_a_pipeline_in_the_place_of_a_command_that_may_have_run() {
+    for ending in ["answered", "crash", "kill"] {
+        let rig = Rig::new(There).await;
+        let (ours, theirs) = tokio::io::duplex(64 * 1024);
+        let peer = clients::Peer { remote: "127.0.0.1:77".into(), fd: 8, ..clients::Peer::default() };
+        let before = rig.engine.submitted();
+        rig.engine.hold();
+        let served =
+            client::serve_overflowed(theirs, peer, rig.front.clone(), "PING\r\nINCR n\r\nINCR m\r\n");
+        let mut client = TestClient::over(ours, served);
+        client.expect("+PONG\r\n").await;
+        rig.engine.until_submitted(before + 1).await;
+        let expected = match ending {
+            "answered" => {
+                rig.engine.release();
+                format!(":1\n:1\n-{PIPELINE_TOO_LONG}\n")
+            }
+            "crash" => {
+                rig.crash();
+                rig.front.route.send_replace(Route::Loading(rig.gateways()));
+                "-UNCERTAIN the active frontend was lost, and no other one can be reached\n".to_owned()
+            }
+            _ => {
+                rig.connect().ok("CLIENT KILL 127.0.0.1:77").await;
+                String::new()
+            }
+        };
+        assert_eq!(client.closed().await.0, expected, "{ending}");
+    }
+}
+
 #[tokio::test]
 async fn all_whole_commands_run_although_their_client_has_left_the_standby() {
     let rig = Rig::new(There).await;
