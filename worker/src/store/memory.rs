@@ -26,7 +26,7 @@ use tokio::sync::{Notify, oneshot};
 use self::durable::{Durable, Work};
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, Damage, DamagedRow, Filling, Identity, ListOptions, Lister,
-    Listing, Loaded, Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId,
+    Listing, Loaded, Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, Room, RowId,
     ScanOptions, Share, Store, StoreError, Stretch, Usage,
 };
 
@@ -75,6 +75,8 @@ struct Data {
     orphans: Vec<(u64, Work)>,
     faults: VecDeque<Fault>,
     full: bool,
+    /// The room that the store reports for copies and repairs. `None` sets no limit.
+    room: Option<Room>,
 }
 
 /// A disk's record of a key.
@@ -116,6 +118,7 @@ impl MemoryDisk {
             orphans: Vec::new(),
             faults: VecDeque::new(),
             full: false,
+            room: None,
         };
         Self(Arc::new(Shared { data: Mutex::new(data), held: Notify::new(), lost: Notify::new() }))
     }
@@ -205,6 +208,11 @@ impl MemoryDisk {
     /// While set, every commit is aborted with [`StoreError::DiskFull`]. Reads go on.
     pub fn set_full(&self, full: bool) {
         self.0.data.lock().full = full;
+    }
+
+    /// Sets the room that is reported for copies and repairs. Clients' writes go on.
+    pub fn set_room(&self, room: Room) {
+        self.0.data.lock().room = Some(room);
     }
 
     /// The connection breaks. Commits under way answer `Unknown` and become orphans.
@@ -691,7 +699,7 @@ impl Store for MemoryStore {
     fn usage(&self) -> Usage {
         let data = self.disk.0.data.lock();
         let keys = data.durable.rows.len() as u64;
-        Usage { keys, journal_seq: data.durable.journal_seq, ..Usage::default() }
+        Usage { keys, journal_seq: data.durable.journal_seq, room: data.room, ..Usage::default() }
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

@@ -1,4 +1,5 @@
 mod clients;
+mod disks;
 mod relay;
 mod roles;
 mod watchdog;

@@ -19,7 +19,21 @@ use crate::Frontend;
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
 /// `configure` is called before each frontend starts.
-async fn start(frontends: usize, mut configure: impl FnMut(&mut Config)) -> (Vec<Frontend>, Vec<Worker>) {
+async fn start(frontends: usize, configure: impl FnMut(&mut Config)) -> (Vec<Frontend>, Vec<Worker>) {
+    start_on(&empty_disks(), frontends, configure, |_| {}).await
+}
+
+pub(super) fn empty_disks() -> [MemoryDisk; 3] {
+    ["w1", "w2", "w3"].map(|id| MemoryDisk::new(format!("disk-of-{id}")))
+}
+
+/// Like [`start`], with these disks for the workers.
+pub(super) async fn start_on(
+    disks: &[MemoryDisk; 3],
+    frontends: usize,
+    mut configure: impl FnMut(&mut Config),
+    configure_worker: impl Fn(&mut WorkerConfig),
+) -> (Vec<Frontend>, Vec<Worker>) {
     let ids = ["w1", "w2", "w3"].map(|id| WorkerId::new(id).unwrap());
     let ring = ids.clone().map(|id| RingWorker { id, virtual_nodes: 8, zone: String::new() });
     let mut config = Config {
@@ -34,21 +48,21 @@ async fn start(frontends: usize, mut configure: impl FnMut(&mut Config)) -> (Vec
         configure(&mut config);
         started.push(Frontend::start(config.clone(), None, CancellationToken::new()).await.unwrap());
     }
-    for id in ids {
-        let store = Arc::new(MemoryDisk::new(format!("disk-of-{id}")).store());
-        let config = WorkerConfig {
+    for (id, disk) in ids.into_iter().zip(disks) {
+        let mut config = WorkerConfig {
             grpc_listen: ANY_PORT,
             metrics_listen: None,
             frontends: started.iter().map(|frontend| frontend.addresses.grpc.to_string()).collect(),
             heartbeat_interval: Duration::from_millis(300),
             ..WorkerConfig::new(id, "")
         };
-        workers.push(Worker::start(config, store, None).await.unwrap());
+        configure_worker(&mut config);
+        workers.push(Worker::start(config, Arc::new(disk.store()), None).await.unwrap());
     }
     (started, workers)
 }
 
-async fn connect(frontend: &Frontend) -> TestClient {
+pub(super) async fn connect(frontend: &Frontend) -> TestClient {
     connect_to(frontend.addresses.resp).await
 }
 
@@ -58,7 +72,7 @@ async fn connect_to(address: SocketAddr) -> TestClient {
     TestClient::over(ours, async move { drop(tokio::io::copy_bidirectional(&mut theirs, &mut socket).await) })
 }
 
-async fn until(mut is_so: impl AsyncFnMut() -> bool) {
+pub(super) async fn until(mut is_so: impl AsyncFnMut() -> bool) {
     let waiting = async {
         while !is_so().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -214,7 +228,7 @@ async fn logins_and_changes_of_users_wait_for_a_resharding() {
     }
 }
 
-async fn read_to_end(mut socket: TcpStream) -> String {
+pub(super) async fn read_to_end(mut socket: TcpStream) -> String {
     let mut text = String::new();
     tokio::time::timeout(HANG, socket.read_to_string(&mut text)).await.unwrap().unwrap();
     text

@@ -1,0 +1,54 @@
+//! A whole frontend over real workers, whose disks in memory are short of space or damaged.
+
+use tercet_common::{Database, Key};
+use tercet_worker::Worker;
+use tercet_worker::store::{MemoryDisk, Room};
+
+use super::roles::{connect, empty_disks, start_on, until};
+use crate::Frontend;
+
+async fn start(disks: &[MemoryDisk; 3]) -> (Frontend, Vec<Worker>) {
+    let (mut frontends, workers) = start_on(disks, 1, |_| {}, |_| {}).await;
+    (frontends.remove(0), workers)
+}
+
+async fn stop(frontend: Frontend, workers: Vec<Worker>) {
+    frontend.stop().await;
+    for worker in workers {
+        worker.stop().await.unwrap();
+    }
+}
+
+async fn until_all_workers_store(frontend: &Frontend) {
+    until(async || {
+        let mut client = connect(frontend).await;
+        client.answer("SET small v").await == "OK" && client.answer("WAIT 2 100").await == "2"
+    })
+    .await;
+}
+
+/// The short worker has missed a large value, and no repair can bring it. Then a quorum needs that worker.
+#[tokio::test]
+async fn a_worker_without_room_for_copies_takes_the_pieces_that_a_put_needs() {
+    let (key, value) = (Key::new(Database::ZERO, "large").unwrap(), "v".repeat(1_200_000));
+    for command in ["EXPIRE large 1000 => 1", "GETRANGE large -2 -1 => vv"] {
+        let disks = empty_disks();
+        let (frontend, mut workers) = start(&disks).await;
+        until_all_workers_store(&frontend).await;
+        workers.remove(2).stop().await.unwrap();
+        let set = tercet_resp::testing::frame('*', &format!("SET large {value}"));
+        connect(&frontend).await.ask(&set, "+OK\r\n").await;
+        // The frontend would go on sending the client's bytes to the third worker.
+        stop(frontend, workers).await;
+
+        disks[2].set_room(Room::default());
+        let (frontend, mut workers) = start(&disks).await;
+        until_all_workers_store(&frontend).await;
+        let has_value = || disks[2].peek(key.partition(), key.hash()).row.is_some();
+        assert!(!has_value(), "a repair has ignored the lack of room");
+        workers.remove(0).stop().await.unwrap();
+        connect(&frontend).await.play(command).await;
+        assert!(has_value(), "{command}");
+        stop(frontend, workers).await;
+    }
+}
