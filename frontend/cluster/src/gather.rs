@@ -137,6 +137,12 @@ fn start_obstacles(cluster: &Cluster, formed: &Formed, ring: &RingState) -> Vec<
     };
     let flushed = (!cluster.numbering.layout().shown_retired(cluster.config.databases).is_empty())
         .then(|| "no frontend can start: a flushed database has to be emptied first".to_owned());
+    let damaged = cluster.transactor.damaged_at_start().map(|what| {
+        format!(
+            "no frontend can start: {what} is damaged beyond repair; unless a newer release has written it, \
+             `tercet recover` is the way out"
+        )
+    });
     let needed =
         [("the transaction log", cluster.names().partition()), ("the users", names::users().partition())];
     needed
@@ -144,6 +150,7 @@ fn start_obstacles(cluster: &Cluster, formed: &Formed, ring: &RingState) -> Vec<
         .filter(|(_, id)| !ring.group(*id).is_quorum(is_up))
         .map(describe)
         .chain(flushed)
+        .chain(damaged)
         .collect()
 }
 

@@ -56,6 +56,8 @@ pub(super) struct Transactor {
     next_id: AtomicU64,
     is_ready: AtomicBool,
     became_ready: Notify,
+    /// Whether the last attempt to load the numbering of the databases has met damage.
+    is_numbering_damaged: AtomicBool,
     /// Once it is set, no operation starts.
     is_stopped: AtomicBool,
 }
@@ -81,6 +83,7 @@ impl Transactor {
             next_id: AtomicU64::new(0),
             is_ready: AtomicBool::new(false),
             became_ready: Notify::new(),
+            is_numbering_damaged: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         }
     }
@@ -96,6 +99,17 @@ impl Transactor {
 
     pub(super) fn knows_layout(&self) -> bool {
         self.is_ready.load(Ordering::Acquire)
+    }
+
+    /// Names the data whose damage keeps this tenure from ever serving, if there is any.
+    pub(super) fn damaged_at_start(&self) -> Option<&'static str> {
+        if self.is_ready.load(Ordering::Acquire) {
+            None
+        } else if self.transactions.lock().as_ref().is_some_and(Transactions::is_log_damaged) {
+            Some("the transaction log")
+        } else {
+            self.is_numbering_damaged.load(Ordering::Relaxed).then_some("the numbering of the databases")
+        }
     }
 
     /// Drops all transactions.
@@ -362,7 +376,8 @@ impl Cluster {
     pub(crate) async fn run_transactions(self: &Arc<Self>) {
         let open = async {
             // No transaction begins before the log is recovered.
-            while self.load_numbering().await.is_err() {
+            while let Err(error) = self.load_numbering().await {
+                self.transactor.is_numbering_damaged.store(error == OpError::Damaged, Ordering::Relaxed);
                 tokio::time::sleep(RETRY_AFTER).await;
             }
             self.transactor.is_ready.store(true, Ordering::Release);

@@ -114,7 +114,7 @@ impl Layout {
             (Numbering::decode(text(0)), retired, Role::decode(text(2)))
         else {
             tracing::error!("the table of swapped databases is damaged");
-            return Err(OpError::ReadUnavailable);
+            return Err(OpError::Damaged);
         };
         Ok(Self { numbering, retired, role })
     }

@@ -17,7 +17,7 @@ use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
 use super::working_set::{Logged, Step};
 use super::{Cores, Transactions, tap};
-use crate::op::CommitError;
+use crate::op::{CommitError, OpError};
 use crate::rare::Branch;
 
 /// The length of the log is not known, so each round reads more slots, within these limits.
@@ -33,6 +33,8 @@ pub(super) struct Recovery {
     has_failed: bool,
     /// It waits for the put of the head, or for ever if the log is damaged.
     has_read_all: bool,
+    /// The log does not decode, has a gap before its seal, or has a row with too few intact copies.
+    is_damaged: bool,
 }
 
 /// Why the log cannot be replayed yet.
@@ -108,6 +110,11 @@ impl Transactions {
         self.recovery.is_none()
     }
 
+    /// Whether damage keeps the previous frontend's log from being taken over. Waiting does not cure that.
+    pub fn is_log_damaged(&self) -> bool {
+        self.recovery.as_ref().is_some_and(|recovery| recovery.is_damaged)
+    }
+
     pub(super) fn drive_recovery(&mut self, cores: &mut impl Cores, is_tick: bool) {
         let is_due = |recovery: &mut Recovery| {
             !recovery.has_read_all && recovery.reading == 0 && (is_tick || !recovery.has_failed)
@@ -125,11 +132,11 @@ impl Transactions {
                 tracing::error!(
                     "the transaction log is damaged, or from a newer release; no client is served"
                 );
-                recovery.has_read_all = true;
+                (recovery.has_read_all, recovery.is_damaged) = (true, true);
             }
             Ok(extent) => {
                 self.replay(cores, &mut recovery, extent);
-                recovery.has_read_all = true;
+                (recovery.has_read_all, recovery.is_damaged) = (true, false);
             }
         }
         self.recovery = Some(recovery);
@@ -139,6 +146,7 @@ impl Transactions {
         let Some(recovery) = &mut self.recovery else { return };
         recovery.reading -= 1;
         recovery.has_failed |= row.is_err();
+        recovery.is_damaged |= matches!(row, Err(CommitError::Failed(OpError::Damaged)));
         if let Ok(row) = row {
             recovery.read.insert(key, row.map(|row| record::decode(row.content.inline_data())).transpose());
         }

@@ -1,10 +1,14 @@
 //! A whole frontend over real workers, whose disks in memory are short of space or damaged.
 
-use tercet_common::{Database, Key};
+use futures_util::future::join_all;
+use tercet_common::{Content, Database, Key, Row};
+use tercet_core::transactions::names::Names;
 use tercet_worker::Worker;
 use tercet_worker::store::{MemoryDisk, Room};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 
-use super::roles::{connect, empty_disks, start_on, until};
+use super::roles::{connect, empty_disks, read_to_end, start_on, until};
 use crate::Frontend;
 
 async fn start(disks: &[MemoryDisk; 3]) -> (Frontend, Vec<Worker>) {
@@ -51,4 +55,41 @@ async fn a_worker_without_room_for_copies_takes_the_pieces_that_a_put_needs() {
         assert!(has_value(), "{command}");
         stop(frontend, workers).await;
     }
+}
+
+/// Each key is damaged in two ways: it fails its checksum, or it passes and does not decode.
+#[tokio::test]
+async fn the_status_names_recover_if_the_log_or_the_numbering_is_damaged_on_all_copies() {
+    const LOG: Names = Names::UNSHARDED;
+    let check = async |key: Key, what: &str, passes_checksum: bool| {
+        let disks = empty_disks();
+        let (frontend, workers) = start(&disks).await;
+        until_all_workers_store(&frontend).await;
+        stop(frontend, workers).await;
+        let head = disks.iter().find_map(|disk| disk.peek(LOG.partition(), LOG.head().hash()).row).unwrap();
+        let with = |text| Row {
+            key: key.clone(),
+            content: Content::string(text, None),
+            checksum: None,
+            ..head.clone()
+        };
+        let checksum = with(if passes_checksum { "rotten" } else { "intact" }).with_checksum().checksum;
+        disks.iter().for_each(|disk| disk.plant(Row { checksum, ..with("rotten") }, key.hash()));
+
+        let (frontend, workers) = start(&disks).await;
+        until(async || {
+            let mut socket = TcpStream::connect(frontend.addresses.rest).await.unwrap();
+            socket.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await.unwrap();
+            let answer = read_to_end(socket).await;
+            answer.contains(&format!("{what} is damaged"))
+                && answer.contains("`tercet recover` is the way out")
+        })
+        .await;
+        stop(frontend, workers).await;
+    };
+    let keys = [(LOG.head(), "the transaction log"), (LOG.numbering(), "the numbering of the databases")];
+    join_all(
+        keys.iter().flat_map(|(key, what)| [false, true].map(|passes| check(key.clone(), what, passes))),
+    )
+    .await;
 }
