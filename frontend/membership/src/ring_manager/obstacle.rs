@@ -9,6 +9,9 @@ use super::vetting::named;
 use crate::witnesses::Soundness;
 
 const WAY_OUT: &str = "`tercet recover` is the way out";
+/// A worker that has set its records aside looks like any other that has lost them, so its log has to tell.
+const TAKE_BACK: &str =
+    "; but if their logs say `kept in tercet.set_aside`, try `SELECT tercet.take_back_records()` first";
 
 /// Whether a member's data can count towards a quorum.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,7 +48,7 @@ impl RingManager {
         (!holders.is_empty()).then(|| {
             format!(
                 "the rows on {} have lost their ring configuration, and no cluster is founded over them; unless a \
-                 missing worker has it, {WAY_OUT}",
+                 missing worker has it, {WAY_OUT}{TAKE_BACK}",
                 holders.join(" and ")
             )
         })
@@ -56,10 +59,12 @@ impl RingManager {
         let (known, gone): (Vec<_>, Vec<_>) =
             config.voting_members().partition(|member| self.presence(member) == Presence::Known);
         let needed = majority(known.len() + gone.len());
+        let has_lost = gone.iter().any(|member| self.presence(member) == Presence::Lost);
+        let take_back = if has_lost { TAKE_BACK } else { "" };
         (known.len() < needed).then(|| {
             format!(
                 "the stored cluster ({}) needs {needed} of its workers, but {}; if their disks will not come back, \
-                 {WAY_OUT}",
+                 {WAY_OUT}{take_back}",
                 named(config.identity),
                 self.describe(gone)
             )
@@ -78,7 +83,7 @@ impl RingManager {
         (count > 0).then(|| {
             format!(
                 "{count} of {PARTITIONS} partitions have no majority, because {}; if their disks will not come \
-                 back, {WAY_OUT}",
+                 back, {WAY_OUT}{TAKE_BACK}",
                 self.describe(lost)
             )
         })

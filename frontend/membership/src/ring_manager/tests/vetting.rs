@@ -72,6 +72,9 @@ impl Rig {
     fn names_recover(&self, reason: &str) {
         let obstacle = self.ring_manager.obstacle().unwrap();
         assert!(obstacle.contains(reason) && obstacle.contains("`tercet recover`"), "{obstacle}");
+        let may_be_set_aside =
+            obstacle.contains("has lost data") || obstacle.contains("have lost their ring");
+        assert_eq!(obstacle.contains("take_back_records()"), may_be_set_aside, "{obstacle}");
     }
 
     fn ring(&self) -> Option<(u64, Option<ClusterIdentity>)> {
