@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use tercet_common::{Ballot, Content, Database, Key, PartitionId, RingConfig, Row};
+use tercet_common::{Ballot, Content, Database, Key, RingConfig, Row};
 use tercet_core::transactions::names::{Names, exit_marker};
 use tercet_core::transactions::record::{self, Head, Position, Record, Redo, Slot, Stored};
 use tercet_proto::v1;
@@ -42,10 +42,10 @@ pub(super) struct Logged {
     pub(super) exit_marker: Row,
 }
 
-/// The tenure of a log's head, and the partitions of the keys for which it has steps.
+/// The tenure of a log's head, and the keys for which it has steps.
 pub(super) struct Outline {
     pub(super) tenure: u64,
-    pub(super) partitions: BTreeSet<PartitionId>,
+    pub(super) keys: Vec<Key>,
 }
 
 /// The names of a configuration's logs.
@@ -87,7 +87,7 @@ pub(super) async fn outline(survivors: &Survivors, names: Names) -> anyhow::Resu
         return Ok(None);
     };
     let (steps, _) = log.seal().await?;
-    Ok(Some(Outline { tenure: head.tenure, partitions: steps.keys().map(Key::partition).collect() }))
+    Ok(Some(Outline { tenure: head.tenure, keys: steps.into_keys().collect() }))
 }
 
 /// Decides what has to change in the log of each shard, and changes nothing.

@@ -57,7 +57,9 @@ impl Plan {
             let old = newest_config(&disks)?;
             disks.iter().try_for_each(|disk| disk.check_seal(&disks))?;
             return Ok(Self::Recover(match old {
-                Some(old) => Survivors::new(disks, old, founding)?,
+                Some(old) => {
+                    ringless::with_earlier_shards(Survivors::new(disks, old, founding)?, founding).await?
+                }
                 None => ringless::survivors(disks, founding).await?,
             }));
         };

@@ -31,6 +31,7 @@ pub(super) enum Doubt {
     StepsUnusable,
     BehindGap,
     LogIncomplete,
+    EarlierShard,
 }
 
 impl Doubt {
@@ -57,6 +58,10 @@ impl Doubt {
             }
             Self::BehindGap => "Keys of transactions behind a gap in the log, which are not replayed",
             Self::LogIncomplete => "Parts of the transaction log that are lost, with changes to unknown keys",
+            Self::EarlierShard => {
+                "Keys whose changes in the logs of an earlier cluster's shards are left out, because the cluster that \
+                 was founded over its rows may have written them since"
+            }
         }
     }
 }
@@ -93,6 +98,8 @@ pub(super) struct Findings {
     copies_wanted: usize,
     /// No disk has a ring configuration, so the new one is made up from the rows.
     ring_lost: bool,
+    /// The stored cluster was founded over the rows of one with shards, and the new cluster gets those shards.
+    earlier_shards: bool,
     shards: usize,
     /// The keys that clients will find, without those that only a log has.
     pub(super) keys: u64,
@@ -168,6 +175,7 @@ impl Findings {
             copies: new.replicas.min(disks.len()),
             copies_wanted: new.replicas,
             ring_lost: !survivors.has_ring(),
+            earlier_shards: survivors.has_earlier_shards(),
             shards: new.shards.len(),
             keys: 0,
             databases: Vec::new(),
@@ -181,6 +189,7 @@ impl Findings {
             named_keys_max,
         };
         logs.iter().flat_map(|log| &log.doubts).for_each(|(doubt, key)| findings.doubt(*doubt, Some(key)));
+        survivors.left_out.iter().for_each(|key| findings.doubt(Doubt::EarlierShard, Some(key)));
         findings
     }
 
@@ -320,6 +329,14 @@ impl fmt::Display for Findings {
             "Keys that stay: {}. Keys that the transaction log then writes: {}.",
             self.keys, self.replayed_keys
         )?;
+        if self.earlier_shards {
+            writeln!(
+                f,
+                "This cluster was founded over the rows of one with shards, and has never served. The new cluster gets \
+                 {} shards, which replay their logs.",
+                self.shards
+            )?;
+        }
         if self.flushed_keys > 0 {
             writeln!(f, "Keys in flushed databases, which clients will not find: {}.", self.flushed_keys)?;
         }

@@ -43,6 +43,9 @@ pub(super) struct Survivors {
     pub(super) new: RingConfig,
     /// Of the rows that the recovery makes up. It is above all others.
     ballot: Ballot,
+    /// The keys with steps in the logs of [an earlier cluster's shards](super::ringless::with_earlier_shards), if those
+    /// cannot be replayed.
+    pub(super) left_out: Vec<Key>,
 }
 
 impl Survivors {
@@ -70,7 +73,18 @@ impl Survivors {
             resharding: old.resharding,
             ..RingConfig::new(&old.cluster_id, epoch, old.replicas, members)?
         };
-        Ok(Self { disks, old, new, ballot: Ballot { epoch, term: Term { n: 1, incarnation }, seq: 1 } })
+        let ballot = Ballot { epoch, term: Term { n: 1, incarnation }, seq: 1 };
+        Ok(Self { disks, old, new, ballot, left_out: Vec::new() })
+    }
+
+    pub(super) fn leaving_out(self, left_out: Vec<Key>) -> Self {
+        Self { left_out, ..self }
+    }
+
+    /// Whether the new cluster gets shards that the stored configurations do not have.
+    pub(super) fn has_earlier_shards(&self) -> bool {
+        let mut stored = self.disks.iter().flat_map(|disk| &disk.config);
+        self.has_ring() && self.new.is_sharded() && stored.all(|config| !config.is_sharded())
     }
 
     pub(super) fn new_row(&self, key: Key, content: Content) -> Row {

@@ -162,6 +162,50 @@ async fn the_number_of_shards_follows_from_their_logs() {
     }
 }
 
+/// The disks have the configuration of an unsharded cluster, and the logs of three shards with a step in each.
+async fn founded_over_shards() -> (Rig, Vec<String>) {
+    let (rig, mut logged) = (Rig::new(3).await, Vec::new());
+    for partitions in Partitions::split(3) {
+        let name = format!("{{{}}}", tag_of(partitions.last));
+        rig.put_head_of(Names { partitions }, ALL, 0).await;
+        rig.put_batch_of(Names { partitions }, ALL, 0, vec![set(&name)]).await;
+        logged.push(name);
+    }
+    logged.sort();
+    (rig, logged)
+}
+
+#[tokio::test]
+async fn the_logs_of_shards_are_replayed_if_the_cluster_founded_over_them_has_never_served() {
+    let (mut rig, _) = founded_over_shards().await;
+    rig.put(ALL, LOG.numbering(), 1, text("0=16383 16383=0")).await;
+
+    let findings = rig.recover().await;
+    assert_eq!((findings.replayed_keys, doubts(&findings)), (3, vec![]));
+    assert!(findings.to_string().contains("The new cluster gets 3 shards"));
+    assert_eq!((rig.config.shards.len(), rig.config.resharding.unwrap().database.get()), (3, 16_383));
+    for partitions in Partitions::split(3) {
+        assert!(rig.get(&Names { partitions }.slot(0, 0)).is_some());
+    }
+}
+
+#[tokio::test]
+async fn the_logs_of_shards_are_named_and_left_out_if_the_cluster_founded_over_them_may_have_served() {
+    // One disk alone may have missed the head that the later cluster has stored.
+    for (with_later_head, named) in [(ALL, ALL), (&[1, 2][..], &[0][..])] {
+        let (rig, logged) = founded_over_shards().await;
+        rig.put_head(with_later_head, 0).await;
+        let mut rig = rig.only(named);
+
+        let findings = rig.recover().await;
+        let expected = Vec::from_iter(logged.iter().map(|name| (Doubt::EarlierShard, name.as_str())));
+        assert_eq!((findings.replayed_keys, doubts(&findings)), (0, expected));
+        assert_eq!(rig.config.shards.len(), 1);
+        let is_discarded = |partitions| rig.get(&Names { partitions }.slot(0, 0)).is_none();
+        assert!(Partitions::split(3).all(is_discarded), "later shards would replay them");
+    }
+}
+
 #[tokio::test]
 async fn disks_without_records_must_have_rows_of_one_cluster() {
     let rig = Rig::new(3).await;
