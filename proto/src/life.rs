@@ -3,10 +3,11 @@
 //! A restarted worker may have lost data, and its replies must not be mistaken for those of the
 //! boot that was allowed to vote. So it refuses calls meant for another boot.
 
-use tercet_common::ClusterIdentity;
+use tercet_common::{ClusterIdentity, Secret};
 use tonic::Status;
-use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
+const AUTHORIZATION: &str = "authorization";
 const WORKER_UUID: &str = "tercet-worker-uuid";
 const BOOT_GENERATION: &str = "tercet-boot-generation";
 const CLUSTER_IDENTITY: &str = "tercet-cluster-identity";
@@ -63,11 +64,31 @@ pub fn is_refused_as_clone(status: &Status) -> bool {
 }
 
 /// A request with the cluster's secret and identity.
-pub fn authorize<T>(message: T, secret: Option<&str>, cluster: Option<ClusterIdentity>) -> tonic::Request<T> {
+pub fn authorize<T>(
+    message: T,
+    secret: Option<&Secret>,
+    cluster: Option<ClusterIdentity>,
+) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     name_cluster(request.metadata_mut(), cluster);
-    if let Some(value) = secret.and_then(|secret| format!("Bearer {secret}").parse().ok()) {
-        request.metadata_mut().insert("authorization", value);
-    }
+    show_secret(request.metadata_mut(), secret);
     request
+}
+
+/// Adds the cluster's secret to a call, if there is one.
+pub fn show_secret(metadata: &mut MetadataMap, secret: Option<&Secret>) {
+    if let Some(mut value) = secret.and_then(|secret| secret.bearer().parse::<MetadataValue<Ascii>>().ok()) {
+        value.set_sensitive(true);
+        metadata.insert(AUTHORIZATION, value);
+    }
+}
+
+/// Refuses a call that does not show the cluster's secret, if there is one.
+pub fn check_secret(metadata: &MetadataMap, secret: Option<&Secret>) -> Result<(), Status> {
+    let Some(secret) = secret else { return Ok(()) };
+    match metadata.get(AUTHORIZATION) {
+        Some(shown) if secret.accepts(shown.as_encoded_bytes()) => Ok(()),
+        Some(_) => Err(Status::unauthenticated("wrong cluster secret")),
+        None => Err(Status::unauthenticated("this cluster demands a secret (`authorization: Bearer …`)")),
+    }
 }

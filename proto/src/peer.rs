@@ -1,9 +1,8 @@
 //! A connection to another frontend.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::ClusterIdentity;
+use tercet_common::{ClusterIdentity, Secret};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
@@ -17,13 +16,13 @@ pub const TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub struct Peer {
     channel: Channel,
-    secret: Option<Arc<str>>,
+    secret: Option<Secret>,
     cluster: Option<ClusterIdentity>,
 }
 
 impl Peer {
-    pub fn new(channel: Channel, secret: Option<&str>) -> Self {
-        Self { channel, secret: secret.map(Arc::from), cluster: None }
+    pub fn new(channel: Channel, secret: Option<Secret>) -> Self {
+        Self { channel, secret, cluster: None }
     }
 
     /// Names the caller's cluster in every call, so that a frontend of another one at that address refuses it.
@@ -42,7 +41,7 @@ impl Peer {
     }
 
     pub fn request<T>(&self, message: T) -> Request<T> {
-        authorize(message, self.secret.as_deref(), self.cluster)
+        authorize(message, self.secret.as_ref(), self.cluster)
     }
 }
 

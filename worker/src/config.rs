@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tercet_common::WorkerId;
+use tercet_common::{Secret, WorkerId};
 use tercet_tls::Tls;
 
 /// Everything a worker needs to know at start. Defaults are in [`Config::new`].
@@ -15,9 +15,7 @@ pub struct Config {
     pub id: WorkerId,
     pub cluster_id: String,
     /// Demanded from callers when set; must be set when `grpc_listen` is not loopback.
-    pub cluster_secret: Option<String>,
-    /// Accepted beside `cluster_secret` but never sent, so that parts can change it one at a time.
-    pub other_cluster_secrets: Vec<String>,
+    pub cluster_secret: Option<Secret>,
     /// Mutual TLS with frontends.
     pub cluster_tls: Option<Tls>,
     /// Where the Replica service listens. Port 0 picks a free one.
@@ -69,7 +67,6 @@ impl Config {
             version: env!("CARGO_PKG_VERSION"),
             cluster_id: "tercet".to_owned(),
             cluster_secret: None,
-            other_cluster_secrets: Vec::new(),
             cluster_tls: None,
             grpc_listen: SocketAddr::from(([127, 0, 0, 1], Self::GRPC_PORT)),
             advertise: None,

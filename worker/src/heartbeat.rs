@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use tercet_common::Epoch;
+use tercet_common::Secret;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::message::KNOWS_BLOOM_FILTERS;
 use tercet_common::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
@@ -26,7 +27,6 @@ use tonic::transport::Endpoint;
 use tonic::{Request, Status};
 use tracing::{debug, error, info, warn};
 
-use crate::auth::Secret;
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::replica::DamageReport;
@@ -189,7 +189,7 @@ pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatReque
 pub(crate) struct Streams {
     pub(crate) engine: Arc<Engine>,
     pub(crate) tls: Option<Tls>,
-    pub(crate) secret: Secret,
+    pub(crate) secret: Option<Secret>,
     pub(crate) beats: watch::Sender<v1::HeartbeatRequest>,
     pub(crate) heard: Arc<FrontendReports>,
 }
@@ -231,7 +231,7 @@ impl Streams {
         let channel = channel.map_err(|e| Status::unavailable(WithCauses(&e).to_string()))?;
         let again = Arc::new(Notify::new());
         let mut request = Request::new(each(self.beats.subscribe(), again.clone()));
-        self.secret.attach(&mut request);
+        life::show_secret(request.metadata_mut(), self.secret.as_ref());
         let mut replies = ControllerClient::new(channel).heartbeat(request).await?.into_inner();
         while let Some(reply) = replies.message().await? {
             if reply.rival_generation.is_some() {

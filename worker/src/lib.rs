@@ -7,7 +7,6 @@
 //!   Prometheus ──────────▶ http
 //! ```
 
-mod auth;
 pub mod config;
 pub mod engine;
 mod heartbeat;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use tercet_common::{
     Ballot, Content, Database, Epoch, Incarnation, Key, Promise, Refusal, ReplicaReply, ReplicaRequest, Row,
-    Term, VectorClock, WorkerId,
+    Secret, Term, VectorClock, WorkerId,
 };
 use tercet_proto::convert::{reply_from_wire, request_to_wire};
 use tercet_proto::v1::replica_client::ReplicaClient;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_common::Secret;
 use tercet_common::metrics::BUILD_INFO;
 use tercet_os::net::{TcpListener, TcpSocket};
 use tercet_proto::MESSAGE_BYTES_MAX;
@@ -24,7 +25,6 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tracing::{info, warn};
 
-use crate::auth::{InvalidSecret, Secret};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::service::Service;
@@ -51,8 +51,6 @@ pub enum RunError {
         "{listen} can be reached from other machines: set a cluster secret, or listen on a loopback address"
     )]
     SecretMissing { listen: SocketAddr },
-    #[error(transparent)]
-    Secret(#[from] InvalidSecret),
     #[error("`{0}` is not the address of a frontend: host:port is expected")]
     Frontend(String),
     #[error("cannot listen on {address} for {what}")]
@@ -120,10 +118,8 @@ impl Worker {
         store: Arc<dyn Store>,
         metrics: Option<PrometheusHandle>,
     ) -> Result<Self, RunError> {
-        let secret = Secret::new(
-            config.cluster_secret.iter().chain(&config.other_cluster_secrets).map(String::as_str),
-        )?;
-        if config.cluster_secret.is_none() && !config.grpc_listen.ip().is_loopback() {
+        let secret = config.cluster_secret.clone();
+        if secret.is_none() && !config.grpc_listen.ip().is_loopback() {
             return Err(RunError::SecretMissing { listen: config.grpc_listen });
         }
         let frontends = config.frontends.iter().map(|f| frontend_endpoint(f, &config));
@@ -258,7 +254,7 @@ impl Port {
     }
 }
 
-fn router(engine: Arc<Engine>, secret: Secret, stop: &CancellationToken) -> Router {
+fn router(engine: Arc<Engine>, secret: Option<Secret>, stop: &CancellationToken) -> Router {
     let service = ReplicaServer::new(Service::new(engine, stop.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -267,7 +263,9 @@ fn router(engine: Arc<Engine>, secret: Secret, stop: &CancellationToken) -> Rout
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .add_service(InterceptedService::new(service, secret))
+        .add_service(InterceptedService::new(service, move |request: tonic::Request<()>| {
+            tercet_proto::life::check_secret(request.metadata(), secret.as_ref()).map(|()| request)
+        }))
 }
 
 /// The gRPC health service: SERVING while the store is open. It needs no secret.

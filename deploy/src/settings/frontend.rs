@@ -6,7 +6,7 @@ use tercet_cli::address;
 use tercet_common::message::LEASE_MAX;
 use tercet_common::ring::{ADDRESS_BYTES_MAX, MEMBERS_MAX, REPLICAS, VIRTUAL_NODES_MAX};
 use tercet_common::{Database, WorkerId};
-use tercet_config::{Config, RingWorker, Secret};
+use tercet_config::{Config, RingWorker};
 
 use super::process::Process;
 use super::{
@@ -262,13 +262,11 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
     c.advertise = r.get("advertise", |text| advertised(text, c.grpc_listen));
     c.resp_advertise = r.get("resp-advertise", |text| address::advertised(text, c.resp_listen));
     c.name = r.get("frontend-name", name);
-    c.password = r.secret("password").map(Secret::new);
+    c.password = r.password();
     r.apply("protected-mode", &mut c.protected_mode, yes_no);
     r.apply("allowed-hosts", &mut c.allowed_hosts, |text| list(text, host_pattern));
     r.apply("cluster-id", &mut c.cluster_id, cluster_id);
-    let mut secrets = r.cluster_secrets().into_iter().map(Secret::new);
-    c.cluster_secret = secrets.next();
-    c.other_cluster_secrets = secrets.collect();
+    c.cluster_secret = r.cluster_secret();
     c.tls = tls::for_clients(&mut r);
     c.cluster_tls = tls::for_cluster(&mut r);
     r.apply("clients-max", &mut c.clients_max, count);

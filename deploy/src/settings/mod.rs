@@ -13,6 +13,7 @@ pub(crate) mod local;
 pub(crate) mod process;
 #[cfg(test)]
 mod reference;
+mod secrets;
 pub(crate) mod spelling;
 mod tls;
 pub(crate) mod worker;
@@ -419,15 +420,6 @@ impl<'a> Reader<'a> {
             return Some((secret, file));
         }
         None
-    }
-
-    /// Reads the lines of `cluster-secret`. A part sends the first, and accepts each.
-    pub(crate) fn cluster_secrets(&mut self) -> Vec<String> {
-        let text = self.secret("cluster-secret").unwrap_or_default();
-        if text.lines().any(|line| line.is_empty() || !line.bytes().all(|byte| byte.is_ascii_graphic())) {
-            self.problem("each line of `cluster-secret` must be one word of visible ASCII characters");
-        }
-        text.lines().map(str::to_owned).collect()
     }
 
     /// Returns `value` if no problem was found.

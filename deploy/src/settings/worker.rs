@@ -142,9 +142,7 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
         }),
     });
     r.apply("cluster-id", &mut c.cluster_id, cluster_id);
-    let mut secrets = r.cluster_secrets().into_iter();
-    c.cluster_secret = secrets.next();
-    c.other_cluster_secrets = secrets.collect();
+    c.cluster_secret = r.cluster_secret();
     c.cluster_tls = tls::for_cluster(&mut r);
     r.apply("writers", &mut c.writers, connections);
     r.apply("readers", &mut c.readers, connections);
@@ -267,8 +265,8 @@ mod tests {
     #[test]
     fn each_line_of_the_cluster_secret_is_a_secret() {
         let config = parse(&[LEAST[0], LEAST[1], ("cluster-secret", "old\r\nnew\n")]).unwrap();
-        assert_eq!(config.cluster_secret.as_deref(), Some("old"));
-        assert_eq!(config.other_cluster_secrets, ["new"]);
+        let secret = config.cluster_secret.unwrap();
+        assert!(secret.bearer() == "Bearer old" && secret.accepts(b"Bearer new"));
         for wrong in ["\n", "x1y2\n\nnew", "x1y2\n# a comment", "x1y2 new"] {
             let text = parse(&[LEAST[0], LEAST[1], ("cluster-secret", wrong)]).unwrap_err();
             assert!(text.contains("each line") && !text.contains("x1y2"), "{text}");

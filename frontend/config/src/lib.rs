@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tercet_commands::EventClasses;
+pub use tercet_common::Secret;
 pub use tercet_common::eviction::{EvictionOrder, EvictionPolicy};
 pub use tercet_common::pools::PoolSizes;
 use tercet_common::{Database, WorkerId};
@@ -26,8 +27,6 @@ pub struct Config {
     pub cluster_id: String,
     /// Shared by all parts of a cluster; demanded on listeners that are not loopback.
     pub cluster_secret: Option<Secret>,
-    /// Accepted beside `cluster_secret` but never sent, so that parts can change it one at a time.
-    pub other_cluster_secrets: Vec<Secret>,
     /// Mutual TLS with the other parts of the cluster.
     pub cluster_tls: Option<Tls>,
     /// TLS for RESP and REST.
@@ -190,7 +189,6 @@ impl Config {
             version: env!("CARGO_PKG_VERSION"),
             cluster_id: "tercet".to_owned(),
             cluster_secret: None,
-            other_cluster_secrets: Vec::new(),
             cluster_tls: None,
             tls: None,
             workers,
@@ -244,36 +242,5 @@ impl Config {
             shards: None,
             pools: PoolSizes::default(),
         }
-    }
-
-    /// The secrets of which another part must show one. Empty if it need show none.
-    pub fn accepted_cluster_secrets(&self) -> Vec<Secret> {
-        self.cluster_secret.iter().chain(&self.other_cluster_secrets).cloned().collect()
-    }
-}
-
-/// A password or key. Does not show itself in logs; compared in constant time.
-#[derive(Clone)]
-pub struct Secret(String);
-
-impl Secret {
-    pub fn new(secret: impl Into<String>) -> Self {
-        Self(secret.into())
-    }
-
-    pub fn expose(&self) -> &str {
-        &self.0
-    }
-
-    /// Whether `candidate` is the secret; the time taken does not depend on where they differ.
-    pub fn matches(&self, candidate: &[u8]) -> bool {
-        use subtle::ConstantTimeEq;
-        self.0.as_bytes().ct_eq(candidate).into()
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret(…)")
     }
 }

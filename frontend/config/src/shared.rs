@@ -60,7 +60,6 @@ impl Config {
             // Frontends that disagree on these do not get as far as a comparison, and other conditions tell of that.
             cluster_id,
             cluster_secret: _,
-            other_cluster_secrets: _,
             cluster_tls: _,
             // The condition MixedVersions tells of this one.
             version: _,

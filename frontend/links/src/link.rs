@@ -254,7 +254,7 @@ impl Link {
 
     /// Puts the cluster's secret and identity on a request.
     pub fn authorize<T>(&self, message: T) -> tonic::Request<T> {
-        life::authorize(message, self.secret.as_ref().map(Secret::expose), *self.cluster.lock())
+        life::authorize(message, self.secret.as_ref(), *self.cluster.lock())
     }
 
     /// Sets the worker's gauges.

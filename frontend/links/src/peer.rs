@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tercet_config::{Config, Secret};
+use tercet_config::Config;
 use tercet_membership::{CONNECTION_WINDOW, STREAM_WINDOW};
 use tercet_proto::peer::{Peer, TIMEOUT};
 use tercet_tls::grpc;
@@ -21,5 +21,5 @@ pub fn peer(config: &Config, address: &str) -> Result<Peer, Status> {
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
     let channel = grpc::connect_lazily(&endpoint, config.cluster_tls.clone());
-    Ok(Peer::new(channel, config.cluster_secret.as_ref().map(Secret::expose)))
+    Ok(Peer::new(channel, config.cluster_secret.clone()))
 }

@@ -46,7 +46,6 @@ use futures_util::future::BoxFuture;
 use members::Members;
 pub use members::{Health, MembersView, Seen, Standing, WorkerView};
 use service::ControllerService;
-pub use service::check_secret;
 use shared::Shared;
 use tercet_common::backoff::BackoffPolicy;
 use tercet_common::detector::{DetectorConfig, DetectorError};

@@ -14,7 +14,6 @@ use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::{life, v1};
 use tercet_tls::{Tls, grpc};
 use tokio::time::Instant;
-use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
@@ -120,11 +119,7 @@ impl Peers {
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let mut request = Request::new(message);
-        if let Some(secret) = &self.secret {
-            request.metadata_mut().insert("authorization", bearer(secret)?);
-        }
-        life::name_cluster(request.metadata_mut(), *self.identity.lock());
+        let mut request = life::authorize(message, self.secret.as_ref(), *self.identity.lock());
         life::name_life(request.metadata_mut(), &to.mark.uuid, to.mark.boot_generation);
         let client =
             ReplicaClient::new(self.channel(&to.address)?).max_decoding_message_size(ANSWER_BYTES_MAX);
@@ -147,11 +142,6 @@ impl Peers {
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }
-}
-
-fn bearer(secret: &Secret) -> Result<MetadataValue<Ascii>, Status> {
-    let bearer = format!("Bearer {}", secret.expose()).parse();
-    bearer.map_err(|_| Status::internal("the cluster secret does not fit a header"))
 }
 
 fn unusable(error: WireError) -> Status {

@@ -12,12 +12,10 @@ use std::sync::atomic::Ordering;
 
 use futures_util::Stream;
 use tercet_common::WorkerId;
-use tercet_config::Secret;
 use tercet_proto::v1::controller_server::Controller;
 use tercet_proto::{life, v1};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::beat::{Beat, BeatError, Identity};
@@ -40,19 +38,6 @@ impl ControllerService {
     }
 }
 
-/// Whether a call carries one of the `accepted` secrets, if there are any, as `authorization: Bearer …`.
-pub fn check_secret(accepted: &[Secret], metadata: &MetadataMap) -> Result<(), Status> {
-    if accepted.is_empty() {
-        return Ok(());
-    }
-    let given = metadata.get("authorization").map(|value| value.as_bytes());
-    match given.and_then(|value| value.strip_prefix(b"Bearer ")) {
-        Some(given) if accepted.iter().any(|secret| secret.matches(given)) => Ok(()),
-        Some(_) => Err(Status::unauthenticated("wrong cluster secret")),
-        None => Err(Status::unauthenticated("this cluster demands a secret (`authorization: Bearer …`)")),
-    }
-}
-
 #[tonic::async_trait]
 impl Controller for ControllerService {
     type HeartbeatStream = Pin<Box<dyn Stream<Item = Result<v1::HeartbeatReply, Status>> + Send>>;
@@ -61,7 +46,7 @@ impl Controller for ControllerService {
         &self,
         request: Request<Streaming<v1::HeartbeatRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        check_secret(&self.shared.accepted_secrets, request.metadata())?;
+        life::check_secret(request.metadata(), self.shared.secret.as_ref())?;
         if let Some(local) = request.local_addr().filter(|local| !local.ip().to_canonical().is_loopback()) {
             self.shared.reached_at.get_or_init(|| (local.ip().to_canonical(), local.port()).into());
         }

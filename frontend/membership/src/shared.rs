@@ -21,7 +21,7 @@ use super::peers::Peers;
 /// State shared by the membership tasks.
 pub(super) struct Shared {
     pub(super) cluster_id: String,
-    pub(super) accepted_secrets: Vec<Secret>,
+    pub(super) secret: Option<Secret>,
     pub(super) incarnation: Incarnation,
     pub(super) timing: Timing,
     pub(super) stop: CancellationToken,
@@ -52,7 +52,7 @@ impl Shared {
                 timing.call_timeout,
             ),
             cluster_id: config.cluster_id.clone(),
-            accepted_secrets: config.accepted_cluster_secrets(),
+            secret: config.cluster_secret.clone(),
             incarnation,
             timing,
             stop: CancellationToken::new(),

@@ -67,7 +67,7 @@ struct FakeReplica {
 
 impl FakeReplica {
     fn check(&self, request: &Request<impl Sized>) -> Result<(), Status> {
-        service::check_secret(self.secret.map(Secret::new).as_slice(), request.metadata())
+        tercet_proto::life::check_secret(request.metadata(), self.secret.map(Secret::new).as_ref())
     }
 }
 
@@ -381,8 +381,7 @@ async fn the_secret_is_demanded_and_sent() {
 #[tokio::test]
 async fn another_secret_is_accepted_but_not_sent() {
     let mut config = config(&["w1"]);
-    config.cluster_secret = Some(Secret::new("old"));
-    config.other_cluster_secrets = vec![Secret::new("new")];
+    config.cluster_secret = Some(Secret::new("old\nnew"));
     let frontend = start_with(&config, Incarnation(7), timing(), Routes::default()).await.unwrap();
     let w1 = Worker::start_with("w1", FakeReplica { secret: Some("old"), ..FakeReplica::default() }).await;
     let status = beat_to(&frontend, w1.message(), Some("Bearer third")).await.err().unwrap();

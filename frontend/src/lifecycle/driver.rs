@@ -15,7 +15,7 @@ use tercet_common::shards::plan::Stage;
 use tercet_common::{Database, Epoch, Incarnation, RingConfig, metrics};
 use tercet_membership::MembershipHandle;
 use tercet_membership::reconciler::{self, Action, Peer, Reconciler, Situation, period};
-use tercet_proto::frontends::{Claim, HandoverState, Placement, Release, Report};
+use tercet_proto::frontends::{Claim, HandoverState, Placement, Release, Report, Settings};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -29,7 +29,7 @@ use super::hearsay::Hearsay;
 use super::keeping::OthersKeeping;
 use super::peers::{Peers, Upstream, polls};
 use super::tenure::Held;
-use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, mirrors, or_never, wire};
+use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, mirrors, or_never, settings, wire};
 
 /// A frontend that has not polled for this long is forgotten.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,6 +56,8 @@ pub(crate) struct Driver {
     pub(super) reconciler: Reconciler,
     pub(super) clients: Clients,
     pub(super) health: Health,
+    /// The settings that the frontends compare. They are taken anew every second, since the password may change.
+    pub(super) settings: Settings,
     pub(super) instance: Instance,
     /// All run under `instance`.
     pub(super) held: BTreeMap<Tenure, Held>,
@@ -80,6 +82,7 @@ impl Driver {
         shared.route.send_replace(Route::Loading(instance.gateways.clone()));
         metrics::FRONTEND_TAKEOVERS.counter(&[]).increment(0);
         Self {
+            settings: settings::to_wire(&shared.config),
             shared,
             membership,
             prometheus,

@@ -197,6 +197,7 @@ impl Instance {
         let gateway = Arc::new(Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port()));
         let _neighbours = AbortOnDropHandle::new(tokio::spawn(vital(neighbours::run(gateway.clone()))));
         let gateways = Gateways::new(gateway, prometheus);
+        gateways.spawn(gateways.resp.users.clone().follow_password(gateways.resp.clients.clone()));
         shared.own.send_replace(Some(gateways.clone()));
         if is_sharded {
             let shared = shared.clone();

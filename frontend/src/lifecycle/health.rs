@@ -37,6 +37,7 @@ impl Driver {
             return;
         }
         let (gateway, config) = (&self.instance.gateways.resp, &self.shared.config);
+        self.settings = settings::to_wire(config);
         let mut own = gateway.own_symptoms();
         for held in self.running().filter(|held| held.watchdog.is_slow()) {
             own.push(Symptom::new(

@@ -45,7 +45,7 @@ use parking_lot::Mutex;
 use tercet_common::{ClusterIdentity, Incarnation};
 use tercet_config::Config;
 use tercet_coordinator::shards::Shards;
-use tercet_proto::frontends::{Placement, Report, Settings};
+use tercet_proto::frontends::{Placement, Report};
 use tercet_resp::server::drain_timeout;
 use tercet_resp::socket::READ_AHEAD_BYTES_MAX;
 use tercet_session::budget::Budget;
@@ -95,8 +95,6 @@ enum Route {
 /// State that the driver shares with the listeners and the gRPC service.
 pub(crate) struct Shared {
     config: Arc<Config>,
-    /// The part of `config` that the frontends compare.
-    settings: Settings,
     pub(crate) commands: CommandThreads,
     route: watch::Sender<Route>,
     /// This process's own gateways, active or not.
@@ -122,7 +120,6 @@ impl Shared {
     pub(crate) fn new(config: Arc<Config>) -> (Arc<Self>, mpsc::Receiver<Report>) {
         let (heard, reports) = mpsc::channel(REPORTS_MAX);
         let shared = Self {
-            settings: settings::to_wire(&config),
             config,
             commands: CommandThreads::current(),
             route: watch::Sender::new(Route::Wait),

@@ -57,7 +57,7 @@ impl Driver {
             claim: self.claim.clone(),
             knows_identity: true,
             keeping: Some(keeping::of(config)),
-            settings: Some(self.shared.settings.clone()),
+            settings: Some(self.settings.clone()),
             clock_skew_seconds: self.membership.clock_skew(),
             cluster_identity: self.ring.as_ref().and_then(|ring| Some(ring.identity?.0)),
             symptoms: tercet_proto::symptom::to_wire(&self.health.symptoms),

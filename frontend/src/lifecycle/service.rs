@@ -7,7 +7,6 @@ use std::time::Instant;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tercet_coordinator::shards::{overview, remote};
-use tercet_membership::check_secret;
 use tercet_proto::frontends::frontend_server::{Frontend, FrontendServer};
 use tercet_proto::frontends::{
     Done, HttpPart, InputBatch, MirrorReply, MirrorRequest, NameKeysReply, NameKeysRequest, OutputBatch,
@@ -29,11 +28,10 @@ use super::relay::{http, port};
 use super::{Route, Shared, mirrors};
 
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
-    let accepted = shared.config.accepted_cluster_secrets();
     let server = FrontendServer::new(Service(shared.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
     // An interceptor runs before any message is read.
     Routes::new(InterceptedService::new(server, move |request: Request<()>| {
-        check_secret(&accepted, request.metadata())?;
+        life::check_secret(request.metadata(), shared.config.cluster_secret.as_ref())?;
         life::check_cluster(request.metadata(), shared.identity()).map(|()| request)
     }))
 }

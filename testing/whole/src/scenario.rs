@@ -295,7 +295,7 @@ impl Scenario {
 
     pub(crate) fn worker_config(&self, machine: usize) -> WorkerConfig {
         WorkerConfig {
-            cluster_secret: Some(CLUSTER_SECRET.to_owned()),
+            cluster_secret: Some(Secret::new(CLUSTER_SECRET)),
             grpc_listen: SocketAddr::new(ip(machine), WorkerConfig::GRPC_PORT),
             metrics_listen: None,
             frontends: self.frontend_addresses(self.lists_foreign_frontend),

@@ -100,11 +100,7 @@ async fn two_streams_get_their_own_answers() {
 #[tokio::test]
 async fn a_caller_without_the_secret_is_turned_away() {
     let (store, _) = ScriptedStore::new();
-    let config = Config {
-        cluster_secret: Some("s3cret".into()),
-        other_cluster_secrets: vec!["next".into()],
-        ..config()
-    };
+    let config = Config { cluster_secret: Some(Secret::new("s3cret\nnext")), ..config() };
     let worker = Worker::start(config, store.clone(), None).await.unwrap();
     let count = v1::CountRequest { partitions: vec![1], ..v1::CountRequest::default() };
     let error = client(&worker).await.count(count.clone()).await.unwrap_err();

@@ -62,7 +62,7 @@ async fn a_worker_registers_with_its_real_address_and_shows_the_secret() {
     store.state.lock().keys = 42;
     let config = Config {
         frontends: vec![address],
-        cluster_secret: Some("s3cret".into()),
+        cluster_secret: Some(Secret::new("s3cret")),
         zone: "rack-1".into(),
         ..config()
     };

@@ -211,7 +211,7 @@ async fn a_worker_that_others_can_reach_demands_a_secret() {
     let open = Config { grpc_listen: ([0, 0, 0, 0], 0).into(), ..config() };
     let error = Worker::start(open.clone(), store.clone(), None).await.err().unwrap();
     assert!(matches!(error, RunError::SecretMissing { .. }));
-    let guarded = Config { cluster_secret: Some("s3cret".into()), ..open };
+    let guarded = Config { cluster_secret: Some(Secret::new("s3cret")), ..open };
     Worker::start(guarded, store, None).await.unwrap().stop().await.unwrap();
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 use tercet_commands::CommandError;
 use tercet_common::Database;
-use tercet_config::Config;
+use tercet_config::{Config, Secret};
 use tercet_coordinator::{Coordinator, Loading, OpError};
 use tercet_core::transactions::names;
 use tercet_runner::Failure;
@@ -18,11 +18,15 @@ use super::format::{self, Directory};
 use super::log::Log;
 use super::user::hash;
 use super::{DEFAULT_USER, Denial, Request, User};
+use crate::clients::Clients;
 use crate::command::table::Entry;
 use crate::document::Document;
 
 /// How long a diagnostic request waits for the stored users.
 pub const DIAGNOSTIC_WAIT: Duration = Duration::from_millis(500);
+
+/// How often the `password` setting is compared with the one in force.
+const PASSWORD_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A user as its clients hold it. It always has the latest rules.
 pub struct Account {
@@ -61,8 +65,12 @@ impl Account {
 /// The stored one may be stricter, so gateways must serve nothing but diagnostics until then.
 pub struct Users {
     coordinator: Coordinator,
-    /// The hash of the `password` setting.
-    setting: Option<String>,
+    /// The `password` setting, which changes with its file.
+    password: Option<Secret>,
+    /// The hash of the `password` setting that is in force. It changes only under `changing`.
+    setting: RwLock<Option<String>>,
+    /// The stored text that the accounts come from.
+    stored: RwLock<Option<Bytes>>,
     pub default: Arc<Account>,
     accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
     is_loaded: AtomicBool,
@@ -74,12 +82,14 @@ pub struct Users {
 
 impl Users {
     pub fn new(config: &Config, coordinator: Coordinator) -> Self {
-        let setting = config.password.as_ref().map(|password| hash(password.expose().as_bytes()));
+        let setting = config.password.as_ref().map(hash_of);
         let default = Account::new(DEFAULT_USER.into(), User::unrestricted(setting.clone()));
         let accounts = RwLock::new([(default.name.clone(), default.clone())].into());
         Self {
             coordinator,
-            setting,
+            password: config.password.clone(),
+            setting: setting.into(),
+            stored: RwLock::default(),
             default,
             accounts,
             is_loaded: false.into(),
@@ -102,10 +112,9 @@ impl Users {
     pub async fn load(&self) -> Result<(), Failure> {
         if !self.is_loaded() {
             let document = self.read().await?;
-            let users = self.decode(&document)?;
             let _alone = self.changing.lock().await;
             if !self.is_loaded() {
-                self.install(users, document.bytes);
+                self.install(self.decode(document.bytes.as_deref())?, document.bytes);
             }
         }
         Ok(())
@@ -126,8 +135,42 @@ impl Users {
         let _alone = self.changing.lock().await;
         let (document, this) = (self.read().await?, self.clone());
         let stored = document.bytes.clone();
-        self.install(tercet_runner::aside(move || this.decode(&document)).await??, stored);
+        self.install(tercet_runner::aside(move || this.decode(document.bytes.as_deref())).await??, stored);
         Ok(())
+    }
+
+    /// Gives each new `password` setting the effect that it would have at a start, for as long as it is polled.
+    /// That needs no worker, so an operator can log in to diagnose a cluster that is down.
+    ///
+    /// A new setting gives `default` all permissions. If it had fewer, its clients are disconnected, because they have
+    /// not shown the new password.
+    pub async fn follow_password(self: Arc<Self>, clients: Arc<Clients>) {
+        let Some(password) = &self.password else { return };
+        let disconnect = || {
+            let of_default =
+                clients.all().into_iter().filter(|client| client.labels.lock().user == DEFAULT_USER);
+            of_default.for_each(|client| client.kill());
+        };
+        loop {
+            let setting = Some(hash_of(password));
+            if setting != *self.setting.read() {
+                let _alone = self.changing.lock().await;
+                *self.setting.write() = setting;
+                let (stored, this) = (self.stored.read().clone(), self.clone());
+                // This text has been decoded before, and the setting affects no other user.
+                if let Ok(Ok(mut users)) = tercet_runner::aside(move || this.decode(stored.as_deref())).await
+                {
+                    let user = users.remove(DEFAULT_USER).unwrap_or_default();
+                    if user.is_unrestricted() && !self.default.is_unrestricted() {
+                        // Nobody can log in while it is disabled, so no client escapes.
+                        self.default.set(User::default());
+                        disconnect();
+                    }
+                    self.default.set(user);
+                }
+            }
+            tokio::time::sleep(PASSWORD_INTERVAL).await;
+        }
     }
 
     /// Applies `edit` to the stored users, and puts the result into force once it is durable.
@@ -140,11 +183,11 @@ impl Users {
             let (document, this, edit) = (self.read().await?, self.clone(), edit.clone());
             // Thousands of users or rules take a while.
             let edited = tercet_runner::aside(move || {
-                let mut users = this.decode(&document)?;
+                let mut users = this.decode(document.bytes.as_deref())?;
                 let output = edit(&mut users)?;
                 Ok::<_, CommandError>((
                     document,
-                    format::encode(&users, this.setting.as_deref()),
+                    format::encode(&users, this.setting.read().as_deref()),
                     users,
                     output,
                 ))
@@ -182,13 +225,13 @@ impl Users {
         Ok(Document::read(&self.coordinator, Database::SHARED, names::USERS).await?)
     }
 
-    fn decode(&self, document: &Document) -> Result<Directory, CommandError> {
-        format::decode(document.bytes.as_deref().unwrap_or(format::EMPTY), self.setting.as_deref())
+    fn decode(&self, stored: Option<&[u8]>) -> Result<Directory, CommandError> {
+        format::decode(stored.unwrap_or(format::EMPTY), self.setting.read().as_deref())
             .ok_or(CommandError::text("ERR the stored users are damaged or from a newer release"))
     }
 
     fn install(&self, mut users: Directory, stored: Option<Bytes>) {
-        let digest = hash(&stored.unwrap_or_default());
+        let digest = hash(stored.as_deref().unwrap_or_default());
         let mut accounts = self.accounts.write();
         accounts.retain(|name, account| {
             let user = users.remove(name);
@@ -199,6 +242,7 @@ impl Users {
         });
         accounts.extend(users.into_iter().map(|(name, user)| (name.clone(), Account::new(name, user))));
         *self.digest.write() = digest;
+        *self.stored.write() = stored;
         self.is_loaded.store(true, Ordering::Release);
     }
 
@@ -207,4 +251,8 @@ impl Users {
     pub fn assume_none_are_stored(&self) {
         self.is_loaded.store(true, Ordering::Release);
     }
+}
+
+fn hash_of(password: &Secret) -> String {
+    hash(password.expose().as_bytes())
 }

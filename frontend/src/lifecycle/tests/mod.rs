@@ -2,4 +2,5 @@ mod clients;
 mod disks;
 mod relay;
 mod roles;
+mod secrets;
 mod watchdog;
