@@ -1,5 +1,6 @@
 //! A connection to another frontend.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::{ClusterIdentity, Secret};
@@ -16,19 +17,25 @@ pub const TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub struct Peer {
     channel: Channel,
+    address: Arc<str>,
     secret: Option<Secret>,
     cluster: Option<ClusterIdentity>,
 }
 
 impl Peer {
-    pub fn new(channel: Channel, secret: Option<Secret>) -> Self {
-        Self { channel, secret, cluster: None }
+    pub fn new(channel: Channel, address: &str, secret: Option<Secret>) -> Self {
+        Self { channel, address: address.into(), secret, cluster: None }
     }
 
     /// Names the caller's cluster in every call, so that a frontend of another one at that address refuses it.
     #[must_use]
     pub fn in_cluster(self, cluster: Option<ClusterIdentity>) -> Self {
         Self { cluster, ..self }
+    }
+
+    /// The address that the channel dials.
+    pub fn address(&self) -> &str {
+        &self.address
     }
 
     pub fn client(&self) -> FrontendClient<Channel> {

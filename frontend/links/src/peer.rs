@@ -21,5 +21,5 @@ pub fn peer(config: &Config, address: &str) -> Result<Peer, Status> {
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
     let channel = grpc::connect_lazily(&endpoint, config.cluster_tls.clone());
-    Ok(Peer::new(channel, config.cluster_secret.clone()))
+    Ok(Peer::new(channel, address, config.cluster_secret.clone()))
 }

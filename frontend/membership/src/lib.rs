@@ -23,6 +23,7 @@ pub mod beat;
 mod clocks;
 mod embedded;
 pub mod members;
+mod own_address;
 mod peers;
 pub mod reconciler;
 pub mod ring_manager;
@@ -277,8 +278,8 @@ impl MembershipHandle {
 
     /// The address at which workers reach the listener, even if it listens on all interfaces.
     pub fn reached_at(&self) -> SocketAddr {
-        match self.shared.reached_at.get() {
-            Some(address) => *address,
+        match *self.shared.reached_at.lock() {
+            Some(address) => (address, self.local_addr.port()).into(),
             None if self.local_addr.ip().is_unspecified() => {
                 (Ipv4Addr::LOCALHOST, self.local_addr.port()).into()
             }

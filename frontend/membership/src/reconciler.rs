@@ -183,7 +183,11 @@ impl Reconciler {
             false => self.follow(it, &mut actions),
         }
         for Held { shard, is_stuck, .. } in &it.held {
-            let ending = is_stuck.then_some(Ending::Release).or(self.endings.get(&shard.tenure()).copied());
+            // The others look for a tenure at the address in the configuration, and only a new tenure changes that.
+            let has_moved = shard.active.address != it.me.address;
+            let ending = (*is_stuck || has_moved)
+                .then_some(Ending::Release)
+                .or(self.endings.get(&shard.tenure()).copied());
             actions.extend(ending.map(|ending| Action::End(shard.tenure(), ending)));
         }
         if it.own.epoch > it.ring.epoch.0 {

@@ -47,15 +47,13 @@ impl Controller for ControllerService {
         request: Request<Streaming<v1::HeartbeatRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         life::check_secret(request.metadata(), self.shared.secret.as_ref())?;
-        if let Some(local) = request.local_addr().filter(|local| !local.ip().to_canonical().is_loopback()) {
-            self.shared.reached_at.get_or_init(|| (local.ip().to_canonical(), local.port()).into());
-        }
         let permit = self.streams.clone().try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many heartbeat streams"))?;
         let [local, source] =
             [request.local_addr(), request.remote_addr()].map(|end| end.map(|end| end.ip().to_canonical()));
         let beats = Beats {
             shared: self.shared.clone(),
+            local,
             source,
             is_local: source == local || source.is_some_and(|source| source.is_loopback()),
             inbound: request.into_inner(),
@@ -80,6 +78,8 @@ impl Controller for ControllerService {
 /// One stream.
 struct Beats {
     shared: Arc<Shared>,
+    /// The addresses of this frontend's end of the stream, and of the worker's.
+    local: Option<IpAddr>,
     source: Option<IpAddr>,
     is_local: bool,
     inbound: Streaming<v1::HeartbeatRequest>,
@@ -122,6 +122,7 @@ impl Beats {
             tracing::warn!(%error, "refused a heartbeat");
             beat_status(&error)
         })?;
+        self.local.into_iter().for_each(|local| self.shared.note_reached_at(local));
         let (worker, identity) = (beat.worker.clone(), beat.identity.clone());
         self.take(Beat { source: self.source, is_local: self.is_local, ..beat }).await?;
         self.heard_at = Instant::now();

@@ -1,8 +1,8 @@
 //! The registry with a clock, a lock and watchers around it.
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use super::Timing;
 use super::beat::Identity;
 use super::clocks::{Clocks, Moment};
 use super::members::{Members, MembersView};
+use super::own_address;
 use super::peers::Peers;
 
 /// State shared by the membership tasks.
@@ -34,8 +35,8 @@ pub(super) struct Shared {
     pub(super) is_stuck: AtomicBool,
     /// The starts of workers that vote and hold all their rows.
     pub(super) caught_up: Mutex<Vec<Identity>>,
-    /// The local address of the first heartbeat stream that is not on loopback.
-    pub(super) reached_at: OnceLock<SocketAddr>,
+    /// This frontend's [own address](super::own_address). `None` while all heartbeats have come over loopback.
+    pub(super) reached_at: Mutex<Option<IpAddr>>,
     pub(super) clocks: Mutex<Clocks>,
     members: Mutex<Members>,
     origin: Instant,
@@ -62,7 +63,7 @@ impl Shared {
             is_active: AtomicBool::new(false),
             is_stuck: AtomicBool::new(false),
             caught_up: Mutex::default(),
-            reached_at: OnceLock::new(),
+            reached_at: Mutex::default(),
             clocks: Mutex::default(),
             members: Mutex::new(members),
             origin: Instant::now(),
@@ -81,6 +82,16 @@ impl Shared {
     /// See [`Clocks::own_skew`].
     pub(super) fn clock_skew(&self) -> i64 {
         self.clocks.lock().own_skew(self.moment())
+    }
+
+    /// Notes the local address at which a heartbeat has arrived.
+    pub(super) fn note_reached_at(&self, local: IpAddr) {
+        let mut known = self.reached_at.lock();
+        let next = own_address::after_heartbeat(*known, local, own_address::is_lost);
+        if let Some(old) = known.filter(|old| Some(*old) != next) {
+            tracing::info!(%old, new = %local, "this frontend's address has changed");
+        }
+        *known = next;
     }
 
     /// The inverse of [`Self::now`].

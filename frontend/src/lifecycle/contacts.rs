@@ -88,6 +88,16 @@ impl Contacts {
         }
     }
 
+    /// Gives each contact the first address that `wanted` has for it, and returns those whose address has changed.
+    pub(super) fn readdress(&mut self, wanted: &[Active]) -> Vec<Incarnation> {
+        let update = |(id, contact): (&Incarnation, &mut Contact)| {
+            let active = wanted.iter().find(|active| active.incarnation == *id)?;
+            (contact.active != *active)
+                .then(|| std::mem::replace(&mut contact.active, active.clone()).incarnation)
+        };
+        self.all.iter_mut().filter_map(update).collect()
+    }
+
     /// Whether any of them answers.
     pub(super) fn has_company(&self) -> bool {
         self.all.values().any(|contact| contact.suspicion.is_none() && contact.report.is_some())
@@ -174,6 +184,16 @@ mod tests {
             contacts.all.values().any(|contact| contact.failure.is_some())
         };
         times.find(has_failure).unwrap()
+    }
+
+    #[test]
+    fn a_contact_follows_the_first_address_that_is_named_for_it() {
+        let at = |address: &str| Active { incarnation: Incarnation(1), address: address.to_owned() };
+        let (mut contacts, both) = (Contacts::default(), [at("new:1"), at("old:1")]);
+        contacts.keep(&both[1..], None, Duration::ZERO);
+        assert_eq!(contacts.readdress(&both), [Incarnation(1)]);
+        assert_eq!(contacts.readdress(&both), []);
+        assert_eq!(contacts.all[&Incarnation(1)].active, both[0]);
     }
 
     #[test]

@@ -347,10 +347,12 @@ impl Driver {
                 }
                 Action::Drop(tenure) => drop(self.held.remove(&tenure)),
                 Action::Renew { successor } => self.renew(successor),
-                Action::Watch(mut wanted) => {
+                Action::Watch(named) => {
                     // A frontend gets one of several shards only once the leader can reach it.
                     let callers = self.peers.callers.values().filter(|_| ring.is_sharded());
-                    wanted.extend(callers.filter_map(|(_, report)| wire::active(report)));
+                    // A frontend knows its own address best, so the callers come first.
+                    let wanted =
+                        Vec::from_iter(callers.filter_map(|(_, report)| wire::active(report)).chain(named));
                     self.peers.watch(&wanted, &self.shared, now);
                 }
                 // An open proposal may take as long as the disks need.

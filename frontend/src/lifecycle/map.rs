@@ -35,10 +35,11 @@ impl Driver {
         let (old, gateway) = (shards.map(), &self.instance.gateways.resp);
         let meet = |report: &Report| {
             let (incarnation, resp_address) = (Incarnation(report.incarnation), report.resp_address.clone());
-            let known = old
-                .neighbours
-                .iter()
-                .find(|known| known.incarnation == incarnation && known.resp_address == resp_address);
+            let known = old.neighbours.iter().find(|known| {
+                known.incarnation == incarnation
+                    && known.resp_address == resp_address
+                    && known.peer.address() == report.address
+            });
             known.cloned().or_else(|| {
                 let peer = tercet_links::peer(&self.shared.config, &wire::active(report)?.address)
                     .ok()?

@@ -36,7 +36,11 @@ pub(super) struct Peers {
 }
 
 impl Peers {
+    /// Polls these frontends. If one is named with several addresses, the first counts.
     pub(super) fn watch(&mut self, wanted: &[Active], shared: &Arc<Shared>, now: Duration) {
+        for id in self.contacts.readdress(wanted) {
+            self.polls.remove(&id);
+        }
         self.contacts.keep(wanted, self.deposed_at, now);
         let unwanted = self.polls.keys().filter(|id| !self.contacts.all.contains_key(id));
         for id in unwanted.copied().collect::<Vec<_>>() {

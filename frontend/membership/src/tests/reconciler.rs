@@ -177,6 +177,18 @@ fn a_stuck_tenure_is_released_without_the_leader() {
 }
 
 #[test]
+fn a_tenure_is_released_once_its_frontend_has_another_address() {
+    for (me, frontends) in [(1, &[1][..]), (1, &[1, 2]), (2, &[1, 2])] {
+        let ring = ring(frontends);
+        let mut seen = seen_by(me, &ring, Stage::Serving);
+        let release = Action::End(seen.held[0].shard.tenure(), Ending::Release);
+        assert!(!Reconciler::default().next(&seen).contains(&release));
+        seen.me.address = "elsewhere:1".to_owned();
+        assert!(Reconciler::default().next(&seen).contains(&release));
+    }
+}
+
+#[test]
 fn a_frontend_with_a_wrong_clock_comes_last_in_a_failover() {
     let only = ring(&[1]);
     for (millis, is_skewed, claim) in
