@@ -66,8 +66,8 @@ impl Cluster {
     fn discard_indexes_in_doubt(&self, before: &RingState, after: &RingState) {
         let copies = self.healing.own_copies.lock();
         if !self.partitions.iter().all(|id| copies.cover(id, &before.group(id), &after.group(id))) {
-            self.hub.captures().close(self.partitions);
-            self.hub.recorder().close("a ring change that another frontend began has ended");
+            self.hub.changes().close_indexes(self.partitions);
+            self.hub.changes().close_followers("a ring change that another frontend began has ended");
         }
     }
 

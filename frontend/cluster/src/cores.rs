@@ -174,9 +174,7 @@ impl Cluster {
 
     /// Tells the search indexes and the followers that an in-doubt write of this stored key may take effect.
     pub(crate) fn doubt(&self, key: Key) {
-        let key = self.numbering.get().shown_key(key);
-        self.hub.captures().doubt(&key);
-        self.hub.recorder().doubt(&key);
+        self.hub.changes().record_doubt(&self.numbering.get().shown_key(key));
     }
 
     fn announce(&self, SideEffects { expired, doubtful, had_rival }: SideEffects) {

@@ -100,7 +100,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         pressure: Vec::new(),
         replication: Default::default(),
         damaged: cluster.damaged_keys(),
-        indexes: cluster.hub.captures().statuses(cluster.partitions),
+        indexes: cluster.hub.changes().index_statuses(cluster.partitions),
         archive: cluster.archive.as_ref().map(|shipper| shipper.status()),
         start_obstacles: cluster
             .membership

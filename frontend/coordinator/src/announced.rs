@@ -2,8 +2,7 @@
 
 use tercet_common::{Key, Row, UnixMillis};
 use tercet_hub::Announcement;
-use tercet_hub::captures::Recorded;
-use tercet_hub::recording::{Entered, Step, is_followed};
+use tercet_hub::changes::{self, Recorded, is_followed};
 
 use super::api::{Change, Coordinator, Op, OpError, Update, WriteOp, Written};
 use super::databases::locks::Shares;
@@ -65,7 +64,6 @@ impl Coordinator {
             announcement: Announcement::new(self.hub().clone()),
             out: Err(OpError::Uncertain),
             recorded: Recorded::default(),
-            entered: Entered::default(),
             is_read_only: false,
             responder,
             _held: (self.reservation(), ticket),
@@ -96,10 +94,9 @@ struct Announced<F, T> {
     unchanged: Option<Key>,
     announcement: Announcement,
     is_read_only: bool,
-    /// These three are of the last run.
+    /// These two are of the last run.
     out: Result<T, OpError>,
     recorded: Recorded,
-    entered: Entered,
     responder: Responder<(Written, T)>,
     _held: (Option<Reservation>, Ticket),
     shares: Shares,
@@ -112,7 +109,7 @@ where
 {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
         self.announcement.begin_run();
-        (self.recorded, self.entered) = Default::default();
+        self.recorded = Recorded::default();
         let (change, out) = (self.decide)(current, now, &mut self.announcement);
         if let Change::Write(content) = &change {
             if self.is_read_only {
@@ -123,12 +120,10 @@ where
             self.announcement.changed.extend(self.unchanged.take());
             self.announcement.resizes_last(current, content);
             self.announcement.tell_watchers();
-            let steps =
-                self.announcement.changed.iter().map(|key| Step::change(key, current, content, None, now));
-            self.entered = self.announcement.hub().recorder().write(steps);
-            let changes = self.announcement.changed.iter().map(|key| (key, current, content));
-            self.recorded =
-                self.announcement.hub().captures().record(changes, self.value_detail != ValueDetail::Blind);
+            let change = |key| changes::Change { key, before: current, after: content, edits: None };
+            let (changes, is_read) =
+                (self.announcement.changed.iter().map(change), self.value_detail != ValueDetail::Blind);
+            self.recorded = self.announcement.hub().changes().record(&[], changes, is_read, now);
         }
         self.out = Ok(out);
         change
@@ -143,9 +138,8 @@ where
     }
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
-        let Self { announcement, out, responder, recorded, entered, .. } = *self;
+        let Self { announcement, out, responder, recorded, .. } = *self;
         recorded.end(&outcome);
-        entered.end(&outcome);
         let answer = outcome.and_then(|written| Ok((written, out?)));
         announcement.end(answer.is_ok());
         responder.respond(answer);

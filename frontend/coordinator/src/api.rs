@@ -409,7 +409,7 @@ impl Coordinator {
     }
 
     /// Each change of a key is shown by the listings and reads that are made while the fence holds, or else
-    /// recorded by the captures that existed at the call.
+    /// recorded for the readers that the change queue had at the call.
     pub async fn fence(&self) -> Result<Fence, OpError> {
         self.snapshots().drain().await;
         self.engine.stored.listings.fence().await

@@ -7,7 +7,7 @@ use tercet_common::WorkerId;
 use tercet_common::key::SLOTS;
 pub use tercet_common::status::{ArchiveStatus, Health, RefusedWorker};
 use tercet_common::symptom::Symptom;
-use tercet_hub::captures::IndexStatus;
+use tercet_hub::changes::IndexStatus;
 
 use crate::health::Condition;
 use crate::replication::ReplicationStatus;

@@ -17,7 +17,7 @@ use tercet_commands::Notice;
 use tercet_common::{Key, Row, UnixMillis};
 pub use tercet_core::op::{CommitError, Need, Versions};
 pub use tercet_core::transactions::{Committed, KeyChange, Order};
-use tercet_hub::recording::{Step, is_followed};
+use tercet_hub::changes::{self, is_followed};
 use tercet_hub::{Announcement, Hub, Unblocked};
 use tercet_proto::trace;
 use tokio::sync::oneshot;
@@ -293,14 +293,15 @@ impl Transaction {
         let inclusion = self
             .ticket
             .save(written.iter().map(|change| (&change.key, self.get(&change.key).map(Arc::as_ref))));
-        let entered = self.hub().recorder().write(self.steps(&written));
+        let changes = written.iter().map(|change| changes::Change {
+            key: &change.key,
+            before: self.get(&change.key).map(Arc::as_ref),
+            after: &change.content,
+            edits: change.edits(),
+        });
+        let database_steps = self.renaming.as_ref().map_or(&[][..], |renaming| &renaming.steps);
+        let recorded = self.hub().changes().record(database_steps, changes, self.is_read, self.now);
         drop(cuts);
-        let recorded = self.hub().captures().record(
-            written
-                .iter()
-                .map(|KeyChange { key, content, .. }| (key, self.get(key).map(Arc::as_ref), content)),
-            self.is_read,
-        );
         let Self { locks, mut announcement, reservation, ticket, shares, renaming, waiting, writes, .. } =
             self;
         let follows_write = writes.as_ref().is_some_and(OpenWrites::is_any);
@@ -325,7 +326,6 @@ impl Transaction {
                 renaming.end(&outcome);
             }
             recorded.end(&outcome);
-            entered.end(&outcome);
             announcement.end(outcome.is_ok());
             drop((reservation, ticket, shares, open_write));
             then(&outcome);
@@ -349,20 +349,6 @@ impl Transaction {
             || changes.iter().any(|(key, change)| matches!(change, Change::Write(_)) && is_followed(key));
         let moves_keys = || self.renaming.as_ref().is_some_and(|renaming| !renaming.steps.is_empty());
         self.engine.numbering.is_read_only() && !self.is_upkeep && (writes_key() || moves_keys())
-    }
-
-    /// The commit as followers get it. Its keys have the names that its swaps and flushes have left them.
-    fn steps(&self, written: &[KeyChange]) -> impl Iterator<Item = Step> {
-        let changes = written.iter().map(|change| {
-            Step::change(
-                &change.key,
-                self.get(&change.key).map(Arc::as_ref),
-                &change.content,
-                change.edits(),
-                self.now,
-            )
-        });
-        self.renaming.iter().flat_map(|renaming| &renaming.steps).cloned().chain(changes)
     }
 }
 
@@ -431,7 +417,7 @@ impl Future for Commit {
 pub enum Intent {
     /// It neither changes them nor asks for more. They may not be locked at all.
     Read,
-    /// As `Read`, for a caller that corrects what it reads by an [undo log](tercet_hub::captures::UndoLog).
+    /// As `Read`, for a caller that corrects what it reads by an [undo log](tercet_hub::changes::UndoLog).
     Peek,
     Write,
     /// As `Write`, for Tercet's own work. A read-only cluster takes its changes, and a follower shows it expired keys.
@@ -492,7 +478,7 @@ impl Coordinator {
         names: Vec<Key>,
         need: Need,
         mut intent: Intent,
-        need_of_captures: Need,
+        need_of_indexes: Need,
     ) -> impl Future<Output = Result<Transaction, OpError>> + Send + use<> {
         let (mut keys, is_upkeep) = (KeyList::default(), intent == Intent::Upkeep);
         if let Intent::Squash { required: required @ 2.., .. } = &mut intent {
@@ -505,13 +491,13 @@ impl Coordinator {
         } else {
             need
         };
-        // A capture needs what a write replaces. Its order is serial only if readers take locks, too.
+        // An index needs what a write replaces. The order of its writes is serial only if readers take locks, too.
         let (need, intent) = match intent {
             Intent::Peek => (need, Intent::Read),
-            _ if !self.hub().captures().cover(&names) => (need, intent),
-            Intent::Read | Intent::Write | Intent::Upkeep => (need.max(need_of_captures), Intent::Write),
+            _ if !self.hub().changes().is_any_indexed(&names) => (need, intent),
+            Intent::Read | Intent::Write | Intent::Upkeep => (need.max(need_of_indexes), Intent::Write),
             Intent::Squash { required, .. } => {
-                (need.max(need_of_captures), Intent::Squash { required, only_reads: false })
+                (need.max(need_of_indexes), Intent::Squash { required, only_reads: false })
             }
         };
         let (engine, databases) = (self.engine.clone(), databases_of(&names));

@@ -5,7 +5,7 @@ use tercet_common::value::Damaged;
 use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::transactions::names;
 use tercet_effects::{Abilities, Omission, push_command, push_edit, push_expiry, push_whole};
-use tercet_hub::recording::Step;
+use tercet_hub::changes::Step;
 use tercet_runner::rows::entry_of;
 
 use crate::backlog::Moment;

@@ -118,7 +118,7 @@ pub(crate) async fn run(
     tracing::info!(follower = name, needs_snapshot = continued.is_none(), "a follower has connected");
     let cause = tokio::select! {
         biased;
-        reason = stream.recording.closed() => Stop::Stream(reason),
+        reason = stream.writes.until_closed() => Stop::Stream(reason),
         () = out.0.closed() => Stop::Gone,
         Err(stop) = Box::pin(feed(&stream, &follower, continued, &out)) => stop,
     };

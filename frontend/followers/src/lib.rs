@@ -1,7 +1,7 @@
 //! Replication between Tercet and other servers. The rules: `docs/protocol/followers.md`.
 //!
 //! ```text
-//! source    recording ─▶ sequencer ─▶ dialect ─▶ backlog ─▶ feed ─▶ Redis, or `tercet import --follow`
+//! source    changes   ─▶ sequencer ─▶ dialect ─▶ backlog ─▶ feed ─▶ Redis, or `tercet import --follow`
 //!                                               snapshot ─┘                         │
 //! follower                                       one transaction ◀─ apply ◀─ site ◀─┘
 //! ```

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Key};
-use tercet_hub::recording::{Cut, Event, Outcome, Step};
+use tercet_hub::changes::{Cut, Event, Outcome, Step};
 
 #[derive(Default)]
 pub(crate) struct Sequencer {
@@ -45,7 +45,7 @@ impl Sequencer {
             (Event::Absent(keys), Outcome::Durable) => {
                 self.held.extend(keys.into_iter().map(|key| Step::Put { key, content: Content::Tombstone }));
             }
-            (Event::Write(_) | Event::Absent(_), _) => {}
+            (Event::Write(_) | Event::Absent(_) | Event::Expired(_), _) => {}
         }
         let is_whole = self.unknown.is_empty() || mutants::on(Mutant::StreamPastUnknown);
         Ok((is_whole && !self.held.is_empty()).then(|| Ready::Transaction(std::mem::take(&mut self.held))))
@@ -76,6 +76,8 @@ impl Sequencer {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tercet_common::{Database, Databases};
 
     use super::*;
@@ -102,7 +104,7 @@ mod tests {
         assert_eq!(write(sequencer, put("a", "1"), Outcome::Durable), Some(vec![put("a", "1")]));
         assert_eq!(write(sequencer, put("a", "2"), Outcome::Uncertain), None);
         assert_eq!(write(sequencer, put("copy of a", "2"), Outcome::Durable), None);
-        assert!(sequencer.take(Event::Cut(Box::new(|| ())), Outcome::Durable).unwrap().is_none());
+        assert!(sequencer.take(Event::Cut(Arc::new(|| ())), Outcome::Durable).unwrap().is_none());
         let value = Content::string("2", None);
         let renewal = Step::Edit { key: key("a"), before: value.clone(), after: value, edits: Vec::new() };
         assert_eq!(

@@ -14,9 +14,9 @@ use tercet_coordinator::snapshot::{Page, SnapshotError};
 use tercet_coordinator::{Coordinator, OpError, with_pages};
 use tercet_core::transactions::names;
 use tercet_effects::{Abilities, push_to_file};
-use tercet_hub::recording::{Event, Step};
+use tercet_hub::changes::{Event, Step};
 use tercet_runner::rows::entry_of;
-use tokio::sync::oneshot;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::backlog::{Moment, Position};
@@ -60,16 +60,16 @@ struct Place {
 
 impl Snapshot {
     pub(crate) async fn begin(stream: &Arc<Stream>, dialect: Dialect) -> Result<Self, Stop> {
-        let ((tell, told), weak, time) = (oneshot::channel(), Arc::downgrade(stream), UnixMillis::now());
+        let ((tell, mut told), weak, time) = (mpsc::channel(1), Arc::downgrade(stream), UnixMillis::now());
         let cut = move || {
             let Some(channel) = weak.upgrade().map(|stream| stream.open_channel(dialect)) else { return };
             let position = channel.backlog.borrow().end();
-            drop(tell.send((channel, position)));
+            drop(tell.try_send((channel, position)));
         };
-        let (coordinator, recording) = (stream.coordinator.clone(), stream.recording.clone());
+        let (coordinator, writes) = (stream.coordinator.clone(), stream.writes.clone());
         // In a task of its own, so that the snapshot is closed even if the follower leaves meanwhile.
         let open = tokio::spawn(async move {
-            let at_cut = || drop(recording.enter(Event::Cut(Box::new(cut))));
+            let at_cut = || drop(writes.record(Event::Cut(Arc::new(cut))));
             let id = coordinator.begin_followed_snapshot(at_cut).await?;
             Ok::<_, Stop>(Open { coordinator, id })
         });
@@ -81,7 +81,7 @@ impl Snapshot {
         };
         let (functions, indexes) = (read(names::functions()).await?, read(names::indexes()).await?);
         let (channel, position) =
-            told.await.map_err(|_| Stop::Stream("a write was uncertain when the snapshot began"))?;
+            told.recv().await.ok_or(Stop::Stream("a write was uncertain when the snapshot began"))?;
         Ok(Self {
             open,
             channel,

@@ -80,8 +80,8 @@ impl Source {
 
     fn end_stream(&self, reason: &'static str) {
         let mut state = self.state.lock();
-        if state.stream.take().is_some() {
-            self.coordinator.hub().recorder().close(reason);
+        if let Some(stream) = state.stream.take() {
+            stream.end(reason);
             tracing::info!(reason, "the replication stream has ended, so followers need a new snapshot");
         }
     }

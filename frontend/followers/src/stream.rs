@@ -1,4 +1,4 @@
-//! The task that moves a recording into the backlogs. There is one while a cluster has followers.
+//! The task that moves the writes from the change queue into the backlogs. There is one while a cluster has followers.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tercet_coordinator::status::describe_key;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError, with_pages};
 use tercet_core::transactions::names;
-use tercet_hub::recording::{Event, Recording, Step};
+use tercet_hub::changes::{Event, Excerpt, Filter, Reader, Step};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -65,7 +65,10 @@ impl Channel {
 
 pub(crate) struct Stream {
     pub(crate) coordinator: Coordinator,
-    pub(crate) recording: Arc<Recording>,
+    /// The reader of all writes that followers get. It is closed when the stream ends.
+    pub(crate) writes: Arc<Reader>,
+    /// The reader of the keys that have expired.
+    expiries: Arc<Reader>,
     /// Only the task adds and removes them, between two transactions.
     channels: Mutex<Vec<Arc<Channel>>>,
     backlog_bytes: usize,
@@ -74,8 +77,17 @@ pub(crate) struct Stream {
 impl Stream {
     pub(crate) fn new(coordinator: Coordinator, backlog_bytes: usize) -> Arc<Self> {
         tercet_common::value::record_long_edits();
-        let recording = coordinator.hub().recorder().start(coordinator.databases());
-        Arc::new(Self { coordinator, recording, channels: Mutex::default(), backlog_bytes })
+        let (changes, databases) = (coordinator.hub().changes(), coordinator.databases());
+        let expiries = changes.add_reader(Filter::Expiries { databases });
+        let writes = changes.add_reader(Filter::Followers { databases });
+        Arc::new(Self { coordinator, writes, expiries, channels: Mutex::default(), backlog_bytes })
+    }
+
+    /// Stops recording writes, and disconnects the followers with this reason.
+    pub(crate) fn end(&self, reason: &'static str) {
+        for reader in [&self.writes, &self.expiries] {
+            self.coordinator.hub().changes().remove_reader(reader, reason);
+        }
     }
 
     pub(crate) fn channels(&self) -> Vec<Arc<Channel>> {
@@ -107,7 +119,8 @@ impl Stream {
     pub(crate) async fn run(&self) -> &'static str {
         tokio::select! {
             biased;
-            reason = self.recording.closed() => reason,
+            reason = self.writes.until_closed() => reason,
+            reason = self.expiries.until_closed() => reason,
             Err(reason) = self.send_writes() => reason,
             never = self.send_expiries() => match never {},
         }
@@ -115,9 +128,9 @@ impl Stream {
 
     async fn send_writes(&self) -> Result<Infallible, &'static str> {
         let (mut sequencer, began) = (Sequencer::default(), Instant::now());
-        let (mut heartbeat_due, mut known_at) = (began, began);
+        let (mut heartbeat_due, mut known_at, mut next) = (began, began, 0);
         loop {
-            let _ = timeout_at(heartbeat_due, self.recording.has_events()).await;
+            let _ = timeout_at(heartbeat_due, self.writes.ended(next)).await;
             sleep(GATHERING).await;
             let mut moment = None;
             // Keys still expire in a demoted cluster, and each time its followers must hear that it is demoted.
@@ -129,7 +142,10 @@ impl Stream {
                     return Err("no follower is left");
                 }
             }
-            self.send_recorded(&mut sequencer).await?;
+            let recorded = self.writes.all_ended(next).await;
+            self.writes.check_open()?;
+            next = recorded.end;
+            self.send_recorded(&mut sequencer, recorded).await?;
             if !sequencer.unknown().is_empty() {
                 if known_at.elapsed() > SILENCE_MAX {
                     return Err("the outcome of a write has been unknown for a minute");
@@ -138,7 +154,8 @@ impl Stream {
                 continue;
             }
             known_at = Instant::now();
-            self.recording.release();
+            // The writes that the sequencer held back have counted towards the reader's limit until here.
+            self.writes.consume(next);
             for (channel, moment) in self.channels().iter().filter_map(|channel| Some((channel, moment?))) {
                 channel
                     .backlog
@@ -157,10 +174,10 @@ impl Stream {
         self.coordinator.outline(names::indexes()).await.ok().map(|_| moment)
     }
 
-    async fn send_recorded(&self, sequencer: &mut Sequencer) -> Result<(), &'static str> {
+    async fn send_recorded(&self, sequencer: &mut Sequencer, recorded: Excerpt) -> Result<(), &'static str> {
         let mut transactions = Vec::new();
-        for (event, outcome) in self.recording.take().await? {
-            match sequencer.take(event, outcome)? {
+        for (event, outcome) in recorded.events() {
+            match sequencer.take(event.clone(), outcome)? {
                 Some(Ready::Transaction(steps)) => transactions.push(steps),
                 Some(Ready::Cut(cut)) => {
                     self.send(std::mem::take(&mut transactions).into()).await?;
@@ -223,11 +240,18 @@ impl Stream {
 
     /// A follower deletes no key by itself.
     async fn send_expiries(&self) -> Infallible {
-        let (mut expired, mut named_by) = (Vec::new(), self.coordinator.numbering());
+        let (mut expired, mut named_by, mut next) = (Vec::new(), self.coordinator.numbering(), 0);
         loop {
             sleep(RETRY_AFTER).await;
             let earlier = std::mem::replace(&mut named_by, self.coordinator.numbering());
-            expired.append(&mut self.recording.take_expired());
+            let recorded = self.expiries.all_ended(next).await;
+            for (event, _) in recorded.events() {
+                if let Event::Expired(keys) = event {
+                    expired.extend_from_slice(keys);
+                }
+            }
+            next = recorded.end;
+            self.expiries.consume(next);
             for keys in expired.chunks(KEYS_AT_ONCE) {
                 if self.record_unless_damaged(keys).await {
                     continue;
@@ -261,9 +285,9 @@ impl Stream {
     async fn record_absent(&self, keys: &[Key]) -> Result<(), OpError> {
         let transaction = self.coordinator.lock(keys.to_vec(), Need::Outline, Intent::Upkeep).await?;
         let absent = keys.iter().filter(|key| transaction.get(key).is_none()).cloned().collect();
-        let entered = self.recording.enter(Event::Absent(absent));
+        let recorded = self.writes.record(Event::Absent(absent));
         transaction
-            .commit_then(Vec::new(), |outcome| entered.end(outcome))
+            .commit_then(Vec::new(), |outcome| recorded.end(outcome))
             .await
             .map_err(CommitError::refusal)
     }

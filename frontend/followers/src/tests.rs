@@ -273,9 +273,9 @@ async fn a_silent_follower_is_dropped_and_then_the_recording_ends() {
     while link.next().await.is_some() {}
     assert_eq!(since.elapsed().as_secs(), SILENCE_MAX.as_secs());
     drop(link);
-    assert!(pair.source.followers().is_empty() && pair.first.hub().recorder().is_active());
+    assert!(pair.source.followers().is_empty() && pair.first.hub().changes().has_followers());
     sleep(UNUSED_MAX + SILENCE_MAX).await;
-    assert!(!pair.first.hub().recorder().is_active());
+    assert!(!pair.first.hub().changes().has_followers());
 }
 
 #[tokio::test(start_paused = true)]
@@ -297,9 +297,9 @@ async fn a_stream_that_cannot_settle_a_key_ends() {
     let mut pair = Pair::new().await;
     let mut link = pair.follow().await;
     pair.engine.fail_with(Some(OpError::NotTaken));
-    pair.first.hub().recorder().doubt(&key(0, "k"));
+    pair.first.hub().changes().record_doubt(&key(0, "k"));
     sleep(2 * SILENCE_MAX).await;
-    assert!(!pair.first.hub().recorder().is_active());
+    assert!(!pair.first.hub().changes().has_followers());
     while link.next().await.is_some() {}
 }
 

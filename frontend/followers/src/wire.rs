@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use tercet_common::{Content, DataType, Database, Databases, Key, UnixMillis};
-use tercet_hub::recording::{Step, is_followed};
+use tercet_hub::changes::{Step, is_followed};
 use tercet_proto::frontends::follower_step::Action;
 use tercet_proto::frontends::{FollowerMoment, FollowerStep};
 

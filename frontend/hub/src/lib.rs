@@ -12,7 +12,7 @@
 
 pub mod activity;
 mod announcement;
-pub mod captures;
+pub mod changes;
 pub mod channels;
 pub mod ending;
 pub mod inbox;
@@ -20,7 +20,6 @@ pub mod monitors;
 pub mod offset;
 pub mod outboxes;
 mod raw;
-pub mod recording;
 pub mod size_limit;
 mod tentative;
 pub mod tracking;
@@ -39,7 +38,7 @@ use tercet_common::symptom::BackgroundWork;
 use tercet_common::{Key, UnixMillis};
 
 pub use self::announcement::{Announcement, Unblocked};
-use self::captures::Captures;
+use self::changes::Changes;
 use self::channels::Channels;
 use self::ending::EndingHashes;
 use self::inbox::{Inbox, InboxLimits};
@@ -47,7 +46,6 @@ use self::monitors::Monitors;
 use self::offset::ReplicationOffset;
 use self::outboxes::Outboxes;
 use self::raw::RawStrings;
-use self::recording::Recorder;
 use self::size_limit::{Settings, SizeLimit};
 pub use self::tentative::TentativeHub;
 use self::tracking::Tracking;
@@ -64,8 +62,7 @@ pub struct Hub {
 #[derive(Default)]
 struct Shared {
     background: BackgroundWork,
-    captures: Captures,
-    recorder: Recorder,
+    changes: Changes,
     replication_offset: ReplicationOffset,
     channels: Channels,
     outboxes: Outboxes,
@@ -102,12 +99,9 @@ impl Hub {
         &self.shared.background
     }
 
-    pub fn captures(&self) -> &Captures {
-        &self.shared.captures
-    }
-
-    pub fn recorder(&self) -> &Recorder {
-        &self.shared.recorder
+    /// The queue from which search indexes and followers read the writes.
+    pub fn changes(&self) -> &Changes {
+        &self.shared.changes
     }
 
     pub fn replication_offset(&self) -> &ReplicationOffset {
@@ -196,7 +190,7 @@ impl Hub {
 
     /// Like [`Self::needs_old_version`], but it also asks the search indexes.
     pub fn needs_old_version_of(&self, key: &Key) -> bool {
-        self.needs_old_version() || self.captures().cover(std::slice::from_ref(key))
+        self.needs_old_version() || self.changes().is_any_indexed(std::slice::from_ref(key))
     }
 
     /// Whether the caller may cache what it reads.
@@ -232,7 +226,7 @@ impl Hub {
 
     /// Reports keys whose expiry a quorum has committed.
     pub fn expired(&self, keys: &[Key]) {
-        self.recorder().expired(keys);
+        self.changes().record_expired(keys);
         self.tracking().invalidate(keys, None);
         keys.iter().for_each(|key| self.notify(key, Event::EXPIRED));
     }
@@ -288,7 +282,7 @@ impl Server for Hub {
 
     fn fields_expire(&self, key: &Key, next: UnixMillis, last: Option<UnixMillis>) {
         let is_awaited = self.tracking().is_active()
-            || self.recorder().is_active()
+            || self.changes().has_followers()
             || self.event_classes().selects(Event::FIELDS_EXPIRED);
         let due = if is_awaited { Some(next) } else { last };
         if due.is_some_and(|due| !self.ending_hashes().note(key, due)) {

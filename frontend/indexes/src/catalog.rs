@@ -175,9 +175,9 @@ pub async fn drop_flushed(coordinator: &Coordinator) -> Result<(), Failure> {
     let Some(shards) = coordinator.shards() else { return Ok(()) };
     let mut flushed = Vec::from_iter(shards.map().own().map(|(shard, _)| shard));
     flushed.retain(|shard| coordinator.partitions().has(shard.first));
-    let (frontend, captures) = (coordinator.for_frontend(), coordinator.hub().captures());
+    let (frontend, changes) = (coordinator.for_frontend(), coordinator.hub().changes());
     // A shard that has just arrived may have an index all the same. But no flush may fail on that suspicion.
-    if captures.statuses(coordinator.partitions()).is_empty()
+    if changes.index_statuses(coordinator.partitions()).is_empty()
         && !matches!(timeout(LOOK_TIMEOUT, frontend.outline(names::indexes())).await, Ok(Ok(Some(_))))
     {
         return Ok(());
@@ -188,6 +188,6 @@ pub async fn drop_flushed(coordinator: &Coordinator) -> Result<(), Failure> {
     };
     change(&frontend, edit).await.map_err(|_| OpError::Uncertain)?;
     // Their tenures then read the catalog again.
-    captures.close(coordinator.partitions());
+    changes.close_indexes(coordinator.partitions());
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! One index's part of the metrics.
 
 use tercet_common::metrics::{SEARCH_BYTES, SEARCH_DOCUMENTS, SEARCH_INDEXES, Share};
-use tercet_hub::captures::IndexStatus;
+use tercet_hub::changes::IndexStatus;
 
 pub(crate) struct Gauges {
     ready: Share,

@@ -9,7 +9,7 @@ use tercet_commands::CommandError;
 use tercet_common::{Content, Database, Key, UnixMillis, pages};
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Need, OpError};
-use tercet_hub::captures::UndoLog;
+use tercet_hub::changes::UndoLog;
 use tercet_runner::Failure;
 use tercet_search::{Answer, Found, QUERY_BYTES_MAX, Query, errors};
 use tokio::sync::SemaphorePermit;

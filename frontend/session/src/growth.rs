@@ -39,7 +39,7 @@ fn writes_indexed(gateway: &Gateway, entry: &Entry, words: &[Bytes]) -> bool {
         .flatten()
         .filter_map(|(name, _)| Key::new(Database::ZERO, name).ok());
     entry.may_write()
-        && (entry.has(Flag::NoMandatoryKeys) || gateway.hub().captures().cover(&Vec::from_iter(keys)))
+        && (entry.has(Flag::NoMandatoryKeys) || gateway.hub().changes().is_any_indexed(&Vec::from_iter(keys)))
 }
 
 /// Refuses a command of database 0 that may add to full indexes.
@@ -65,7 +65,7 @@ impl Session {
         let checked = commands_of(self, entry, words)
             .try_for_each(|(entry, words)| check_indexes(gateway, entry, words));
         checked.map_err(|error| self.refuse(&words[0], error))?;
-        Ok(gateway.hub().captures().are_behind()
+        Ok(gateway.hub().changes().is_an_index_behind()
             && !self.queues(entry)
             && commands_of(self, entry, words).any(|(entry, words)| writes_indexed(gateway, entry, words)))
     }

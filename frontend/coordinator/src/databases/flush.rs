@@ -9,7 +9,7 @@ use tercet_common::{Database, Databases, Key, PartitionId};
 use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 use tercet_core::transactions::names;
-use tercet_hub::recording::Step;
+use tercet_hub::changes::Step;
 
 use super::copies::with_values;
 use super::renaming::Renaming;
@@ -202,11 +202,11 @@ impl Coordinator {
         }
         let ticket = self.snapshots().ticket();
         ticket.abort("a database was flushed");
-        this.close_captures();
+        this.close_indexes();
         let stored = this.numbering().stored_range(databases);
-        let entered = self.hub().recorder().write(std::iter::once(Step::Flush(databases)));
+        let recorded = self.hub().changes().record_flush(databases);
         let outcome = Box::pin(this.flush_stored(stored)).await;
-        entered.end(&outcome);
+        recorded.end(&outcome);
         if matches!(outcome, Ok(()) | Err(OpError::Uncertain)) {
             this.databases_changed();
         }

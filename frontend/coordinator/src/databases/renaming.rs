@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::rare::Branch;
-use tercet_hub::recording::Step;
+use tercet_hub::changes::Step;
 use tokio::sync::oneshot;
 
 use super::locks::Exclusive;
@@ -54,7 +54,7 @@ impl Renaming {
         let layout = self.layout.changes_from(&self.coordinator.engine.numbering);
         changes.extend(layout.into_iter().map(|(key, content)| (key, Change::Write(content))));
         if self.has_flushed || !self.names.is_identity() {
-            self.coordinator.close_captures();
+            self.coordinator.close_indexes();
         }
         if self.has_flushed {
             self.coordinator.snapshots().ticket().abort("a database was flushed");
@@ -202,16 +202,16 @@ impl Coordinator {
         transaction.commit(Vec::new()).await.map(|()| layout).map_err(CommitError::refusal)
     }
 
-    /// For the handle of a flush or a swap. Only database 0 has captures.
-    pub(super) fn close_captures(&self) {
+    /// For the handle of a flush or a swap. Only database 0 has indexes.
+    pub(super) fn close_indexes(&self) {
         if self.exclusive().is_none_or(|exclusive| exclusive.covers(Database::ZERO.into())) {
-            self.hub().captures().close(self.partitions());
+            self.hub().changes().close_indexes(self.partitions());
         }
     }
 
     /// Tells scans, indexes, client-side caches, blocked clients and eviction that any key may have changed.
     pub(super) fn databases_changed(&self) {
-        self.close_captures();
+        self.close_indexes();
         self.ahead().forget(Instant::now());
         self.hub().tracking().invalidate_all();
         self.waiters().recheck_all();

@@ -102,7 +102,7 @@ impl Transaction {
 
     /// Puts the staged snapshot in the place of the clients' databases, and retires those.
     pub async fn adopt_staging(&mut self) -> Result<(), OpError> {
-        self.hub().recorder().close("the cluster has loaded a snapshot of its own source");
+        self.hub().changes().close_followers("the cluster has loaded a snapshot of its own source");
         let renaming = self.renaming()?;
         let Role::Follower { staging, .. } = &mut renaming.layout.role else { return Ok(()) };
         let present = (0..).map_while(Database::new).map(|shown| renaming.layout.numbering.stored(shown));

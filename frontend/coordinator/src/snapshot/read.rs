@@ -29,7 +29,7 @@ impl Coordinator {
         Ok((id, moment, scope.partitions()))
     }
 
-    /// Opens a snapshot that the [recording](tercet_hub::recording) continues, which must have begun. No write is
+    /// Opens a snapshot that an existing reader of the [change queue](tercet_hub::changes) continues. No write is
     /// recorded while `at_cut` runs. Returns the snapshot's id.
     pub async fn begin_followed_snapshot(&self, at_cut: impl FnOnce()) -> Result<String, SnapshotError> {
         let at_cut = || {

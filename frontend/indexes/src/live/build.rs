@@ -12,7 +12,7 @@ use tercet_coordinator::engine::Fence;
 use tercet_coordinator::feed::Changed;
 use tercet_coordinator::{OpError, RowId};
 use tercet_hub::Hub;
-use tercet_hub::captures::Image;
+use tercet_hub::changes::Image;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
@@ -188,7 +188,7 @@ impl LiveIndex {
                 found => found,
             };
             let image = match found {
-                Ok(Some(found)) => self.capture.image(&found.row.content),
+                Ok(Some(found)) => self.documents.image(&found.row.content),
                 Ok(None) => Some(Content::Tombstone),
                 // Settling takes these over, so that the others need not be read again.
                 Err(OpError::Damaged | OpError::Abstained) => None,

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use tercet_common::Key;
 use tercet_common::pages::catch_damage;
 use tercet_coordinator::databases::numbering::NO_EXPIRY;
-use tercet_hub::captures::Image;
+use tercet_hub::changes::Image;
 use tercet_search::Definition;
 
 use super::state::{Entry, Unknown};

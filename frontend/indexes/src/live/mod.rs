@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tercet_commands::{CommandError, quoted};
 use tercet_coordinator::{Busy, Coordinator, Loading, OpError};
-use tercet_hub::captures::{Capture, UndoLog};
+use tercet_hub::changes::{Documents, Filter, Reader, UndoLog};
 use tercet_proto::frontends::MirrorCursor;
 use tercet_runner::Failure;
 use tercet_search::{Definition, Index, Query};
@@ -56,7 +56,9 @@ pub(crate) struct LiveIndex {
     pub(crate) definition: Definition,
     /// Of the tenure whose writes it follows.
     pub(crate) coordinator: Coordinator,
-    pub(crate) capture: Arc<Capture>,
+    pub(crate) documents: Arc<Documents>,
+    /// Its reader of the change queue, which gets the writes to `documents`.
+    pub(crate) capture: Arc<Reader>,
     /// It is not held while anything waits for the cluster, or while a search runs.
     state: Arc<Mutex<State>>,
     changed: Notify,
@@ -72,7 +74,7 @@ pub(crate) struct Running(pub(crate) Arc<LiveIndex>);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.coordinator.hub().captures().remove(&self.0.capture);
+        self.0.coordinator.hub().changes().remove_reader(&self.0.capture, "the index has ended");
     }
 }
 
@@ -95,16 +97,17 @@ impl LiveIndex {
         memory: Arc<Memory>,
         ended: Arc<Notify>,
     ) -> Arc<Self> {
-        let capture =
-            Capture::new(coordinator.partitions(), definition.prefixes().to_vec(), definition.data_type());
+        let documents =
+            Documents::new(coordinator.partitions(), definition.prefixes().to_vec(), definition.data_type());
         let state = State::new(definition.clone(), origin, memory);
-        capture.status.lock().name = quoted(definition.name()).to_string();
-        state.show(&mut capture.status.lock());
-        coordinator.hub().captures().add(capture.clone());
+        documents.status.lock().name = quoted(definition.name()).to_string();
+        state.show(&mut documents.status.lock());
+        let capture = coordinator.hub().changes().add_reader(Filter::Index(documents.clone()));
         let (state, changed, uses) = (Arc::new(Mutex::new(state)), Notify::new(), AtomicU64::new(0));
         let live = Arc::new(Self {
             definition,
             coordinator,
+            documents,
             capture,
             state,
             changed,
@@ -136,7 +139,7 @@ impl LiveIndex {
         self.end_predecessor();
         let mut state = self.state.lock().await;
         let contents = state.take_contents();
-        state.show(&mut self.capture.status.lock());
+        state.show(&mut self.documents.status.lock());
         drop(state);
         ended.notify_waiters();
         work::drop_on_thread(contents);
@@ -181,6 +184,7 @@ impl LiveIndex {
         change: impl FnOnce(&mut State) + Send + 'static,
     ) -> Result<(), OpError> {
         let (mut state, capture) = (self.state.clone().lock_owned().await, self.capture.clone());
+        let documents = self.documents.clone();
         let work = move || {
             if capture.closed.is_cancelled() {
                 return;
@@ -191,11 +195,11 @@ impl LiveIndex {
             match state.check_memory() {
                 true => _ = closing.disarm(),
                 false => tracing::error!(
-                    index = capture.status.lock().name,
+                    index = documents.status.lock().name,
                     "a search index does not fit into search-memory-bytes"
                 ),
             }
-            state.show(&mut capture.status.lock());
+            state.show(&mut documents.status.lock());
         };
         work::run_once(&UPKEEP, is_long, work).await?;
         self.changed.notify_waiters();
@@ -247,7 +251,7 @@ impl LiveIndex {
             let has_failed = |state: &State| state.position >= end && state.failure().is_some();
             let state = self.wait_for(|state| state.has_reached(end) || has_failed(state)).await;
             (state.has_reached(end) && !self.capture.closed.is_cancelled())
-                .then(|| (state.index.clone(), self.capture.undo_log()))
+                .then(|| (state.index.clone(), UndoLog::new(self.capture.clone())))
         };
         if let Ok(Some(Some(copy))) =
             timeout_at(deadline, self.capture.closed.run_until_cancelled(caught_up)).await

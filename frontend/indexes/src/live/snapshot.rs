@@ -3,7 +3,7 @@
 use hashbrown::HashMap;
 use tercet_common::{Key, UnixMillis};
 use tercet_coordinator::engine::ExpiryTimes;
-use tercet_hub::captures::UndoLog;
+use tercet_hub::changes::UndoLog;
 use tercet_runner::Failure;
 use tercet_search::Index;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hashbrown::HashSet;
 use tercet_commands::quoted;
 use tercet_common::Key;
-use tercet_hub::captures::{IndexStatus, Position};
+use tercet_hub::changes::{IndexStatus, Position};
 use tercet_search::{Definition, Document, Index};
 use tokio::time::Instant;
 

@@ -27,8 +27,10 @@ static GRAPHS: Semaphore = Semaphore::const_new(2);
 impl LiveIndex {
     /// Applies the captured writes in their order, and shows each transaction only as a whole.
     pub(super) async fn follow(&self) -> Result<(), OpError> {
+        let mut next = 0;
         loop {
-            let writes = self.capture.ended().await;
+            let writes = self.capture.ended(next).await;
+            next = writes.end;
             let mut intake = Intake::new(&self.definition, writes.after_images());
             let mut unconsumed = Some(writes);
             while unconsumed.is_some() {
@@ -39,7 +41,7 @@ impl LiveIndex {
                     state.is_torn = completed.is_none();
                     if let Some(writes) = completed {
                         state.position = writes.end;
-                        capture.consume(&writes);
+                        capture.consume(writes.end);
                     }
                 })
                 .await?;
@@ -78,7 +80,8 @@ impl LiveIndex {
         loop {
             let mut transaction = self.coordinator.lock(vec![key.clone()], need, Intent::Upkeep).await?;
             let content = transaction.get(key).map_or(Content::Tombstone, |row| row.content.clone());
-            let mut intake = Intake::new(&self.definition, vec![(key.clone(), self.capture.image(&content))]);
+            let mut intake =
+                Intake::new(&self.definition, vec![(key.clone(), self.documents.image(&content))]);
             match intake.next_slice().await.0[0].1 {
                 Entry::Unknown(Unknown::InDoubt) if need == Need::Outline => need = Need::Whole,
                 Entry::Unknown(Unknown::InDoubt) => return Err(OpError::ReadUnavailable),

@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tercet_common::{Ballot, Content, Key, Row, VectorClock};
 use tercet_coordinator::feed::bookmark;
 use tercet_coordinator::{OpError, with_pages};
-use tercet_hub::captures::Image;
+use tercet_hub::changes::Image;
 use tercet_proto::frontends::{MirrorCursor, MirrorReply, MirrorRequest, MirrorUpdate};
 use tercet_runner::Failure;
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ impl Indexes {
         Box::pin(async move {
             let mut all = self.all_live();
             // The mirror of one that skips its scan would pass for complete. That of an earlier build would pass for warm.
-            all.retain(|live| !live.skips_scan && live.capture.status.lock().progress.is_none());
+            all.retain(|live| !live.skips_scan && live.documents.status.lock().progress.is_none());
             // The bookmark comes first, so that it lies before every write that the indexes lack.
             let workers = self.coordinator.engine().inspect().filter(|_| !all.is_empty());
             let Some(bookmark) = workers.and_then(|workers| bookmark::place(&*workers)) else {

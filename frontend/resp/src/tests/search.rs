@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tercet_common::{Content, DataType, Database, Key, Partitions, UnixMillis};
 use tercet_coordinator::{OpError, eviction};
-use tercet_hub::captures::Capture;
+use tercet_hub::changes::{Documents, Filter};
 
 use super::support::TestServer;
 use crate::testing::TestClient;
@@ -136,7 +136,7 @@ async fn no_command_shows_a_part_of_an_index_that_is_built_again() {
         if is_altered {
             client.ok("FT.ALTER i SCHEMA ADD t TAG").await;
         } else {
-            server.gateway.hub().captures().close(Partitions::ALL);
+            server.gateway.hub().changes().close_indexes(Partitions::ALL);
         }
         for command in [
             "FT.INFO i",
@@ -162,7 +162,7 @@ async fn the_old_fields_can_be_searched_while_added_ones_are_built() {
     client.play(&format!("{ALL} => {BOTH}\nHSET d:a n 3 t x => 1\n{ALL} NOCONTENT => [2 d:b d:a]")).await;
     go_on();
     client.play("FT.SEARCH i @t:{x} NOCONTENT => [1 d:a]").await;
-    assert_eq!(server.gateway.hub().captures().statuses(Partitions::ALL).len(), 1);
+    assert_eq!(server.gateway.hub().changes().index_statuses(Partitions::ALL).len(), 1);
 }
 
 #[tokio::test]
@@ -326,15 +326,14 @@ async fn a_cursor_keeps_the_rows_of_its_moment_until_it_is_idle_for_too_long() {
 #[tokio::test]
 async fn only_the_writers_of_an_index_wait_while_it_is_behind() {
     let server = TestServer::with(|config| config.slow_timeout = Duration::ZERO);
-    let (mut client, capture) =
-        (server.connect(), Capture::new(Partitions::ALL, vec!["d:".into()], DataType::Hash));
-    let captures = server.gateway.hub().captures();
-    captures.add(capture.clone());
-    while !captures.are_behind() {
-        captures.doubt(&key("d:a"));
+    let (mut client, changes) = (server.connect(), server.gateway.hub().changes());
+    let reader =
+        changes.add_reader(Filter::Index(Documents::new(Partitions::ALL, vec!["d:".into()], DataType::Hash)));
+    while !changes.is_an_index_behind() {
+        changes.record_doubt(&key("d:a"));
     }
     client.play("HSET d:a n 1 => -BUSY a search index…\nHGET d:a n => nil\nHSET other n 1 => 1").await;
-    capture.consume(&capture.ended().await);
+    reader.consume(reader.ended(0).await.end);
     client.play("HSET d:a n 1 => 1").await;
 }
 

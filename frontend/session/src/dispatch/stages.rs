@@ -222,7 +222,7 @@ impl Dispatcher {
 
     #[inline]
     fn await_indexes(&mut self, attempt: &mut Attempt<'_>) -> Result<(), Stop> {
-        if !self.gateway.hub().captures().is_active()
+        if !self.gateway.hub().changes().has_indexes()
             || !self.session.waits_for_indexes(&self.gateway, attempt.entry, &attempt.command.words)?
         {
             return Ok(());

@@ -123,7 +123,7 @@ fn begin(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
 fn apply(context: &mut SessionContext<'_>, mut args: Args, part: Part) -> Result<Pending, CommandError> {
     let (gateway, from, to) = (context.gateway.clone(), next_name(&mut args)?, next_name(&mut args)?);
     check_disks(context)?;
-    if gateway.hub().captures().are_behind() {
+    if gateway.hub().changes().is_an_index_behind() {
         return Ok(Err(OpError::Busy(Busy::Indexing).into()).into());
     }
     let (steps, mut applied) = (args.rest().concat(), Applied::default());

@@ -1,0 +1,160 @@
+//! The events of one reader, in their serial order. Pure.
+//!
+//! ```text
+//! first            consumed                end
+//!   │ history        │ backlog               │
+//!   │ for undo logs  │ ended, or under way   │
+//! ```
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock};
+
+use super::documents::Image;
+use super::event::{Event, Outcome};
+
+/// Undo logs that need more history than this lose it.
+const HISTORY_WEIGHT_MAX: usize = 1024 * 1024 * 1024;
+
+/// A place between two events of a reader: the number of those before it.
+pub type Position = u64;
+
+pub(super) struct Entry {
+    pub(super) event: Event,
+    /// In the log of an index, the content that each step of a write has replaced. Otherwise it is empty.
+    pub(super) replaced: Vec<Image>,
+    /// The amount by which the entry counts towards the limits of its log.
+    pub(super) weight: usize,
+    /// Not set while the write is under way.
+    pub(super) outcome: OnceLock<Outcome>,
+}
+
+impl Entry {
+    /// An entry that weighs as much as the memory of its event.
+    pub(super) fn new(event: Event) -> Self {
+        Self { weight: event.weight(), event, replaced: Vec::new(), outcome: OnceLock::new() }
+    }
+}
+
+/// Consecutive events of a reader. They are examined outside the lock around its log.
+pub struct Excerpt {
+    pub(super) entries: Vec<Arc<Entry>>,
+    /// The position after the last event.
+    pub end: Position,
+}
+
+impl Excerpt {
+    /// The events with their outcomes. A write that is still under way counts as uncertain.
+    pub fn events(&self) -> impl Iterator<Item = (&Event, Outcome)> {
+        self.entries
+            .iter()
+            .map(|entry| (&entry.event, entry.outcome.get().copied().unwrap_or(Outcome::Uncertain)))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Log {
+    entries: VecDeque<Arc<Entry>>,
+    /// The position of the first of `entries`.
+    first: Position,
+    /// All events before this position have ended. It is never below `first`.
+    consumed: Position,
+    /// How many undo logs need the events from each position on.
+    pins: BTreeMap<Position, usize>,
+    /// The weight of the entries before `consumed`.
+    history_weight: usize,
+    /// The weight of the entries from `consumed` on.
+    pub(super) backlog_weight: usize,
+}
+
+impl Log {
+    pub(super) fn end(&self) -> Position {
+        self.first + self.entries.len() as u64
+    }
+
+    fn place(&self, position: Position) -> usize {
+        (position - self.first) as usize
+    }
+
+    pub(super) fn push(&mut self, entry: Arc<Entry>) {
+        self.backlog_weight += entry.weight;
+        self.entries.push_back(entry);
+    }
+
+    /// The events from `from` up to the first that is under way, or up to about this weight. `None` if there are none.
+    pub(super) fn ended(&self, from: Position, weight_max: usize) -> Option<Excerpt> {
+        let (mut entries, mut weight) = (Vec::new(), 0);
+        for entry in self.entries.range(self.place(from)..) {
+            if entry.outcome.get().is_none() || weight >= weight_max {
+                break;
+            }
+            weight += entry.weight;
+            entries.push(entry.clone());
+        }
+        (!entries.is_empty()).then(|| Excerpt { end: from + entries.len() as u64, entries })
+    }
+
+    /// Moves the events before a position into the history. Returns the entries that are no longer needed.
+    pub(super) fn consume(&mut self, upto: Position) -> Vec<Arc<Entry>> {
+        let consumed = self.entries.range(self.place(self.consumed)..self.place(upto));
+        let weight: usize = consumed.map(|entry| entry.weight).sum();
+        self.consumed = upto;
+        self.backlog_weight -= weight;
+        self.history_weight += weight;
+        self.trim()
+    }
+
+    /// Keeps the events that have yet to be consumed, and returns their position.
+    pub(super) fn pin(&mut self) -> Position {
+        *self.pins.entry(self.consumed).or_default() += 1;
+        self.consumed
+    }
+
+    pub(super) fn unpin(&mut self, position: Position) {
+        if let Some(count @ 2..) = self.pins.remove(&position) {
+            self.pins.insert(position, count - 1);
+        }
+        self.trim();
+    }
+
+    /// All events from `next` on, for the undo log that has pinned `start`. `None` if its history is lost.
+    pub(super) fn since(&self, start: Position, next: Position) -> Option<Excerpt> {
+        let entries = || self.entries.range(self.place(next)..).cloned().collect();
+        (start >= self.first).then(|| Excerpt { entries: entries(), end: self.end() })
+    }
+
+    fn trim(&mut self) -> Vec<Arc<Entry>> {
+        let mut trimmed = Vec::new();
+        while self.first < self.consumed
+            && (!self.pins.contains_key(&self.first) || self.history_weight > HISTORY_WEIGHT_MAX)
+            && let Some(entry) = self.entries.pop_front()
+        {
+            self.first += 1;
+            self.history_weight -= entry.weight;
+            trimmed.push(entry);
+        }
+        trimmed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_kept_while_an_undo_log_needs_it_and_it_fits() {
+        let mut log = Log::default();
+        let write = |log: &mut Log| {
+            let (weight, outcome) = (HISTORY_WEIGHT_MAX / 2 + 1, Outcome::Durable.into());
+            log.push(Arc::new(Entry { weight, outcome, ..Entry::new(Event::Write(Vec::new())) }));
+            log.consume(log.end());
+        };
+        let early = log.pin();
+        write(&mut log);
+        let late = log.pin();
+        assert_eq!(log.since(early, early).unwrap().events().count(), 1);
+        write(&mut log);
+        assert!(log.since(early, late).is_none() && log.since(late, late).is_some());
+        log.unpin(late);
+        assert_eq!((log.entries.len(), log.history_weight, log.backlog_weight), (0, 0, 0));
+    }
+}
