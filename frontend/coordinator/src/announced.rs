@@ -1,14 +1,15 @@
-//! Writes of one key, which the hub hears of before the writer does.
+//! Writes of one key that take no lock. They are decided inside the engine, and call the commit hook from there.
 
 use tercet_common::{Key, Row, UnixMillis};
 use tercet_hub::Announcement;
-use tercet_hub::changes::{self, Recorded, is_followed};
+use tercet_hub::changes::is_followed;
 
 use super::api::{Change, Coordinator, Op, OpError, Update, WriteOp, Written};
+use super::commit_hook::{CommitHook, Effect};
 use super::databases::locks::Shares;
 use super::memory_budget::Reservation;
 use super::responder::{Answer, Responder};
-use crate::snapshot::Ticket;
+use super::waiters::Waiters;
 
 /// How much a write needs to see of the version that it replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,25 +49,26 @@ impl Coordinator {
         T: Send + 'static,
         F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
     {
-        let ticket = self.snapshots().ticket();
+        let hook = CommitHook::new(self);
         let value_detail = if value_detail == ValueDetail::Blind && self.hub().needs_old_version_of(&key) {
             ValueDetail::Outline
         } else {
             value_detail
         };
         let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
-        let saving = ticket.needs(&key).then(|| ticket.clone());
+        let reads = if hook.saves_old_value(&key) { ValueDetail::Whole } else { value_detail };
         let mut update = Box::new(Announced {
+            key: key.clone(),
             decide,
-            value_detail,
+            is_shown_version: value_detail != ValueDetail::Blind,
+            reads,
             needs_ballots,
-            unchanged: Some(key.clone()),
-            announcement: Announcement::new(self.hub().clone()),
-            out: Err(OpError::Uncertain),
-            recorded: Recorded::default(),
             is_read_only: false,
+            hook,
+            waiters: self.waiters().clone(),
+            out: Err(OpError::Uncertain),
             responder,
-            _held: (self.reservation(), ticket),
+            _reservation: self.reservation(),
             shares: Shares::new(),
         });
         tercet_proto::trace::uses(&key);
@@ -76,29 +78,27 @@ impl Coordinator {
                 Err(error) => return update.finish(Err(error)),
             }
             update.is_read_only = engine.numbering.is_read_only() && is_followed(&key);
-            let mut op = WriteOp { key, blind: value_detail == ValueDetail::Blind, update };
-            if let Some(ticket) = saving {
-                op = ticket.saving(op);
-            }
-            engine.submit(Op::Write(op));
+            engine.submit(Op::Write(WriteOp { key, blind: reads == ValueDetail::Blind, update }));
         });
         answer
     }
 }
 
 struct Announced<F, T> {
+    key: Key,
     decide: F,
-    value_detail: ValueDetail,
+    /// Whether `decide` is shown the version that the write replaces.
+    is_shown_version: bool,
+    /// How much of that version the engine reads, for `decide` or for a snapshot.
+    reads: ValueDetail,
     needs_ballots: bool,
-    /// The key, until a run of `decide` changes it.
-    unchanged: Option<Key>,
-    announcement: Announcement,
     is_read_only: bool,
-    /// These two are of the last run.
+    hook: CommitHook,
+    waiters: Waiters,
+    /// The output of the last run of `decide`.
     out: Result<T, OpError>,
-    recorded: Recorded,
     responder: Responder<(Written, T)>,
-    _held: (Option<Reservation>, Ticket),
+    _reservation: Option<Reservation>,
     shares: Shares,
 }
 
@@ -108,29 +108,32 @@ where
     T: Send,
 {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
-        self.announcement.begin_run();
-        self.recorded = Recorded::default();
-        let (change, out) = (self.decide)(current, now, &mut self.announcement);
+        self.hook.begin_attempt();
+        let shown = current.filter(|_| self.is_shown_version);
+        let (change, out) = (self.decide)(shown, now, &mut self.hook.announcement);
         if let Change::Write(content) = &change {
             if self.is_read_only {
                 self.out = Err(OpError::ReadOnly);
                 return Change::Keep;
             }
             self.responder.may_take_effect();
-            self.announcement.changed.extend(self.unchanged.take());
-            self.announcement.resizes_last(current, content);
-            self.announcement.tell_watchers();
-            let change = |key| changes::Change { key, before: current, after: content, edits: None };
-            let (changes, is_read) =
-                (self.announcement.changed.iter().map(change), self.value_detail != ValueDetail::Blind);
-            self.recorded = self.announcement.hub().changes().record(&[], changes, is_read, now);
+            let effect = Effect {
+                key: &self.key,
+                before: current,
+                after: Some(content),
+                edits: None,
+                alerts_watchers: true,
+            };
+            self.hook.executed(&[], std::iter::once(effect), self.reads != ValueDetail::Blind, now);
+            // Only a transaction can serve blocked clients, so they have to look for themselves.
+            self.waiters.ring(&self.key);
         }
         self.out = Ok(out);
         change
     }
 
     fn looks_at_bytes(&self) -> bool {
-        self.value_detail != ValueDetail::Outline
+        self.reads != ValueDetail::Outline
     }
 
     fn needs_ballots(&self) -> bool {
@@ -138,10 +141,9 @@ where
     }
 
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
-        let Self { announcement, out, responder, recorded, .. } = *self;
-        recorded.end(&outcome);
+        let Self { hook, out, responder, .. } = *self;
         let answer = outcome.and_then(|written| Ok((written, out?)));
-        announcement.end(answer.is_ok());
+        hook.end(&answer.as_ref().map(|_| ()).map_err(|error| error.clone().into()));
         responder.respond(answer);
     }
 }

@@ -3,6 +3,7 @@
 pub mod ahead;
 pub mod announced;
 pub mod api;
+mod commit_hook;
 pub mod databases;
 pub mod engine;
 pub mod eviction;

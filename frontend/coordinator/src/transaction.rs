@@ -13,23 +13,24 @@ use std::task::{Context, Poll};
 
 use futures_util::future::{BoxFuture, Either, ready};
 use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
+use smallvec::SmallVec;
 use tercet_commands::Notice;
 use tercet_common::{Key, Row, UnixMillis};
 pub use tercet_core::op::{CommitError, Need, Versions};
 pub use tercet_core::transactions::{Committed, KeyChange, Order};
-use tercet_hub::changes::{self, is_followed};
-use tercet_hub::{Announcement, Hub, Unblocked};
+use tercet_hub::changes::is_followed;
+use tercet_hub::{Hub, Unblocked};
 use tercet_proto::trace;
 use tokio::sync::oneshot;
 
 use super::api::{Busy, Change, Coordinator, OpError};
+use super::commit_hook::{CommitHook, Effect};
 use super::databases::locks::{DatabaseSet, Shares, databases_of};
 use super::databases::renaming::Renaming;
 use super::databases::renumbered::Renumbered;
 use super::memory_budget::Reservation;
 use super::progress::Waiting;
 use super::responder::Responder;
-use super::snapshot::Ticket;
 use crate::databases::numbering::NO_EXPIRY;
 
 /// From this age on, a transaction that gets further keys shows that its shard works. Short ones must not
@@ -133,8 +134,7 @@ pub struct Transaction {
     requested: Option<BoxFuture<'static, Result<Versions, CommitError>>>,
     locks: Box<dyn Locks>,
     reservation: Option<Reservation>,
-    ticket: Ticket,
-    announcement: Announcement,
+    hook: CommitHook,
     /// See [`Self::hide_from_watchers`].
     unwatched: HashSet<usize>,
     engine: Arc<Renumbered>,
@@ -154,7 +154,7 @@ impl Transaction {
     }
 
     pub fn hub(&self) -> &Hub {
-        self.announcement.hub()
+        self.hook.announcement.hub()
     }
 
     /// The locked keys.
@@ -245,7 +245,7 @@ impl Transaction {
     /// Has the notices sent if the commit succeeds. `unblocked` are the blocked commands that have run last,
     /// in order.
     pub fn announce(&mut self, notices: Vec<Notice>, unblocked: Vec<Unblocked>) {
-        (self.announcement.notices, self.announcement.unblocked) = (notices, unblocked);
+        (self.hook.announcement.notices, self.hook.announcement.unblocked) = (notices, unblocked);
     }
 
     /// Makes all changes or none, each to a different key. [`Change::Keep`] only tells the key's
@@ -275,59 +275,26 @@ impl Transaction {
         if let Some(renaming) = &mut self.renaming {
             renaming.prepare(&mut changes);
         }
-        let mut written = Vec::with_capacity(changes.len());
-        for (key, change) in changes {
-            let at = self.place_of(&key).expect("only locked keys are changed");
-            let before = self.rows[at].as_deref();
-            match before.filter(|_| self.unwatched.contains(&at)) {
-                Some(before) => self.hub().watches().carry_over(&key, before.ballot),
-                None => self.hub().watches().written(std::slice::from_ref(&key)),
-            }
-            self.announcement.changed.push(key.clone());
-            if let Change::Write(content) = change {
-                self.announcement.resizes_last(before, &content);
-                written.push(KeyChange::new(key, content, before));
-            }
-        }
-        let cuts = self.ticket.hold_cuts();
-        let inclusion = self
-            .ticket
-            .save(written.iter().map(|change| (&change.key, self.get(&change.key).map(Arc::as_ref))));
-        let changes = written.iter().map(|change| changes::Change {
-            key: &change.key,
-            before: self.get(&change.key).map(Arc::as_ref),
-            after: &change.content,
-            edits: change.edits(),
-        });
-        let database_steps = self.renaming.as_ref().map_or(&[][..], |renaming| &renaming.steps);
-        let recorded = self.hub().changes().record(database_steps, changes, self.is_read, self.now);
-        drop(cuts);
-        let Self { locks, mut announcement, reservation, ticket, shares, renaming, waiting, writes, .. } =
-            self;
+        let mut written = self.report(changes);
+        let Self { locks, hook, reservation, shares, renaming, waiting, writes, .. } = self;
         let follows_write = writes.as_ref().is_some_and(OpenWrites::is_any);
         let open_write = writes.filter(|_| !written.is_empty()).map(|writes| writes.add());
         if let Some(renaming) = &renaming {
             written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
         }
         trace::commits();
+        let announcement = &hook.announcement;
         // Changes that cancel out write nothing, but have their events.
         let is_announced = !announcement.unblocked.is_empty()
             || !announcement.changed.is_empty() && !announcement.notices.is_empty()
             || announcement.notices.iter().any(|notice| matches!(notice, Notice::Message(_)));
         let (tell, told) = oneshot::channel();
         let done = move |outcome: Result<(), CommitError>| {
-            match outcome {
-                Ok(()) => {}
-                // Nobody has seen its changes.
-                Err(CommitError::Again) => announcement.changed.clear(),
-                Err(CommitError::Failed(_)) => inclusion.write_failed(),
-            }
             if let Some(renaming) = renaming {
                 renaming.end(&outcome);
             }
-            recorded.end(&outcome);
-            announcement.end(outcome.is_ok());
-            drop((reservation, ticket, shares, open_write));
+            hook.end(&outcome);
+            drop((reservation, shares, open_write));
             then(&outcome);
             // The caller may be gone.
             let _ = tell.send(outcome);
@@ -341,6 +308,31 @@ impl Transaction {
         let order = Order { is_announced, follows_write, unplaced: unplaced.map(|it| Box::new(it) as _) };
         locks.commit(written, order, Box::new(|outcome| responder.respond(outcome)));
         Commit { told, placed, early: None, bytes }
+    }
+
+    /// Tells the commit hook of the changes, and returns those that write something. Their keys have the names that
+    /// the transaction's swaps and flushes have left them.
+    fn report(&mut self, changes: Vec<(Key, Change)>) -> Vec<KeyChange> {
+        let mut written = Vec::with_capacity(changes.len());
+        // For each change, the place of its key, and its own place in `written`.
+        let mut places = SmallVec::<[_; 4]>::with_capacity(changes.len());
+        for (key, change) in changes {
+            let at = self.place_of(&key).expect("only locked keys are changed");
+            places.push((at, matches!(change, Change::Write(_)).then_some(written.len())));
+            if let Change::Write(content) = change {
+                written.push(KeyChange::new(key, content, self.rows[at].as_deref()));
+            }
+        }
+        let effects = places.iter().map(|&(at, nth)| Effect {
+            key: &self.keys.keys[at],
+            before: self.rows[at].as_deref(),
+            after: nth.map(|nth| &written[nth].content),
+            edits: nth.and_then(|nth| written[nth].edits()),
+            alerts_watchers: !self.unwatched.contains(&at),
+        });
+        let database_steps = self.renaming.as_ref().map_or(&[][..], |renaming| &renaming.steps);
+        self.hook.executed(database_steps, effects, self.is_read, self.now);
+        written
     }
 
     /// Whether the cluster is read-only, and the commit would change what it protects.
@@ -485,8 +477,8 @@ impl Coordinator {
             *required = names[..*required].iter().collect::<HashSet<_>>().len();
         }
         let names = keys.add(names);
-        let ticket = self.snapshots().ticket();
-        let need = if !intent.only_reads() && names.iter().any(|key| ticket.needs(key)) {
+        let hook = CommitHook::new(self);
+        let need = if !intent.only_reads() && names.iter().any(|key| hook.saves_old_value(key)) {
             Need::Whole
         } else {
             need
@@ -514,7 +506,7 @@ impl Coordinator {
             }
         };
         let renaming = self.exclusive().map(|_| Renaming::new(self.clone()));
-        let (reservation, announcement) = (self.reservation(), Announcement::new(self.hub().clone()));
+        let reservation = self.reservation();
         async move {
             let (shares, locked) = begun.await.unwrap_or(Err(OpError::MOVING))?;
             let Locked { mut versions, locks } = locked.await?;
@@ -532,8 +524,7 @@ impl Coordinator {
                 requested: None,
                 locks,
                 reservation,
-                ticket,
-                announcement,
+                hook,
                 unwatched: HashSet::new(),
                 engine,
                 databases,

@@ -79,20 +79,16 @@ impl Announcement {
         self.growth = 0;
     }
 
-    /// Records for `maxmemory` what becomes of the last key in [`Self::changed`]. `before` is `None`
-    /// also if it was not read.
-    pub fn resizes_last(&mut self, before: Option<&Row>, after: &Content) {
-        let Some(key) = self.changed.last().filter(|_| self.hub.size_limit().is_set()) else { return };
+    /// Records for `maxmemory` what becomes of a key. `before` is `None` also if the key was not read.
+    pub fn resizes(&mut self, key: &Key, before: Option<&Row>, after: &Content) {
+        if !self.hub.size_limit().is_set() {
+            return;
+        }
         self.growth += size_of_key(key, after) - before.map_or(0, |row| size_of_key(key, &row.content));
         let usage = self.hub.usage_table();
         if usage.ignores_reads.load(Ordering::Relaxed) && after.data_type().is_some() {
             usage.touch(key, UnixMillis::now());
         }
-    }
-
-    /// Call it when the write executes, before any other command can see it.
-    pub fn tell_watchers(&self) {
-        self.hub.shared.watches.written(&self.changed);
     }
 
     /// Call it before the writer gets its reply, and for each key in the order of its writes.

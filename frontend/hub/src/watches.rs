@@ -45,14 +45,12 @@ impl Watches {
             .for_each(|(_, counts)| counts.writes += 1);
     }
 
-    pub fn written(&self, changed: &[Key]) {
-        if self.len.load(Ordering::Acquire) > 0 {
-            let mut keys = self.keys.lock();
-            for key in changed {
-                if let Some(counts) = keys.get_mut(key) {
-                    counts.writes += 1;
-                }
-            }
+    /// Counts a write of this key. Call it when the write executes, before any other command can see it.
+    pub fn written(&self, key: &Key) {
+        if self.len.load(Ordering::Acquire) > 0
+            && let Some(counts) = self.keys.lock().get_mut(key)
+        {
+            counts.writes += 1;
         }
     }
 }

@@ -101,11 +101,9 @@ type WrittenReply = (Written, Result<Reply, CommandError>);
 
 /// Starts a call that replaces its only key unseen.
 fn overwrite(coordinator: &Coordinator, mut call: Call) -> Pending {
-    let (key, limits, waiters) =
-        (call.keys[0].key.clone(), limits(coordinator), coordinator.waiters().clone());
+    let (key, limits) = (call.keys[0].key.clone(), limits(coordinator));
     let decide = move |row: Option<&Row>, now, announcement: &mut Announcement| {
         let (change, reply) = update(&mut call, row, now, limits, announcement);
-        waiters.ring(&call.keys[0].key);
         (rows::change(change), reply)
     };
     Pending::Written(coordinator.write_announced(key, ValueDetail::Blind, decide))

@@ -188,7 +188,7 @@ async fn evict(
     victim: Candidate,
     left: Arc<AtomicI64>,
 ) -> Result<i64, OpError> {
-    let (key, waiters) = (victim.key.clone(), coordinator.waiters().clone());
+    let key = victim.key.clone();
     let decide = move |row: Option<&Row>, now, announcement: &mut Announcement| {
         let hub = announcement.hub();
         let is_due = |row: &&Row| {
@@ -202,7 +202,6 @@ async fn evict(
         if hub.event_classes().selects(Event::EVICTED) {
             announcement.notices.push(Notice::Event(victim.key.clone(), Event::EVICTED));
         }
-        waiters.ring(&victim.key);
         (Change::Write(Content::Tombstone), Some((size, content.is_paged())))
     };
     let (_, Some((size, is_paged))) =

@@ -31,6 +31,7 @@ use tokio::time::timeout;
 
 use self::ledger::Ledger;
 pub use self::ledger::{PART_BYTES, Page};
+pub(crate) use self::ticket::Inclusion;
 pub use self::ticket::Ticket;
 use crate::databases::numbering::Numbering;
 use crate::engine::Fence;

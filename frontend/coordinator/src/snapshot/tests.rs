@@ -124,3 +124,17 @@ async fn a_failed_transaction_before_the_cut_or_a_takeover_aborts_the_snapshot()
         assert!(matches!(coordinator.snapshot_page(&begun.unwrap().0, 0).await, Err(SnapshotError::Gone(_))));
     }
 }
+
+#[tokio::test]
+async fn a_failed_write_of_a_key_outside_the_snapshot_does_not_abort_it() {
+    let (engine, script) = (MemoryEngine::new(), key(1).within(Database::SCRIPTS));
+    let coordinator = Coordinator::new(engine.clone());
+    let older_write = coordinator.snapshots().ticket();
+    let mut begin = pin!(coordinator.begin_snapshot());
+    assert!(poll!(&mut begin).is_pending());
+    let transaction = coordinator.begin(vec![script.clone()]).await.unwrap();
+    engine.lose_next_commit_answer();
+    transaction.commit(vec![(script, Change::Write(Content::string("", None)))]).await.unwrap_err();
+    drop(older_write);
+    coordinator.snapshot_page(&begin.await.unwrap().0, 0).await.unwrap();
+}

@@ -1,5 +1,7 @@
 //! Clients that wait until there is something for them.
 
+use tercet_common::{Content, Database, Key};
+
 use super::support::TestServer;
 use crate::connection::End;
 use crate::testing::TestClient;
@@ -81,6 +83,15 @@ async fn consumers_of_a_group_share_entries_out() {
     let mut third = blocked(&server, "XREADGROUP GROUP g ann BLOCK 0 STREAMS s >").await;
     server.connect().ask("DEL s", ":1\r\n").await;
     third.expect("-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option\r\n").await;
+}
+
+#[tokio::test]
+async fn a_consumer_hears_of_a_deletion_that_is_no_command() {
+    let server = TestServer::new();
+    server.connect().ok("XGROUP CREATE s g $ MKSTREAM").await;
+    let mut consumer = blocked(&server, "XREADGROUP GROUP g ann BLOCK 0 STREAMS s >").await;
+    server.gateway.coordinator.set(Key::new(Database::ZERO, "s").unwrap(), Content::Tombstone).await.unwrap();
+    consumer.expect("-NOGROUP").await;
 }
 
 #[tokio::test]
