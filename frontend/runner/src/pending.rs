@@ -8,8 +8,9 @@ use futures_util::future::BoxFuture;
 use tercet_commands::{CommandError, Reply};
 use tercet_coordinator::{Answer, OpError};
 
+use super::overwrite::WrittenReply;
+use super::read::SingleRead;
 use super::squash::Ticket;
-use super::{SingleRead, WrittenReply};
 
 /// A command that has been parsed and started.
 pub enum Pending {

@@ -94,7 +94,7 @@ async fn search_page(
     for listed in page.keys {
         // Any call puts the hashes that it is shown on the schedule.
         let look = Call::new([KeyUse::read(listed.key)], |_| Ok(Reply::OK)).with_lookup(Lookup::Silent);
-        if let Err(Failure::Op(error)) = super::read(coordinator, look).await {
+        if let Err(Failure::Op(error)) = super::read::start(coordinator, look).await {
             return Err(error);
         }
     }

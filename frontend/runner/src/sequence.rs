@@ -23,7 +23,7 @@ use super::program::Program;
 use super::receipts::Output;
 use super::squash::transactions::Squash;
 use super::squash::{Group, Kind, SizeLimits, reads};
-use super::{Failure, Pending, check_key_count};
+use super::{Failure, Pending, check_key_count, overwrite, read};
 
 /// Other clients have their turn after a waiting command that took this long to execute.
 const LONG: Duration = Duration::from_micros(100);
@@ -65,7 +65,7 @@ impl Cost {
     }
 }
 
-/// The way that a call takes.
+/// The route that a call takes: `ARCHITECTURE.md#routes-and-observers`.
 enum Way {
     DirectRead,
     DirectWrite,
@@ -103,7 +103,7 @@ impl Executor {
         call: Call,
     ) -> Result<impl Future<Output = Result<Reply, Failure>>, Failure> {
         if reads_cold_slice(&self.coordinator, &call) && self.id.as_ref().and_then(CommandId::key).is_none() {
-            return Ok(ready(super::read(&self.coordinator, call).await).left_future());
+            return Ok(ready(read::start(&self.coordinator, call).await).left_future());
         }
         let executed = self.execute(Program::from(call)).await?;
         Ok(executed.durable().map(|reply| Ok(reply??)).right_future())
@@ -159,8 +159,8 @@ impl Sequence {
         check_key_count(call.keys.len())?;
         self.start_gathered();
         match self.way_of(coordinator, &call) {
-            Way::DirectRead => return Ok(super::read(coordinator, call)),
-            Way::DirectWrite => return Ok(super::overwrite(coordinator, call)),
+            Way::DirectRead => return Ok(read::start(coordinator, call)),
+            Way::DirectWrite => return Ok(overwrite::start(coordinator, call)),
             Way::SharedRead | Way::Transaction => {}
         }
         let keys = self.must_wait().then(|| Keys::of_single(&call));

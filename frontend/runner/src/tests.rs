@@ -1,8 +1,12 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tercet_commands::{Access, Entry};
+use tercet_commands::{Access, Entry, KeyUse, Part, Reply};
 use tercet_common::value::Score;
-use tercet_common::{Ballot, Body, BodyId, Content, DataType, Database, Incarnation, Key, VectorClock};
+use tercet_common::{
+    Ballot, Body, BodyId, Content, DataType, Database, Incarnation, Key, Row, UnixMillis, VectorClock,
+};
 use tercet_coordinator::OpError;
 use tercet_coordinator::gated::engine;
 use tercet_coordinator::memory::MemoryEngine;
@@ -128,9 +132,9 @@ fn of_a_large_string_only_the_part_is_fetched_that_a_call_wants() {
         Ok(Reply::array([Reply::length(length), Reply::Bulk(view.slice(0, -3, -2)?)]))
     });
     let (mut call, rows) = (call.seeing(Part::Slice { start: -3, end: -2 }), [Some(Arc::new(row))]);
-    assert_eq!(look::missing_bytes(&call, &rows).unwrap().1, 4_999_997..4_999_999);
+    assert_eq!(read::missing_bytes(&call, &rows).unwrap().1, 4_999_997..4_999_999);
     assert_eq!(
-        look::run(&engine().1, &mut call, &rows, Some(&Bytes::from_static(b"ab")), UnixMillis::now()),
+        read::run(&engine().1, &mut call, &rows, Some(&Bytes::from_static(b"ab")), UnixMillis::now()),
         Ok(Reply::array([Reply::Integer(5_000_000), Reply::bulk("ab")]))
     );
 }

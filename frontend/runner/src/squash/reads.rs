@@ -8,7 +8,7 @@ use tercet_coordinator::{Coordinator, Need, OpError, Transaction};
 use tokio::time::Instant;
 
 use super::{Group, SLICE};
-use crate::{Pending, look};
+use crate::{Pending, read};
 
 const EAGER_BYTES_MAX: usize = 16 * 1024;
 
@@ -25,11 +25,11 @@ pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut G
         let now = found.now();
         if call.keys[0].part != Part::Outline && row.as_ref().is_some_and(|row| is_large(row)) {
             let coordinator = coordinator.clone();
-            let reply = Pending::later(async move { look::proceed(&coordinator, call, row, now).await });
+            let reply = Pending::later(async move { read::proceed(&coordinator, call, row, now).await });
             ran.push((key, ballot, reply));
             continue;
         }
-        let reply = look::proceed(coordinator, call, row, now);
+        let reply = read::proceed(coordinator, call, row, now);
         let is_quick = matches!(reply, Pending::Ready(_)) && Instant::now() <= until;
         ran.push((key, ballot, reply));
         if !is_quick {

@@ -1,43 +1,55 @@
-//! Calls that change nothing, once their keys have been read.
+//! The route of a call that reads at most one key. It takes no lock: the key is read, and then the call runs.
+//!
+//! ```text
+//! start ─▶ SingleRead ─▶ proceed ─┬─▶ reply
+//!                                 ├─▶ answer: fetches bytes, or moves to a thread
+//!                                 └─▶ a transaction, if the call needs further keys
+//! ```
 
 use std::ops::Range;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{Call, CommandError, Reply, Slot, View};
+use smallvec::SmallVec;
+use tercet_commands::{Call, CommandError, KeyUse, Part, Reply, Slot, View};
 use tercet_common::pages::{self, Interrupt};
 use tercet_common::{Row, UnixMillis};
-use tercet_coordinator::pools::Pool;
-use tercet_coordinator::{Answer, Coordinator, Found, OpError};
+use tercet_coordinator::{Answer, Coordinator, Found, OpError, ReadLevel};
 
-use super::{Failure, Pending, RANDOM, Rows, atomic, limits, look_up, rows};
+use super::aside::in_pool;
+use super::{Failure, Pending, RANDOM, atomic, limits, rows};
 
-static ASIDE: LazyLock<Pool> = LazyLock::new(|| Pool::new(2));
+/// The rows read for some keys, in their order.
+type Rows = SmallVec<[Option<Arc<Row>>; 1]>;
 
-/// Does slow work on a thread, where it holds up no other client. The work must wait for nothing.
-pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
-    limited(&ASIDE, work).await
+/// Starts a call that reads at most one key.
+pub(super) fn start(coordinator: &Coordinator, call: Call) -> Pending {
+    let Some(used) = call.keys.first() else {
+        return atomic::start(answer(coordinator.clone(), call, Rows::new(), UnixMillis::now()));
+    };
+    coordinator.hub().track(&call);
+    Pending::Read(Box::new(SingleRead {
+        asked_at: UnixMillis::now(),
+        found: look_up(coordinator, used),
+        call,
+        coordinator: coordinator.clone(),
+    }))
 }
 
-async fn limited<T: Send + 'static>(
-    threads: &Pool,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Failure> {
-    let given_up = || CommandError::text("ERR the command was given up");
-    let permit = threads.enter().await;
-    let run = move || {
-        let _permit = permit;
-        work()
-    };
-    Ok(tercet_os::thread::spawn_blocking(run).await.map_err(|_| given_up())?)
+/// Where a call does not need the whole of a value, the bytes of a large one stay where they are.
+fn look_up(coordinator: &Coordinator, used: &KeyUse) -> Answer<Option<Found>> {
+    match used.part {
+        Part::Whole => coordinator.read(used.key.clone(), ReadLevel::Quorum),
+        Part::Outline | Part::Slice { .. } => coordinator.outline(used.key.clone()),
+    }
 }
 
 /// A call that waits for its only key. Hundreds are under way at once, so this is kept much smaller
 /// than the future of [`answer`], which most of them never need.
 pub struct SingleRead {
     pub(super) found: Answer<Option<Found>>,
-    pub(super) call: Call,
-    pub(super) coordinator: Coordinator,
+    call: Call,
+    coordinator: Coordinator,
     pub(super) asked_at: UnixMillis,
 }
 
@@ -75,7 +87,7 @@ pub(super) fn proceed(
 }
 
 /// Runs a call on the rows of its keys, fetching whatever else it needs.
-pub(super) async fn answer(
+async fn answer(
     coordinator: Coordinator,
     mut call: Call,
     mut rows: Rows,
@@ -111,7 +123,7 @@ async fn on_thread(
     let work = move || {
         (pages::blocking(|| run(&coordinator, &mut call, &rows, bytes.as_ref(), now)), coordinator, call)
     };
-    match limited(&threads, work).await? {
+    match in_pool(&threads, work).await? {
         (Ok(reply), coordinator, call) => conclude(coordinator, call, reply).await,
         (Err(Interrupt::Damaged(error)), coordinator, call) => {
             call.keys.iter().for_each(|used| coordinator.engine().suspect(used.key.clone()));
