@@ -9,6 +9,7 @@
 mod apply;
 mod backlog;
 mod dialect;
+mod encoder;
 mod feed;
 mod rdb;
 mod sequencer;
@@ -24,6 +25,7 @@ pub use tercet_effects::Abilities;
 
 pub use self::backlog::Position;
 pub use self::dialect::Dialect;
+pub use self::encoder::{Chunk, SnapshotEncoder};
 pub use self::feed::{Follower, Request};
 pub use self::rdb::MarkedFile;
 pub use self::site::{Applied, Part, Site};

@@ -77,6 +77,12 @@ impl Writer {
         self.append(&item, file::VERSION_MIN)
     }
 
+    /// Appends encoded items that need this version of RDB, and that select their own databases.
+    pub fn items(&mut self, items: &[u8], version: u16) -> io::Result<()> {
+        self.database = None;
+        self.append(items, version)
+    }
+
     fn append(&mut self, item: &[u8], version: u16) -> io::Result<()> {
         self.version = self.version.max(version);
         self.checksum.update(item);

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_commands::CommandError;
-use tercet_coordinator::snapshot::{Page, SnapshotError};
-use tercet_coordinator::{Coordinator, OpError, check_loadable, with_pages};
-use tercet_runner::{Failure, rows};
+use tercet_coordinator::snapshot::SnapshotError;
+use tercet_coordinator::{OpError, with_pages};
+use tercet_followers::{Chunk, SnapshotEncoder};
+use tercet_runner::Failure;
 use tokio::sync::oneshot;
 
 use super::gateway::{Gateway, unix_seconds};
@@ -22,9 +23,8 @@ use crate::rdb_writer::Writer;
 pub(super) const FILE_NAME: &str = "dump.rdb";
 /// Always the same, so that a save replaces what a crash has left.
 const UNFINISHED_NAME: &str = "dump.rdb.unfinished";
-/// How often, and after which pause, a page that cannot be read is tried again.
-const PAGE_RETRIES: usize = 30;
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How often a save that waits for the cluster checks whether its frontend has left.
+const LEAVING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The saves of one gateway.
 pub(super) struct Saving(Mutex<History>);
@@ -96,7 +96,6 @@ impl Gateway {
 pub(super) struct Save {
     gateway: Arc<Gateway>,
     dir: PathBuf,
-    snapshot: Option<String>,
     is_written: bool,
 }
 
@@ -109,7 +108,7 @@ impl Save {
             return Err(CommandError::text("ERR Background save already in progress"));
         }
         history.running_since = Some(Instant::now());
-        Ok(Some(Self { gateway: gateway.clone(), dir, snapshot: None, is_written: false }))
+        Ok(Some(Self { gateway: gateway.clone(), dir, is_written: false }))
     }
 
     /// Writes the file. `begun` is told once the snapshot has its moment.
@@ -123,7 +122,7 @@ impl Save {
         result
     }
 
-    async fn write(&mut self, begun: oneshot::Sender<()>) -> Result<(), SaveError> {
+    async fn write(&self, begun: oneshot::Sender<()>) -> Result<(), SaveError> {
         let (gateway, dir) = (self.gateway.clone(), self.dir.clone());
         let catalog = gateway.scripting.functions.catalog().await?;
         let (unfinished, mut writer) = on_thread(move || {
@@ -133,15 +132,10 @@ impl Save {
             Ok((unfinished, writer))
         })
         .await?;
-        let id = &*self.snapshot.insert(gateway.coordinator.begin_snapshot().await?.0);
+        let mut keys = SnapshotEncoder::for_file(&gateway.coordinator, true).await?;
         _ = begun.send(());
-        for number in 0.. {
-            let page = read_page(&gateway, id, number).await?;
-            let (is_last, coordinator) = (page.is_last, gateway.coordinator.clone());
-            writer = on_thread(move || write_page(&coordinator, &mut writer, &page).map(|()| writer)).await?;
-            if is_last {
-                break;
-            }
+        while let Some(Chunk { bytes, version, .. }) = next_chunk(&gateway, &mut keys).await? {
+            writer = on_thread(move || Ok(writer.items(&bytes, version).map(|()| writer)?)).await?;
         }
         on_thread(move || Ok(writer.finish().and_then(|()| unfinished.publish())?)).await
     }
@@ -149,9 +143,6 @@ impl Save {
 
 impl Drop for Save {
     fn drop(&mut self) {
-        if let Some(id) = &self.snapshot {
-            self.gateway.coordinator.snapshots().end(id);
-        }
         let mut history = self.gateway.saving.0.lock();
         history.last_took = history.running_since.take().map(|since| since.elapsed());
         history.has_failed = !self.is_written;
@@ -169,28 +160,21 @@ async fn on_thread<T: Send + 'static>(
     with_pages(work).await.map_err(Failure::from)?
 }
 
-async fn read_page(gateway: &Gateway, id: &str, number: u64) -> Result<Arc<Page>, SaveError> {
-    let mut retries = 0;
-    while !gateway.failover.has_left() {
-        match gateway.coordinator.snapshot_page(id, number).await {
-            Err(SnapshotError::Op(_)) if retries < PAGE_RETRIES => tokio::time::sleep(RETRY_PAUSE).await,
-            page => return Ok(page?),
+/// Gives up if the frontend leaves, because its successor may need the directory.
+async fn next_chunk(gateway: &Gateway, keys: &mut SnapshotEncoder) -> Result<Option<Chunk>, SaveError> {
+    let left = async {
+        while !gateway.failover.has_left() {
+            tokio::time::sleep(LEAVING_CHECK_INTERVAL).await;
         }
-        retries += 1;
+    };
+    tokio::select! {
+        biased;
+        () = left => Err(SaveError::Left),
+        chunk = keys.next_chunk() => chunk.map_err(|error| match error {
+            SnapshotError::Op(error @ OpError::ValueTooLarge { .. }) => SaveError::TooLarge(error),
+            error => error.into(),
+        }),
     }
-    Err(SaveError::Left)
-}
-
-fn write_page(coordinator: &Coordinator, writer: &mut Writer, page: &Page) -> Result<(), SaveError> {
-    for row in &page.rows {
-        // A value is encoded whole.
-        check_loadable(row.content.data_len()).map_err(SaveError::TooLarge)?;
-        let written = rows::save_if_intact(coordinator, row, |entry| {
-            writer.key(row.key.database().get().into(), row.key.as_bytes(), &entry.value, entry.expires_at)
-        });
-        written.map_err(Failure::from)?.transpose()?;
-    }
-    Ok(page.media_type_records().try_for_each(|record| writer.media_type(&record))?)
 }
 
 /// The file that is being written. It is removed unless it is published.

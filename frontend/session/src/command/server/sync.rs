@@ -4,12 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
-use tercet_commands::rdb::file;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
-use tercet_coordinator::snapshot::Page;
-use tercet_coordinator::{Coordinator, with_pages};
-use tercet_followers::{Abilities, Dialect, MarkedFile, Position, Request};
-use tercet_runner::{Failure, Pending, rows};
+use tercet_followers::{Abilities, Dialect, MarkedFile, Position, Request, SnapshotEncoder};
+use tercet_runner::{Failure, Pending};
 use tokio::sync::mpsc;
 
 use super::ROW;
@@ -121,7 +118,7 @@ fn sync(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
     context.session.has_pushed_reply = true;
     context.session.close = true;
     tokio::spawn(async move {
-        let mut transfer = Transfer { gateway, chunks, snapshot: None, has_begun: false };
+        let mut transfer = Transfer { gateway, chunks, has_begun: false };
         match transfer.run(options.functions_only).await {
             Ok(()) => {}
             // The client can tell, because the connection ends without the mark.
@@ -132,9 +129,6 @@ fn sync(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
                 drop(transfer.send(line.into()).await);
             }
         }
-        if let Some(id) = &transfer.snapshot {
-            transfer.gateway.coordinator.snapshots().end(id);
-        }
     });
     Ok(Pending::Ready(Reply::OK))
 }
@@ -142,28 +136,26 @@ fn sync(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
 struct Transfer {
     gateway: Arc<Gateway>,
     chunks: mpsc::Sender<Vec<u8>>,
-    snapshot: Option<String>,
     has_begun: bool,
 }
 
 impl Transfer {
     async fn run(&mut self, functions_only: bool) -> Result<(), Failure> {
-        let coordinator = &self.gateway.coordinator;
-        if !functions_only {
-            self.snapshot = Some(coordinator.begin_snapshot().await.map_err(failure)?.0);
-        }
+        let mut keys = match functions_only {
+            true => None,
+            false => {
+                Some(SnapshotEncoder::for_file(&self.gateway.coordinator, false).await.map_err(failure)?)
+            }
+        };
         let catalog = self.gateway.scripting.functions.catalog().await?;
         let (mut file, head) =
             MarkedFile::begin(RDB_VERSION, catalog.libraries.iter().map(|library| &library.text));
         self.has_begun = true;
         self.send(head).await?;
-        let mut next = self.snapshot.as_ref().map(|id| (id, 0));
-        while let Some((id, number)) = next {
-            let page = coordinator.snapshot_page(id, number).await.map_err(failure)?;
-            next = (!page.is_last).then_some((id, number + 1));
-            let coordinator = coordinator.clone();
-            let chunk = with_pages(move || encode(&coordinator, &page)).await??;
-            self.send(file.add(chunk)).await?;
+        while let Some(keys) = &mut keys
+            && let Some(chunk) = keys.next_chunk().await.map_err(failure)?
+        {
+            self.send(file.add(chunk.bytes)).await?;
         }
         self.send(file.end()).await
     }
@@ -171,22 +163,4 @@ impl Transfer {
     async fn send(&self, chunk: Vec<u8>) -> Result<(), Failure> {
         self.chunks.send(chunk).await.map_err(|_| CommandError::text("ERR the client has gone").into())
     }
-}
-
-fn encode(coordinator: &Coordinator, page: &Page) -> Result<Vec<u8>, CommandError> {
-    let (mut out, mut selected) = (Vec::new(), None);
-    for row in page.rows.iter().filter(|row| !row.key.database().is_hidden()) {
-        let database = row.key.database();
-        if selected.replace(database) != Some(database) {
-            file::push_select(&mut out, database.get().into());
-        }
-        let start = out.len();
-        let pushed = rows::save_if_intact(coordinator, row, |entry| {
-            file::push_key(&mut out, row.key.as_bytes(), &entry.value, entry.expires_at)
-        });
-        if pushed?.is_none() {
-            out.truncate(start);
-        }
-    }
-    Ok(out)
 }

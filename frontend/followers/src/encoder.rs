@@ -1,0 +1,207 @@
+//! Reads a snapshot page by page, and encodes its keys. SAVE, SYNC and PSYNC all get their bytes from here.
+
+use std::sync::Arc;
+
+use tercet_commands::Entry;
+use tercet_commands::rdb::file;
+use tercet_common::{Database, Key, Row};
+use tercet_coordinator::api::data_of;
+use tercet_coordinator::snapshot::{Page, SnapshotError, media_types};
+use tercet_coordinator::{Coordinator, check_loadable, with_pages};
+use tercet_effects::push_to_file;
+use tercet_runner::rows::save_if_intact;
+use tokio::time::{Instant, sleep};
+
+use crate::dialect::{CHUNK_BYTES, Dialect};
+use crate::feed::SILENCE_MAX;
+use crate::stream::{Channel, RETRY_AFTER};
+use crate::wire::{self, KeyStep};
+
+/// A snapshot of the coordinator, which is closed when this is dropped.
+pub(crate) struct OpenSnapshot {
+    pub(crate) coordinator: Coordinator,
+    pub(crate) id: String,
+}
+
+impl Drop for OpenSnapshot {
+    fn drop(&mut self) {
+        self.coordinator.snapshots().end(&self.id);
+    }
+}
+
+/// The form in which keys are encoded.
+#[derive(Clone)]
+pub(crate) enum Format {
+    /// Items of an RDB file, with every type of value. A saved file also has the content types of REST, and no value
+    /// that is too large to be loaded whole.
+    File { is_saved: bool },
+    /// The form of this channel's dialect. The channel is told of the keys that its followers do not get.
+    Follower(Arc<Channel>),
+}
+
+/// Some keys of a snapshot. A chunk does not depend on the database that an earlier one has selected.
+pub struct Chunk {
+    pub bytes: Vec<u8>,
+    /// For a file: the oldest version of RDB that can hold these keys.
+    pub version: u16,
+    /// The database that `bytes` have selected last.
+    selected: Option<Database>,
+}
+
+/// Where the encoding of a page continues.
+#[derive(Clone, Copy, Default)]
+struct Place {
+    row: usize,
+    element: usize,
+}
+
+/// Yields the keys of one snapshot in chunks. Damaged keys are reported and left out.
+pub struct SnapshotEncoder {
+    snapshot: OpenSnapshot,
+    format: Format,
+    /// The page that was read last, and its number.
+    page: Option<(Arc<Page>, u64)>,
+    place: Place,
+}
+
+impl SnapshotEncoder {
+    /// Opens a snapshot for an RDB file. A file that `is_saved` by the frontend also has the content types of REST.
+    pub async fn for_file(coordinator: &Coordinator, is_saved: bool) -> Result<Self, SnapshotError> {
+        let (id, ..) = coordinator.begin_snapshot().await?;
+        Ok(Self::new(OpenSnapshot { coordinator: coordinator.clone(), id }, Format::File { is_saved }))
+    }
+
+    pub(crate) fn new(snapshot: OpenSnapshot, format: Format) -> Self {
+        Self { snapshot, format, page: None, place: Place::default() }
+    }
+
+    /// The next chunk, or `None` after the last. A value that is too large for a saved file is an error.
+    pub async fn next_chunk(&mut self) -> Result<Option<Chunk>, SnapshotError> {
+        let OpenSnapshot { coordinator, id } = &self.snapshot;
+        let page = loop {
+            let number = match &self.page {
+                Some((page, _)) if row_at(page, self.place).is_some() => break page.clone(),
+                Some((page, _)) if page.is_last => return Ok(None),
+                Some((_, number)) => number + 1,
+                None => 0,
+            };
+            let page = patiently(|| coordinator.snapshot_page(id, number)).await?;
+            (self.page, self.place) = (Some((page, number)), Place::default());
+        };
+        let (format, place) = (&self.format, self.place);
+        let attempt = || {
+            let (coordinator, format, page) = (coordinator.clone(), format.clone(), page.clone());
+            async move { Ok(with_pages(move || encode(&coordinator, &format, &page, place)).await?) }
+        };
+        let (chunk, next) = patiently(attempt).await??;
+        self.place = next;
+        Ok(Some(chunk))
+    }
+}
+
+/// Outlasts a short outage, since a new snapshot may take long.
+async fn patiently<T, F: Future<Output = Result<T, SnapshotError>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T, SnapshotError> {
+    let began = Instant::now();
+    loop {
+        match attempt().await {
+            Err(SnapshotError::Op(_)) if began.elapsed() < SILENCE_MAX => {}
+            result => return result,
+        }
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+fn row_at(page: &Page, Place { row, .. }: Place) -> Option<&Row> {
+    page.rows.iter().chain(&page.media_types).nth(row).map(Arc::as_ref)
+}
+
+/// Encodes one chunk of a page, on a thread that may wait for pages. Also returns where the next chunk begins.
+fn encode(
+    coordinator: &Coordinator,
+    format: &Format,
+    page: &Page,
+    mut place: Place,
+) -> Result<(Chunk, Place), SnapshotError> {
+    let mut chunk = Chunk { bytes: Vec::new(), version: file::VERSION_MIN, selected: None };
+    while let Some(row) = row_at(page, place).filter(|_| chunk.bytes.len() < CHUNK_BYTES) {
+        if let Format::File { is_saved: true } = format {
+            // A file has each value in one piece.
+            check_loadable(row.content.data_len())?;
+        }
+        let before = (chunk.bytes.len(), chunk.selected);
+        let pushed = save_if_intact(coordinator, row, |entry| chunk.push(format, row, &entry, place.element))
+            .map_err(|_| SnapshotError::Gone("a value was read without its bytes"))?;
+        if pushed.is_none() {
+            chunk.bytes.truncate(before.0);
+            chunk.selected = before.1;
+            if let Format::Follower(channel) = format {
+                channel.omit(&row.key, "damaged keys");
+            }
+            if place.element > 0 {
+                wire::push_key(&mut chunk.bytes, &row.key, KeyStep::Delete);
+            }
+        }
+        place = match pushed.flatten() {
+            Some(element) => Place { element, ..place },
+            None => Place { row: place.row + 1, element: 0 },
+        };
+    }
+    Ok((chunk, place))
+}
+
+impl Chunk {
+    /// Appends a row's value from this element on. Returns the next element, unless that was all.
+    fn push(&mut self, format: &Format, row: &Row, entry: &Entry, from: usize) -> Option<usize> {
+        let key = &row.key;
+        // The only hidden keys of a snapshot are the records of content types.
+        match (format, key.database().is_hidden()) {
+            (Format::File { .. }, false) => {
+                self.select(key.database());
+                let version = file::push_key(&mut self.bytes, key.as_bytes(), &entry.value, entry.expires_at);
+                self.version = self.version.max(version);
+            }
+            (Format::File { is_saved: true }, true) => {
+                file::push_media_type(&mut self.bytes, &media_types::encode(key, &data_of(row)));
+            }
+            (Format::File { is_saved: false }, true) => {}
+            (Format::Follower(channel), is_hidden) => match channel.dialect {
+                Dialect::Tercet => return push_part(&mut self.bytes, key, entry, from),
+                Dialect::Redis(_) if is_hidden => {}
+                Dialect::Redis(abilities) => {
+                    self.select(key.database());
+                    if let Some(omission) = push_to_file(&mut self.bytes, key.as_bytes(), entry, abilities) {
+                        channel.omit(key, omission);
+                    }
+                }
+            },
+        }
+        None
+    }
+
+    fn select(&mut self, database: Database) {
+        if self.selected.replace(database) != Some(database) {
+            file::push_select(&mut self.bytes, database.get().into());
+        }
+    }
+}
+
+/// Appends a step for Tercet with a value's elements from this one on. Returns the next one, unless that was all.
+fn push_part(
+    out: &mut Vec<u8>,
+    key: &Key,
+    &Entry { ref value, expires_at }: &Entry,
+    from: usize,
+) -> Option<usize> {
+    let data_type = value.data_type();
+    let (step, next) = if from == 0 {
+        let (data, next) = value.encode_part(0, CHUNK_BYTES);
+        (KeyStep::Put { data_type, data, expires_at }, next)
+    } else {
+        let (edits, next) = value.edits_part(from, CHUNK_BYTES);
+        (KeyStep::Edit { edits, expires_at }, next)
+    };
+    wire::push_key(out, key, step);
+    next
+}
