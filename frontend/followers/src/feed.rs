@@ -1,6 +1,7 @@
 //! What one follower is sent: a snapshot if it needs one, and then the backlog.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::backlog::{Backlog, Position};
 use crate::dialect::{CHUNK_BYTES, Dialect};
+use crate::rdb::TemporaryFile;
 use crate::snapshot::Snapshot;
 use crate::stream::{Channel, Stream};
 
@@ -29,6 +31,8 @@ pub struct Request {
     pub from: Option<Position>,
     pub host: String,
     pub port: u16,
+    /// Set if the follower needs the length of its RDB file in advance. The file is then made in this directory.
+    pub temporary_dir: Option<PathBuf>,
 }
 
 /// Why a follower is disconnected.
@@ -42,6 +46,8 @@ pub(crate) enum Stop {
     Behind,
     #[error("{0}")]
     Stream(&'static str),
+    #[error("its snapshot cannot be stored in `snapshot-dir` or the temporary directory: {0}")]
+    File(#[from] std::io::Error),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
 }
@@ -139,16 +145,23 @@ async fn feed(
     let (channel, from, snapshot) = match continued {
         Some((channel, from)) => (channel, from, None),
         None => {
+            let temporary = match follower.request.temporary_dir.clone() {
+                Some(dir) => Some(TemporaryFile::create(dir).await?),
+                None => None,
+            };
             let snapshot = Snapshot::begin(stream, follower.request.dialect).await?;
-            (snapshot.channel.clone(), snapshot.position.clone(), Some(snapshot))
+            (snapshot.channel.clone(), snapshot.position.clone(), Some((snapshot, temporary)))
         }
     };
     let mut backlog = follower.start.get_or_init(|| (channel.backlog.subscribe(), from.offset)).0.clone();
-    if let Some(snapshot) = snapshot {
+    if let Some((snapshot, temporary)) = snapshot {
         let load = async {
             out.send(status(&format!("FULLRESYNC {} {}", from.history, from.offset))).await?;
-            snapshot.send(out).await?;
-            // Redis sees the end of the file only if nothing follows. It acknowledges once it has loaded it.
+            snapshot.send(out, temporary).await?;
+            if follower.request.temporary_dir.is_some() {
+                return Ok(());
+            }
+            // Redis sees the end of a marked file only if nothing follows. It acknowledges once it has loaded it.
             acknowledged.changed().await.map_err(|_| Stop::Gone)
         };
         tokio::select! {
@@ -161,9 +174,16 @@ async fn feed(
         out.send(status(&format!("CONTINUE {}", from.history))).await?;
     }
     drop(channel);
+    let silence = async {
+        if follower.request.temporary_dir.is_some() {
+            // It may still be loading its file.
+            let _ = acknowledged.changed().await;
+        }
+        while let Ok(Ok(())) = timeout(SILENCE_MAX, acknowledged.changed()).await {}
+    };
     tokio::select! {
         biased;
-        () = async { while let Ok(Ok(())) = timeout(SILENCE_MAX, acknowledged.changed()).await {} } => Err(Stop::Silent),
+        () = silence => Err(Stop::Silent),
         stopped = send_backlog(backlog, from, out) => stopped,
     }
 }

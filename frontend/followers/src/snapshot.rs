@@ -3,24 +3,27 @@
 //! Redis gets an RDB file. Tercet gets `BEGIN identity role`, any number of `LOAD steps`, and `FINISH steps`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tercet_commands::rdb::restore_functions;
 use tercet_common::{Content, UnixMillis};
 use tercet_config::Config;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_core::transactions::names;
-use tercet_effects::Abilities;
 use tercet_hub::changes::{Event, Step};
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 
 use crate::backlog::{Moment, Position};
-use crate::dialect::{Dialect, command};
+use crate::dialect::{CHUNK_BYTES, Dialect, command};
 use crate::encoder::{Format, OpenSnapshot, SnapshotEncoder};
 use crate::feed::{Out, Stop};
-use crate::rdb::MarkedFile;
+use crate::rdb::{MarkedFile, RdbFile, TemporaryFile};
 use crate::site::identity;
 use crate::stream::{Channel, Stream};
 use crate::wire;
+
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Snapshot {
     coordinator: Coordinator,
@@ -71,22 +74,49 @@ impl Snapshot {
         })
     }
 
-    pub(crate) async fn send(mut self, out: &Out) -> Result<(), Stop> {
-        match self.channel.dialect {
-            Dialect::Redis(abilities) => self.send_file(abilities, out).await,
-            Dialect::Tercet => self.send_steps(out).await,
-        }
-    }
-
-    async fn send_file(&mut self, abilities: Abilities, out: &Out) -> Result<(), Stop> {
+    /// Sends the snapshot. An RDB file is preceded by its length if there is a `temporary` file to make it in.
+    pub(crate) async fn send(mut self, out: &Out, temporary: Option<TemporaryFile>) -> Result<(), Stop> {
+        let Dialect::Redis(abilities) = self.channel.dialect else { return self.send_steps(out).await };
         let libraries = match self.functions.inline_data() {
             [] => Vec::new(),
             dump => restore_functions(dump, Config::VALUE_BYTES_CEILING).map_err(|_| OpError::Damaged)?,
         };
+        if let Some(temporary) = temporary {
+            return self
+                .send_with_length(RdbFile::begin(abilities.rdb_version(), &libraries), temporary, out)
+                .await;
+        }
         let (mut file, head) = MarkedFile::begin(abilities.rdb_version(), &libraries);
         out.send(head).await?;
         self.send_keys(out, |items| file.add(items)).await?;
         out.send(file.end()).await
+    }
+
+    async fn send_with_length(
+        mut self,
+        (mut file, head): (RdbFile, Vec<u8>),
+        mut temporary: TemporaryFile,
+        out: &Out,
+    ) -> Result<(), Stop> {
+        let make = async {
+            temporary.append(head).await?;
+            while let Some(chunk) = self.keys.next_chunk().await? {
+                temporary.append(file.add(chunk.bytes)).await?;
+            }
+            Ok::<_, Stop>(temporary.append(file.end()).await?)
+        };
+        tokio::select! {
+            biased;
+            made = make => made?,
+            stop = keep_alive(out) => return Err(stop),
+        }
+        // Writers need not keep old values for the snapshot while the file is sent.
+        drop(self);
+        out.send(format!("${}\r\n", temporary.len)).await?;
+        for offset in (0..temporary.len).step_by(CHUNK_BYTES) {
+            out.send(temporary.read(offset).await?).await?;
+        }
+        Ok(())
     }
 
     async fn send_steps(&mut self, out: &Out) -> Result<(), Stop> {
@@ -115,5 +145,15 @@ impl Snapshot {
             out.send(frame(chunk.bytes)).await?;
         }
         Ok(())
+    }
+}
+
+/// Sends empty lines, as Redis does while it makes a file, so that the follower does not give up.
+async fn keep_alive(out: &Out) -> Stop {
+    loop {
+        sleep(KEEP_ALIVE_INTERVAL).await;
+        if let Err(stop) = out.send("\n").await {
+            return stop;
+        }
     }
 }

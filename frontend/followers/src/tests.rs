@@ -77,7 +77,8 @@ impl Pair {
     }
 
     async fn connect(&self, from: Option<Position>, reply: &str) -> Link {
-        let request = Request { dialect: Dialect::Tercet, from, host: "test".to_owned(), port: 0 };
+        let request =
+            Request { dialect: Dialect::Tercet, from, host: "test".to_owned(), port: 0, temporary_dir: None };
         let (follower, bytes) = self.source.attach(request).unwrap();
         let mut link = Link { follower, bytes, input: BytesMut::new() };
         assert!(link.next().await.unwrap()[0].starts_with(reply.as_bytes()));

@@ -11,6 +11,7 @@ mod names;
 mod order;
 mod page;
 mod pipelining;
+mod psync;
 mod pubsub;
 mod receipts;
 mod replay;

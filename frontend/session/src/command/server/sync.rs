@@ -17,8 +17,7 @@ use crate::gateway::Gateway;
 
 /// That of Redis 7.0. The header goes out before it is known whether any hash field expires.
 const RDB_VERSION: u16 = 10;
-const NO_REPLICAS: &str =
-    "ERR Tercet cannot feed a replica this way; it needs `REPLCONF capa eof`, no filter, and PSYNC";
+const NO_REPLICAS: &str = "ERR Tercet cannot feed a replica this way; it needs PSYNC without a filter";
 
 pub(super) const REPLCONF: Spec = Spec {
     name: "replconf",
@@ -56,7 +55,7 @@ fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
     let (history, next) = (String::from_utf8_lossy(&args.next_bytes()?).into_owned(), args.next_i64()?);
     args.finish()?;
     let (options, Gateway { config, source, site, .. }) = (context.session.sync, &**context.gateway);
-    if !options.accepts_mark || options.functions_only {
+    if options.functions_only {
         return Err(CommandError::text(NO_REPLICAS));
     }
     // Its snapshot would replace the follower's data by none.
@@ -71,6 +70,8 @@ fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
         from: next.saturating_sub(1).try_into().ok().map(|offset| Position { history, offset }),
         host: client.peer.ip().map(|ip| ip.to_string()).unwrap_or_default(),
         port: options.listening_port,
+        temporary_dir: (!options.accepts_mark && !options.is_tercet)
+            .then(|| config.snapshot_dir.clone().unwrap_or_else(std::env::temp_dir)),
     })?;
     client.is_follower.store(true, Ordering::Relaxed);
     (context.session.follower, context.session.download) = (Some(follower), Some(download));

@@ -1,0 +1,74 @@
+//! The handshakes of the tools that read the replication stream.
+
+use super::support::TestServer;
+use crate::testing::TestClient;
+
+/// A server that serves followers, and makes their files in this directory.
+async fn source(dir: &std::path::Path) -> TestServer {
+    let server = TestServer::with(|config| config.snapshot_dir = Some(dir.to_owned()));
+    let gateway = server.gateway.clone();
+    tokio::spawn(async move { gateway.replicate().await });
+    tokio::task::yield_now().await;
+    server
+}
+
+/// Asks for a snapshot as RedisShake does. Returns the offset of the snapshot, and the line that precedes its file.
+async fn ask_for_snapshot(follower: &mut TestClient) -> (u64, String) {
+    follower.ok("replconf listening-port 0").await;
+    follower.send("PSYNC ? -1\r\n").await;
+    let reply = follower.line().await;
+    assert!(reply.starts_with("+FULLRESYNC "), "{reply}");
+    let offset = reply.rsplit(' ').next().unwrap().parse().unwrap();
+    loop {
+        let line = follower.line().await;
+        if !line.trim().is_empty() {
+            return (offset, line.trim().to_owned());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_follower_without_capa_eof_gets_the_length_first_and_need_not_acknowledge_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = source(dir.path()).await;
+    let (mut client, mut follower) = (server.connect(), server.connect());
+    // The file takes several chunks.
+    let value = "v".repeat(400_000);
+    let mut items = Vec::new();
+    for database in 0..3 {
+        client.ok(&format!("SELECT {database}")).await;
+        client.send(crate::testing::frame('*', &format!("SET k {value}"))).await;
+        client.expect("+OK\r\n").await;
+        items.extend(
+            [&[0xfe, database, 0, 1, b'k', 0x80][..], &400_000_u32.to_be_bytes(), value.as_bytes()].concat(),
+        );
+    }
+    let file = [b"REDIS0010", &items[..], b"\xff"].concat();
+    let (_, length) = ask_for_snapshot(&mut follower).await;
+    assert_eq!(length, format!("${}", file.len() + 8));
+    follower.expect(&file).await;
+    follower.expect(tercet_commands::rdb::file::CHECKSUM.checksum(&file).to_le_bytes()).await;
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+    client.ok("SET later 1").await;
+    while follower.line().await != "later" {}
+}
+
+/// RedisShake acknowledges nothing at offset 0, and the stream after a marked file waits for an acknowledgement.
+#[tokio::test]
+async fn the_stream_of_a_cluster_without_writes_does_not_begin_at_offset_zero() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = source(dir.path()).await;
+    let mut follower = server.connect();
+    follower.ok("REPLCONF CAPA EOF").await;
+    let (offset, announcement) = ask_for_snapshot(&mut follower).await;
+    assert!(offset > 0 && announcement.starts_with("$EOF:"), "{offset} {announcement}");
+}
+
+#[tokio::test]
+async fn a_follower_is_told_if_its_file_cannot_be_made() {
+    let not_a_directory = tempfile::NamedTempFile::new().unwrap();
+    let server = source(not_a_directory.path()).await;
+    let mut follower = server.connect();
+    follower.send("PSYNC ? -1\r\n").await;
+    assert!(follower.line().await.starts_with("-LOADING its snapshot cannot be stored"));
+}
