@@ -110,7 +110,9 @@ impl Cluster {
         event: impl FnOnce(&mut Core) -> T,
     ) -> Option<T> {
         let (mut core, now) = (formed.cells[cell].lock()?, Instant::now());
-        core.at(now - self.origin, self.expiry_time(UnixMillis::now()));
+        let time_of_day = UnixMillis::now();
+        core.at(now - self.origin, time_of_day);
+        core.expire_by(self.expiry_time(time_of_day));
         let result = or_abort(|| event(&mut core));
         self.carry_out(formed, (cell, core), now, unflushed);
         Some(result)
@@ -167,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// The time by which the cores judge expiry. Until the log is recovered, the cluster may be a follower.
+    /// The time by which clients' keys expire. Until the log is recovered, the cluster may be a follower.
     pub(super) fn expiry_time(&self, now: UnixMillis) -> UnixMillis {
         if self.transactor.knows_layout() && !self.numbering.keeps_expired() { now } else { NO_EXPIRY }
     }

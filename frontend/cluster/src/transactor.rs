@@ -175,6 +175,8 @@ struct LockedCores<'a> {
     cluster: &'a Cluster,
     formed: &'a Formed,
     time: (Duration, UnixMillis),
+    /// See [`Core::expire_by`].
+    expiry_time: UnixMillis,
     locked: SmallVec<[(usize, MappedMutexGuard<'a, Core>); 4]>,
     keeps_locks: bool,
     /// The cores that have decided something.
@@ -204,6 +206,7 @@ impl Cores for LockedCores<'_> {
             }
             let mut core = self.formed.cells[cell].lock().expect("the cores outlive the transactions");
             core.at(self.time.0, self.time.1);
+            core.expire_by(self.expiry_time);
             self.locked.push((cell, core));
             self.locked.len() - 1
         });
@@ -244,18 +247,19 @@ impl Cluster {
     ) -> Option<T> {
         let (formed, mut guard) = (self.formed()?, self.transactor.transactions.lock());
         let (transactions, time_of_day) = (guard.as_mut()?, UnixMillis::now());
-        let time = (self.origin.elapsed(), self.expiry_time(time_of_day));
+        let (time, expiry_time) = ((self.origin.elapsed(), time_of_day), self.expiry_time(time_of_day));
         let mut cells = LockedCores {
             cluster: self,
             formed,
             time,
+            expiry_time,
             locked: SmallVec::new(),
             keeps_locks: false,
             due: SmallVec::new(),
             unsubmitted: Vec::new(),
         };
         transactions.at(time.0, time_of_day);
-        transactions.expire_by(time.1);
+        transactions.expire_by(expiry_time);
         let output = or_abort(|| work(transactions, &mut cells));
         self.transactor.in_flight.store(transactions.in_flight(), Ordering::Relaxed);
         cells.unlock();

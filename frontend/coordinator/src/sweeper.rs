@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream;
-use tercet_common::{Content, Database, Databases, PartitionId, Row, UnixMillis};
+use tercet_common::{Databases, PartitionId, UnixMillis};
 
-use super::api::{Change, Coordinator, ReadLevel, RowId, ScanFilter};
+use super::api::{Coordinator, ReadLevel, RowId, ScanFilter};
 
 /// Keys looked at in one page.
 const PAGE: usize = 2_000;
@@ -32,11 +32,7 @@ pub async fn run(coordinator: Coordinator, interval: Duration) {
 /// continues after an error, or `None` at the end.
 pub async fn sweep(coordinator: &Coordinator, from: Option<RowId>) -> Option<RowId> {
     let expired_by = Some(UnixMillis::latest_over(UnixMillis::now()));
-    // A follower leaves the clients' keys to its source, and its engine deletes nothing by itself.
-    let is_follower = coordinator.engine.numbering.keeps_expired();
-    let databases =
-        Databases { first: if is_follower { Database::HIDDEN } else { Database::ZERO }, ..Databases::ALL };
-    let filter = ScanFilter { limit: PAGE, with_data: false, expired_by, databases };
+    let filter = ScanFilter { limit: PAGE, with_data: false, expired_by, databases: Databases::ALL };
     // Read from all replicas if possible, which repairs one that missed the deletion.
     let whole = coordinator.status().partitions.under_replicated == 0;
     let level = if whole { ReadLevel::All } else { ReadLevel::Quorum };
@@ -44,22 +40,10 @@ pub async fn sweep(coordinator: &Coordinator, from: Option<RowId>) -> Option<Row
     while let Some(position) = from {
         let page = coordinator.scan(position, filter).await;
         let Some(page) = coordinator.hub().background().note("looking for expired keys", page) else { break };
-        let reads = page.rows.into_iter().map(|row| async move {
-            match is_follower {
-                true => {
-                    drop(coordinator.update_outline(row.key, |row, _| (deletion_if_expired(row), ())).await)
-                }
-                false => drop(coordinator.read(row.key, level).await),
-            }
-        });
+        let reads = page.rows.into_iter().map(|row| coordinator.read(row.key, level));
         // Keys that fail are found again in the next round.
-        stream::iter(reads).buffer_unordered(AT_ONCE).for_each(|()| async {}).await;
+        stream::iter(reads).buffer_unordered(AT_ONCE).for_each(|_| async {}).await;
         from = page.next;
     }
     from
-}
-
-fn deletion_if_expired(row: Option<&Row>) -> Change {
-    let is_expired = row.is_some_and(|row| row.content.is_expired(UnixMillis::now()));
-    if is_expired { Change::Write(Content::Tombstone) } else { Change::Keep }
 }

@@ -176,6 +176,8 @@ impl Core {
 
     /// Serves a key queue from its last put, if only reads wait in it.
     pub(super) fn read_last_put(&mut self, id: Id) {
+        let last_put = self.queues.get(id).and_then(|queue| queue.last_put.as_ref());
+        let has_expired = last_put.is_some_and(|last| self.has_expired(&last.row));
         let Some(queue) = self.queues.get_mut(id).filter(|queue| !queue.waiting.is_empty()) else { return };
         let partition = queue.partition;
         let (Some(last), Some(Some(owned))) = (&queue.last_put, self.partitions.get(partition.index()))
@@ -184,10 +186,7 @@ impl Core {
         };
         let Some(promise) = owned.open_promise() else { return };
         let is_read = |queued: &Queued| matches!(&queued.item, Item::Confirm { op, .. } if op.level == ReadLevel::Quorum);
-        if last.generation != owned.generation()
-            || last.row.content.is_expired(self.wall)
-            || !queue.waiting.iter().all(is_read)
-        {
+        if last.generation != owned.generation() || has_expired || !queue.waiting.iter().all(is_read) {
             return;
         }
         let Some(LastPut { generation, row, holders }) = queue.last_put.take() else { return };
@@ -224,12 +223,12 @@ impl Core {
     }
 
     fn is_expired(&self, read: &CachedRead) -> bool {
-        read.cached.row.as_deref().is_some_and(|row| row.content.is_expired(self.wall))
+        read.cached.row.as_deref().is_some_and(|row| self.has_expired(row))
     }
 
     pub(super) fn answer_cached(&mut self, read: CachedRead, source: WorkerId) {
         self.out.counts.cached += 1;
-        let wall = self.wall;
+        let wall = self.wall_of(&read.op.key);
         let live = read.cached.row.filter(|row| row.content.is_live(wall));
         let found = live.map(|row| Found { row, source });
         self.complete_read(read.op, read.since, Ok(found));

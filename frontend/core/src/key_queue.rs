@@ -170,7 +170,7 @@ impl Core {
     /// The versions that have expired while a put that replaces them is under way. Listings must still show them.
     pub fn replaced_past_expiry(&self) -> impl Iterator<Item = &Arc<Row>> {
         let renewed = self.queues.iter().filter_map(|(_, queue)| queue.renewed.as_ref());
-        renewed.filter(|row| row.content.is_expired(self.wall))
+        renewed.filter(|row| self.has_expired(row))
     }
 
     pub(super) fn enqueue(&mut self, queued: Queued) {

@@ -426,7 +426,9 @@ pub struct Core {
     /// Never restarts; see [`Ballot`].
     seq: u64,
     now: Duration,
+    /// The time by which clients' keys expire. It differs from `time_of_day` only while their expiry is suspended.
     wall: UnixMillis,
+    time_of_day: UnixMillis,
     names: Vec<WorkerId>,
     available: Vec<bool>,
     /// When each unavailable worker was last available.
@@ -494,6 +496,7 @@ impl Core {
             seq: 0,
             now: Duration::ZERO,
             wall: UnixMillis(0),
+            time_of_day: UnixMillis(0),
             names,
             available,
             left_at,
@@ -524,7 +527,23 @@ impl Core {
     /// Says what time it is: `now` on a clock that never goes back, `wall` for expiry.
     pub fn at(&mut self, now: Duration, wall: UnixMillis) {
         self.now = self.now.max(now);
+        (self.wall, self.time_of_day) = (wall, wall);
+    }
+
+    /// Judges the expiry of clients' keys by another time than the time of day, until the next call of [`Self::at`].
+    pub fn expire_by(&mut self, wall: UnixMillis) {
         self.wall = wall;
+    }
+
+    /// The time by which this key expires. A follower leaves clients' keys to its source, but the hidden keys that
+    /// expire, such as cached scripts, are its own.
+    fn wall_of(&self, key: &Key) -> UnixMillis {
+        if key.database().is_hidden() { self.time_of_day } else { self.wall }
+    }
+
+    /// Whether this version has expired by the [time for its key](Self::wall_of).
+    fn has_expired(&self, row: &Row) -> bool {
+        row.content.is_expired(self.wall_of(&row.key))
     }
 
     /// Starts a client's operation. Its completion comes out exactly once.

@@ -158,7 +158,7 @@ impl Core {
 
     /// Transactions judge expiry themselves.
     fn is_base_expired(&self, batch: &Batch, base: Option<&Row>) -> bool {
-        !batch.ops.iter().all(Queued::is_replay) && base.is_some_and(|row| row.content.is_expired(self.wall))
+        !batch.ops.iter().all(Queued::is_replay) && base.is_some_and(|row| self.has_expired(row))
     }
 
     /// Runs the operations in order, the first one over `shown`.
@@ -170,7 +170,7 @@ impl Core {
         shown: Option<&Row>,
         origin: Origin,
     ) -> Applied {
-        let wall = self.wall;
+        let wall = self.wall_of(key);
         let mut next: Option<Row> = None;
         let mut bytes = 0;
         let mut applied = 0;

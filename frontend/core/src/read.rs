@@ -243,7 +243,7 @@ impl Core {
     }
 
     fn agreed(&mut self, id: Id, row: Option<Row>, source: WorkerIx, stale: &[(WorkerIx, Ballot)]) {
-        let expired = row.as_ref().is_some_and(|row| row.content.is_expired(self.wall));
+        let expired = row.as_ref().is_some_and(|row| self.has_expired(row));
         if expired && !mutants::on(Mutant::ExpiryWithoutTombstone) {
             // "Expired" is answered only once its tombstone is acknowledged, so that no other clock
             // revives it.
@@ -255,7 +255,7 @@ impl Core {
             Some(row) => self.repair(read.partition, row, stale),
             None => self.read_in_vain(read.partition, &read.op.key),
         }
-        let wall = self.wall;
+        let wall = self.wall_of(&read.op.key);
         let live = row.filter(|row| row.content.is_live(wall));
         let found = live.map(|row| Found { row: Arc::new(row), source: self.name(source) });
         self.complete_read(read.op, read.since, Ok(found));

@@ -106,7 +106,7 @@ impl Core {
     /// Starts fetching the base's bytes if the batch needs them. Otherwise returns the batch.
     pub(super) fn fetch_base(&mut self, id: Id, batch: Batch, base: &Row, origin: Origin) -> Option<Batch> {
         let Some(body) = base.content.body() else { return Some(batch) };
-        let is_gone = base.content.is_expired(self.wall) && !batch.ops.iter().any(|op| op.is_replay());
+        let is_gone = self.has_expired(base) && !batch.ops.iter().any(|op| op.is_replay());
         if is_gone || !batch.looks_at_bytes() {
             return Some(batch);
         }

@@ -8,9 +8,9 @@ use rand::{RngExt, SeedableRng};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::types::BytesFrame;
 use tercet_commands::testing::{Store, words};
-use tercet_common::{Content, Database, Databases, Key, UnixMillis};
+use tercet_common::{Content, Database, Databases, Key, PartitionId, UnixMillis};
 use tercet_coordinator::memory::MemoryEngine;
-use tercet_coordinator::{Change, Coordinator, OpError};
+use tercet_coordinator::{Change, Coordinator, OpError, RowId, ScanFilter};
 use tercet_runner::{Failure, rows};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -336,7 +336,7 @@ async fn damaged_keys_hold_back_no_other_expiry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_sweeps_its_own_keys_but_not_those_of_its_source() {
+async fn a_follower_lists_its_own_keys_as_expired_but_not_those_of_its_source() {
     let (engine, keys) = (MemoryEngine::new(), [key(0, "k"), key(Database::SCRIPTS.get(), "k")]);
     let coordinator = Coordinator::new(engine.clone());
     engine.set_now(UnixMillis(1));
@@ -346,7 +346,8 @@ async fn a_follower_sweeps_its_own_keys_but_not_those_of_its_source() {
     let site = Site::new(coordinator.clone());
     site.demote().await.unwrap();
     site.begin("first".to_owned(), true, "c").await.unwrap();
-    tercet_coordinator::sweeper::sweep(&coordinator, None).await;
-    let stored = coordinator.begin(keys.to_vec()).await.unwrap();
-    assert_eq!(keys.map(|key| stored.get(&key).is_some()), [true, false]);
+    let expired_by = Some(UnixMillis(3));
+    let filter = ScanFilter { limit: 10, with_data: false, expired_by, databases: Databases::ALL };
+    let page = coordinator.scan(RowId::start_of(PartitionId::MIN), filter).await.unwrap();
+    assert_eq!(Vec::from_iter(page.rows.into_iter().map(|row| row.key)), keys[1..]);
 }

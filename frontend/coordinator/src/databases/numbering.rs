@@ -225,8 +225,8 @@ impl CurrentNumbering {
         self.0.is_read_only.load(Ordering::SeqCst)
     }
 
-    /// Whether the engine has to judge expiry by [`NO_EXPIRY`]. A follower keeps a key until its source deletes it,
-    /// because a renewal may be on its way. The coordinator hides such a key from clients.
+    /// Whether the engine has to judge the expiry of clients' keys by [`NO_EXPIRY`]. A follower keeps a key until its
+    /// source deletes it, because a renewal may be on its way. The coordinator hides such a key from clients.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
         self.0.is_follower.load(Ordering::SeqCst)

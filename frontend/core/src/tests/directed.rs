@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tercet_common::{Content, PartitionId, Refusal, ReplicaRequest, UnixMillis};
+use tercet_common::{Content, Database, PartitionId, Refusal, ReplicaRequest, UnixMillis};
 
 use super::super::Missed;
 use super::world::{Packet, TUNING, World, key, text, to};
@@ -490,4 +490,25 @@ fn a_replica_is_behind_until_it_has_answered_its_repair() {
     let get = world.read(0, "k", ReadLevel::All);
     world.run_until(|_| get.is_given());
     assert_eq!(world.cores[0].being_written().collect::<Vec<_>>(), [(key("k").partition(), 0)]);
+}
+
+#[test]
+fn hidden_keys_expire_while_the_expiry_of_clients_keys_is_suspended() {
+    for mut world in [World::new(1), World::caching(1)] {
+        world.is_expiry_suspended = true;
+        let (script, began) = (key("k").within(Database::SCRIPTS), world.wall);
+        let content = Content::string("v", Some(UnixMillis(began.0 + 1_000)));
+        let client_content = content.clone();
+        world.write(0, "k", true, move |_, _| Change::Write(client_content.clone()));
+        world.write_key(0, script.clone(), true, move |_, now| {
+            assert_eq!(now, began);
+            Change::Write(content.clone())
+        });
+        world.run_all();
+        world.wall.0 += 2_000;
+        let reads = [key("k"), script.clone()].map(|key| world.read_key(0, key, ReadLevel::Quorum));
+        world.pass(Duration::from_secs(1), |_| false);
+        assert_eq!(reads.map(|read| read.take().unwrap().unwrap().is_some()), [true, false]);
+        assert_eq!(world.cores[0].out.side_effects.expired, [script]);
+    }
 }

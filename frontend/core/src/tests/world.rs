@@ -62,6 +62,8 @@ pub(super) struct World {
     pub(super) wire: Vec<Packet>,
     pub(super) now: Duration,
     pub(super) wall: UnixMillis,
+    /// Whether the cores keep clients' expired keys, as those of a follower do.
+    pub(super) is_expiry_suspended: bool,
     /// The workers that were sent a deferred put since the last check.
     pub(super) deferred_to: Vec<WorkerIx>,
 }
@@ -100,6 +102,7 @@ impl World {
             wire: Vec::new(),
             now: Duration::ZERO,
             wall: START,
+            is_expiry_suspended: false,
             deferred_to: Vec::new(),
         }
     }
@@ -114,6 +117,9 @@ impl World {
     pub(super) fn with(&mut self, frontend: usize, event: impl FnOnce(&mut Core)) {
         let core = &mut self.cores[frontend];
         core.at(self.now, self.wall);
+        if self.is_expiry_suspended {
+            core.expire_by(UnixMillis(0));
+        }
         event(core);
         while let Some(packing) = core.out.packings.pop() {
             pack(core, packing);

@@ -222,9 +222,8 @@ impl Scripts {
     }
 
     async fn store(&self, script: &Script, is_permanent: bool) -> Result<(), Failure> {
-        // The time of a follower's engine stands still.
-        let (text, now) = (script.text.clone(), UnixMillis::now());
-        let stored = self.coordinator.update_outline(key(&script.sha)?, move |row, _| {
+        let text = script.text.clone();
+        let stored = self.coordinator.update_outline(key(&script.sha)?, move |row, now| {
             if row.is_some_and(|row| row.content.expires_at().is_none()) {
                 return (Change::Keep, ());
             }
