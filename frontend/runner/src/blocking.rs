@@ -12,9 +12,9 @@ use futures_util::FutureExt;
 use tercet_commands::{Awaited, Call, Reply, Wait};
 use tercet_common::pages::Interrupt;
 use tercet_common::{DataType, Key, Value};
-use tercet_coordinator::Coordinator;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::waiters::{Waiter, Waiters, Wakeup};
+use tercet_coordinator::{Coordinator, OpError};
 use tercet_core::rare::Branch;
 use tercet_hub::Unblocked;
 use tokio::time::Instant;
@@ -30,6 +30,9 @@ const ALARM_DELAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Waits until the call has an answer, its time has passed, or `ended` gives another answer.
 /// Dropping the reply ends the wait.
+///
+/// If the cluster becomes read-only meanwhile, the call fails with [`OpError::ReadOnly`], so that its client looks for
+/// the site that takes the writes. Only a read that begins at a read-only cluster waits there.
 pub fn start(
     coordinator: &Coordinator,
     call: Call,
@@ -38,6 +41,7 @@ pub fn start(
     ended: impl Future<Output = Result<Reply, Failure>> + Send + 'static,
 ) -> Pending {
     coordinator.hub().track(&call);
+    let mut may_wait_while_read_only = call.only_reads() && coordinator.is_read_only();
     let waiting = Waiting {
         waiter: coordinator.waiters().waiter(coordinator.hub().caller(), call, id, keys, awaited),
         coordinator: coordinator.clone(),
@@ -46,9 +50,17 @@ pub fn start(
         let mut passed = pin!(pass(timeout));
         let mut ended = pin!(ended);
         let mut looking = Some(waiting.look(true));
+        let mut is_demoted = || {
+            let is_read_only = waiting.coordinator.is_read_only();
+            may_wait_while_read_only &= is_read_only;
+            is_read_only && !may_wait_while_read_only
+        };
         let otherwise = loop {
             // CLIENT UNBLOCK must find the client as soon as it is in line.
             let is_looking = looking.is_some();
+            if !is_looking && is_demoted() {
+                break Err(OpError::ReadOnly.into());
+            }
             tokio::select! {
                 biased;
                 Some(looked) = async { Some(looking.as_mut()?.await) } => match looked {
@@ -57,7 +69,10 @@ pub fn start(
                 },
                 wakeup = waiting.waiter.wakeup(), if !is_looking => match wakeup {
                     Wakeup::Served(served) => return Ok(served??),
-                    Wakeup::Rung | Wakeup::Left => looking = Some(waiting.look(false)),
+                    Wakeup::Rung | Wakeup::Left => match is_demoted() {
+                        true => break Err(OpError::ReadOnly.into()),
+                        false => looking = Some(waiting.look(false)),
+                    },
                 },
                 reply = &mut ended, if !is_looking || waiting.waiter.is_in_line() => break reply,
                 () = &mut passed, if !is_looking => break Ok(Reply::NullArray),

@@ -107,9 +107,13 @@ impl Renaming {
     }
 
     pub(super) fn adopt(self) {
+        let was_read_only = self.coordinator.is_read_only();
         self.coordinator.engine.numbering.set(self.layout);
         if self.has_flushed || !self.names.is_identity() {
             self.coordinator.databases_changed();
+        } else if self.coordinator.is_read_only() != was_read_only {
+            // Blocked clients stop waiting when the cluster becomes read-only.
+            self.coordinator.waiters().recheck_all();
         }
     }
 

@@ -178,3 +178,42 @@ async fn a_claiming_consumer_wakes_when_an_entry_is_given_back_or_becomes_idle()
     third.send("XREADGROUP GROUP g c CLAIM 50 COUNT 1 BLOCK 0 STREAMS s >\r\n").await;
     assert_eq!(claimed_id(&mut third).await, "1-2");
 }
+
+#[tokio::test]
+async fn blocked_clients_get_an_error_when_their_cluster_becomes_read_only() {
+    for change in ["FOLLOW DEMOTE", "FOLLOW BEGIN source primary cursor"] {
+        let server = TestServer::new();
+        let mut admin = server.connect();
+        let mut lines =
+            vec!["BLPOP l 0", "BLMOVE l m LEFT RIGHT 0", "BZPOPMIN z 0", "XREAD BLOCK 0 STREAMS x $"];
+        // Only an empty cluster begins to follow without a demotion.
+        if change == "FOLLOW DEMOTE" {
+            admin.ok("XGROUP CREATE s g $ MKSTREAM").await;
+            lines.push("XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+        }
+        let mut clients = Vec::new();
+        for line in lines {
+            clients.push((line, blocked(&server, line).await));
+        }
+        admin.ok(change).await;
+        for (line, mut client) in clients {
+            assert!(client.line().await.starts_with("-READONLY"), "{change}: {line}");
+        }
+        assert!(server.gateway.coordinator.waiters().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_read_may_begin_to_wait_at_a_read_only_cluster_and_waits_until_the_next_demotion() {
+    let server = TestServer::new();
+    let mut admin = server.connect();
+    admin.ok("FOLLOW DEMOTE").await;
+    admin.ask("XREAD BLOCK 1 STREAMS s 0", "*-1\r\n").await;
+    let mut reader = blocked(&server, "XREAD BLOCK 0 STREAMS s 0").await;
+    let mut other = blocked(&server, "XREAD BLOCK 0 STREAMS other 0").await;
+    server.gateway.coordinator.waiters().recheck_all();
+    admin.play("FOLLOW PROMOTE FORCE => nil\nXADD s 1-1 f v => 1-1").await;
+    reader.expect("*1\r\n*2\r\n$1\r\ns\r\n").await;
+    admin.ok("FOLLOW DEMOTE").await;
+    assert!(other.line().await.starts_with("-READONLY"));
+}
