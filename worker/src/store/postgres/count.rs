@@ -4,6 +4,8 @@
 //! their index. Database 0 of a partition is counted row by row until its flushed rows are deleted.
 //! Keys that are in the memtable are subtracted too, and counted there. The result for each partition is
 //! [remembered](super::super::memo::Tally).
+//!
+//! An estimate reads a bounded number of rows, however many have expired or wait in the memtable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -24,6 +26,10 @@ use super::read::{NOT_FLUSHED, query};
 
 /// About how many rows of the memtable an estimate looks up in the table.
 const SAMPLE_ROWS: usize = 256;
+/// About how many expired rows an estimate counts. Each partition gets its share of them by its number of keys with an
+/// expiry, and at least [`SAMPLE_ROWS_MIN`].
+const EXPIRED_ROWS_COUNTED: i64 = 4_096;
+const SAMPLE_ROWS_MIN: i64 = 4;
 /// Every count reads the changes that are not folded, so this many are folded without waiting.
 const UNFOLDED_MAX: u64 = 10_000;
 /// A correction waits so long for its turn, and runs so long. Both together are well below a scrub's patience.
@@ -39,6 +45,11 @@ const SIZE: &str = "tercet.size_of(e.key, e.value, e.outer_len)";
 /// `$3` a byte for each partition: 0 if it is not wanted, 2 if it may hold flushed rows, else 1. The rows
 /// of `$4` partitions and `$5` hashes are subtracted `$6` times. A result without a database has a
 /// partition's next expiry.
+///
+/// `$7` limits the expired rows that are counted; NULL means all. A partition that has more than its share of them is
+/// *sampled*: its first rows by hash show what part of its keys has expired. Its next expiry is given as `$2`, so that
+/// the result is never reused. A sample never makes a database with live keys look empty, since flushes choose their
+/// spares by such counts.
 static COUNT: LazyLock<String> = LazyLock::new(|| {
     format!(
         "WITH changes AS (SELECT * FROM tercet.key_count_change), \
@@ -48,16 +59,31 @@ static COUNT: LazyLock<String> = LazyLock::new(|| {
            WHERE get_byte($3::bytea, counter / 2 % 1024) IN (1, CASE WHEN counter >= 2048 THEN 2 END) \
            GROUP BY counter HAVING sum(keys) > 0 \
          ), expiring AS ( \
-           SELECT DISTINCT (counter / 2 % 1024)::smallint AS id FROM counted WHERE counter % 2 = 1 \
+           SELECT (counter / 2 % 1024)::smallint AS id, \
+             {SAMPLE_ROWS_MIN} + ($7::bigint * sum(keys) / sum(sum(keys)) OVER ())::bigint AS quota \
+           FROM counted WHERE counter % 2 = 1 GROUP BY 1 \
          ), expired AS ( \
-           SELECT tercet.counter_of(e.database, e.partition, 0) AS counter, count(*) AS keys, sum(e.size) AS bytes \
+           SELECT p.id, p.quota, tercet.counter_of(e.database, p.id, 0) AS counter, count(*) AS keys, sum(e.size) AS bytes \
            FROM expiring AS p, \
-           LATERAL (SELECT database, partition, {SIZE} AS size FROM tercet.entry AS e \
-                    WHERE partition = p.id AND expires_at <= $2::bigint AND kind > 0 OFFSET 0) AS e \
-           GROUP BY 1 \
+           LATERAL (SELECT database, {SIZE} AS size FROM tercet.entry AS e \
+                    WHERE partition = p.id AND expires_at <= $2::bigint AND kind > 0 \
+                    ORDER BY expires_at LIMIT p.quota) AS e \
+           GROUP BY 1, 2, 3 \
+         ), sampled AS ( \
+           SELECT id, quota, (SELECT expires_at FROM tercet.entry WHERE partition = id AND expires_at > $2 \
+                              ORDER BY expires_at LIMIT 1) IS NOT NULL AS has_live \
+           FROM expired GROUP BY 1, 2 HAVING sum(keys) = quota \
+         ), shares AS ( \
+           SELECT tercet.counter_of(e.database, p.id, 0) AS counter, avg((e.expires_at <= $2)::int) AS expired, \
+             max(p.has_live::int) AS live_min \
+           FROM sampled AS p, \
+           LATERAL (SELECT database, expires_at FROM tercet.entry \
+                    WHERE partition = p.id ORDER BY key_hash LIMIT 2 * p.quota) AS e \
+           WHERE e.expires_at IS NOT NULL GROUP BY 1 \
          ), live AS ( \
-           SELECT counter, c.keys - coalesce(x.keys, 0) AS keys, c.bytes - coalesce(x.bytes, 0) AS bytes \
-           FROM counted AS c FULL JOIN expired AS x USING (counter) \
+           SELECT counter, c.keys - greatest(x.keys, least(round(c.keys * s.expired), c.keys - s.live_min), 0) AS keys, \
+             c.bytes - greatest(x.bytes, round(c.bytes * s.expired), 0) AS bytes \
+           FROM counted AS c FULL JOIN expired AS x USING (counter) FULL JOIN shares AS s USING (counter) \
            UNION ALL SELECT tercet.counter_of(e.database, e.partition, e.expires_at), count(*), sum({SIZE}) \
            FROM tercet.entry AS e JOIN tercet.partition AS p ON p.id = e.partition \
            WHERE cardinality($1::smallint[]) > 0 AND e.partition = ANY ($1) AND e.database = 0 AND e.kind > 0 \
@@ -71,7 +97,9 @@ static COUNT: LazyLock<String> = LazyLock::new(|| {
          ) SELECT (counter / 2 % 1024)::smallint, (counter / 2048)::smallint, sum(keys)::bigint, \
            sum(keys * (counter % 2))::bigint, sum(bytes)::bigint \
          FROM live WHERE keys IS NOT NULL GROUP BY 1, 2 \
-         UNION ALL SELECT p.id, NULL, e.expires_at, NULL, NULL FROM (TABLE expiring UNION SELECT unnest($1)) AS p, \
+         UNION ALL SELECT id, NULL, $2, NULL, NULL FROM sampled \
+         UNION ALL SELECT p.id, NULL, e.expires_at, NULL, NULL \
+         FROM (SELECT id FROM expiring UNION SELECT unnest($1) EXCEPT SELECT id FROM sampled) AS p, \
          LATERAL (SELECT expires_at FROM tercet.entry \
                   WHERE partition = p.id AND expires_at > $2 ORDER BY expires_at LIMIT 1) AS e"
     )
@@ -104,7 +132,7 @@ pub(super) async fn count(
     except: &BTreeSet<RowId>,
     now: UnixMillis,
 ) -> Result<Counts, StoreError> {
-    count_sample(session, partitions, except, now, 1).await
+    count_sample(session, partitions, except, Recount::new(now, 1, None)).await
 }
 
 pub(super) async fn estimate(
@@ -116,19 +144,19 @@ pub(super) async fn estimate(
         let memtable = session.memtable.lock();
         partitions.iter().map(|id| memtable.len_of(*id)).sum()
     };
-    count_sample(session, partitions, &BTreeSet::new(), now, logged / SAMPLE_ROWS + 1).await
+    let recount = Recount::new(now, logged / SAMPLE_ROWS + 1, Some(EXPIRED_ROWS_COUNTED));
+    count_sample(session, partitions, &BTreeSet::new(), recount).await
 }
 
-/// Counts the table, and one in `step` of the memtable's rows.
+/// Counts the table, and one in `recount.step` of the memtable's rows.
 async fn count_sample(
     session: &Session,
     partitions: &[PartitionId],
     except: &BTreeSet<RowId>,
-    now: UnixMillis,
-    step: usize,
+    mut recount: Recount,
 ) -> Result<Counts, StoreError> {
     let mut total = Total::default();
-    let mut recount = Recount::new(now, step);
+    let (now, over, step) = (recount.now, UnixMillis::latest_over(recount.now), recount.step as usize);
     let read_at = {
         let (memtable, purge, memo) = (session.memtable.lock(), session.purge.lock(), session.memo.lock());
         let (view, mut passed) = (memtable.since(memtable.now()), 0);
@@ -151,7 +179,7 @@ async fn count_sample(
             }
             // The tally still fits when an excepted key has reached the memtable.
             without.sort_unstable();
-            let fits = |tally: &&Tally| tally.without == without && tally.valid.contains(&recount.over);
+            let fits = |tally: &&Tally| tally.without == without && tally.valid.contains(&over);
             match memo.tally(id).filter(fits) {
                 Some(tally) if step == 1 || without.is_empty() => total.add(&tally.sums),
                 _ => recount.push(id, without, &purge),
@@ -190,20 +218,23 @@ impl Total {
 /// The partitions that the table has to be asked about: the parameters of [`COUNT`].
 struct Recount {
     row_by_row: Vec<i16>,
-    over: UnixMillis,
+    now: UnixMillis,
     wanted: Vec<u8>,
     tallies: BTreeMap<PartitionId, Tally>,
     step: i64,
+    /// The limit on the expired rows that are counted. `None` for an exact count.
+    expired_max: Option<i64>,
 }
 
 impl Recount {
-    fn new(now: UnixMillis, step: usize) -> Self {
+    fn new(now: UnixMillis, step: usize, expired_max: Option<i64>) -> Self {
         Self {
             row_by_row: Vec::new(),
-            over: UnixMillis::latest_over(now),
+            now,
             wanted: vec![0; PARTITIONS.into()],
             tallies: BTreeMap::new(),
             step: step as i64,
+            expired_max,
         }
     }
 
@@ -212,11 +243,12 @@ impl Recount {
         if purge.is_due(id) && purge.has_survivors(id) {
             self.row_by_row.push(smallint(id));
         }
-        self.tallies.insert(id, Tally { without, valid: self.over..UnixMillis(i64::MAX), sums: Vec::new() });
+        let valid = UnixMillis::latest_over(self.now)..UnixMillis(i64::MAX);
+        self.tallies.insert(id, Tally { without, valid, sums: Vec::new() });
     }
 
     async fn run(self, session: &Session) -> Result<BTreeMap<PartitionId, Tally>, StoreError> {
-        let Self { row_by_row, over, wanted, mut tallies, step } = self;
+        let Self { row_by_row, now, wanted, mut tallies, step, expired_max } = self;
         if tallies.is_empty() {
             return Ok(tallies);
         }
@@ -225,7 +257,10 @@ impl Recount {
             hashes.extend(tally.without.iter().map(|hash| HashColumn(hash.0)));
             ids.resize(hashes.len(), smallint(*id));
         }
-        for row in query(session, &COUNT, &[&row_by_row, &over.0, &wanted, &ids, &hashes, &step]).await? {
+        let over = UnixMillis::latest_over(now).0;
+        for row in
+            query(session, &COUNT, &[&row_by_row, &over, &wanted, &ids, &hashes, &step, &expired_max]).await?
+        {
             let Some(tally) = tallies.get_mut(&partition_id(row.get(0))?) else { continue };
             match row.get::<_, Option<i16>>(1) {
                 Some(_) => tally.sums.push((database_at(&row, 1)?, [2, 3, 4].map(|column| row.get(column)))),

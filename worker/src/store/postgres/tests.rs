@@ -30,6 +30,7 @@ use crate::testing::TestPostgres;
 
 mod damage;
 mod examine;
+mod expiry;
 mod formats;
 mod limits;
 mod memo;
