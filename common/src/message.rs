@@ -20,6 +20,10 @@ pub const KNOWS_BLOOM_FILTERS: u32 = 9;
 
 pub const COUNT_EXCEPTIONS_MAX: usize = 16 * 1024;
 
+/// A scan by expiry may leave out all but this many rows of a partition, namely those that expire first. So the cost
+/// of a page does not depend on how many rows have expired.
+pub const EXPIRED_ROWS_MAX: usize = 2_048;
+
 /// The longest read lease that a worker grants.
 pub const LEASE_MAX: Duration = Duration::from_secs(10);
 

@@ -266,7 +266,8 @@ pub struct ScanOptions {
     /// If false, values are returned empty.
     pub with_data: bool,
     pub with_tombstones: bool,
-    /// Only rows whose expiry is at or before this.
+    /// Only rows whose expiry is at or before this, always without their values. Of a partition with more than
+    /// [`EXPIRED_ROWS_MAX`](tercet_common::message::EXPIRED_ROWS_MAX) such rows, those that expire last may be left out.
     pub expired_by: Option<UnixMillis>,
     pub databases: Databases,
 }
@@ -283,7 +284,7 @@ impl ScanOptions {
     fn shown(&self, row: &Row) -> Row {
         let mut row = row.clone();
         if let Content::Value { data, .. } = &mut row.content
-            && !self.with_data
+            && (!self.with_data || self.expired_by.is_some())
         {
             data.clear();
             row.checksum = None;

@@ -530,7 +530,8 @@ pub(crate) async fn the_sweeper_sees_only_what_has_expired(fixture: &dyn Fixture
     due.sort_by_key(place_of);
     for limit in [1, 7, 100] {
         let options = ScanOptions { expired_by: Some(UnixMillis(1_000)), limit, ..everything() };
-        assert_eq!(all_pages(&*store, options).await, due, "limit {limit}");
+        let without_values = Vec::from_iter(due.iter().map(|row| options.shown(row)));
+        assert_eq!(all_pages(&*store, options).await, without_values, "limit {limit}");
     }
     let none = ScanOptions { expired_by: Some(UnixMillis(999)), ..everything() };
     assert_eq!(all_pages(&*store, none).await, []);

@@ -27,7 +27,7 @@ pub(super) struct Moment(u64);
 pub(super) struct Memo {
     now: Moment,
     partitions: Vec<Facts>,
-    /// By partition: no row expires earlier.
+    /// By partition: no row expires earlier, unless it is flushed or the memtable has a newer version of its key.
     first_expiry: Vec<UnixMillis>,
     /// The most recently used one is last.
     excerpts: Vec<Excerpt>,
@@ -113,8 +113,15 @@ impl Memo {
         }
     }
 
-    pub(super) fn may_expire_by(&self, id: PartitionId, by: UnixMillis) -> bool {
-        self.first_expiry[id.index()] <= by
+    /// The time at which a search for the partition's expired rows may begin.
+    pub(super) fn first_expiry(&self, id: PartitionId) -> UnixMillis {
+        self.first_expiry[id.index()]
+    }
+
+    /// Reports that the partition's flush may have been lowered, so that flushed rows count again.
+    pub(super) fn forget_first_expiry(&mut self, id: PartitionId) {
+        self.recount(id);
+        self.first_expiry[id.index()] = UnixMillis(i64::MIN);
     }
 
     pub(super) fn keep_first_expiry(&mut self, id: PartitionId, at: UnixMillis, read_at: Moment) {
@@ -168,7 +175,7 @@ mod tests {
             memo.keep_first_expiry(id, UnixMillis(9), read_at);
             memo.excerpt(zero).keep(&[id], Vec::new(), read_at);
             let is_listed = memo.excerpt(zero).unknown(id..=id).next().is_none();
-            let kept = [memo.tally(id).is_some(), !memo.may_expire_by(id, UnixMillis(5)), is_listed];
+            let kept = [memo.tally(id).is_some(), memo.first_expiry(id) == UnixMillis(9), is_listed];
             assert_eq!(kept, [change == "none"; 3], "{change}");
         }
     }

@@ -100,6 +100,7 @@ pub(super) async fn change(session: &Session, change: &PartitionChange) -> Commi
             session.table_changed(change.rows.iter().map(|row| (place_of(row), row)), |purge, memo| {
                 if let Some((ballot, _)) = change.flush {
                     purge.flushed(change.partition, ballot);
+                    memo.forget_first_expiry(change.partition);
                 }
                 if change.flush.is_some() || !change.evict.is_empty() {
                     memo.deleted(change.partition, Databases::ALL);

@@ -35,7 +35,7 @@ pub(super) async fn scan(
     from: RowId,
     options: ScanOptions,
 ) -> Result<Option<Page>, StoreError> {
-    if options.with_data || options.expired_by.is_some() {
+    if options.with_data {
         return Ok(None);
     }
     let ScanOptions { databases, last_partition, limit, .. } = options;

@@ -30,6 +30,7 @@ mod disk;
 mod error;
 pub(super) mod examine;
 mod excerpts;
+mod expired;
 mod flight;
 mod footprint;
 mod history;

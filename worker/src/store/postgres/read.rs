@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use deadpool_postgres::Client;
 use tercet_common::body::INLINE_BYTES_MAX;
-use tercet_common::{Ballot, Database, Databases, KeyHash, PartitionId, Row, UnixMillis};
+use tercet_common::{Ballot, Database, Databases, KeyHash, PartitionId, Row};
 use tokio::sync::RwLockReadGuard;
 use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
@@ -15,11 +15,11 @@ use tokio_postgres::types::ToSql;
 use super::super::memtable::{Since, View};
 use super::super::{Damage, DamagedRow, Page, RowId, ScanOptions, StoreError, merge, row_id};
 use super::columns::{
-    HashColumn, VALUE_LEN_COLUMN, check_index, database_column, has_damaged_header, key_at, partition_id,
-    place_at, row_at, row_columns, smallint, unsigned,
+    HashColumn, VALUE_LEN_COLUMN, check_index, database_column, has_damaged_header, key_at, place_at, row_at,
+    row_columns, smallint, unsigned,
 };
 use super::connect::within;
-use super::{Session, excerpts};
+use super::{Session, excerpts, expired};
 
 /// Keys of one statement.
 const READ_KEYS_MAX: usize = 1_024;
@@ -60,26 +60,9 @@ fn walk(and: &str) -> String {
     format!(
         "SELECT * FROM tercet.entry AS e \
          WHERE (e.partition, e.key_hash) >= ($1::smallint, $2::bytea) AND e.partition <= $3::smallint \
-         AND $8::bigint IS NULL {and} ORDER BY e.partition, e.key_hash LIMIT $4"
+         {and} ORDER BY e.partition, e.key_hash LIMIT $4"
     )
 }
-
-/// Partition by partition through the partial index, so that nothing is touched that has not
-/// expired. The join keeps the order of the series and stops at the limit. `OFFSET 0` keeps the
-/// planner from walking the primary key instead, which has the order that is wanted, and every row.
-pub(super) static SCAN_EXPIRED: LazyLock<String> = LazyLock::new(|| {
-    scan_statement(
-        "SELECT e.* FROM generate_series($1::smallint::int, $3::smallint::int) AS g (id) \
-         CROSS JOIN LATERAL (SELECT * FROM (SELECT * FROM tercet.entry AS e \
-             WHERE e.partition = g.id::smallint AND e.expires_at <= $8::bigint OFFSET 0) AS e \
-           WHERE g.id > $1 OR e.key_hash >= $2::bytea ORDER BY e.key_hash LIMIT $4) AS e LIMIT $4",
-    )
-});
-
-/// `$1` partitions.
-pub(super) const FIRST_EXPIRY: &str = "SELECT p.id, (SELECT expires_at FROM tercet.entry \
-       WHERE partition = p.id AND expires_at IS NOT NULL ORDER BY expires_at LIMIT 1) \
-     FROM unnest($1::smallint[]) AS p (id)";
 
 /// One statement examines a bounded stretch of rows, weighs the wanted ones, and sends values for
 /// those that fit. The weights come from lengths alone, which PostgreSQL knows without reading a
@@ -87,11 +70,9 @@ pub(super) const FIRST_EXPIRY: &str = "SELECT p.id, (SELECT expires_at FROM terc
 /// begins.
 ///
 /// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows to examine, `$5` limit,
-/// `$6` bytes, `$7` with data, `$8` expired by, `$9` with tombstones, `$10` and `$11` first and
-/// last database.
+/// `$6` bytes, `$7` with data, `$8` with tombstones, `$9` and `$10` first and last database.
 fn scan_statement(stretch: &str) -> String {
-    const WANTED: &str =
-        "(e.kind <> 0 OR $9::boolean) AND e.database BETWEEN $10::smallint AND $11::smallint";
+    const WANTED: &str = "(e.kind <> 0 OR $8::boolean) AND e.database BETWEEN $9::smallint AND $10::smallint";
     // As `Row::weight`.
     const WEIGHT: &str = "160 + octet_length(e.key) + coalesce(octet_length(e.value), 0)";
     // The last row that may be examined begins the next page, or the scan would seem to be at its end.
@@ -162,39 +143,15 @@ pub(super) async fn read(
 }
 
 pub(super) async fn scan(session: &Session, from: RowId, options: ScanOptions) -> Result<Page, StoreError> {
+    if let Some(by) = options.expired_by {
+        return expired::scan(session, from, options, by).await;
+    }
     if let Some(page) = excerpts::scan(session, from, options).await? {
         return Ok(page);
     }
     let reading = Reading::begin(session).await;
-    let page = match options.expired_by {
-        Some(by) => scan_expired(session, from, options, by).await?,
-        None => scan_table(session, from, options).await?,
-    };
+    let page = scan_table(session, from, options).await?;
     Ok(reading.merged(page, |page, memtable, flush| merge::page(page, from, options, memtable, flush)))
-}
-
-/// Leaves out the partitions at both ends in which nothing has expired. Mostly those are all.
-async fn scan_expired(
-    session: &Session,
-    from: RowId,
-    options: ScanOptions,
-    by: UnixMillis,
-) -> Result<Page, StoreError> {
-    let candidates = || {
-        let memo = session.memo.lock();
-        let ids = PartitionId::all().filter(|id| (from.partition..=options.last_partition).contains(id));
-        (memo.now(), Vec::from_iter(ids.filter(|id| memo.may_expire_by(*id, by))))
-    };
-    let (read_at, mut due) = candidates();
-    if !due.is_empty() {
-        for stored in query(session, FIRST_EXPIRY, &[&Vec::from_iter(due.into_iter().map(smallint))]).await? {
-            let at = UnixMillis(stored.get::<_, Option<i64>>(1).unwrap_or(i64::MAX));
-            session.memo.lock().keep_first_expiry(partition_id(stored.get(0))?, at, read_at);
-        }
-        due = candidates().1;
-    }
-    let (Some(first), Some(&last_partition)) = (due.first(), due.last()) else { return Ok(Page::default()) };
-    scan_table(session, from.max(RowId::start_of(*first)), ScanOptions { last_partition, ..options }).await
 }
 
 async fn scan_table(session: &Session, from: RowId, options: ScanOptions) -> Result<Page, StoreError> {
@@ -204,9 +161,8 @@ async fn scan_table(session: &Session, from: RowId, options: ScanOptions) -> Res
     let (first, last) = (smallint(from.partition), smallint(options.last_partition));
     let hash = HashColumn(from.hash.0);
     let bytes_max = i64::try_from(options.bytes_max).unwrap_or(i64::MAX);
-    let expired_by = options.expired_by.map(|at| at.0);
     let Databases { first: first_database, last: last_database } = options.databases;
-    let params: [&(dyn ToSql + Sync); 11] = [
+    let params: [&(dyn ToSql + Sync); 10] = [
         &first,
         &hash,
         &last,
@@ -214,16 +170,11 @@ async fn scan_table(session: &Session, from: RowId, options: ScanOptions) -> Res
         &limit,
         &bytes_max,
         &options.with_data,
-        &expired_by,
         &options.with_tombstones,
         &database_column(first_database),
         &database_column(last_database),
     ];
-    let sql: &str = match expired_by {
-        Some(_) => &SCAN_EXPIRED,
-        None if options.databases.has(Database::ZERO) => &SCAN,
-        None => &SCAN_OTHERS,
-    };
+    let sql: &str = if options.databases.has(Database::ZERO) { &SCAN } else { &SCAN_OTHERS };
     let mut page = Page::default();
     for stored in query(session, sql, &params).await? {
         let place = place_at(&stored, 1)?;

@@ -22,8 +22,8 @@ use super::super::{
 use super::columns::{HashColumn, RowColumns, smallint};
 use super::inspect::inspect;
 use super::{
-    PostgresStore, change, commit, digest, excerpts, leftovers, list, maintain, new_keys, open, purge, read,
-    redo,
+    PostgresStore, change, commit, digest, excerpts, expired, leftovers, list, maintain, new_keys, open,
+    purge, read, redo,
 };
 use crate::Config;
 use crate::testing::TestPostgres;
@@ -800,15 +800,21 @@ async fn every_statement_by_key_goes_through_its_index() {
         let evict = "1::smallint, '{a}', '{1}', '{1}', '{1}', '{1}'".to_owned();
         for (client, name, sql, arguments, index) in [
             (&reader, "by_key", read::READ.as_str(), read.to_owned(), "entry_pkey"),
-            (&reader, "scan", &read::SCAN, format!("{scan}, NULL, true, 0, 1"), "entry_pkey"),
-            (&reader, "others", &read::SCAN_OTHERS, format!("{scan}, NULL, true, 1, 2"), "entry_database"),
+            (&reader, "scan", &read::SCAN, format!("{scan}, true, 0, 1"), "entry_pkey"),
+            (&reader, "others", &read::SCAN_OTHERS, format!("{scan}, true, 1, 2"), "entry_database"),
             (&reader, "list", &list::LIST, list, "entry_pkey"),
-            (&reader, "expired", &read::SCAN_EXPIRED, format!("{scan}, 5, true, 0, 1"), "entry_expiry"),
+            (
+                &reader,
+                "expired",
+                &expired::OLDEST,
+                "'{1,2}', '{0,0}', 5, 0, 1, 500".to_owned(),
+                "entry_expiry",
+            ),
             (&reader, "digest", &digest::DIGEST, digest, "entry_pkey"),
             (&reader, "look", &digest::LOOKUP, look, "entry_pkey"),
             (&reader, "excerpt", &excerpts::LOAD, "'{1,2}', 0, 0".to_owned(), "entry_pkey"),
             (&reader, "numbered", &excerpts::LOAD_NUMBERED, "'{1,2}', 1, 1".to_owned(), "entry_database"),
-            (&reader, "expiry", read::FIRST_EXPIRY, "'{1,2}'".to_owned(), "entry_expiry"),
+            (&reader, "expiry", expired::FIRST_EXPIRY, "'{1,2}', '{0,0}'".to_owned(), "entry_expiry"),
             (&reader, "hashes", new_keys::HASHES, "'{1,2}', 500".to_owned(), "entry_pkey"),
             (&writer, "purge", &*purge::PURGE, "'{1,2}', '', 500".to_owned(), "entry_pkey"),
             (&writer, "evict", &change::EVICT, evict, "entry_pkey"),
@@ -822,7 +828,7 @@ async fn every_statement_by_key_goes_through_its_index() {
             assert!(plan.contains(index) && !plan.contains(other), "{state}: {plan}");
             assert!(!plan.contains("Seq Scan on entry"), "{state}: {plan}");
             assert!(
-                name != "digest" || !plan.contains("Bitmap"),
+                !["digest", "expired"].contains(&name) || !plan.contains("Bitmap"),
                 "in order, no further than the limit: {plan}"
             );
         }
