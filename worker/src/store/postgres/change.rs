@@ -5,6 +5,8 @@
 //! hash order. An eviction appears there as a placeholder with the lowest ballot, which overwrites
 //! nothing but locks the existing row. With all locks held, the evicted rows and any inserted
 //! placeholders are deleted, and rows that an evicted row had blocked are written again.
+//!
+//! A change that only evicts, such as a collection, needs no placeholders: its deletion takes the locks in that order.
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
@@ -30,14 +32,15 @@ use super::journal::JournalRow;
 use super::redo;
 
 /// `$1` partition, `$2` hashes, `$3` to `$6` the ballots. One index look-up per hash, whatever the
-/// planner believes of the table; the rows are locked already, so they stay where they are found.
+/// planner believes of the table. It locks the rows in the order of the hashes, and keeps one that a commit has
+/// overwritten meanwhile.
 pub(super) static EVICT: LazyLock<String> = LazyLock::new(|| {
     format!(
         "DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT e.ctid \
            FROM unnest($2::bytea[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[]) \
              AS u (hash, epoch, n, incarnation, seq) \
            CROSS JOIN LATERAL (SELECT ctid, * FROM tercet.entry \
-             WHERE partition = $1::smallint AND key_hash = u.hash LIMIT 1) AS e \
+             WHERE partition = $1::smallint AND key_hash = u.hash LIMIT 1 FOR UPDATE) AS e \
            WHERE e.kind = {PLACEHOLDER} \
              OR (e.epoch, e.n, e.incarnation, e.seq) = (u.epoch, u.n, u.incarnation, u.seq) AND NOT {damaged} \
              OR (u.epoch, u.seq) = (0, 0) AND (e.header_checksum IS NULL OR {damaged})))",
@@ -177,7 +180,7 @@ async fn mend(session: &Session, change: &PartitionChange) -> Result<(), StoreEr
 /// The change as parameters.
 struct Statements<'a> {
     change: &'a PartitionChange,
-    /// Rows and placeholders, in the order of hashes.
+    /// Rows and placeholders, in the order of hashes. Empty if the change has no rows.
     all: RowColumns<'a>,
     evicted: Vec<HashColumn>,
     evicted_ballots: Ballots,
@@ -211,7 +214,7 @@ impl<'a> Statements<'a> {
         Ok(Self {
             change,
             places: encode_places(places),
-            all,
+            all: if change.rows.is_empty() { RowColumns::of_rows(&change.rows)? } else { all },
             evicted: change.evict.iter().map(|evicted| HashColumn(evicted.0.0)).collect(),
             evicted_ballots,
             again: RowColumns::of_rows(change.rows.iter().filter(|row| evict.contains(&row.key.hash())))?,

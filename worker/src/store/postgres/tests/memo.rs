@@ -129,6 +129,26 @@ async fn keys_that_are_wrongly_taken_for_new_are_written_all_the_same() {
 }
 
 #[tokio::test]
+async fn a_row_that_is_overwritten_while_a_collection_waits_for_it_stays() {
+    let (database, admin) = database().await;
+    let store = opened(&database).await;
+    let mut rows = [row("{t}a", 1, "v"), row("{t}b", 1, "v")];
+    rows.sort_by_key(place_of);
+    store.commit(batch(rows.clone())).await;
+    let overwrite = "BEGIN; UPDATE tercet.entry SET seq = 9, header_checksum = NULL WHERE key = '{t}a'";
+    admin.batch_execute(overwrite).await.unwrap();
+    let evict = rows.iter().map(|row| (row.key.hash(), row.ballot)).collect();
+    let collection =
+        store.change(PartitionChange { evict, ..PartitionChange::none(rows[0].key.partition()) });
+    let commit = async {
+        wait_until_blocked(&admin).await;
+        admin.batch_execute("COMMIT").await.unwrap();
+    };
+    join(collection, commit).await;
+    assert_eq!([count(&admin, "entry").await, count(&admin, "entry WHERE seq = 9").await], [1, 1]);
+}
+
+#[tokio::test]
 async fn a_row_that_is_overwritten_while_the_purge_waits_for_it_stays() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
