@@ -7,24 +7,35 @@ const WORDS: usize = 1_024;
 /// With this many keys, about one new key in six is mistaken.
 pub(in crate::store) const FILTER_KEYS_MAX: usize = 16 * WORDS;
 
-pub(in crate::store) struct Filter(Box<[u64; WORDS]>);
+pub(in crate::store) struct Filter {
+    words: Box<[u64; WORDS]>,
+    /// The number of insertions since the filter was read from the table.
+    insertions: usize,
+}
 
 impl Filter {
     /// From all hashes of the partition, or from at least [`FILTER_KEYS_MAX`]: then it excludes no key.
     pub(in crate::store) fn of(hashes: &[[u8; 16]]) -> Self {
-        let mut filter = Self(Box::new([if hashes.len() < FILTER_KEYS_MAX { 0 } else { u64::MAX }; WORDS]));
+        let words = Box::new([if hashes.len() < FILTER_KEYS_MAX { 0 } else { u64::MAX }; WORDS]);
+        let mut filter = Self { words, insertions: 0 };
         hashes.iter().for_each(|hash| filter.insert(KeyHash(*hash)));
-        filter
+        Self { insertions: 0, ..filter }
     }
 
     pub(super) fn insert(&mut self, hash: KeyHash) {
         let (word, bits) = position(hash);
-        self.0[word] |= bits;
+        self.words[word] |= bits;
+        self.insertions += 1;
+    }
+
+    /// Whether so many keys were written that reading the filter again, without the deleted ones, costs little for each.
+    pub(super) fn is_worth_renewing(&self) -> bool {
+        self.insertions >= FILTER_KEYS_MAX / 2
     }
 
     pub(in crate::store) fn excludes(&self, hash: KeyHash) -> bool {
         let (word, bits) = position(hash);
-        self.0[word] & bits != bits
+        self.words[word] & bits != bits
     }
 }
 

@@ -88,6 +88,7 @@ impl Memo {
     /// Reports that rows of these databases may have been deleted.
     pub(super) fn deleted(&mut self, id: PartitionId, databases: Databases) {
         self.recount(id);
+        self.filter(id).take_if(|filter| filter.is_worth_renewing());
         for excerpt in &mut self.excerpts {
             if excerpt.databases.first <= databases.last && databases.first <= excerpt.databases.last {
                 excerpt.shrank(id, self.now);
@@ -154,6 +155,19 @@ impl Memo {
 mod tests {
     use super::super::{place_of, suite};
     use super::*;
+
+    #[test]
+    fn a_filter_does_not_fill_up_with_deleted_keys() {
+        let row = suite::row("k", 1, "v");
+        let (id, mut memo) = (row.key.partition(), Memo::new());
+        *memo.filter(id) = Some(Filter::of(&[]));
+        let is_kept = [10, FILTER_KEYS_MAX].map(|writes| {
+            (0..writes).for_each(|_| memo.wrote(place_of(&row), &row));
+            memo.deleted(id, Databases::ALL);
+            memo.filter(id).is_some()
+        });
+        assert_eq!(is_kept, [true, false]);
+    }
 
     #[test]
     fn a_read_that_a_change_has_overtaken_is_not_kept() {
