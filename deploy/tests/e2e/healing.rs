@@ -74,9 +74,8 @@ async fn deletions_have_tombstones_collected_without_waiting_for_a_comparison() 
         }
         assert_eq!(commands.del(&keys).query_async::<(usize,)>(&mut redis).await.unwrap(), (keys.len(),));
     }
-    let collections = r#"tercet_healing_tasks_total{kind="collect",outcome="done"}"#;
-    eventually("partitions take turns", async || {
-        (cluster.rest().counter(collections).await >= 3).then_some(())
+    eventually("the tombstones are collected", async || {
+        (cluster.rest().counter("tercet_collected_tombstones_total").await >= 12_000).then_some(())
     })
     .await;
 }

@@ -152,8 +152,13 @@ impl Cluster {
         let (completions, ended, missed) =
             (take(&mut out.completions), take(&mut out.ended), take(&mut out.missed));
         let (counts, side_effects) = (take(&mut out.counts), take(&mut out.side_effects));
+        let tombstones = take(&mut out.tombstones);
         drop(core);
 
+        if !tombstones.is_empty() {
+            self.remember_names(&tombstones);
+            self.healing.deleted(&tombstones);
+        }
         self.account(formed, &completions, &ended, &counts, now);
         if !missed.is_empty() {
             let workers: SmallVec<[WorkerIx; 4]> = missed.iter().map(|(worker, _)| *worker).collect();
@@ -217,9 +222,6 @@ impl Cluster {
         self.instruments.calls(ended);
         if counts.expired > 0 {
             self.expired_keys.fetch_add(counts.expired, Ordering::Relaxed);
-        }
-        if counts.tombstones > 0 {
-            self.healing.deleted(counts.tombstones);
         }
         self.instruments.counts(counts);
         for call in ended.iter().filter(|c| c.outcome == tercet_core::CallOutcome::Timeout) {

@@ -7,16 +7,16 @@ mod scrub_orders;
 pub(crate) mod shell;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tercet_common::{Epoch, PartitionId, WorkerId};
+use tercet_common::{Epoch, Key, PartitionId, Partitions, RowId, WorkerId};
 use tercet_coordinator::engine::Settling;
 use tercet_coordinator::status::{HealingStatus, RingStatus};
 use tercet_coordinator::{DrainError, OpError};
 use tercet_core::WorkerIx;
+use tercet_healing::tombstones::Tombstones;
 use tokio::sync::{mpsc, oneshot};
 
 use self::own_copies::OwnCopies;
@@ -61,12 +61,11 @@ pub struct Healing {
     pub(crate) queue: Mutex<Option<mpsc::Receiver<Order>>>,
     /// Workers that may have missed a write since healing last checked.
     missed: Mutex<BTreeSet<WorkerIx>>,
-    /// Tombstones that were written since then.
-    deletions: AtomicU64,
+    tombstones: Mutex<Tombstones>,
 }
 
 impl Healing {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(shard: Partitions) -> Self {
         let (orders, queue) = mpsc::channel(ORDERS);
         Self {
             progress: Progress::new(),
@@ -78,7 +77,7 @@ impl Healing {
             orders,
             queue: Mutex::new(Some(queue)),
             missed: Mutex::default(),
-            deletions: AtomicU64::new(0),
+            tombstones: Mutex::new(Tombstones::new(shard)),
         }
     }
 
@@ -91,12 +90,10 @@ impl Healing {
         std::mem::take(&mut self.missed.lock())
     }
 
-    pub(crate) fn deleted(&self, rows: u64) {
-        self.deletions.fetch_add(rows, Ordering::Relaxed);
-    }
-
-    pub(crate) fn take_deletions(&self) -> u64 {
-        self.deletions.swap(0, Ordering::Relaxed)
+    /// Records the keys whose tombstones a quorum has acknowledged.
+    pub(crate) fn deleted(&self, keys: &[Key]) {
+        let mut tombstones = self.tombstones.lock();
+        keys.iter().for_each(|key| tombstones.add(RowId::of(key)));
     }
 
     pub(crate) fn status(&self) -> (RingStatus, HealingStatus) {

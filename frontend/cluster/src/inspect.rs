@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tercet_common::sync::{Changes, SYNC_ENTRIES_MAX};
 use tercet_common::{
-    Ballot, KeyHash, Member, PartitionId, Refusal, ReplicaReply, ReplicaRequest, RingConfig, Row, SyncReply,
-    SyncRequest,
+    Ballot, Key, KeyHash, Member, PartitionId, Refusal, ReplicaReply, ReplicaRequest, RingConfig, Row,
+    SyncReply, SyncRequest,
 };
 use tercet_coordinator::OpError;
 use tercet_coordinator::inspect::{Inspect, KeyNames};
@@ -16,6 +16,11 @@ use tercet_core::WorkerIx;
 use super::Cluster;
 
 impl Cluster {
+    /// Remembers the names of keys whose rows will be collected, which saves [`Self::keep_names`] from fetching them.
+    pub(crate) fn remember_names<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) {
+        keys.into_iter().for_each(|key| drop(self.key_names.keep(key)));
+    }
+
     /// Remembers the names of tombstones that are about to be collected, so that a change feed
     /// that lags behind can still report the deletions. If this fails, such a feed starts over.
     pub(crate) async fn keep_names(
@@ -28,7 +33,8 @@ impl Cluster {
         if self.group(partition).is_none_or(|group| group.replicas.first() != Some(&worker)) {
             return;
         }
-        let hashes: Vec<_> = tombstones.iter().map(|(hash, _)| *hash).collect();
+        let mut hashes: Vec<_> = tombstones.iter().map(|(hash, _)| *hash).collect();
+        hashes.retain(|hash| self.key_names.get(*hash).is_none());
         let mut rest = &hashes[..];
         while !rest.is_empty()
             && let Some(rows) = self.rows_of(worker, partition, rest).await

@@ -183,7 +183,7 @@ impl Cluster {
             transactor: Transactor::new(),
             features: AtomicU32::new(u32::MAX),
             is_epoch_refused: AtomicBool::new(false),
-            healing: Healing::new(),
+            healing: Healing::new(partitions),
         })
     }
 

@@ -223,6 +223,8 @@ pub struct Outbox {
     pub counts: Counts,
     /// Writes that replicas may have missed, for the repair queue and healing.
     pub missed: Vec<(WorkerIx, Missed)>,
+    /// The keys whose tombstones a quorum has acknowledged, for their collection.
+    pub tombstones: Vec<Key>,
     /// Reads wait for [`Core::prove`].
     pub read_index_due: bool,
     pub transfers: Vec<Transfer>,
@@ -243,6 +245,7 @@ impl Outbox {
         !self.completions.is_empty()
             || !self.ended.is_empty()
             || !self.missed.is_empty()
+            || !self.tombstones.is_empty()
             || self.counts != Counts::default()
             || self.side_effects != SideEffects::default()
     }
@@ -308,8 +311,6 @@ pub struct Counts {
     pub takeovers_failed: u64,
     pub clock_conflicts: u64,
     pub expired: u64,
-    /// Puts of tombstones, whatever their cause and outcome.
-    pub tombstones: u64,
     /// Reads answered from the owner cache, and hits whose read-index check failed.
     pub cached: u64,
     pub unproven: u64,

@@ -289,7 +289,6 @@ impl Core {
         assert!(batch.sent.last().is_none_or(|last| *last < row.ballot), "each put has a higher ballot");
         batch.sent.push(row.ballot);
         let Some(tracker) = self.partition(partition).map(|p| p.group.tracker()) else { return };
-        self.out.counts.tombstones += u64::from(matches!(row.content, Content::Tombstone));
         let deferred = self.spare(partition);
         let mut deliveries = SmallVec::new();
         for worker in self.replicas(partition) {
@@ -525,6 +524,9 @@ impl Core {
         let generation = self.partition(partition).filter(|p| p.promise() == Some(put.row.ballot.promise()));
         let generation = generation.map(Partition::generation);
         let open = put.batch.open.clone();
+        if matches!(put.row.content, Content::Tombstone) {
+            self.out.tombstones.push(put.row.key.clone());
+        }
         if put.batch.expires {
             self.out.side_effects.expired.push(put.row.key.clone());
         } else if put.batch.adopts {

@@ -22,56 +22,83 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::sync::{DigestEntry, PartitionState};
 use tercet_common::{Ballot, KeyHash, Promise, SyncRequest};
 
-use super::stretch::{START, Stretch};
-use super::{HealError, OwnerView, Peers, Stable, order};
+use super::stretch::{START, Stretch, across};
+use super::tombstones::Selection;
+use super::{HASHES_MAX, HealError, OwnerView, Part, Peers, Stable, look, order};
 
 /// The result of collecting tombstones.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Collected {
     /// Tombstones that no replica has any more.
     pub collected: u64,
-    /// Tombstones that could not go yet.
-    pub left: u64,
+    /// The hashes of the tombstones that could not go yet, in order.
+    pub left: Vec<KeyHash>,
 }
 
-/// Collects the tombstones that can go. All replicas must answer. `done` records progress even
+/// Collects the selected tombstones that can go. All replicas must answer. `done` records progress even
 /// after an error; the next run finishes a partial collection.
-pub async fn collect<P: Peers>(peers: &P, group: &Stable, done: &mut Collected) -> Result<(), HealError> {
-    let mut from = START;
-    loop {
-        let before = view(peers, group)?;
-        let stretch = Stretch::read(peers, group.scope(), &group.replicas, from).await?;
-        let behind = view(peers, group)?;
-        if behind.promise != before.promise {
-            return Err(HealError::NotOwned);
-        }
-        let bound = Bound::of(&before, &behind);
-        let states: SmallVec<[&PartitionState; 3]> = stretch.parts.iter().map(|part| &part.state).collect();
-        let mut tombstones: Vec<(KeyHash, Ballot)> = Vec::new();
-        for (hash, across) in stretch.hashes() {
-            match tombstone(&across, &states) {
-                Some(ballot) if bound.allows(hash, ballot) => tombstones.push((hash, ballot)),
-                _ => done.left += u64::from(across.iter().flatten().any(|entry| entry.tombstone)),
+pub async fn collect<P: Peers>(
+    peers: &P,
+    group: &Stable,
+    selection: &Selection,
+    done: &mut Collected,
+) -> Result<(), HealError> {
+    match selection {
+        Selection::Named(hashes) => {
+            for hashes in hashes.chunks(HASHES_MAX) {
+                let before = view(peers, group)?;
+                let parts = look(peers, group.scope(), &group.replicas, hashes).await?;
+                collect_among(peers, group, &before, &parts, done).await?;
             }
         }
-        if let Some(gc_threshold) = tombstones.iter().map(|(_, ballot)| *ballot).max() {
-            let count = tombstones.len() as u64;
-            let request = SyncRequest::Collect {
-                partition: group.partition,
-                promise: behind.promise,
-                gc_threshold,
-                tombstones,
-            };
-            let answers =
-                join_all(group.replicas.iter().map(|worker| order(peers, *worker, request.clone()))).await;
-            answers.into_iter().collect::<Result<(), _>>()?;
-            done.collected += count;
-        }
-        match stretch.next {
-            Some(next) => from = next,
-            None => return Ok(()),
+        Selection::All => {
+            let mut next = Some(START);
+            while let Some(from) = next {
+                let before = view(peers, group)?;
+                let stretch = Stretch::read(peers, group.scope(), &group.replicas, from).await?;
+                collect_among(peers, group, &before, &stretch.parts, done).await?;
+                next = stretch.next;
+            }
         }
     }
+    Ok(())
+}
+
+/// Collects the tombstones among the replicas' entries. `before` is the owner's view from before those were read.
+async fn collect_among<P: Peers>(
+    peers: &P,
+    group: &Stable,
+    before: &OwnerView,
+    parts: &[Part],
+    done: &mut Collected,
+) -> Result<(), HealError> {
+    let bound = Bound::since(peers, group, before)?;
+    let states: SmallVec<[&PartitionState; 3]> = parts.iter().map(|part| &part.state).collect();
+    let mut tombstones: Vec<(KeyHash, Ballot)> = Vec::new();
+    for (hash, across) in across(parts) {
+        match tombstone(&across, &states) {
+            Some(ballot) if bound.allows(hash, ballot) => tombstones.push((hash, ballot)),
+            _ if across.iter().flatten().any(|entry| entry.tombstone) => done.left.push(hash),
+            _ => {}
+        }
+    }
+    let count = tombstones.len() as u64;
+    delete(peers, group, bound.promise, tombstones).await?;
+    done.collected += count;
+    Ok(())
+}
+
+/// Has all replicas delete these versions, and raise their GC thresholds to the highest of them.
+async fn delete<P: Peers>(
+    peers: &P,
+    group: &Stable,
+    promise: Promise,
+    tombstones: Vec<(KeyHash, Ballot)>,
+) -> Result<(), HealError> {
+    let Some(gc_threshold) = tombstones.iter().map(|(_, ballot)| *ballot).max() else { return Ok(()) };
+    let request = SyncRequest::Collect { partition: group.partition, promise, gc_threshold, tombstones };
+    let answers = join_all(group.replicas.iter().map(|worker| order(peers, *worker, request.clone()))).await;
+    answers.into_iter().collect()
 }
 
 fn view<P: Peers>(peers: &P, group: &Stable) -> Result<OwnerView, HealError> {
@@ -87,10 +114,15 @@ struct Bound {
 }
 
 impl Bound {
-    fn of(before: &OwnerView, behind: &OwnerView) -> Self {
+    /// Joins the owner's present view with an earlier one. Fails if the owner has taken another term since.
+    fn since<P: Peers>(peers: &P, group: &Stable, before: &OwnerView) -> Result<Self, HealError> {
+        let behind = view(peers, group)?;
+        if behind.promise != before.promise {
+            return Err(HealError::NotOwned);
+        }
         let lowest_in_flight = [before.lowest_in_flight, behind.lowest_in_flight].into_iter().flatten().min();
         let reading = [before.reading.as_slice(), &behind.reading].concat();
-        Self { promise: behind.promise, lowest_in_flight, reading }
+        Ok(Self { promise: behind.promise, lowest_in_flight, reading })
     }
 
     /// A tombstone above this owner's promise belongs to a later owner and is left alone.

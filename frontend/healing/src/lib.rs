@@ -29,7 +29,6 @@ pub mod delta;
 pub mod duty_cycle;
 pub mod in_doubt;
 pub mod instruments;
-pub mod pace;
 pub mod positions;
 pub mod rotation;
 pub mod schedule;
@@ -37,6 +36,7 @@ pub mod scrub;
 mod stretch;
 #[cfg(test)]
 mod tests;
+pub mod tombstones;
 mod verify;
 
 use futures_util::future::join_all;

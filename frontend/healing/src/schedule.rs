@@ -286,9 +286,10 @@ impl Schedule {
         }
     }
 
-    /// Schedules the collection of the partition's tombstones.
-    pub fn collect(&mut self, partition: PartitionId) {
-        self.wait(Kind::Collect, Work::Collect { partition });
+    /// Schedules the collection of the partition's tombstones. The one that has been due for longest goes first.
+    pub fn collect(&mut self, partition: PartitionId, now: Duration) {
+        let new = Waiting { failures: 0, not_before: now };
+        self.waiting.entry((Kind::Collect, Work::Collect { partition })).or_insert(new);
     }
 
     /// A heartbeat that arrived at `heard` names the partition as damaged.
@@ -331,8 +332,8 @@ impl Schedule {
             })
             .peekable();
         let found = startable
-            .next_if(|((kind, _), _)| *kind != Kind::Scrub)
-            .or_else(|| startable.min_by_key(|(_, waiting)| waiting.not_before));
+            .next_if(|((kind, _), _)| *kind < Kind::Collect)
+            .or_else(|| startable.min_by_key(|((kind, _), waiting)| (*kind, waiting.not_before)));
         let (kind, work, failures) = match found {
             Some((&(kind, work), waiting)) => (kind, work, waiting.failures),
             None => (Kind::Routine, self.routine(now, &usable)?, 0),
@@ -522,7 +523,7 @@ mod tests {
     fn the_most_urgent_kind_goes_first() {
         let mut schedule = schedule();
         schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
-        schedule.collect(p(1));
+        schedule.collect(p(1), at(0));
         schedule.delta();
         schedule.touched(p(2));
         schedule.copy(p(5), 3);
@@ -567,10 +568,17 @@ mod tests {
         schedule.touched(p(1));
         let task = schedule.next(at(0), |_| true).unwrap();
         schedule.touched(p(1));
-        schedule.collect(p(1));
+        schedule.collect(p(1), at(0));
         assert_eq!(schedule.next(at(0), |_| true), None);
         schedule.ended(task, Ended::Done, at(5));
         assert_eq!(schedule.next(at(5), |_| true).unwrap().kind, Kind::Touched);
+    }
+
+    #[test]
+    fn collections_take_turns_whatever_their_partitions() {
+        let mut schedule = schedule();
+        [7, 2, 5].into_iter().zip(0..).for_each(|(n, now)| schedule.collect(p(n), at(now)));
+        assert_eq!(works(&mut schedule, at(9)), [7, 2, 5].map(|n| Work::Collect { partition: p(n) }));
     }
 
     #[test]
@@ -690,7 +698,7 @@ mod tests {
         assert_eq!(next[1], (0, at(1_050)));
     }
 
-    /// Tombstones are collected only after a comparison, so a partition that is left out grows for ever.
+    /// The tombstones of earlier frontends are collected only after a comparison, so no partition may be left out.
     #[test]
     fn the_routine_comparison_comes_to_every_partition_although_workers_keep_restarting() {
         let mut schedule = schedule();

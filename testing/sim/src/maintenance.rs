@@ -3,6 +3,7 @@
 use tercet_core::WorkerIx;
 use tercet_healing::Stable;
 use tercet_healing::delta::{DeltaJob, Peer};
+use tercet_healing::tombstones::Selection;
 
 use crate::agenda::MILLISECOND;
 use crate::tasks::Job;
@@ -29,12 +30,21 @@ impl World {
             let job = match self.random.below(10) {
                 0..2 if self.plan.swaps => Job::SettleUnknown(group.partition),
                 0..3 => Job::Compare(group),
-                3..7 => Job::Collect(group),
+                3..5 => Job::Collect(group, Selection::All),
+                5..7 => Job::Collect(group, self.names_in(partition)),
                 _ => Job::Delta(self.delta(frontend, &group)),
             };
             self.start_task(frontend, job);
         }
         self.plan_maintenance();
+    }
+
+    /// The names of the clients' keys in a partition, whether they are deleted or not.
+    fn names_in(&self, partition: usize) -> Selection {
+        let keys = self.keys.iter().filter(|key| key.partition.index() == partition);
+        let mut hashes = Vec::from_iter(keys.map(|key| key.hash));
+        hashes.sort_unstable();
+        Selection::Named(hashes)
     }
 
     /// The partition, if the frontend considers it stable.
@@ -90,7 +100,7 @@ impl World {
         for partition in 0..self.plan.partitions {
             let owner = self.owner(self.partition_id(partition));
             if let Some(group) = self.stable(owner, partition) {
-                self.start_task(owner, Job::Collect(group));
+                self.start_task(owner, Job::Collect(group, Selection::All));
             }
         }
         self.settle("while collecting");

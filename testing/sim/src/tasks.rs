@@ -19,6 +19,7 @@ use tercet_healing::copy::{Copied, CopyJob, copy};
 use tercet_healing::delta::{Delta, DeltaJob, delta};
 use tercet_healing::in_doubt::{Owner, settle, settle_unknown};
 use tercet_healing::scrub::{Scrubbed, scrub};
+use tercet_healing::tombstones::Selection;
 use tercet_healing::{ChosenFlush, HealError, OwnerView, Peers, Stable, Unanswered};
 use tokio::sync::oneshot;
 
@@ -38,7 +39,7 @@ pub(crate) enum Job {
     Copy(CopyJob),
     Compare(Stable),
     Scrub(Stable),
-    Collect(Stable),
+    Collect(Stable, Selection),
     Delta(DeltaJob),
     Settle(Vec<PartitionId>, Settling, oneshot::Sender<Result<(), OpError>>),
     SettleUnknown(PartitionId),
@@ -210,8 +211,8 @@ impl Tasks {
                     let result = if scrubbed.left > 0 { Err(HealError::Damaged) } else { result };
                     Done::Compare { compared: scrubbed.compared, result }
                 }
-                Job::Collect(group) => {
-                    let _ = collect(&shared_state, &group, &mut Collected::default()).await;
+                Job::Collect(group, selection) => {
+                    let _ = collect(&shared_state, &group, &selection, &mut Collected::default()).await;
                     Done::Other
                 }
                 Job::Settle(partitions, job, tell) => {

@@ -5,6 +5,7 @@ use tercet_common::{Ballot, Content, KeyHash, Row, SyncRequest};
 use super::world::*;
 use crate::collect::{Collected, collect};
 use crate::compare::{Compared, compare};
+use crate::tombstones::Selection;
 use crate::{HealError, Stable};
 
 const EPOCH: u64 = 5;
@@ -17,7 +18,7 @@ fn world() -> (World, Stable) {
 
 fn collected(world: &World, group: &Stable) -> Result<Collected, HealError> {
     let mut done = Collected::default();
-    run(collect(world, group, &mut done))?;
+    run(collect(world, group, &Selection::All, &mut done))?;
     Ok(done)
 }
 
@@ -39,7 +40,21 @@ pub(super) fn tombstones_that_all_hold_go_and_the_others_stay() {
     put(&world, 20, value("alive"), &[0, 1, 2]);
     put(&world, 21, Content::Tombstone, &[0, 1]);
     let done = collected(&world, &group).unwrap();
-    assert_eq!((done.collected, done.left, rows(&world)), (10, 1, 5));
+    assert_eq!((done.collected, done.left.len(), rows(&world)), (10, 1, 5));
+}
+
+#[test]
+fn a_collection_by_name_reads_no_other_row_and_keeps_the_same_rules() {
+    let (world, group) = world();
+    put(&world, 1, Content::Tombstone, &[0, 1, 2]);
+    put(&world, 2, Content::Tombstone, &[0, 1]);
+    put(&world, 3, value("written again"), &[0, 1, 2]);
+    put(&world, 4, Content::Tombstone, &[0, 1, 2]);
+    let (mut names, mut done) = (vec![hash(1), hash(2), hash(3), hash(5)], Collected::default());
+    names.sort();
+    run(collect(&world, &group, &Selection::Named(names), &mut done)).unwrap();
+    assert_eq!((done, rows(&world)), (Collected { collected: 1, left: vec![hash(2)] }, 8));
+    assert_eq!(Vec::from_iter(world.0.lock().asked.clone()), [("collect", 3), ("look", 3)]);
 }
 
 #[test]
@@ -64,7 +79,7 @@ fn the_gc_threshold_stays_below_what_the_owner_has_in_flight() {
     put(&world, 3, Content::Tombstone, &[0, 1, 2]);
     world.0.lock().in_flight = Some(in_flight.ballot);
     let done = collected(&world, &group).unwrap();
-    assert_eq!((done.collected, done.left), (1, 1));
+    assert_eq!((done.collected, done.left.len()), (1, 1));
     assert!(world.0.lock().workers[1].put(in_flight, false).is_ok());
 }
 
@@ -77,7 +92,7 @@ fn a_tombstone_stays_while_the_base_of_its_key_is_read() {
     put(&world, 2, Content::Tombstone, &[0, 1, 2]);
     world.0.lock().reading = vec![tombstone.key.hash()];
     let done = collected(&world, &group).unwrap();
-    assert_eq!((done.collected, done.left), (1, 1));
+    assert_eq!((done.collected, done.left.len()), (1, 1));
     world.0.lock().reading.clear();
     assert_eq!(collected(&world, &group).unwrap().collected, 1);
 }
@@ -108,7 +123,7 @@ fn a_tombstone_of_a_higher_owner_is_left_to_it() {
     world.0.lock().term = 9;
     put(&world, 1, Content::Tombstone, &[0, 1, 2]);
     world.0.lock().term = 1;
-    assert_eq!(collected(&world, &group).unwrap(), Collected { collected: 0, left: 1 });
+    assert_eq!(collected(&world, &group).unwrap(), Collected { collected: 0, left: vec![hash(1)] });
     world.0.lock().owned = false;
     assert_eq!(collected(&world, &group), Err(HealError::NotOwned));
 }

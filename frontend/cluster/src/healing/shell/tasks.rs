@@ -17,11 +17,11 @@ use tercet_healing::copy::{self, Copied, CopyJob};
 use tercet_healing::delta::{self, Delta, DeltaJob, Peer};
 use tercet_healing::in_doubt::Owner;
 use tercet_healing::instruments::Instruments;
-use tercet_healing::pace::CollectionPace;
 use tercet_healing::positions::Positions;
 use tercet_healing::rotation::Rotation;
 use tercet_healing::schedule::{Ended, Kind, Schedule, Task, Tuning, Work};
 use tercet_healing::scrub::{self, Scrubbed};
+use tercet_healing::tombstones::Selection;
 use tercet_healing::{HealError, Peers};
 use tercet_membership::{MembersView, Seen};
 use tokio::task::JoinSet;
@@ -52,7 +52,6 @@ pub(super) struct Tasks {
     cluster: Arc<Cluster>,
     instruments: Arc<Instruments>,
     schedule: Schedule,
-    pace: CollectionPace,
     rotation: Option<Rotation>,
     paced: Arc<Paced>,
     positions: Positions,
@@ -111,14 +110,12 @@ impl Tasks {
             if cluster.partitions == Partitions::ALL { Duration::ZERO } else { config.heartbeat_timeout };
         let positions = Positions::new(put_life + delay, config.heartbeat_timeout);
         let tuning = tuning_of(cluster.partitions);
-        let any_partition = || rand::random_range(..usize::from(PARTITIONS));
         Self {
-            pace: CollectionPace::new(cluster.partitions, any_partition()),
             rotation: Rotation::new(config.scrub_interval),
             paced: Arc::new(Paced::new(cluster.clone())),
             cluster,
             instruments: Arc::default(),
-            schedule: Schedule::new(tuning, any_partition()),
+            schedule: Schedule::new(tuning, rand::random_range(..usize::from(PARTITIONS))),
             positions,
             owned_all: false,
             running: JoinSet::new(),
@@ -225,9 +222,8 @@ impl Tasks {
         self.blocked.retain(|name| self.called_for.contains(name) && !self.copied.contains(name));
         self.cluster.healing.progress.blocked(self.blocked.len());
         let backlog = self.schedule.backlog(now);
-        for partition in self.pace.due(self.cluster.healing.take_deletions(), backlog.collections) {
-            self.schedule.collect(partition);
-        }
+        let due = self.cluster.healing.tombstones.lock().due();
+        due.into_iter().for_each(|partition| self.schedule.collect(partition, now));
         self.instruments.backlog(&backlog);
         self.cluster.healing.progress.heals(HealingStatus {
             missed_keys: self.cluster.missed_keys(),
@@ -315,7 +311,8 @@ impl Tasks {
                     self.run(task, run);
                 }
                 Work::Collect { partition } => {
-                    let run = run_collect(cluster, instruments, task.clone(), partition);
+                    let selection = cluster.healing.tombstones.lock().take(partition);
+                    let run = run_collect(cluster, instruments, task.clone(), partition, selection);
                     self.run(task, run);
                 }
                 Work::Scrub { partition } => {
@@ -396,17 +393,20 @@ impl Tasks {
                 self.scrub_ended(partition, scrubbed, outcome.as_ref().err());
             }
             (Found::Compare(compared), Work::Compare { partition }) => {
-                if how == Ended::Done {
-                    self.pace.counted(compared.rows.saturating_sub(compared.tombstones));
-                }
                 if compared.tombstones > 0 {
-                    self.schedule.collect(partition);
+                    self.cluster.healing.tombstones.lock().add_nameless(partition);
+                    self.schedule.collect(partition, now);
                 }
                 if !compared.unsettled.is_empty() {
                     self.schedule.unsettled(partition, now);
                 }
             }
-            (Found::Collect(found), _) if how == Ended::Done => self.pace.collected(found.collected),
+            (Found::Collect(found), Work::Collect { partition }) if how == Ended::Done => {
+                self.cluster.healing.tombstones.lock().put_back(partition, found.left);
+            }
+            (_, Work::Collect { partition }) => {
+                self.cluster.healing.tombstones.lock().add_nameless(partition)
+            }
             (Found::Delta(targets, delta), _) => {
                 delta.later.iter().for_each(|partition| self.schedule.touched(*partition));
                 if how == Ended::Done {
@@ -479,10 +479,11 @@ async fn run_collect(
     instruments: Arc<Instruments>,
     task: Task,
     partition: PartitionId,
+    selection: Selection,
 ) -> Finished {
     let mut done = Collected::default();
     let outcome = match cluster.stable(partition) {
-        Some(group) => collect::collect(&*cluster, &group, &mut done).await,
+        Some(group) => collect::collect(&*cluster, &group, &selection, &mut done).await,
         None => Err(HealError::Moved),
     };
     instruments.collected(&done);

@@ -1,0 +1,191 @@
+//! Remembers the tombstones that the owner has put, and decides when a partition's are collected.
+//!
+//! A collection by name reads no other rows, so its cost does not depend on the size of the partition. But it takes a
+//! transaction at each replica, so tombstones are gathered into batches. The fullest partition goes first. That keeps the
+//! total level and the collections evenly spaced, although all partitions fill at the same rate. The further collection
+//! is behind, the larger its batches get, and the less each tombstone costs.
+//!
+//! Nothing depends on these names. The routine comparison finds the tombstones that a failover has left.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use tercet_common::{KeyHash, PartitionId, Partitions, RowId};
+
+/// The mean number of tombstones that wait in a partition under steady deletions. The fullest has twice as many.
+const WAITING_PER_PARTITION: usize = 128;
+/// A partition with this many tombstones does not wait for the others to fill.
+const BATCH_FULL: usize = 1_024;
+/// Fewer tombstones than this are left to the routine comparison.
+const BATCH_MIN: usize = 32;
+/// The limit on the names of all partitions. A partition that would exceed it is searched whole.
+const NAMES_MAX: usize = 1_000_000;
+
+/// The rows that a collection looks at.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Selection {
+    All,
+    /// The rows of these hashes, which are sorted.
+    Named(Vec<KeyHash>),
+}
+
+/// The tombstones of one shard that wait for their collection.
+pub struct Tombstones {
+    /// By the partition's index.
+    partitions: Vec<Waiting>,
+    /// The sum of the lengths of all `names`. Never above [`NAMES_MAX`].
+    names: usize,
+    /// The number of tombstones that may wait without a collection being due.
+    level: usize,
+}
+
+#[derive(Default)]
+struct Waiting {
+    names: BTreeSet<KeyHash>,
+    /// The number of tombstones whose names are not known. Unless it is zero, the whole partition is searched.
+    nameless: usize,
+    /// The tombstones that the last collection has put back. They get no third attempt.
+    put_back: Vec<KeyHash>,
+    /// [`Tombstones::due`] has returned the partition, and its collection has not begun.
+    is_due: bool,
+}
+
+impl Waiting {
+    fn len(&self) -> usize {
+        self.names.len() + self.nameless
+    }
+}
+
+impl Tombstones {
+    pub fn new(shard: Partitions) -> Self {
+        let partitions = PartitionId::all().map(|_| Waiting::default()).collect();
+        Self { partitions, names: 0, level: WAITING_PER_PARTITION * shard.count() }
+    }
+
+    /// Notes a tombstone that a quorum has acknowledged.
+    pub fn add(&mut self, RowId { partition, hash }: RowId) {
+        let waiting = &mut self.partitions[partition.index()];
+        match self.names < NAMES_MAX {
+            true => self.names += usize::from(waiting.names.insert(hash)),
+            false => waiting.nameless += 1,
+        }
+    }
+
+    /// Notes that the partition may have tombstones whose names are not known.
+    pub fn add_nameless(&mut self, partition: PartitionId) {
+        self.partitions[partition.index()].nameless += 1;
+    }
+
+    /// The partitions whose collection has become due. Each call also returns the fullest other one, unless that is
+    /// nearly empty, so that tombstones do not stay when deletions end.
+    pub fn due(&mut self) -> Vec<PartitionId> {
+        let mut others = Vec::from_iter(PartitionId::all().zip(&mut self.partitions));
+        others.retain(|(_, waiting)| !waiting.is_due);
+        let mut total: usize = others.iter().map(|(_, waiting)| waiting.len()).sum();
+        others.retain(|(_, waiting)| waiting.len() >= BATCH_MIN);
+        others.sort_by_key(|(_, waiting)| Reverse(waiting.len()));
+        let mut due = Vec::new();
+        for (id, waiting) in others {
+            if !due.is_empty() && total <= self.level && waiting.len() < BATCH_FULL {
+                break;
+            }
+            total -= waiting.len();
+            waiting.is_due = true;
+            due.push(id);
+        }
+        due
+    }
+
+    /// The number of tombstones whose collection is due and has not begun.
+    pub fn overdue(&self) -> usize {
+        self.partitions.iter().filter(|waiting| waiting.is_due).map(Waiting::len).sum()
+    }
+
+    /// Begins the collection of a partition.
+    pub fn take(&mut self, partition: PartitionId) -> Selection {
+        let waiting = &mut self.partitions[partition.index()];
+        let names = std::mem::take(&mut waiting.names);
+        self.names -= names.len();
+        waiting.is_due = false;
+        match std::mem::take(&mut waiting.nameless) {
+            0 => Selection::Named(names.into_iter().collect()),
+            _ => Selection::All,
+        }
+    }
+
+    /// Ends a collection that had to leave these tombstones, which are sorted. Most of them had yet to reach the third
+    /// replica.
+    pub fn put_back(&mut self, partition: PartitionId, mut left: Vec<KeyHash>) {
+        left.retain(|hash| self.partitions[partition.index()].put_back.binary_search(hash).is_err());
+        left.iter().for_each(|&hash| self.add(RowId { partition, hash }));
+        self.partitions[partition.index()].put_back = left;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row_id(partition: usize, n: usize) -> RowId {
+        RowId {
+            partition: PartitionId::new(partition as u16).unwrap(),
+            hash: KeyHash((n as u128).to_be_bytes()),
+        }
+    }
+
+    fn named(tombstones: &mut Tombstones, partition: PartitionId) -> Vec<KeyHash> {
+        match tombstones.take(partition) {
+            Selection::Named(hashes) => hashes,
+            Selection::All => panic!("the whole partition is searched"),
+        }
+    }
+
+    #[test]
+    fn steady_deletions_are_collected_evenly_and_in_large_batches() {
+        const PER_CALL: usize = 4_096;
+        let mut tombstones = Tombstones::new(Partitions::ALL);
+        for call in 0..200 {
+            (call * PER_CALL..(call + 1) * PER_CALL).for_each(|n| tombstones.add(row_id(n % 1_024, n)));
+            let due = tombstones.due();
+            let batches = Vec::from_iter(due.into_iter().map(|id| named(&mut tombstones, id).len()));
+            assert!(tombstones.names <= tombstones.level && batches.len() <= 33, "{batches:?} at {call}");
+            assert!(call < 100 || batches.iter().all(|len| *len >= 190), "{batches:?} at {call}");
+        }
+    }
+
+    #[test]
+    fn a_key_that_is_deleted_over_and_over_causes_no_collection() {
+        let mut tombstones = Tombstones::new(Partitions::ALL);
+        (0..10_000).for_each(|_| tombstones.add(row_id(7, 1)));
+        assert_eq!(tombstones.due(), []);
+    }
+
+    #[test]
+    fn tombstones_go_when_the_deletions_have_ended() {
+        let mut tombstones = Tombstones::new(Partitions::ALL);
+        (0..3 * BATCH_MIN).for_each(|n| tombstones.add(row_id(n % 3, n)));
+        assert_eq!([(); 4].map(|()| tombstones.due().len()), [1, 1, 1, 0]);
+        assert_eq!(tombstones.overdue(), 3 * BATCH_MIN);
+    }
+
+    #[test]
+    fn a_tombstone_that_is_left_gets_one_more_attempt() {
+        let (mut tombstones, row) = (Tombstones::new(Partitions::ALL), row_id(7, 1));
+        tombstones.add(row);
+        let attempts = [(); 3].map(|()| {
+            let hashes = named(&mut tombstones, row.partition);
+            tombstones.put_back(row.partition, hashes.clone());
+            hashes.len()
+        });
+        assert_eq!(attempts, [1, 1, 0]);
+    }
+
+    #[test]
+    fn beyond_the_limit_on_names_a_partition_is_searched_whole() {
+        let (mut tombstones, row) = (Tombstones::new(Partitions::ALL), row_id(7, 1));
+        tombstones.names = NAMES_MAX;
+        tombstones.add(row);
+        assert_eq!((tombstones.take(row.partition), tombstones.names), (Selection::All, NAMES_MAX));
+        assert_eq!(tombstones.take(row.partition), Selection::Named(Vec::new()));
+    }
+}
