@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tercet_common::RingConfig;
-use tercet_coordinator::{Coordinator, sweeper};
+use tercet_coordinator::Coordinator;
 use tercet_membership::MembershipHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::healing::shell::{HEAD_START, changes};
+use crate::healing::sweeper;
 use crate::{Cluster, repair};
 
 const CLEANUP_RETRY: Duration = Duration::from_secs(1);
@@ -29,7 +31,7 @@ pub fn run<'a>(
         let later = async {
             sleep(HEAD_START).await;
             tokio::join!(
-                sweeper::run(coordinator.clone(), cluster.config.sweep_interval),
+                sweeper::run(cluster, coordinator).boxed(),
                 cluster.run_census(),
                 coordinator.keep_reclaiming(),
                 async {

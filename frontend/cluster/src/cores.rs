@@ -7,7 +7,7 @@ use std::time::Instant;
 use parking_lot::MappedMutexGuard;
 use smallvec::SmallVec;
 use tercet_common::{Key, PartitionId, UnixMillis};
-use tercet_coordinator::databases::numbering::NO_EXPIRY;
+use tercet_coordinator::databases::numbering::{Layout, NO_EXPIRY};
 use tercet_core::{CallId, Completion, Core, Counts, Ended, Outgoing, SideEffects, WorkerIx};
 use tercet_links::link::Company;
 use tercet_os::fail_stop::or_abort;
@@ -190,8 +190,11 @@ impl Cluster {
         }
         self.hub.tracking().invalidate(&doubtful, None);
         if !expired.is_empty() {
-            let shown = |key| self.numbering.get().shown_key(key);
-            self.hub.expired(&expired.into_iter().map(shown).collect::<Vec<_>>());
+            // Clients hear nothing of the keys of a retired database, which is being emptied.
+            let Layout { numbering, retired, .. } = self.numbering.layout();
+            let expired = expired.into_iter().filter(|key| !retired.contains(&key.database()));
+            let shown = |key| numbering.shown_key(key);
+            self.hub.expired(&expired.map(shown).collect::<Vec<_>>());
         }
     }
 

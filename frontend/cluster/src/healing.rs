@@ -5,6 +5,7 @@ mod own_copies;
 pub(crate) mod progress;
 mod scrub_orders;
 pub(crate) mod shell;
+pub(crate) mod sweeper;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};

@@ -29,7 +29,6 @@ pub mod shards;
 pub mod snapshot;
 pub mod stall;
 pub mod status;
-pub mod sweeper;
 pub mod transaction;
 pub mod waiters;
 

@@ -1,12 +1,17 @@
-//! The keys that have expired lately, with the times at which they did.
+//! Deletes expired keys for the sweeper, and remembers the keys that have expired lately.
 //!
-//! Time stands still for a transaction, but other commands go on deleting expired keys. With this record, a
+//! Time stands still for a transaction, but other commands go on deleting expired keys. With that record, a
 //! transaction can tell such a key from one that has been absent all along.
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashMap};
-use tercet_common::{Key, UnixMillis};
+use tercet_common::{Key, Row, UnixMillis};
+
+use super::key_queue::{Batch, Item, Queued};
+use super::{Core, ReadDone};
+use crate::op::{Op, ReadLevel, ReadOp};
 
 /// The number of keys in a full generation, which takes about a megabyte.
 const GENERATION_KEYS: usize = 50_000;
@@ -36,6 +41,31 @@ impl ExpiredKeys {
     pub(super) fn latest(&self, key: &Key) -> Option<UnixMillis> {
         let hash = self.hasher.hash_one(key);
         self.newer.get(&hash).or_else(|| self.older.get(&hash)).copied().or(self.forgotten)
+    }
+}
+
+impl Core {
+    /// Reads a key that the sweeper takes for expired, which deletes the key if it is. At [`ReadLevel::Quorum`] it goes
+    /// straight to the key's queue, where any read of an expired key ends. [`ReadLevel::All`] also repairs a replica that
+    /// has an outdated version.
+    pub fn expire(&mut self, key: Key, level: ReadLevel, done: ReadDone) {
+        let op = ReadOp { key, level, whole: false, done };
+        self.out.internal_operations += 1;
+        match level {
+            ReadLevel::Quorum => {
+                self.enqueue(Queued::confirm(op, self.now, self.now + self.tuning.request_timeout))
+            }
+            ReadLevel::All => self.submit(Op::Read(op)),
+        }
+    }
+
+    /// The cached version of the key, if it has expired and the batch begins with a read. Its tombstone needs no base read.
+    pub(super) fn expired_in_cache(&mut self, batch: &Batch) -> Option<Row> {
+        let first = batch.ops.first().filter(|first| matches!(first.item, Item::Confirm { .. }))?;
+        if self.pins.contains_key(&first.key) {
+            return None;
+        }
+        self.cached(&first.key)?.filter(|row| self.has_expired(row)).map(Arc::unwrap_or_clone)
     }
 }
 

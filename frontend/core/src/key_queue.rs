@@ -160,7 +160,7 @@ impl Batch {
 pub(super) enum Origin {
     /// The first operation does not look at it.
     Blind,
-    /// The owner's own last put, acknowledged.
+    /// The owner's own last put, acknowledged, or an expired version from its cache.
     LastPut,
     /// A quorum of get-for-write; `chosen`: a majority holds that very version.
     Replicas { chosen: bool, ballot: Ballot, holder: WorkerIx },
@@ -257,8 +257,9 @@ impl Core {
         if batch.ops.len() > 1 {
             self.out.counts.combined += batch.ops.len() as u64 - 1;
         }
+        let known = known.map(|known| known.row).or_else(|| self.expired_in_cache(&batch));
         match (known, batch.ops.first().is_some_and(Queued::is_blind)) {
-            (Some(known), _) => self.apply(id, batch, Some(known.row), Origin::LastPut),
+            (Some(known), _) => self.apply(id, batch, Some(known), Origin::LastPut),
             (None, true) => self.apply(id, batch, None, Origin::Blind),
             (None, false) => self.start_base(id, batch),
         }

@@ -32,7 +32,7 @@
 //!
 //! # Forgetting
 //!
-//! A key's last put serves as the base of writes only while more operations wait behind it. After
+//! A key's last put serves as the base of writes only while more operations wait behind it, or once it has expired. After
 //! an uncertain put the partition gets a new term, which makes the next base read safe.
 
 mod arena;

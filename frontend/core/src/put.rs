@@ -263,8 +263,9 @@ impl Core {
                 self.finish_ok(batch, Written { ballot, clock, synchronous, asynchronous: None });
                 self.advance(id);
             }
-            Origin::LastPut | Origin::Blind => self.start_base(id, batch),
-            Origin::Replicas { .. } => {
+            Origin::LastPut | Origin::Blind if !expired => self.start_base(id, batch),
+            // The put proves that the owner is not deposed.
+            Origin::LastPut | Origin::Blind | Origin::Replicas { .. } => {
                 self.out.counts.expired += u64::from(expired);
                 self.out.counts.repairs_rewritten += u64::from(!expired);
                 let promise = self.partition(key.partition()).and_then(Partition::promise);

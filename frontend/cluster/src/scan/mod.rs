@@ -7,6 +7,7 @@
 //! are read one after the other, and while clients write.
 
 pub(super) mod count;
+pub(super) mod expired;
 pub(super) mod fence;
 pub(super) mod listing;
 pub(super) mod moment;

@@ -5,6 +5,7 @@ mod cached;
 mod contended;
 mod damaged;
 mod directed;
+mod expiry;
 mod filtered;
 mod in_doubt;
 mod large;

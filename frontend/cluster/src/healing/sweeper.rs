@@ -1,0 +1,165 @@
+//! The sweeper deletes expired keys that nobody reads. See `docs/protocol/deletion.md#expiry`.
+//!
+//! Workers only list the rows whose time has passed. The owner judges each of them, and puts its tombstone. The further
+//! the sweeper is behind, the more keys it has under way, and so the larger is its share beside the clients' commands.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::{OptionFuture, join};
+use futures_util::{StreamExt, stream};
+use tercet_common::message::EXPIRED_ROWS_MAX;
+use tercet_common::{Database, Databases, Key, Row, RowId, UnixMillis, time};
+use tercet_coordinator::api::ReadLevel;
+use tercet_coordinator::{Coordinator, OpError};
+use tokio::time::sleep;
+
+use crate::Cluster;
+use crate::scan::expired::{self, ExpiredPage};
+
+/// The keys under way while the sweeper keeps up: enough to share commits.
+const AT_ONCE_MIN: usize = 128;
+const AT_ONCE_MAX: usize = 1_024;
+/// The keys under way double with each such stretch of lag.
+const DOUBLING_LAG: Duration = Duration::from_secs(4);
+/// A page with fewer keys says nothing about a backlog, however old they are.
+const BACKLOG_KEYS_MIN: usize = 128;
+
+struct Sweeper<'a> {
+    cluster: &'a Cluster,
+    coordinator: &'a Coordinator,
+    /// The highest lag of any page in the previous round.
+    earlier_lag: Duration,
+    /// The highest lag of any page in this round. See [`lag_of`].
+    lag: Duration,
+    /// This round has deleted so many keys of one partition that the workers may have left others out.
+    has_left_rows: bool,
+}
+
+/// Runs for as long as it is polled.
+pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
+    let (interval, start) = (cluster.config.sweep_interval, RowId::start_of(cluster.partitions.first));
+    let (earlier_lag, lag) = (Duration::ZERO, Duration::ZERO);
+    let mut sweeper = Sweeper { cluster, coordinator, earlier_lag, lag, has_left_rows: false };
+    let (mut from, mut pause) = (start, interval);
+    loop {
+        sleep(pause).await;
+        let began = Instant::now();
+        let is_done = sweeper.may_sweep() && {
+            let outcome = sweeper.round(&mut from).await;
+            cluster.hub.background().note("looking for expired keys", outcome).is_some()
+        };
+        (sweeper.earlier_lag, sweeper.lag) =
+            (if is_done { sweeper.lag } else { Duration::ZERO }, Duration::ZERO);
+        // After an error, the next round continues where this one has stopped.
+        from = if is_done { start } else { from };
+        pause = match (is_done, std::mem::take(&mut sweeper.has_left_rows)) {
+            (true, true) => Duration::ZERO,
+            (true, false) if sweeper.earlier_lag > Duration::ZERO => interval.saturating_sub(began.elapsed()),
+            _ => interval,
+        };
+    }
+}
+
+impl Sweeper<'_> {
+    fn may_sweep(&self) -> bool {
+        self.coordinator.status().ready && !time::is_disputed()
+    }
+
+    fn lag(&self) -> Duration {
+        self.lag.max(self.earlier_lag)
+    }
+
+    /// Sweeps from `from` to the end of the shard, and moves `from` along. Each page is listed while the keys of the
+    /// previous one are deleted.
+    async fn round(&mut self, from: &mut RowId) -> Result<(), OpError> {
+        let cluster = self.cluster;
+        // A follower leaves the clients' keys to its source.
+        let first = if cluster.numbering.keeps_expired() { Database::HIDDEN } else { Database::ZERO };
+        let list =
+            |from| expired::list(cluster, from, Databases { first, ..Databases::ALL }, UnixMillis::now());
+        let mut listed = Some(list(*from).await);
+        while let Some(page) = listed.transpose()?.filter(|_| !time::is_disputed()) {
+            *from = page.next.unwrap_or(*from);
+            listed = join(OptionFuture::from(page.next.map(list)), self.delete(page)).await.0;
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys of a page that have really expired. Those that fail are found again in the next round.
+    async fn delete(&mut self, ExpiredPage { mut agreed, mut disputed, .. }: ExpiredPage) {
+        // A retired database is being emptied, and clients must hear nothing of its keys.
+        let retired = self.cluster.numbering.layout().retired;
+        agreed.retain(|row| !retired.contains(&row.key.database()));
+        disputed.retain(|key| !retired.contains(&key.database()));
+        let listed = agreed.len() + disputed.len();
+        if listed == 0 {
+            return;
+        }
+        let lag = lag_of(&agreed, UnixMillis::now()).saturating_sub(self.cluster.config.sweep_interval);
+        let is_crowded = agreed.chunk_by(is_same_partition).any(|rows| rows.len() >= EXPIRED_ROWS_MAX / 2);
+
+        // A read of all replicas repairs one that has missed the deletion.
+        let is_whole = disputed.is_empty() || self.coordinator.status().partitions.under_replicated == 0;
+        let repairing = if is_whole { ReadLevel::All } else { ReadLevel::Quorum };
+        let mut keys = Vec::from_iter(agreed.into_iter().map(|row| (row.key, ReadLevel::Quorum)));
+        keys.extend(disputed.into_iter().map(|key| (key, repairing)));
+        let this = &*self;
+        let expiries = stream::iter(keys).map(|(key, level)| this.expire(key, level));
+        let outcomes: Vec<bool> = expiries.buffer_unordered(at_once(this.lag().max(lag))).collect().await;
+
+        // More effort does not help against errors.
+        if outcomes.iter().filter(|has_succeeded| !**has_succeeded).count() <= listed / 8 {
+            self.lag = self.lag.max(lag);
+            self.has_left_rows |= is_crowded;
+        }
+    }
+
+    /// Has the owner delete a key if it has expired. Returns whether the owner could judge it.
+    async fn expire(&self, key: Key, level: ReadLevel) -> bool {
+        self.cluster.on_core(key, |core, key, done| core.expire(key, level, done)).await.is_ok()
+    }
+}
+
+fn is_same_partition(one: &Row, other: &Row) -> bool {
+    one.key.partition() == other.key.partition()
+}
+
+/// How long ago the rows of a page have expired, in the median. So a few keys that cannot be deleted do not count.
+fn lag_of(rows: &[Row], now: UnixMillis) -> Duration {
+    let mut expiries = Vec::from_iter(rows.iter().filter_map(|row| row.content.expires_at()));
+    if expiries.len() < BACKLOG_KEYS_MIN {
+        return Duration::ZERO;
+    }
+    let middle = expiries.len() / 2;
+    let median = *expiries.select_nth_unstable(middle).1;
+    Duration::from_millis(now.0.saturating_sub(median.0).max(0).cast_unsigned())
+}
+
+/// The number of keys to have under way at this lag.
+fn at_once(lag: Duration) -> usize {
+    ((AT_ONCE_MIN as f64 * lag.div_duration_f64(DOUBLING_LAG).exp2()) as usize).min(AT_ONCE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::{Ballot, Content, VectorClock};
+
+    use super::*;
+
+    #[test]
+    fn the_share_grows_with_the_lag_of_most_keys() {
+        let row = |age_seconds: i64| Row {
+            key: Key::new(Database::ZERO, "k").unwrap(),
+            ballot: Ballot::ZERO,
+            clock: VectorClock::new(),
+            content: Content::string("", Some(UnixMillis(-1_000 * age_seconds))),
+            checksum: None,
+        };
+        for (keys, age_seconds, expected) in
+            [(500, 0, 128), (500, 8, 512), (500, 86_400, 1_024), (50, 86_400, 128)]
+        {
+            let rows = [vec![row(age_seconds); keys], vec![row(1_000); 10]].concat();
+            assert_eq!(at_once(lag_of(&rows, UnixMillis(0))), expected, "{keys} keys, {age_seconds} s old");
+        }
+    }
+}
