@@ -35,7 +35,8 @@ names! {
     DiskNearlyFull, CopyingPaused, LossWouldNotFit,
     VacuumBlocked, UnderReplicated, DamagedKeys, DamageBlocksKeys, DamageUnrepaired,
     DamageFound, SearchImpaired, ArchiveBehind, ArchiveWithoutBase, FollowerBehind, FollowerIncomplete,
-    Demoted, ClockSkew, SlowDns, CertificateExpiring, CertificateExpired, BackgroundWorkFailing, MixedVersions,
+    Demoted, ClockSkew, SlowDns, CertificateExpiring, CertificateExpired, BackgroundWorkFailing, WritesSlowed,
+    MixedVersions,
 }
 
 impl Name {

@@ -226,6 +226,7 @@ impl Cluster {
         if counts.expired > 0 {
             self.expired_keys.fetch_add(counts.expired, Ordering::Relaxed);
         }
+        self.healing.count_expiries(counts);
         self.instruments.counts(counts);
         for call in ended.iter().filter(|c| c.outcome == tercet_core::CallOutcome::Timeout) {
             if let Some(peer) = formed.roster.get(call.worker) {

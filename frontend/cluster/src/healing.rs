@@ -9,6 +9,7 @@ pub(crate) mod sweeper;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -16,7 +17,8 @@ use tercet_common::{Epoch, Key, PartitionId, Partitions, RowId, WorkerId};
 use tercet_coordinator::engine::Settling;
 use tercet_coordinator::status::{HealingStatus, RingStatus};
 use tercet_coordinator::{DrainError, OpError};
-use tercet_core::WorkerIx;
+use tercet_core::{Counts, WorkerIx};
+use tercet_healing::throttle::Throttle;
 use tercet_healing::tombstones::Tombstones;
 use tokio::sync::{mpsc, oneshot};
 
@@ -63,6 +65,10 @@ pub struct Healing {
     /// Workers that may have missed a write since healing last checked.
     missed: Mutex<BTreeSet<WorkerIx>>,
     tombstones: Mutex<Tombstones>,
+    /// The throttle for the backlog of tombstones.
+    collection: Mutex<Throttle>,
+    /// The throttle for the backlog of expired keys.
+    expiry: Mutex<Throttle>,
 }
 
 impl Healing {
@@ -79,6 +85,8 @@ impl Healing {
             queue: Mutex::new(Some(queue)),
             missed: Mutex::default(),
             tombstones: Mutex::new(Tombstones::new(shard)),
+            collection: Mutex::default(),
+            expiry: Mutex::default(),
         }
     }
 
@@ -93,8 +101,34 @@ impl Healing {
 
     /// Records the keys whose tombstones a quorum has acknowledged.
     pub(crate) fn deleted(&self, keys: &[Key]) {
+        self.collection.lock().added += keys.len() as u64;
         let mut tombstones = self.tombstones.lock();
         keys.iter().for_each(|key| tombstones.add(RowId::of(key)));
+    }
+
+    /// Records how many keys were given an expiry, and how many were deleted for theirs.
+    pub(crate) fn count_expiries(&self, Counts { expiring, expired, .. }: &Counts) {
+        if expiring + expired > 0 {
+            let mut throttle = self.expiry.lock();
+            throttle.added += expiring;
+            throttle.removed += expired;
+        }
+    }
+
+    /// Adjusts the throttles. Call it once a second.
+    pub(crate) fn adjust_throttles(&self) {
+        self.expiry.lock().adjust();
+        self.collection.lock().adjust();
+    }
+
+    /// The pause that writers have to make for each kibibyte, and its cause. `None` while background work keeps up.
+    pub fn write_pause(&self) -> Option<(Duration, &'static str)> {
+        let expiry = (self.expiry.lock().pause(), "keys expire faster than they can be deleted");
+        let collection = (
+            self.collection.lock().pause(),
+            "keys are deleted faster than their tombstones can be collected",
+        );
+        Some(expiry.max(collection)).filter(|(pause, _)| !pause.is_zero())
     }
 
     pub(crate) fn status(&self) -> (RingStatus, HealingStatus) {

@@ -1,4 +1,4 @@
-//! The chores of every second: applying heartbeats, and measuring the shard's load.
+//! The chores of every second: applying heartbeats, adjusting the throttles, and measuring the shard's load.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -38,6 +38,7 @@ impl Cluster {
         loop {
             stalled.set(self.is_stalled().into());
             self.refresh();
+            self.healing.adjust_throttles();
             let load = self.shard_load();
             keys.set(load.keys);
             bytes.set(load.bytes);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tercet_common::cache::{Cache, Footprint};
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Content, Database, Key, PartitionId, Promise, Row, WorkerId};
+use tercet_common::{Content, Database, Key, PartitionId, Promise, Row, UnixMillis, WorkerId};
 
 use super::arena::Id;
 use super::key_queue::{Item, LastPut, Queued};
@@ -98,6 +98,12 @@ impl OwnerCache {
         let row = row.map(|row| Arc::new(row.detached()));
         let key = row.as_ref().map_or_else(|| key.detached(), |row| row.key.clone());
         self.keys.insert(key, Cached { generation, row, holders, footprint });
+    }
+
+    /// Whether the cached version of a key has an expiry that is not over. It is only a hint, since it ignores generations.
+    pub(super) fn has_pending_expiry(&self, key: &Key, now: UnixMillis) -> bool {
+        let expiry = self.keys.peek(key).and_then(|cached| cached.row.as_ref()?.content.expires_at());
+        expiry.is_some_and(|at| !at.is_over(now))
     }
 
     pub(super) fn forget(&mut self, key: &Key) {

@@ -311,6 +311,8 @@ pub struct Counts {
     pub takeovers_failed: u64,
     pub clock_conflicts: u64,
     pub expired: u64,
+    /// Acknowledged puts that give a key an expiry. Renewals do not count, as far as the owner cache can tell.
+    pub expiring: u64,
     /// Reads answered from the owner cache, and hits whose read-index check failed.
     pub cached: u64,
     pub unproven: u64,

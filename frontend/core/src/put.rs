@@ -525,6 +525,9 @@ impl Core {
         let generation = self.partition(partition).filter(|p| p.promise() == Some(put.row.ballot.promise()));
         let generation = generation.map(Partition::generation);
         let open = put.batch.open.clone();
+        if put.row.content.expires_at().is_some() && !self.cache.has_pending_expiry(&put.row.key, self.wall) {
+            self.out.counts.expiring += 1;
+        }
         if matches!(put.row.content, Content::Tombstone) {
             self.out.tombstones.push(put.row.key.clone());
         }

@@ -36,6 +36,7 @@ pub mod scrub;
 mod stretch;
 #[cfg(test)]
 mod tests;
+pub mod throttle;
 pub mod tombstones;
 mod verify;
 

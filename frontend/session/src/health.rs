@@ -26,6 +26,7 @@ impl Gateway {
             let cause = "the indexes are full, and commands that add documents get OOM";
             all.push(Symptom::new(Name::SearchImpaired, cause).of("search"));
         }
+        all.extend(self.admission.slowdown().map(|cause| Symptom::new(Name::WritesSlowed, cause)));
         all.extend(self.hub().background().symptoms(Instant::now()));
         all
     }

@@ -182,6 +182,9 @@ impl Driver {
         gateway
             .admission
             .set_debt(self.running().map(|held| held.cluster.checkpoint_debt()).fold(0.0, f64::max));
+        gateway
+            .admission
+            .set_write_pause(self.running().filter_map(|held| held.cluster.healing.write_pause()).max());
         if self.running().any(|held| held.cluster.take_epoch_refusal()) {
             self.membership.membership().reread();
         }

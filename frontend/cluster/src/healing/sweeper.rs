@@ -2,6 +2,7 @@
 //!
 //! Workers only list the rows whose time has passed. The owner judges each of them, and puts its tombstone. The further
 //! the sweeper is behind, the more keys it has under way, and so the larger is its share beside the clients' commands.
+//! If that is not enough, its [throttle](tercet_healing::throttle) slows the writers down.
 
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ const AT_ONCE_MIN: usize = 128;
 const AT_ONCE_MAX: usize = 1_024;
 /// The keys under way double with each such stretch of lag.
 const DOUBLING_LAG: Duration = Duration::from_secs(4);
+/// From this lag on, the sweeper counts as behind. It has [`AT_ONCE_MAX`] keys under way by then.
+const LAG_MAX: Duration = Duration::from_secs(15);
 /// A page with fewer keys says nothing about a backlog, however old they are.
 const BACKLOG_KEYS_MIN: usize = 128;
 
@@ -50,6 +53,7 @@ pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
         };
         (sweeper.earlier_lag, sweeper.lag) =
             (if is_done { sweeper.lag } else { Duration::ZERO }, Duration::ZERO);
+        sweeper.report_lag();
         // After an error, the next round continues where this one has stopped.
         from = if is_done { start } else { from };
         pause = match (is_done, std::mem::take(&mut sweeper.has_left_rows)) {
@@ -69,6 +73,10 @@ impl Sweeper<'_> {
         self.lag.max(self.earlier_lag)
     }
 
+    fn report_lag(&self) {
+        self.cluster.healing.expiry.lock().is_behind = self.lag() > LAG_MAX;
+    }
+
     /// Sweeps from `from` to the end of the shard, and moves `from` along. Each page is listed while the keys of the
     /// previous one are deleted.
     async fn round(&mut self, from: &mut RowId) -> Result<(), OpError> {
@@ -86,37 +94,34 @@ impl Sweeper<'_> {
     }
 
     /// Deletes the keys of a page that have really expired. Those that fail are found again in the next round.
-    async fn delete(&mut self, ExpiredPage { mut agreed, mut disputed, .. }: ExpiredPage) {
-        // A retired database is being emptied, and clients must hear nothing of its keys.
-        let retired = self.cluster.numbering.layout().retired;
-        agreed.retain(|row| !retired.contains(&row.key.database()));
-        disputed.retain(|key| !retired.contains(&key.database()));
+    async fn delete(&mut self, ExpiredPage { agreed, disputed, .. }: ExpiredPage) {
         let listed = agreed.len() + disputed.len();
         if listed == 0 {
             return;
         }
         let lag = lag_of(&agreed, UnixMillis::now()).saturating_sub(self.cluster.config.sweep_interval);
         let is_crowded = agreed.chunk_by(is_same_partition).any(|rows| rows.len() >= EXPIRED_ROWS_MAX / 2);
+        let deleted_before = self.cluster.expired_keys();
 
         // A read of all replicas repairs one that has missed the deletion.
         let is_whole = disputed.is_empty() || self.coordinator.status().partitions.under_replicated == 0;
         let repairing = if is_whole { ReadLevel::All } else { ReadLevel::Quorum };
         let mut keys = Vec::from_iter(agreed.into_iter().map(|row| (row.key, ReadLevel::Quorum)));
         keys.extend(disputed.into_iter().map(|key| (key, repairing)));
-        let this = &*self;
-        let expiries = stream::iter(keys).map(|(key, level)| this.expire(key, level));
-        let outcomes: Vec<bool> = expiries.buffer_unordered(at_once(this.lag().max(lag))).collect().await;
+        let at_once = at_once(self.lag().max(lag));
+        stream::iter(keys).for_each_concurrent(at_once, |(key, level)| self.expire(key, level)).await;
 
-        // More effort does not help against errors.
-        if outcomes.iter().filter(|has_succeeded| !**has_succeeded).count() <= listed / 8 {
+        // More effort does not help against errors, or where the transaction log has renewed the keys.
+        if self.cluster.expired_keys() - deleted_before >= listed as u64 / 2 {
             self.lag = self.lag.max(lag);
             self.has_left_rows |= is_crowded;
+            self.report_lag();
         }
     }
 
-    /// Has the owner delete a key if it has expired. Returns whether the owner could judge it.
-    async fn expire(&self, key: Key, level: ReadLevel) -> bool {
-        self.cluster.on_core(key, |core, key, done| core.expire(key, level, done)).await.is_ok()
+    /// Has the owner delete a key if it has expired.
+    async fn expire(&self, key: Key, level: ReadLevel) {
+        _ = self.cluster.on_core(key, |core, key, done| core.expire(key, level, done)).await;
     }
 }
 

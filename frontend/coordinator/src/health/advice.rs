@@ -89,6 +89,7 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
             (Critical, "renew it before any restart or failover, since new connections fail")
         }
         Name::BackgroundWorkFailing => (Warning, "remove the cause; the work is tried again by itself"),
+        Name::WritesSlowed => (Warning, "write less, or give the workers more processors or faster disks"),
         Name::MixedVersions => (Warning, "finish the upgrade"),
     }
 }

@@ -49,3 +49,16 @@ fn a_deposed_owner_does_not_delete_a_key_for_the_expiry_in_its_cache() {
     assert_eq!(seen(&swept).as_deref(), Some("renewed"));
     assert!(world.cores[0].out.side_effects.expired.is_empty());
 }
+
+#[test]
+fn renewals_do_not_count_towards_the_work_of_the_sweeper() {
+    let mut world = World::caching(1);
+    let counts = [0, 500, 500, 2_000].map(|millis| {
+        world.wall.0 += millis;
+        let content = Content::string("v", Some(UnixMillis(world.wall.0 + 1_000)));
+        world.write(0, "k", true, move |_, _| Change::Write(content.clone()));
+        world.run_all();
+        world.cores[0].out.counts.expiring
+    });
+    assert_eq!(counts, [1, 1, 1, 2]);
+}

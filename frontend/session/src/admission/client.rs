@@ -3,12 +3,15 @@
 //! Only the arguments of a command are known in advance. The rest of its cost is charged to the
 //! client's next command: the bytes that it wrote, its reply, and the time that it computed.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
+use tokio::time::{Sleep, sleep};
 
 use super::{Admission, TURN_COST, Turn};
 
@@ -50,6 +53,10 @@ pub(crate) struct Turns {
     reply_bytes: usize,
     /// Of the last two commands. The shorter time counts, as the thread may have been preempted.
     computed: [Duration; 2],
+    /// The cost of further writes for which the client has already booked time with the pacer.
+    booked: usize,
+    /// The wait for the time that it has booked.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Turns {
@@ -65,6 +72,9 @@ impl Turns {
         let replied = if demand.writes { 0 } else { self.reply_bytes / REPLY_BYTES_PER_COST };
         let cost = COMMAND_COST.max(computed) + demand.bytes + replied;
         self.last_cost = cost;
+        if demand.writes && self.awaited.is_none() {
+            ready!(self.poll_pacer(cx, admission, cost, demand.behind, now));
+        }
         // A turn for writes covers reads too, or a mixed pipeline would queue for every command.
         let covers = |turn: &Arc<Turn>| !demand.writes || Arc::ptr_eq(&turn.gate, &admission.writes);
         if self.awaited.is_none() && !(cost <= self.credit && self.present.as_ref().is_some_and(covers)) {
@@ -91,6 +101,33 @@ impl Turns {
         Poll::Ready(self.present.clone())
     }
 
+    /// Ready once the pacer lets a write of this cost start. A pipeline books a turn's worth at a time, so that its commands
+    /// still share their commits.
+    fn poll_pacer(
+        &mut self,
+        cx: &mut Context<'_>,
+        admission: &Admission,
+        cost: usize,
+        behind: usize,
+        now: Instant,
+    ) -> Poll<()> {
+        if self.pause.is_none() && admission.is_pacing.load(Ordering::Relaxed) {
+            if self.booked < cost {
+                self.booked = (cost * (1 + behind)).min(TURN_COST).max(cost);
+                let wait = admission.pacer.lock().book(self.booked, now);
+                self.pause = (!wait.is_zero()).then(|| Box::pin(sleep(wait)));
+            }
+            self.booked -= cost;
+        }
+        if let Some(pause) = &mut self.pause {
+            // The wait is no delay of the cluster, so no turn may include it.
+            self.present = None;
+            ready!(pause.poll_unpin(cx));
+            self.pause = None;
+        }
+        Poll::Ready(())
+    }
+
     /// Whether the command that was admitted last is cheap enough to be squashed.
     pub(crate) fn is_cheap(&self) -> bool {
         self.last_cost <= SQUASHED_COST_MAX
@@ -115,6 +152,20 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_pause_holds_up_even_single_writes_and_no_read() {
+        let (admission, mut cx) = (Admission::new(), Context::from_waker(Waker::noop()));
+        admission.set_write_pause(Some((Duration::from_secs(1), "a backlog")));
+        let (mut clients, now) = ([(); 3].map(|()| Turns::default()), Instant::now());
+        let demand = |writes| Demand { writes, bytes: 1_000, ahead: 0, behind: 0, in_flight: 0 };
+        let mut is_admitted = |client: usize, writes| {
+            clients[client].poll_admit(&mut cx, &admission, demand(writes), now).is_ready()
+        };
+        assert_eq!([is_admitted(0, true), is_admitted(1, true), is_admitted(2, false)], [true, false, true]);
+        clients[1].pause.as_mut().unwrap().as_mut().reset(now.into());
+        std::future::poll_fn(|cx| clients[1].poll_admit(cx, &admission, demand(true), now)).await;
+    }
 
     #[tokio::test]
     async fn short_pipelines_take_turns_in_a_crowd_and_single_commands_do_not() {

@@ -6,9 +6,11 @@
 
 mod client;
 mod limit;
+mod pacer;
 mod queue;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use metrics::{Gauge, Histogram};
@@ -19,6 +21,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::client::{Demand, Turns};
 use self::limit::Limit;
+use self::pacer::Pacer;
 use self::queue::{Queue, Share};
 
 /// The cost of a full turn. A single command may cost more.
@@ -34,11 +37,35 @@ const BUSY_SHARE: f64 = 0.9;
 pub struct Admission {
     reads: Arc<Gate>,
     writes: Arc<Gate>,
+    pacer: Mutex<Pacer>,
+    /// Whether the pacer has a pause. Writers read this copy without a lock.
+    is_pacing: AtomicBool,
 }
 
 impl Admission {
     pub(crate) fn new() -> Self {
-        Self { reads: Gate::new("reads"), writes: Gate::new("writes") }
+        Self {
+            reads: Gate::new("reads"),
+            writes: Gate::new("writes"),
+            pacer: Mutex::default(),
+            is_pacing: false.into(),
+        }
+    }
+
+    /// Spaces all writes out while background work is behind. It takes the pause for each kibibyte, and its cause.
+    pub fn set_write_pause(&self, pause: Option<(Duration, &'static str)>) {
+        self.pacer.lock().pause = pause;
+        self.is_pacing.store(pause.is_some(), Ordering::Relaxed);
+    }
+
+    /// Notes that a writer waits for background work outside admission.
+    pub(crate) fn note_wait(&self, cause: &'static str) {
+        self.pacer.lock().note_wait(cause, Instant::now());
+    }
+
+    /// The reason why background work has been slowing writers down for some time, if it has.
+    pub(crate) fn slowdown(&self) -> Option<&'static str> {
+        self.pacer.lock().lasting_cause(Instant::now())
     }
 
     /// Slows writers down while checkpoints are behind. `debt` is from 0 to 1.

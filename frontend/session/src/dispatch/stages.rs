@@ -217,6 +217,7 @@ impl Dispatcher {
         if !self.session.waits_for_eviction(&self.gateway, attempt.entry, &attempt.command.words)? {
             return Ok(());
         }
+        self.gateway.admission.note_wait("data is added faster than keys can be evicted");
         Err(self.wait(attempt, Busy::Eviction, self.gateway.config.slow_timeout, Some(BUDGET_RETRY)))
     }
 

@@ -41,6 +41,9 @@ const TUNING: Tuning = Tuning {
     retry_after_max: Duration::from_secs(15),
 };
 
+/// Collection counts as behind once this many tombstones are overdue.
+const OVERDUE_TOMBSTONES_MAX: usize = 200_000;
+
 /// A new frontend owns all partitions by then, if each has a quorum.
 const OWNING_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -222,8 +225,7 @@ impl Tasks {
         self.blocked.retain(|name| self.called_for.contains(name) && !self.copied.contains(name));
         self.cluster.healing.progress.blocked(self.blocked.len());
         let backlog = self.schedule.backlog(now);
-        let due = self.cluster.healing.tombstones.lock().due();
-        due.into_iter().for_each(|partition| self.schedule.collect(partition, now));
+        self.schedule_collections();
         self.instruments.backlog(&backlog);
         self.cluster.healing.progress.heals(HealingStatus {
             missed_keys: self.cluster.missed_keys(),
@@ -231,6 +233,17 @@ impl Tasks {
             oldest_compare_seconds: (backlog.uncompared == 0)
                 .then(|| backlog.oldest_compare.unwrap_or_default().as_secs()),
         });
+    }
+
+    fn schedule_collections(&mut self) {
+        let (now, healing) = (self.now(), &self.cluster.healing);
+        let due = healing.tombstones.lock().due();
+        due.into_iter().for_each(|partition| self.schedule.collect(partition, now));
+        // A partition that lacks a replica or is being copied cannot be collected, however slow the writers are.
+        let can_collect = self.called_for.is_empty()
+            && self.workers.iter().all(|worker| self.cluster.is_available(*worker));
+        let is_behind = can_collect && healing.tombstones.lock().overdue() > OVERDUE_TOMBSTONES_MAX;
+        healing.collection.lock().is_behind = is_behind;
     }
 
     /// Schedules the partitions that heartbeats name as damaged, and those whose turn has come.
@@ -487,6 +500,7 @@ async fn run_collect(
         None => Err(HealError::Moved),
     };
     instruments.collected(&done);
+    cluster.healing.collection.lock().removed += done.collected;
     Finished { task, outcome, found: Found::Collect(done) }
 }
 

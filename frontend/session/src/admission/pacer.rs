@@ -1,0 +1,93 @@
+//! Spaces writes out while background work is behind, and remembers what has held writers up. Pure.
+//!
+//! All writers book their time on one timeline. So together they get the same even rate, however many they are.
+
+use std::time::{Duration, Instant};
+
+/// The cost for which one pause is made.
+const COST_PER_PAUSE: f64 = 1_024.0;
+/// A larger write counts for this much. Backlogs consist of keys, and one large value must not hold up all writers.
+const COST_MAX: usize = 256 * 1024;
+/// Writers may use time that has passed this recently, which makes up for coarse timers.
+const BURST: Duration = Duration::from_millis(5);
+/// No write waits longer than this.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Waits that are closer together than this belong to one slowdown, which is reported once it has lasted this long.
+const SLOWDOWN_MIN: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Pacer {
+    /// The pause for each kibibyte, and its cause. `None` while writes are not spaced out.
+    pub(super) pause: Option<(Duration, &'static str)>,
+    /// The end of the time that writers have booked.
+    booked_until: Option<Instant>,
+    slowdown: Option<Slowdown>,
+}
+
+#[derive(Clone, Copy)]
+struct Slowdown {
+    first_wait: Instant,
+    last_wait: Instant,
+    cause: &'static str,
+}
+
+impl Pacer {
+    /// Books the time for writes of this cost. Returns how long they have to wait.
+    pub(super) fn book(&mut self, cost: usize, now: Instant) -> Duration {
+        let Some((pause, cause)) = self.pause else { return Duration::ZERO };
+        let earliest = now.checked_sub(BURST).unwrap_or(now);
+        let start = self.booked_until.map_or(now, |until| until.max(earliest));
+        let end = start + pause.mul_f64(cost.min(COST_MAX) as f64 / COST_PER_PAUSE);
+        self.booked_until = Some(end.min(now + WAIT_MAX));
+        if start > now {
+            self.note_wait(cause, now);
+        }
+        start.saturating_duration_since(now)
+    }
+
+    /// Notes that a writer waits for background work.
+    pub(super) fn note_wait(&mut self, cause: &'static str, now: Instant) {
+        let first_wait = self.present_slowdown(now).map_or(now, |slowdown| slowdown.first_wait);
+        self.slowdown = Some(Slowdown { first_wait, last_wait: now, cause });
+    }
+
+    /// The reason why writers have had to wait for some time, if they have.
+    pub(super) fn lasting_cause(&self, now: Instant) -> Option<&'static str> {
+        let slowdown = self.present_slowdown(now)?;
+        (slowdown.last_wait >= slowdown.first_wait + SLOWDOWN_MIN).then_some(slowdown.cause)
+    }
+
+    fn present_slowdown(&self, now: Instant) -> Option<Slowdown> {
+        self.slowdown.filter(|slowdown| now < slowdown.last_wait + SLOWDOWN_MIN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pacer() -> Pacer {
+        Pacer { pause: Some((Duration::from_millis(500), "a backlog")), ..Pacer::default() }
+    }
+
+    #[test]
+    fn writes_are_spaced_by_their_cost_and_none_waits_beyond_the_limit() {
+        let (mut pacer, now) = (pacer(), Instant::now());
+        let waits = [1_024, 2_048, 1_024, 1_024, 1_024].map(|cost| pacer.book(cost, now).as_millis());
+        assert_eq!(waits, [0, 500, 1_500, 2_000, 2_000]);
+        pacer.pause = None;
+        assert_eq!(pacer.book(1_024, now), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_slowdown_is_reported_only_while_it_lasts() {
+        let (mut pacer, start) = (pacer(), Instant::now());
+        let causes =
+            [(0, true), (3, true), (6, true), (9, false), (12, false), (13, true)].map(|(seconds, waits)| {
+                let now = start + Duration::from_secs(seconds);
+                (0..1 + usize::from(waits)).for_each(|_| _ = pacer.book(1_024, now));
+                pacer.lasting_cause(now).is_some()
+            });
+        assert_eq!(causes, [false, false, true, true, false, false]);
+    }
+}
