@@ -1,7 +1,8 @@
 //! Decides which keys to sweep, and deletes their unused pages: `docs/protocol/large-values.md#deleting-pages`.
 //!
 //! Each round sweeps the keys that were written. Every few rounds also sweep the next stretch of all
-//! pages, which finds those that deletions, flushes and crashes have left.
+//! pages, which finds those that deletions, expiry, flushes and crashes have left. While the stretches are full of
+//! such garbage, every round has one, and they grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +28,8 @@ const PAUSE_FACTOR: u32 = 8;
 const ROUNDS_PER_STRETCH: u64 = 4;
 /// A stretch ends with the partition in which it reaches this many pages.
 const STRETCH_PAGES: usize = 20_000;
+/// A stretch doubles at most this many times.
+const DOUBLINGS_MAX: u32 = 4;
 const LISTED_AT_ONCE: usize = 2_000;
 const KEYS_AT_ONCE: usize = 16;
 const DELETED_AT_ONCE: usize = 128;
@@ -42,12 +45,14 @@ impl Cluster {
         // The roots in the previous frontend's log are pinned from here on.
         self.recovered().await;
         let (mut next_stretch, mut pause) = (self.partitions.first, PAUSE_MIN);
+        let mut doublings = 0;
         for round in 1.. {
             sleep(pause).await;
             let began = Instant::now();
             let mut listed = self.list_written().await;
-            if round % ROUNDS_PER_STRETCH == 0 {
-                let (stretch, next) = self.list_pages(next_stretch, STRETCH_PAGES).await;
+            let has_stretch = doublings > 0 || round % ROUNDS_PER_STRETCH == 0;
+            if has_stretch {
+                let (stretch, next) = self.list_pages(next_stretch, STRETCH_PAGES << doublings).await;
                 listed.extend(stretch);
                 next_stretch = next.filter(|id| self.partitions.has(*id)).unwrap_or(self.partitions.first);
             }
@@ -56,11 +61,19 @@ impl Cluster {
             let sweeps: Vec<_> =
                 sweeps.buffer_unordered(KEYS_AT_ONCE).filter_map(std::future::ready).collect().await;
             pause = PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
+            let mut deleted = 0;
             if !sweeps.is_empty() {
                 // A read that began before the seal may still return an older root, and pin it.
                 sleep(self.config.request_timeout).await;
-                let delete = |sweep| async { _ = self.delete_garbage(sweep).await };
-                stream::iter(sweeps).for_each_concurrent(KEYS_AT_ONCE, delete).await;
+                let deletions = stream::iter(sweeps).map(|sweep| self.delete_garbage(sweep));
+                let counts: Vec<_> = deletions.buffer_unordered(KEYS_AT_ONCE).collect().await;
+                deleted = counts.into_iter().flatten().sum();
+            }
+            if has_stretch {
+                doublings = next_doublings(doublings, deleted);
+            }
+            if doublings > 0 {
+                pause = PAUSE_MIN;
             }
         }
     }
@@ -126,7 +139,8 @@ impl Cluster {
         with_pages(move || (!sweep.garbage().ok()?.is_empty()).then_some(sweep)).await.ok()?
     }
 
-    async fn delete_garbage(&self, mut sweep: Sweep) -> Result<(), OpError> {
+    /// Returns the number of pages that it has deleted.
+    async fn delete_garbage(&self, mut sweep: Sweep) -> Result<usize, OpError> {
         let garbage = with_pages(move || sweep.garbage().unwrap_or_default()).await?;
         for pages in garbage.chunks(DELETED_AT_ONCE) {
             {
@@ -138,7 +152,7 @@ impl Cluster {
             try_join_all(pages.iter().map(|page| self.on_core(page.clone(), delete))).await?;
             self.pages.deletions.increment(pages.len() as u64);
         }
-        Ok(())
+        Ok(garbage.len())
     }
 
     /// Starts an operation on a key's core, and waits for its end.
@@ -152,5 +166,28 @@ impl Cluster {
             start(core, key, Box::new(|result| drop(tell.send(result))))
         });
         told.await.unwrap_or(Err(OpError::MOVING))
+    }
+}
+
+/// How many times the next stretch is doubled, after a round whose stretch was doubled so often has deleted these pages.
+fn next_doublings(doublings: u32, deleted: usize) -> u32 {
+    match deleted >= (STRETCH_PAGES << doublings) / 4 {
+        true => DOUBLINGS_MAX.min(doublings + 1),
+        false => doublings.saturating_sub(1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stretches_grow_while_they_are_full_of_garbage_and_shrink_afterwards() {
+        let mut doublings = 0;
+        let seen = [10, 50, 50, 50, 50, 50, 0, 0, 0, 0, 0].map(|percent| {
+            doublings = next_doublings(doublings, (STRETCH_PAGES << doublings) * percent / 100);
+            doublings
+        });
+        assert_eq!(seen, [0, 1, 2, 3, 4, 4, 3, 2, 1, 0, 0]);
     }
 }
