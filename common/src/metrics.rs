@@ -130,7 +130,7 @@ metrics! {
     PARTITIONS_UNAVAILABLE = Gauge "tercet_partitions_unavailable" [] "Partitions without a reachable quorum.";
     CLOCK_CONFLICTS = Counter "tercet_clock_conflicts_total" []
         "Versions whose clock order contradicts their ballot order. Anything above zero is an alarm.";
-    EXPIRED_KEYS = Counter "tercet_expired_keys_total" [] "Keys turned into tombstones at expiry.";
+    EXPIRED_KEYS = Counter "tercet_expired_keys_total" [] "Keys deleted because they had expired.";
     EVICTED_KEYS = Counter "tercet_evicted_keys_total" [] "Keys deleted to keep the data within maxmemory.";
     DATASET_BYTES = Gauge "tercet_dataset_bytes" [] "Size of the data as maxmemory counts it; 0 while there is no limit.";
     MAXMEMORY_BYTES = Gauge "tercet_maxmemory_bytes" [] "The limit on the size of the data; 0: none.";

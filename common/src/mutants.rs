@@ -88,6 +88,12 @@ mutants! {
     CopyAfterFinish => "copy-after-finish",
     /// An expired value is answered as gone without a tombstone.
     ExpiryWithoutTombstone => "expiry-without-tombstone",
+    /// An expired version is collected while a slower clock may still show it.
+    ExpiredCollectedEarly => "expired-collected-early",
+    /// An expired version is collected although some replica has not promised the owner's term.
+    ExpiredCollectedUnpromised => "expired-collected-unpromised",
+    /// An expired version is collected while its key is pinned, or being read or put.
+    ExpiredCollectedInUse => "expired-collected-in-use",
     /// A put is answered when its commit begins.
     AnswerBeforeCommit => "answer-before-commit",
     /// A commit without an outcome is answered as refused.

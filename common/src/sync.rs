@@ -69,7 +69,7 @@ pub enum SyncRequest {
         vector: VectorClock,
         highest: Ballot,
     },
-    /// Deletes tombstones that stand at exactly these ballots, and raises the GC threshold. Obeys the
+    /// Deletes tombstones or expired versions that stand at exactly these ballots, and raises the GC threshold. Obeys the
     /// promise. Only in a stable epoch. → [`SyncReply::Done`]
     Collect {
         partition: PartitionId,

@@ -3,7 +3,7 @@
 
 use tokio::task::JoinSet;
 
-use crate::support::{alone, shared};
+use crate::support::{Cluster, alone, eventually, shared, turn};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_on_one_key_publish_in_the_order_of_their_commits() {
@@ -51,4 +51,33 @@ async fn an_expiry_is_announced_once_whoever_finds_it() {
         assert_eq!(listener.command("PING").await.to_string(), "PONG", "{finder}");
     }
     client.call(&["CONFIG", "SET", "notify-keyspace-events", ""]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits until expired keys need no tombstones"]
+async fn keys_that_expired_long_ago_are_announced_once_and_leave_no_rows() {
+    const KEYS: u64 = 100;
+    let _turn = turn().await;
+    let cluster = Cluster::start_with_env(&["--workers=3"], &[("TERCET_SWEEP_INTERVAL", "20s")]).await;
+    let (mut listener, mut client) = (cluster.client().await, cluster.client().await);
+    listener.command("SUBSCRIBE __keyevent@0__:expired").await;
+    client.command("CONFIG SET notify-keyspace-events Ex").await;
+    for n in 0..KEYS {
+        client.command(&format!("SET {{old}}{n} v PX 100")).await;
+    }
+    eventually("the sweeper finds the keys", async || {
+        (cluster.rest().counter("tercet_expired_keys_total").await >= KEYS).then_some(())
+    })
+    .await;
+    let mut events = std::collections::BTreeSet::new();
+    for _ in 0..KEYS {
+        assert!(events.insert(listener.reply().await.to_string()));
+    }
+    let (database, rows) = (cluster.sql("w1").await, "SELECT FROM tercet.kv WHERE key LIKE '{old}%'");
+    eventually("the rows are gone", async || {
+        database.query(rows, &[]).await.unwrap().is_empty().then_some(())
+    })
+    .await;
+    assert_eq!(client.command("GET {old}0").await.to_string(), "nil");
+    assert_eq!(cluster.rest().counter("tercet_expired_keys_total").await, KEYS);
 }

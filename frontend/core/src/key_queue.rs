@@ -123,7 +123,7 @@ pub(super) struct Batch {
     /// A minority may hold one of these puts, and a read could make it chosen. So the operations
     /// cannot be reported as unapplied until a higher put is acknowledged.
     pub(super) touched: bool,
-    /// Its put replaces an expired version.
+    /// Its put replaces an expired version, whose expiry has yet to be announced.
     pub(super) expires: bool,
     /// Its put repeats a version from an earlier term.
     pub(super) adopts: bool,

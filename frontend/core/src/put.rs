@@ -103,9 +103,9 @@ impl Core {
             return self.wait(id, Some(batch));
         }
         let expired = self.is_base_expired(&batch, base.as_ref());
-        batch.expires |= expired;
         if let Some(at) = base.as_ref().and_then(|row| row.content.expires_at()).filter(|_| expired) {
             self.expired.note(&key, at);
+            batch.expires |= !self.expired.is_announced(&key);
         }
         let opened = batch.opened.take();
         let open = base.as_ref().and_then(|row| {
@@ -266,7 +266,7 @@ impl Core {
             Origin::LastPut | Origin::Blind if !expired => self.start_base(id, batch),
             // The put proves that the owner is not deposed.
             Origin::LastPut | Origin::Blind | Origin::Replicas { .. } => {
-                self.out.counts.expired += u64::from(expired);
+                self.out.counts.expired += u64::from(expired && batch.expires);
                 self.out.counts.repairs_rewritten += u64::from(!expired);
                 let promise = self.partition(key.partition()).and_then(Partition::promise);
                 batch.adopts |= base.as_ref().is_some_and(|row| Some(row.ballot.promise()) != promise);
@@ -531,6 +531,7 @@ impl Core {
         if matches!(put.row.content, Content::Tombstone) {
             self.out.tombstones.push(put.row.key.clone());
         }
+        self.expired.note_put(&put.row.key);
         if put.batch.expires {
             self.out.side_effects.expired.push(put.row.key.clone());
         } else if put.batch.adopts {

@@ -89,7 +89,7 @@ async fn collect_among<P: Peers>(
 }
 
 /// Has all replicas delete these versions, and raise their GC thresholds to the highest of them.
-async fn delete<P: Peers>(
+pub(super) async fn delete<P: Peers>(
     peers: &P,
     group: &Stable,
     promise: Promise,
@@ -101,13 +101,13 @@ async fn delete<P: Peers>(
     answers.into_iter().collect()
 }
 
-fn view<P: Peers>(peers: &P, group: &Stable) -> Result<OwnerView, HealError> {
+pub(super) fn view<P: Peers>(peers: &P, group: &Stable) -> Result<OwnerView, HealError> {
     let view = peers.owner_view(group.partition).ok_or(HealError::NotOwned)?;
     if view.promise.epoch == group.epoch { Ok(view) } else { Err(HealError::Moved) }
 }
 
 /// Which tombstones may go.
-struct Bound {
+pub(super) struct Bound {
     promise: Promise,
     lowest_in_flight: Option<Ballot>,
     reading: Vec<KeyHash>,
@@ -115,7 +115,7 @@ struct Bound {
 
 impl Bound {
     /// Joins the owner's present view with an earlier one. Fails if the owner has taken another term since.
-    fn since<P: Peers>(peers: &P, group: &Stable, before: &OwnerView) -> Result<Self, HealError> {
+    pub(super) fn since<P: Peers>(peers: &P, group: &Stable, before: &OwnerView) -> Result<Self, HealError> {
         let behind = view(peers, group)?;
         if behind.promise != before.promise {
             return Err(HealError::NotOwned);
@@ -126,7 +126,7 @@ impl Bound {
     }
 
     /// A tombstone above this owner's promise belongs to a later owner and is left alone.
-    fn allows(&self, hash: KeyHash, ballot: Ballot) -> bool {
+    pub(super) fn allows(&self, hash: KeyHash, ballot: Ballot) -> bool {
         let settled = self.lowest_in_flight.is_none_or(|lowest| ballot < lowest);
         ballot.promise() <= self.promise && settled && !self.reading.contains(&hash)
     }

@@ -7,6 +7,7 @@
 //!                            delta    a worker that was away, from its peers' journals
 //!                            scrub    every byte of a stable partition, and what is damaged
 //!                            collect  tombstones that all replicas hold
+//!                            expired  versions that stand for their own tombstones
 //!                               │
 //!                               ▼
 //!                             Peers   one request to one worker; rewrite a key; the owner's view
@@ -27,6 +28,7 @@ pub mod compare;
 pub mod copy;
 pub mod delta;
 pub mod duty_cycle;
+pub mod expired;
 pub mod in_doubt;
 pub mod instruments;
 pub mod positions;

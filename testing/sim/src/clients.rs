@@ -120,6 +120,9 @@ impl World {
             Command::Expire { at } => Command::Expire { at: at.saturating_add_signed(skew) },
             other => other,
         };
+        if let Some(end) = command.expiry(None) {
+            self.plan_sweeps(self.keys[key].partition.index(), end);
+        }
         // A flush would delete the counter too.
         let counter = self.plan.counter && self.keys[key].partition == self.keys[0].partition;
         let command = if command == Command::Flush && counter { Command::Get } else { command };

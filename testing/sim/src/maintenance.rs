@@ -1,11 +1,15 @@
 //! Healing procedures that begin at any time, at any frontend.
 
+use std::time::Duration;
+
 use tercet_core::WorkerIx;
 use tercet_healing::Stable;
 use tercet_healing::delta::{DeltaJob, Peer};
+use tercet_healing::expired::Clocks;
 use tercet_healing::tombstones::Selection;
 
-use crate::agenda::MILLISECOND;
+use crate::agenda::{MILLISECOND, Time};
+use crate::client::wall;
 use crate::tasks::Job;
 use crate::world::{Event, World};
 
@@ -37,6 +41,41 @@ impl World {
             self.start_task(frontend, job);
         }
         self.plan_maintenance();
+    }
+
+    /// Plans sweeps around the time at which an expiry becomes final, since clients would mostly find the key before a
+    /// sweep at a random time does.
+    pub(crate) fn plan_sweeps(&mut self, partition: usize, expiry: Time) {
+        for skews in 0..4 {
+            let at = expiry.max(self.now) + skews * self.plan.skew + 2 * MILLISECOND;
+            self.agenda.plan(at, Event::Sweep(partition));
+        }
+    }
+
+    pub(crate) fn sweep_everywhere(&mut self, partition: usize) {
+        for frontend in 0..self.frontends.len() {
+            if let Some(group) = self.stable(frontend, partition).filter(|_| !self.calm) {
+                self.sweep(frontend, &group);
+            }
+        }
+    }
+
+    /// Has a frontend collect the versions that look expired to it at the partition's first replica.
+    fn sweep(&mut self, nth: usize, group: &Stable) {
+        let (frontend, disk) = (&mut self.frontends[nth], &self.workers[usize::from(group.replicas[0])].disk);
+        let mut now = wall(self.now, frontend.skew);
+        let keys = self.keys.iter().filter(|key| key.partition == group.partition);
+        let rows = keys.filter_map(|key| disk.peek(key.partition, key.hash).row);
+        let rows = Vec::from_iter(rows.filter(|row| row.content.is_expired(now)));
+        if rows.is_empty() || !frontend.serves() || !frontend.has(group.partition) {
+            return;
+        }
+        if let Some(tenure) = &mut frontend.tenure {
+            tenure.transactions.at(Duration::from_micros(self.now), now);
+            now = tenure.transactions.observe_expiry().now;
+        }
+        let clocks = Clocks { now, spread: Duration::from_micros(2 * self.plan.skew) };
+        self.start_task(nth, Job::CollectExpired(group.clone(), rows, clocks));
     }
 
     /// The names of the clients' keys in a partition, whether they are deleted or not.

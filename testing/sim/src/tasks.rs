@@ -17,6 +17,7 @@ use tercet_healing::collect::{Collected, collect};
 use tercet_healing::compare::{Compared, compare};
 use tercet_healing::copy::{Copied, CopyJob, copy};
 use tercet_healing::delta::{Delta, DeltaJob, delta};
+use tercet_healing::expired::{Clocks, collect_expired};
 use tercet_healing::in_doubt::{Owner, settle, settle_unknown};
 use tercet_healing::scrub::{Scrubbed, scrub};
 use tercet_healing::tombstones::Selection;
@@ -40,6 +41,7 @@ pub(crate) enum Job {
     Compare(Stable),
     Scrub(Stable),
     Collect(Stable, Selection),
+    CollectExpired(Stable, Vec<Row>, Clocks),
     Delta(DeltaJob),
     Settle(Vec<PartitionId>, Settling, oneshot::Sender<Result<(), OpError>>),
     SettleUnknown(PartitionId),
@@ -213,6 +215,10 @@ impl Tasks {
                 }
                 Job::Collect(group, selection) => {
                     let _ = collect(&shared_state, &group, &selection, &mut Collected::default()).await;
+                    Done::Other
+                }
+                Job::CollectExpired(group, rows, clocks) => {
+                    let _ = collect_expired(&shared_state, &group, &rows, clocks).await;
                     Done::Other
                 }
                 Job::Settle(partitions, job, tell) => {

@@ -144,6 +144,8 @@ pub(crate) enum Event {
     },
     /// Some healing procedure begins somewhere.
     Maintenance,
+    /// The frontends collect the expired versions of the partition with this index.
+    Sweep(usize),
     /// Some copy is damaged.
     Damage,
     Fault,
@@ -454,6 +456,7 @@ impl World {
             }
             Event::Look { .. } | Event::Report { .. } | Event::DropTenure { .. } => {}
             Event::Maintenance => self.maintenance_job(),
+            Event::Sweep(partition) => self.sweep_everywhere(partition),
             Event::Damage => self.damage(),
             Event::Fault => self.fault(),
             Event::Strike(fault) => self.strike(fault),

@@ -3,6 +3,9 @@
 //! Workers only list the rows whose time has passed. The owner judges each of them, and puts its tombstone. The further
 //! the sweeper is behind, the more keys it has under way, and so the larger is its share beside the clients' commands.
 //! If that is not enough, its [throttle](tercet_healing::throttle) slows the writers down.
+//!
+//! Where many keys of a partition have expired long ago, their versions are [collected](tercet_healing::expired) without
+//! tombstones. So a key in a backlog costs less than one that is deleted on time.
 
 use std::time::{Duration, Instant};
 
@@ -12,6 +15,8 @@ use tercet_common::message::EXPIRED_ROWS_MAX;
 use tercet_common::{Database, Databases, Key, Row, RowId, UnixMillis, time};
 use tercet_coordinator::api::ReadLevel;
 use tercet_coordinator::{Coordinator, OpError};
+use tercet_healing::Peers;
+use tercet_healing::expired::{Clocks, collect_expired};
 use tokio::time::sleep;
 
 use crate::Cluster;
@@ -26,6 +31,12 @@ const DOUBLING_LAG: Duration = Duration::from_secs(4);
 const LAG_MAX: Duration = Duration::from_secs(15);
 /// A page with fewer keys says nothing about a backlog, however old they are.
 const BACKLOG_KEYS_MIN: usize = 128;
+
+/// Two frontends may each be wrong by the tolerated skew, and their reference times are not exactly equal.
+const CLOCK_SPREAD: Duration = Duration::from_millis(2 * time::SKEW_MAX_MS + 1_000);
+/// A collection takes a transaction at each replica, so tombstones are cheaper for fewer keys of a partition than this.
+const COLLECTED_KEYS_MIN: usize = 32;
+const COLLECTIONS_AT_ONCE: usize = 16;
 
 struct Sweeper<'a> {
     cluster: &'a Cluster,
@@ -102,6 +113,7 @@ impl Sweeper<'_> {
         let lag = lag_of(&agreed, UnixMillis::now()).saturating_sub(self.cluster.config.sweep_interval);
         let is_crowded = agreed.chunk_by(is_same_partition).any(|rows| rows.len() >= EXPIRED_ROWS_MAX / 2);
         let deleted_before = self.cluster.expired_keys();
+        let agreed = self.collect_old(agreed).await;
 
         // A read of all replicas repairs one that has missed the deletion.
         let is_whole = disputed.is_empty() || self.coordinator.status().partitions.under_replicated == 0;
@@ -117,6 +129,45 @@ impl Sweeper<'_> {
             self.has_left_rows |= is_crowded;
             self.report_lag();
         }
+    }
+
+    /// Collects the versions that can stand for their own tombstones, and returns the others.
+    async fn collect_old(&self, rows: Vec<Row>) -> Vec<Row> {
+        let mut clocks = Clocks { now: UnixMillis::now(), spread: CLOCK_SPREAD };
+        let (old, mut others): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| clocks.agree_on_expiry(row));
+        let mut batches = Vec::new();
+        for rows in old.chunk_by(is_same_partition) {
+            match rows.len() >= COLLECTED_KEYS_MIN {
+                true => batches.push(rows.to_vec()),
+                false => others.extend_from_slice(rows),
+            }
+        }
+        if !batches.is_empty() {
+            clocks.now = self.cluster.observe_expiry().now;
+            let collections = stream::iter(batches).map(|rows| self.collect_partition(rows, clocks));
+            others.extend(collections.buffer_unordered(COLLECTIONS_AT_ONCE).concat().await);
+        }
+        others
+    }
+
+    /// Collects old versions of one partition, and returns those that need a tombstone after all.
+    async fn collect_partition(&self, mut rows: Vec<Row>, clocks: Clocks) -> Vec<Row> {
+        let cluster = self.cluster;
+        let group = rows.first().and_then(|row| cluster.stable(row.key.partition()));
+        let Some(group) =
+            group.filter(|group| group.replicas.iter().all(|worker| cluster.is_available(*worker)))
+        else {
+            return rows;
+        };
+        cluster.remember_names(rows.iter().map(|row| &row.key));
+        match Box::pin(collect_expired(cluster, &group, &rows, clocks)).await {
+            Ok(collected) => rows.retain(|row| collected.binary_search(&row.key.hash()).is_err()),
+            Err(error) => {
+                tracing::debug!(%error, "expired versions could not be collected, and get tombstones")
+            }
+        }
+        rows
     }
 
     /// Has the owner delete a key if it has expired.

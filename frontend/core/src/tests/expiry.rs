@@ -1,17 +1,20 @@
 //! The core's part in deleting expired keys that nobody reads.
 
-use tercet_common::{Content, UnixMillis};
+use tercet_common::{Content, Row, UnixMillis};
 
 use super::cached::{asked, seen};
 use super::world::{Answer, START, World, key};
 use crate::op::{Change, Found, ReadLevel};
 
-/// Frontend 0 writes the key `k`, and its time runs out.
-fn write_and_outlive(world: &mut World) {
+/// Frontend 0 writes the key `k`, and its time runs out. Returns the expired version.
+fn write_and_outlive(world: &mut World) -> Row {
     let content = Content::string("v", Some(UnixMillis(world.wall.0 + 1_000)));
     world.write(0, "k", true, move |_, _| Change::Write(content.clone()));
     world.run_all();
+    let found = world.get(0, "k");
+    world.run_all();
     world.wall.0 += 2_000;
+    Row::clone(&found.take().unwrap().unwrap().unwrap().row)
 }
 
 fn sweep(world: &mut World) -> Answer<Option<Found>> {
@@ -61,4 +64,84 @@ fn renewals_do_not_count_towards_the_work_of_the_sweeper() {
         world.cores[0].out.counts.expiring
     });
     assert_eq!(counts, [1, 1, 1, 2]);
+}
+
+fn begin_collecting(world: &mut World, row: &Row) -> bool {
+    world.with(0, |_| {});
+    world.cores[0].begin_collecting(row)
+}
+
+fn finish_collecting(world: &mut World, row: &Row) -> bool {
+    world.cores[0].finish_collecting(row, row.ballot.promise())
+}
+
+#[test]
+fn an_expiry_is_announced_once_whenever_a_read_meets_the_collection() {
+    for (read_at, may_delete) in [("never", true), ("between", false), ("afterwards", true)] {
+        let mut world = World::new(1);
+        let row = write_and_outlive(&mut world);
+        let read_if = |world: &mut World, moment| {
+            if moment == read_at {
+                let found = world.get(0, "k");
+                world.run_all();
+                assert_eq!(seen(&found), None);
+            }
+        };
+        assert!(begin_collecting(&mut world, &row));
+        read_if(&mut world, "between");
+        assert_eq!(finish_collecting(&mut world, &row), may_delete, "{read_at}");
+        read_if(&mut world, "afterwards");
+        let out = &world.cores[0].out;
+        assert_eq!((out.side_effects.expired.len(), out.counts.expired), (1, 1), "{read_at}");
+    }
+}
+
+#[test]
+fn a_repeated_collection_announces_nothing_and_the_next_expiry_of_the_key_is_announced() {
+    let mut world = World::new(1);
+    let row = write_and_outlive(&mut world);
+    for _ in 0..2 {
+        assert!(begin_collecting(&mut world, &row) && finish_collecting(&mut world, &row));
+    }
+    assert_eq!(world.cores[0].out.counts.expired, 1);
+    write_and_outlive(&mut world);
+    sweep(&mut world);
+    world.run_all();
+    assert_eq!(world.cores[0].out.side_effects.expired, [key("k"), key("k")]);
+    assert!(!begin_collecting(&mut world, &row), "the key has expired again since");
+}
+
+#[test]
+fn a_collection_announces_nothing_after_a_blind_write_has_overtaken_it() {
+    let mut world = World::new(1);
+    let row = write_and_outlive(&mut world);
+    assert!(begin_collecting(&mut world, &row));
+    world.set(0, "k", "new");
+    world.run_all();
+    assert!(!finish_collecting(&mut world, &row) && world.cores[0].out.side_effects.expired.is_empty());
+}
+
+/// The transaction log or the put may hold a renewal that was made in time.
+#[test]
+pub(super) fn an_expired_version_is_not_collected_while_its_key_is_pinned_or_being_put() {
+    for is_pinned in [true, false] {
+        let mut world = World::new(1);
+        let row = write_and_outlive(&mut world);
+        assert!(begin_collecting(&mut world, &row));
+        match is_pinned {
+            true => world.cores[0].pin(key("k")),
+            false => drop(world.set(0, "k", "renewed")),
+        }
+        assert!(!finish_collecting(&mut world, &row) && !begin_collecting(&mut world, &row));
+    }
+}
+
+#[test]
+fn a_version_is_not_collected_while_it_is_alive_for_the_core_or_under_another_promise() {
+    let mut world = World::new(1);
+    let row = write_and_outlive(&mut world);
+    assert!(begin_collecting(&mut world, &row));
+    assert!(!world.cores[0].finish_collecting(&row, Default::default()));
+    world.wall = START;
+    assert!(!begin_collecting(&mut world, &row));
 }

@@ -2,7 +2,9 @@
 
 use tercet_common::mutants::{Mutant, fails_without};
 
-use super::{cached, contended, damaged, directed, filtered, large, leased, overtaken, paged, reconfigured};
+use super::{
+    cached, contended, damaged, directed, expiry, filtered, large, leased, overtaken, paged, reconfigured,
+};
 
 const NOTICED_BY: &[(Mutant, fn())] = &[
     (Mutant::LeaseWithoutMargin, leased::a_lease_ends_early_and_by_its_own_clock),
@@ -25,6 +27,10 @@ const NOTICED_BY: &[(Mutant, fn())] = &[
     (Mutant::RetryOverCollected, contended::a_put_whose_successor_may_be_collected_is_not_applied_again),
     (Mutant::UnansweredAsRefused, directed::a_put_that_only_one_replica_stored_is_uncertain),
     (Mutant::ExpiryWithoutTombstone, directed::an_expired_value_is_absent_once_its_tombstone_is_acknowledged),
+    (
+        Mutant::ExpiredCollectedInUse,
+        expiry::an_expired_version_is_not_collected_while_its_key_is_pinned_or_being_put,
+    ),
     (Mutant::MemoryOverGenerations, contended::what_waits_behind_a_flush_does_not_build_on_what_it_deleted),
     (Mutant::StaleBaseAfterTransfer, large::a_base_that_was_overtaken_on_the_way_is_read_again),
     (Mutant::SweepUnsealed, paged::a_root_on_a_minority_does_not_return_after_a_seal),

@@ -194,6 +194,7 @@ impl Caller {
     ) {
         for key in expired {
             cores.announce(key.partition(), |core| match outcome {
+                Ok(_) if core.expired.is_announced(&key) => {}
                 Ok(_) => {
                     core.out.counts.expired += 1;
                     core.out.side_effects.expired.push(key);

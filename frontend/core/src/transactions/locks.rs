@@ -361,7 +361,10 @@ impl Transactions {
             transaction.seen.add(entry.partition, entry.changed_in);
             let row = entry.row().filter(|_| transaction.need != Need::Nothing);
             match row.and_then(|row| Some((row, row.content.expires_at()?))) {
-                Some((_, at)) if at.is_over(wall) => transaction.expired.push(entry.key.clone()),
+                Some((_, at)) if at.is_over(wall) => {
+                    cores.with(entry.partition, |core| core.expired.note(&entry.key, at));
+                    transaction.expired.push(entry.key.clone());
+                }
                 Some((row, at)) => {
                     would_revive_a_key |= at.is_over(observed_until);
                     transaction.expiries.add_live(row.clone(), at);

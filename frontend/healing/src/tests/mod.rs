@@ -2,5 +2,6 @@ mod collect;
 mod compare;
 mod copy;
 mod delta;
+mod expired;
 mod mutants;
 mod world;

@@ -9,12 +9,13 @@ use tercet_common::message::Refusal;
 use tercet_common::quorum::majority;
 use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, PeerProgress, Summary};
 use tercet_common::{
-    Ballot, Content, Database, Epoch, Incarnation, Key, KeyHash, PartitionId, Promise, Row, SyncReply,
-    SyncRequest, Term, VectorClock,
+    Ballot, Body, Content, Database, Epoch, Incarnation, Key, KeyHash, PartitionId, Promise, ReplicaReply,
+    ReplicaRequest, Row, SyncReply, SyncRequest, Term, VectorClock,
 };
 use tercet_coordinator::OpError;
-use tercet_core::WorkerIx;
+use tercet_core::{Core, WorkerIx};
 
+use crate::in_doubt::Owner;
 use crate::{ChosenFlush, OwnerView, Peers, Stable, Unanswered};
 
 type Hook = Box<dyn FnMut(&mut State, WorkerIx, &SyncRequest) + Send>;
@@ -508,6 +509,32 @@ impl Peers for World {
 
     fn stable(&self, partition: PartitionId) -> Option<Stable> {
         self.0.lock().groups.get(&partition).cloned()
+    }
+}
+
+/// This owner has no core and no large values. The simulation has both.
+impl Owner for World {
+    async fn in_core<T: Send + 'static>(
+        &self,
+        _: PartitionId,
+        _: impl FnOnce(&mut Core) -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        Err(OpError::MOVING)
+    }
+
+    async fn request(&self, worker: WorkerIx, request: ReplicaRequest) -> Result<ReplicaReply, Unanswered> {
+        let ReplicaRequest::Prepare { partition, promise } = request else { return Err(Unanswered::Lost) };
+        let mut state = self.0.lock();
+        let held = state.workers[usize::from(worker)].held(partition);
+        if promise < held.promise {
+            return Err(Unanswered::Refused(Refusal::Promise { promised: held.promise }));
+        }
+        held.promise = promise;
+        Ok(ReplicaReply::Prepared { vector: held.state.vector.clone(), highest: held.state.highest })
+    }
+
+    async fn provide(&self, _: WorkerIx, _: &Key, _: Body) -> bool {
+        false
     }
 }
 
