@@ -28,6 +28,17 @@ pub(super) type Floor = fn(&Reserve, Disk) -> u64;
 /// The floor for work without which the worker cannot start. It may use half of the reserve.
 pub(super) const ESSENTIAL: Floor = |reserve, disk| reserve.bytes(disk).min(disk.free_bytes) / 2;
 
+/// Whether essential work that writes in proportion to the data may begin. A stopped attempt leaves dead rows and
+/// write-ahead log behind, and a restarted worker tries again. Without this limit, each attempt would take half of the
+/// remaining space, until PostgreSQL stops.
+fn may_begin(reserve: &Reserve, disk: Disk) -> bool {
+    disk.free_bytes >= reserve.bytes(disk) / 2
+}
+
+fn no_room(what: &str) -> StoreError {
+    StoreError::DiskFull(format!("{what} needs more free space: enlarge the disk"))
+}
+
 /// The work that was stopped, with the time and the free space at its beginning.
 #[derive(Default)]
 pub(super) struct Stopped(Mutex<BTreeMap<&'static str, (Instant, u64)>>);
@@ -63,6 +74,16 @@ impl<'a> Bulk<'a> {
         Ok(Self { target, monitor, directory, server, backend })
     }
 
+    /// Fails with [`StoreError::DiskFull`] unless essential work [may begin](may_begin).
+    pub(super) fn check_room(&self, what: &'static str) -> Result<(), StoreError> {
+        match self.directory.as_deref().and_then(disk::space) {
+            Some(disk) if !self.monitor.with_reserve(|reserve| may_begin(reserve, disk)) => {
+                Err(no_room(what))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Awaits `work` on the connection, unless the free space falls below the floor. Then the connection is ended, and
     /// the error is [`StoreError::DiskFull`]. `what` is a phrase such as "migrating the database".
     pub(super) async fn run(
@@ -73,9 +94,8 @@ impl<'a> Bulk<'a> {
     ) -> Result<(), StoreError> {
         let space = || self.directory.as_deref().and_then(disk::space);
         let Some(first) = space() else { return work.await };
-        let no_room = || StoreError::DiskFull(format!("{what} needs more free space: enlarge the disk"));
         if self.monitor.stopped.would_recur(what, first.free_bytes, Instant::now()) {
-            return Err(no_room());
+            return Err(no_room(what));
         }
         let floor = self.monitor.with_reserve(|reserve| floor(reserve, first));
         let at_floor = async {
@@ -95,7 +115,7 @@ impl<'a> Bulk<'a> {
         }
         within(self.target.timeout(), other.execute("SELECT pg_terminate_backend($1)", &[&self.backend]))
             .await?;
-        Err(no_room())
+        Err(no_room(what))
     }
 }
 
@@ -111,6 +131,21 @@ mod tests {
         assert!(!stopped.would_recur("rebuilding", 901, at));
         assert!(!stopped.would_recur("rebuilding", 800, at + RETRY_AFTER));
         assert!(!stopped.would_recur("migrating", 800, at));
+    }
+
+    #[test]
+    fn repeated_attempts_leave_a_quarter_of_the_reserve() {
+        let reserve = Reserve::new(80);
+        for free_bytes in 40..500 {
+            let mut disk = Disk { free_bytes, total_bytes: 1_000 };
+            assert!(may_begin(&reserve, disk));
+            for _restart in 0..10 {
+                if may_begin(&reserve, disk) {
+                    disk.free_bytes = ESSENTIAL(&reserve, disk);
+                }
+            }
+            assert!(disk.free_bytes >= 20, "{} of {free_bytes} bytes are left", disk.free_bytes);
+        }
     }
 
     #[test]

@@ -271,6 +271,8 @@ impl PostgresStore {
     }
 
     async fn connect_and_load(&self) -> Result<(Opened, Loaded), StoreError> {
+        const MIGRATING: &str = "migrating the database";
+        const REBUILDING: &str = "rebuilding the damaged database";
         let target = &self.target;
         let timeout = target.timeout();
         let Control { client: mut control, driver: control_driver, lost } = self.connect().await?;
@@ -294,8 +296,11 @@ impl PostgresStore {
             history::restore(&control, timeout).await?;
         }
         let bulk = Bulk::on(&control, target, &self.monitor).await?;
+        if open::has_bulk_migrations(&control, timeout).await? {
+            bulk.check_room(MIGRATING)?;
+        }
         let migrating = Box::pin(open::migrate(&mut control, target));
-        bulk.run("migrating the database", ESSENTIAL, migrating).await.map_err(|error| match error {
+        bulk.run(MIGRATING, ESSENTIAL, migrating).await.map_err(|error| match error {
             // A rebuild needs the current schema.
             StoreError::Broken(why) if is_broken => StoreError::Refused(format!(
                 "the database is too damaged to be migrated: give this worker an empty one: {why}"
@@ -303,8 +308,9 @@ impl PostgresStore {
             error => error,
         })?;
         if is_broken {
+            bulk.check_room(REBUILDING)?;
             let rebuilding = Box::pin(rebuild::rebuild(&control, target));
-            bulk.run("rebuilding the damaged database", ESSENTIAL, rebuilding).await?;
+            bulk.run(REBUILDING, ESSENTIAL, rebuilding).await?;
         }
         triggers::restore(&control, timeout).await?;
         set_aside::take_back_if_intact(&control, timeout).await?;

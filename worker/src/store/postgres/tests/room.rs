@@ -2,7 +2,7 @@
 
 use super::super::bulk::Bulk;
 use super::super::error::statement_error;
-use super::super::{footprint, rebuild, vacuum};
+use super::super::{footprint, open, rebuild, vacuum};
 use super::*;
 
 #[tokio::test]
@@ -40,6 +40,21 @@ async fn bulk_work_is_ended_at_its_floor_and_not_begun_again() {
     assert!(matches!(stopped, Err(StoreError::DiskFull(_))), "{stopped:?}");
     until("the backend has ended", async || client.is_closed()).await;
     assert_eq!(bulk.run("sleeping", |_, _| 0, async { Ok(()) }).await, stopped);
+}
+
+#[tokio::test]
+async fn only_the_migrations_of_an_existing_table_up_to_number_13_need_room() {
+    let mut client = connect(&TestPostgres::shared().create_database()).await;
+    let timeout = std::time::Duration::from_secs(60);
+    assert_eq!(open::has_bulk_migrations(&client, timeout).await, Ok(false));
+    client.batch_execute("CREATE SCHEMA tercet").await.unwrap();
+    for (version, are_due) in [(5, true), (12, true), (13, false)] {
+        let mut runner =
+            open::migrations::migrations::runner().set_target(refinery::Target::Version(version));
+        runner.set_migration_table_name("tercet.schema_history");
+        runner.run_async(&mut client).await.unwrap();
+        assert_eq!(open::has_bulk_migrations(&client, timeout).await, Ok(are_due), "{version}");
+    }
 }
 
 #[tokio::test]
