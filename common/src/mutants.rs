@@ -299,6 +299,22 @@ mutants! {
     StreamSkipsUncertain => "stream-skips-uncertain",
     /// Followers get further transactions while a key is unknown.
     StreamPastUnknown => "stream-past-unknown",
+    /// A second site follows a source whose history lacks the site's mark.
+    FollowRestored => "follow-restored",
+    /// After a planned demotion, a cluster follows any source that takes writes.
+    FollowStranger => "follow-stranger",
+    /// All demotions of a cluster have the same token.
+    DemotionReused => "demotion-reused",
+    /// A second site is promoted although its source has not chosen it.
+    PromoteUnchosen => "promote-unchosen",
+    /// A page of a copy is sent after the writes that have followed its watermark.
+    PageAfterMark => "page-after-mark",
+    /// The spool deletes frames that a second site has yet to read.
+    TrimUnread => "trim-unread",
+    /// Second sites read on although writes have missed the spool.
+    SpoolGapUnnoticed => "spool-gap-unnoticed",
+    /// A second site deletes expired keys by its own clock.
+    ExpireAheadOfSource => "expire-ahead-of-source",
     /// A standby's mirror of an index is searched as it is.
     MirrorAsIs => "mirror-as-is",
     /// A mirror gets a bookmark although it lacks documents or changes.

@@ -6,7 +6,8 @@
 //! scan of all keys ────────────────────────▶ a base ──────┴─▶ replay ─▶ the keys at one moment
 //! ```
 //!
-//! With several shards, each does this for its own keys, in a *track*.
+//! With several shards, each does this for its own keys, in a *track*. Second sites read the same spool, also where
+//! there is no archive.
 
 mod catalog;
 mod frame;

@@ -27,6 +27,9 @@ pub(crate) struct Record {
     pub(crate) expires_at_ms: Option<i64>,
     #[prost(bytes = "bytes", tag = "7")]
     pub(crate) data: Bytes,
+    /// Whether it is the first record of a batch of the log. Only second sites need that.
+    #[prost(bool, tag = "8")]
+    pub(crate) begins_batch: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]

@@ -1,4 +1,4 @@
-//! Connects the archive's shipper to the transaction log and the keys.
+//! Connects the shipper, which writes the spool and the archive, to the transaction log and the keys.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
@@ -27,21 +27,23 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Archive {
     settings: Settings,
     /// Set when the tenure begins, whose configuration names the track.
-    shipper: OnceLock<Shipper>,
+    shipper: OnceLock<Arc<Shipper>>,
     /// See [`Source::longest_retention`].
     longest_retention: parking_lot::Mutex<Duration>,
 }
 
 impl Archive {
-    pub(super) fn new(config: &Config) -> Option<Self> {
+    pub(super) fn new(config: &Config) -> Self {
         shipper::export_metrics();
         let settings = Settings {
-            location: config.archive.clone()?,
+            location: config.archive.clone(),
             retention: config.archive_retention,
             backlog_bytes_max: config.archive_backlog_bytes as u64,
         };
-        tercet_common::value::record_long_edits();
-        Some(Self { settings, shipper: OnceLock::new(), longest_retention: Duration::MAX.into() })
+        if settings.location.is_some() {
+            tercet_common::value::record_long_edits();
+        }
+        Self { settings, shipper: OnceLock::new(), longest_retention: Duration::MAX.into() }
     }
 
     /// See [`Shipper::hurry`].
@@ -49,26 +51,33 @@ impl Archive {
         self.shipper.get().inspect(|shipper| shipper.hurry());
     }
 
-    pub(super) fn status(&self) -> ArchiveStatus {
-        let idle =
-            || ArchiveStatus { location: self.settings.location.to_string(), ..ArchiveStatus::default() };
-        self.shipper.get().map_or_else(idle, Shipper::status)
+    /// `None` unless an archive is configured.
+    pub(super) fn status(&self) -> Option<ArchiveStatus> {
+        let location = self.settings.location.as_ref()?;
+        let idle = || ArchiveStatus { location: location.to_string(), ..ArchiveStatus::default() };
+        Some(self.shipper.get().map_or_else(idle, |shipper| shipper.status()))
     }
 }
 
 impl Cluster {
-    fn shipper(&self) -> Option<&Shipper> {
-        self.archive.as_ref()?.shipper.get()
+    /// The shipper, if an archive is configured.
+    fn shipper(&self) -> Option<Arc<Shipper>> {
+        self.spool().filter(|_| self.config.archive.is_some())
+    }
+
+    /// The shipper, for second sites. It exists from the call of [`Self::run_archive`] on.
+    pub fn spool(&self) -> Option<Arc<Shipper>> {
+        self.archive.shipper.get().cloned()
     }
 
     /// Sets [`Source::longest_retention`]. Until then the archive is not trimmed.
     pub fn keep_archive_for(&self, longest: Duration) {
-        self.archive.iter().for_each(|archive| *archive.longest_retention.lock() = longest);
+        *self.archive.longest_retention.lock() = longest;
     }
 
     /// `ring` is a configuration of this tenure. The future works for as long as it is polled.
     pub fn run_archive(self: Arc<Self>, ring: &RingConfig) -> impl Future<Output = ()> + use<> {
-        if let Some(Archive { settings, shipper, .. }) = &self.archive {
+        let shipper = self.archive.shipper.get_or_init(|| {
             let tenure = ring.resharding.map_or_else(Tenure::default, |resharding| {
                 let nth = ring.shards.partition_point(|shard| shard.partitions < self.partitions);
                 Tenure {
@@ -77,13 +86,12 @@ impl Cluster {
                 }
             });
             let source = Arc::new(ClusterSource { cluster: Arc::downgrade(&self) });
-            shipper.get_or_init(|| Shipper::new(settings.clone(), tenure, source));
-        }
+            Arc::new(Shipper::new(self.archive.settings.clone(), tenure, source))
+        });
+        let shipper = shipper.clone();
         async move {
-            if let Some(shipper) = self.shipper() {
-                self.recovered().await;
-                shipper.run().await;
-            }
+            self.recovered().await;
+            shipper.run().await;
         }
     }
 
@@ -126,13 +134,19 @@ fn content(found: Option<Found>) -> Option<Content> {
 }
 
 impl Source for ClusterSource {
+    fn want_tap(&self, is_wanted: bool) -> bool {
+        if is_wanted {
+            tercet_common::value::record_long_edits();
+        }
+        self.cluster.upgrade().is_some_and(|cluster| cluster.want_tap(is_wanted))
+    }
+
     fn take(&self) -> Option<Taken> {
         self.cluster.upgrade()?.take_tapped()
     }
 
     fn longest_retention(&self) -> Duration {
-        let longest = || Some(*self.cluster.upgrade()?.archive.as_ref()?.longest_retention.lock());
-        longest().unwrap_or(Duration::MAX)
+        self.cluster.upgrade().map_or(Duration::MAX, |cluster| *cluster.archive.longest_retention.lock())
     }
 
     fn are_disks_short(&self) -> bool {

@@ -101,7 +101,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         replication: Default::default(),
         damaged: cluster.damaged_keys(),
         indexes: cluster.hub.changes().index_statuses(cluster.partitions),
-        archive: cluster.archive.as_ref().map(|shipper| shipper.status()),
+        archive: cluster.archive.status(),
         start_obstacles: cluster
             .membership
             .membership()

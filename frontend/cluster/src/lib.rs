@@ -136,7 +136,7 @@ pub struct Cluster {
     bodies: Bodies,
     pages: pages::Pages,
     transactor: Transactor,
-    archive: Option<archive::Archive>,
+    archive: archive::Archive,
     /// The features that all members understand: `HeartbeatRequest.features`.
     features: AtomicU32,
     is_epoch_refused: AtomicBool,

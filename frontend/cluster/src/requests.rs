@@ -75,7 +75,9 @@ impl Cluster {
             return op.refuse(OpError::Busy(Busy::Operations));
         }
         match op {
-            Op::Write(op) if self.archive.is_some() && tap::covers(&op.key) => self.handle(Event::Write(op)),
+            Op::Write(op) if self.transactor.has_tap() && tap::covers(&op.key) => {
+                self.handle(Event::Write(op))
+            }
             op => _ = self.with_core(formed, cell, |core| core.submit(op)),
         }
     }

@@ -15,6 +15,7 @@ use tercet_coordinator::api::{Coordinator, Loading, OpError, RowId};
 use tercet_coordinator::locking::{self, ask};
 use tercet_coordinator::transaction::{Intent, Locked, Need};
 use tercet_core::op::WriteOp;
+use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
 use tercet_core::transactions::{Cores, Event, ExpiryTimes, LogLimits, Transactions, Unapplied};
@@ -50,6 +51,8 @@ pub(super) struct Transactor {
     transactions: Mutex<Option<Transactions>>,
     turn_due: Notify,
     in_flight: AtomicUsize,
+    /// A copy of [`Transactions::has_tap`], so that a write that bypasses the log needs no mutex.
+    has_tap: AtomicBool,
     events: Events,
     /// Taken by the task.
     inbox: Mutex<Option<mpsc::UnboundedReceiver<Event>>>,
@@ -78,6 +81,7 @@ impl Transactor {
             transactions: Mutex::new(None),
             turn_due: Notify::new(),
             in_flight: AtomicUsize::new(0),
+            has_tap: AtomicBool::new(false),
             events: Events(events),
             inbox: Mutex::new(Some(inbox)),
             next_id: AtomicU64::new(0),
@@ -127,6 +131,11 @@ impl Transactor {
     /// See [`Transactions::in_flight`].
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// See [`Transactions::has_tap`].
+    pub(super) fn has_tap(&self) -> bool {
+        self.has_tap.load(Ordering::SeqCst)
     }
 
     /// See [`Event::Parked`].
@@ -339,6 +348,16 @@ impl Cluster {
         self.transactor.is_stopped.store(true, Ordering::Release);
     }
 
+    /// See [`Transactions::want_tap`].
+    pub(super) fn want_tap(&self, is_wanted: bool) -> bool {
+        let is_open =
+            self.with_transactions(|transactions, _| transactions.want_tap(is_wanted)) == Some(true);
+        if is_open != is_wanted {
+            self.transactor.turn_due.notify_one();
+        }
+        is_open
+    }
+
     pub(super) fn take_tapped(&self) -> Option<Taken> {
         self.with_transactions(|transactions, _| transactions.take_tapped())?
     }
@@ -402,8 +421,10 @@ impl Cluster {
         let sender = Arc::new(move |event| sender.send(event));
         let mut transactions =
             Transactions::new(self.me, self.names(), &self.tuning(), LogLimits::default(), sender);
-        if self.archive.is_some() {
+        if self.config.archive.is_some() {
             transactions.open_tap();
+        } else if self.names() == Names::UNSHARDED {
+            transactions.inherit_tap();
         }
         *self.transactor.transactions.lock() = Some(transactions);
         let (mut events, mut was_alone) = (Vec::new(), true);
@@ -417,8 +438,11 @@ impl Cluster {
                     .take(TURN_EVENTS_MAX)
                     .for_each(|event| transactions.handle(cores, event));
                 transactions.turn(cores);
-                if let Some(shipper) = self.archive.as_ref().filter(|_| transactions.awaits_release()) {
-                    shipper.hurry();
+                if self.transactor.has_tap() != transactions.has_tap() {
+                    self.transactor.has_tap.store(transactions.has_tap(), Ordering::SeqCst);
+                }
+                if transactions.awaits_release() {
+                    self.archive.hurry();
                 }
                 transactions.next_timer()
             });

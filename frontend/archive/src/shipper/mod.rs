@@ -1,27 +1,32 @@
-//! Writes one shard's track, on that shard's active frontend. Three loops share the work:
+//! Writes one shard's spool and its track, on that shard's active frontend. Four loops share the work:
 //!
 //! ```text
 //! spool     the log's batches ─▶ frames in hidden keys      checkpoints wait for this, and only this
+//! tidy      stores how far second sites have read; deletes the frames that all readers have passed
 //! upload    those frames ─▶ log objects, and the head
 //! upkeep    new bases; deleting what is past the retention
 //! ```
 //!
-//! All state that a successor needs is on the workers, which refuse a deposed frontend.
+//! The last two run only if there is an archive. All state that a successor needs is on the workers, which refuse a deposed frontend.
 
 mod base;
 mod gauges;
 mod pieces;
+mod readers;
+mod reading;
+mod sites;
 mod spool;
 mod upkeep;
 mod upload;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join, join_all};
 use tercet_common::status::ArchiveStatus;
 use tercet_common::{Content, Key, RowId, UnixMillis};
 use tercet_core::op::{OpError, ReadLevel};
@@ -33,11 +38,16 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::gauges::Gauges;
 pub use self::gauges::export_metrics;
+use self::readers::Readers;
+pub use self::readers::{Cursor, Mark, ReaderStatus};
+pub use self::reading::{Change, Reading, Unreadable};
+pub use self::sites::{OpenSpool, SpoolEnd};
 use self::spool::Index;
 use crate::objects::TrackId;
 use crate::store::{Location, Store};
 
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
+const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const UPKEEP_RETRY_MAX: Duration = Duration::from_secs(60);
 const GAUGES_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,6 +58,9 @@ pub type Answer<'a, T> = BoxFuture<'a, Result<T, OpError>>;
 
 /// The shard, with its databases numbered as they are stored.
 pub trait Source: Send + Sync {
+    /// See `Transactions::want_tap`.
+    fn want_tap(&self, is_wanted: bool) -> bool;
+
     /// See `Transactions::take_tapped`.
     fn take(&self) -> Option<Taken>;
 
@@ -86,8 +99,10 @@ pub trait Source: Send + Sync {
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    pub location: Location,
+    /// `None` if there is no archive. The spool is then written only while second sites read it.
+    pub location: Option<Location>,
     pub retention: Duration,
+    /// How far any reader of the spool may fall behind.
     pub backlog_bytes_max: u64,
 }
 
@@ -131,6 +146,12 @@ pub struct Shipper {
     closing_in: parking_lot::Mutex<Option<u64>>,
     /// Its holder is the only one to take batches or to write the index.
     index: OnceCell<Mutex<Index>>,
+    /// The second sites, once they are loaded. Only the holder of `index` stores them.
+    readers: OnceCell<parking_lot::Mutex<Readers>>,
+    /// Counts the calls of [`Self::refresh`].
+    refreshes: AtomicU64,
+    /// The number of those calls before the last round of the spool, and the spool's end after that round.
+    refreshed: watch::Sender<(u64, SpoolEnd)>,
     observed: watch::Sender<Observed>,
     spool_due: Notify,
     upload_due: Notify,
@@ -148,6 +169,9 @@ impl Shipper {
             closing_in: None.into(),
             store: OnceCell::new(),
             index: OnceCell::new(),
+            readers: OnceCell::new(),
+            refreshes: AtomicU64::new(0),
+            refreshed: watch::Sender::default(),
             observed: watch::Sender::default(),
             spool_due: Notify::new(),
             upload_due: Notify::new(),
@@ -160,9 +184,26 @@ impl Shipper {
         let spool = async {
             loop {
                 self.spool_due.notified().await;
-                self.spool().await;
+                let asked = self.refreshes.load(Ordering::SeqCst);
+                let end =
+                    if self.adjust_tap().await { self.spool_for_sites().await } else { SpoolEnd::default() };
+                self.refreshed.send_replace((asked, end));
             }
         };
+        let tidy = async {
+            // The tap may be open only because the predecessor's was.
+            self.spool_due.notify_one();
+            loop {
+                sleep(TIDY_INTERVAL).await;
+                if self.readers().await.lock().needs_tidying() {
+                    self.spool_due.notify_one();
+                    self.trim().await;
+                }
+            }
+        };
+        if self.settings.location.is_none() {
+            return join(spool, tidy).map(drop).boxed();
+        }
         let upload = async {
             let mut is_due = true;
             loop {
@@ -192,7 +233,7 @@ impl Shipper {
                 sleep(GAUGES_INTERVAL).await;
             }
         };
-        futures_util::future::join_all([spool.boxed(), upload.boxed(), upkeep.boxed(), gauges.boxed()])
+        join_all([spool.boxed(), tidy.boxed(), upload.boxed(), upkeep.boxed(), gauges.boxed()])
             .map(drop)
             .boxed()
     }
@@ -243,7 +284,7 @@ impl Shipper {
             problems.into_iter().flatten().map(str::to_owned).reduce(|all, next| format!("{all}; {next}"));
         let is_late = Duration::from_millis(lag_ms) > LAG_MAX;
         ArchiveStatus {
-            location: self.settings.location.to_string(),
+            location: self.settings.location.as_ref().map(Location::to_string).unwrap_or_default(),
             lag_ms,
             backlog_bytes: seen.backlog_bytes,
             has_base: seen.has_base,
@@ -278,7 +319,7 @@ impl Shipper {
     }
 
     async fn store(&self) -> anyhow::Result<&Store> {
-        let location = self.settings.location.clone();
+        let location = self.settings.location.clone().context("there is no archive")?;
         let create = || async { tercet_os::thread::spawn_blocking(move || Store::create(&location)).await? };
         self.store.get_or_try_init(create).await
     }

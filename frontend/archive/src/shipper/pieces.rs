@@ -52,6 +52,7 @@ impl Pieces {
             data_type: data_type.map_or(0, |data_type| data_type.code().into()),
             expires_at_ms: expires_at.map(|at| at.0),
             data,
+            begins_batch: false,
         };
         Self { next: Some(record), unread }
     }

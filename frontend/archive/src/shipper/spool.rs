@@ -1,4 +1,4 @@
-//! The spool: the frames that are not uploaded yet, each in a hidden key, and an index that says which
+//! The spool: the frames that the archive or a second site has yet to read, each in a hidden key, and an index that says which
 //! of them count.
 
 use std::panic::AssertUnwindSafe;
@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::join_all;
+use futures_util::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize};
+use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Key, UnixMillis};
 use tercet_core::op::OpError;
 use tercet_core::transactions::names::Names;
@@ -20,6 +21,7 @@ use tokio::time::sleep;
 use super::Shipper;
 use super::gauges::report_gap;
 use super::pieces::Pieces;
+use super::readers::Tail;
 use crate::frame::{Frame, Framer, Link};
 use crate::objects;
 use crate::record::Record;
@@ -30,12 +32,13 @@ const INDEX_TITLE: &str = "the index of the spool";
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The log's own batches wait behind these.
 pub(super) const FRAMES_AT_ONCE: usize = 4;
+const DELETED_AT_ONCE: usize = 64;
 /// Checkpoints wait while the pages of a new value cannot be read, so that is soon given up.
 const PAGE_ATTEMPTS: usize = 4;
 const PAGE_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// While the workers' disks are short and uploads fail, the backlog is limited to one in this many parts of its
 /// usual limit. Deletions go on and are spooled too, and they must not use up the reserve that they need.
-const SHORT_BACKLOG_PARTS: u64 = 64;
+pub(super) const SHORT_BACKLOG_PARTS: u64 = 64;
 /// After a resharding, the first shard may be served a little later than the others.
 const CLUSTER_ID_ATTEMPTS: usize = 50;
 
@@ -57,7 +60,7 @@ pub(super) struct Index {
     /// The frames before it are in the archive. Never past `end`.
     pub(super) uploaded: Link,
     pub(super) uploaded_until: UnixMillis,
-    /// The keys of the frames before this one are deleted. Never past `uploaded`.
+    /// The keys of the frames before this one are deleted. No reader needs those frames.
     pub(super) deleted: u64,
     /// The size of the frames from `uploaded` to `end`.
     pub(super) backlog_bytes: u64,
@@ -70,18 +73,47 @@ pub(super) struct Index {
     /// Likewise. It is not stored: if the resharding fails, a successor continues the run.
     #[serde(skip)]
     pub(super) closed_in: Option<u64>,
+    /// Present once a second site has read the spool in this period. Release 0.5 drops it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tail: Option<Tail>,
+    /// [`Taken::horizon`] for the frames so far.
+    #[serde(skip)]
+    pub(super) horizon: UnixMillis,
+}
+
+/// Counts the frames that [`Shipper::append`] has stored, before the index names them.
+#[derive(Default)]
+struct Appended {
+    bytes: u64,
+    /// Why the archive's run has to end before these frames, which only second sites will read.
+    archive_gap: Option<&'static str>,
+}
+
+impl Appended {
+    /// Notes that the archive cannot take these frames. Fails if nobody else needs them.
+    fn end_run(&mut self, reason: &'static str, has_sites: bool) -> anyhow::Result<()> {
+        ensure!(has_sites, reason);
+        self.archive_gap.get_or_insert(reason);
+        Ok(())
+    }
 }
 
 impl Index {
+    /// The number of the next frame. It is past `end` if second sites have read on during a gap of the archive.
+    pub(super) fn next_frame(&self) -> u64 {
+        self.tail.map_or(self.end.number, |tail| tail.frame)
+    }
+
     /// An index without a run. Frames that are left over are deleted after the next upload.
     fn for_period(self, period: Option<u64>) -> Self {
-        let Self { id, end, deleted, .. } = self;
+        let (Self { id, deleted, .. }, end) = (self, Link { number: self.next_frame(), ..self.end });
         Self { id, period, end, uploaded: end, deleted, uploaded_until: UnixMillis::now(), ..Self::default() }
     }
 
     /// The spool must be empty.
     fn next_run(self, began: UnixMillis) -> Self {
-        let (run, run_id, end) = (self.run + 1, rand::random(), Link { hash: rand::random(), ..self.end });
+        let (run, run_id, end) =
+            (self.run + 1, rand::random(), Link { number: self.next_frame(), hash: rand::random() });
         Self { run, run_id, began, is_open: true, until: began, end, uploaded: end, origin: None, ..self }
     }
 }
@@ -158,7 +190,8 @@ impl Shipper {
                 let unsharded = self.load_index(Names::UNSHARDED).await;
                 self.put(Names::UNSHARDED.spool(INDEX), Some(objects::encode(&unsharded))).await;
             }
-            let index = self.load_index(self.names).await;
+            let mut index = self.load_index(self.names).await;
+            self.begin_epoch(&mut index).await;
             // A predecessor's uncertain put must not come back once its frames are overwritten.
             self.save(&index).await;
             self.observed.send_modify(|observed| observed.uploaded_until = Some(index.uploaded_until));
@@ -193,23 +226,33 @@ impl Shipper {
         }
         let Some(taken) = self.source.take() else { return *index };
         let last = taken.batches.last().map_or(taken.after, |batch| batch.position);
-        let until = taken.until;
-        if index.run == 0 && self.has_whole_period(&taken) {
+        let (until, has_archive) = (taken.until, self.settings.location.is_some());
+        if has_archive && index.run == 0 && index.tail.is_none() && self.has_whole_period(&taken) {
             let first = index.next_run(taken.batches.first().map_or(until, |batch| batch.time));
             *index = Index { origin: Some(first.end), position: pair(taken.after), ..first };
             self.save(&index).await;
         }
-        if index.is_open {
-            // The batches cannot be taken again, so the run must not go on after a panic.
-            let appended = AssertUnwindSafe(self.append(*index, taken)).catch_unwind().await.ok();
+        if index.is_open && !has_archive {
+            self.end_run(&mut index, "this frontend does not have the setting `archive`").await;
+        }
+        let (has_sites, horizon) = (self.readers().await.lock().are_any_kept(), taken.horizon);
+        if !has_sites {
+            // A successor must not keep a site whose changes are discarded from here on.
+            self.change_readers(|_| ()).await;
+        }
+        if index.is_open || has_sites {
+            // The batches cannot be taken again, so no reader may go on after a panic.
+            let appended = AssertUnwindSafe(self.append(*index, taken, has_sites)).catch_unwind().await.ok();
             match appended {
                 Some(Ok(next)) => *index = next,
-                Some(Err(error)) => self.end_run(&mut index, &error.to_string()).await,
-                None => self.end_run(&mut index, "a panic while changes were spooled").await,
+                Some(Err(error)) => self.drop_all(&mut index, &error.to_string()).await,
+                None => self.drop_all(&mut index, "a panic while changes were spooled").await,
             }
+            self.drop_slow_sites(&index).await;
         }
+        index.horizon = horizon;
         index.position = index.position.max(pair(last));
-        if !index.is_open && index.uploaded == index.end {
+        if has_archive && !index.is_open && index.uploaded == index.end {
             *index = index.next_run(until);
             self.save(&index).await;
             self.upkeep_due.notify_one();
@@ -219,6 +262,43 @@ impl Shipper {
         *index
     }
 
+    /// Tells all readers that the spool misses writes from here on.
+    async fn drop_all(&self, index: &mut Index, reason: &str) {
+        if !mutants::on(Mutant::SpoolGapUnnoticed) {
+            self.change_readers(|readers| readers.drop_all(reason)).await;
+        }
+        if index.is_open {
+            self.end_run(index, reason).await;
+        }
+    }
+
+    /// Deletes the frames that the archive and all second sites have passed.
+    pub(super) async fn trim(&self) {
+        let (index, needed) = {
+            let index = self.index().await;
+            // A successor must not believe that a site is still at a deleted frame.
+            (*index, self.change_readers(|readers| readers.oldest_frame()).await)
+        };
+        let passed = needed.filter(|_| !mutants::on(Mutant::TrimUnread)).unwrap_or(index.next_frame());
+        // During a gap, the archive still needs its backlog, and none of the frames behind that.
+        let (before, behind) = match index.tail {
+            _ if index.uploaded == index.end => (index.deleted..passed, 0..0),
+            tail => (
+                index.deleted..passed.min(index.uploaded.number),
+                tail.map_or(0..0, |tail| tail.deleted.max(index.end.number)..passed),
+            ),
+        };
+        let delete = |number| self.put(self.names.spool(number), None);
+        stream::iter(before.clone().chain(behind.clone())).for_each_concurrent(DELETED_AT_ONCE, delete).await;
+        let mut latest = self.index().await;
+        latest.deleted = latest.deleted.max(before.end);
+        // Without second sites, the archive's next save is soon enough.
+        if let Some(tail) = latest.tail.as_mut().filter(|_| !(before.is_empty() && behind.is_empty())) {
+            tail.deleted = tail.deleted.max(behind.end);
+            self.save(&latest).await;
+        }
+    }
+
     /// Whether the log still has every write of the period. The tenures of a period have at least its number, so
     /// a trimmed batch or a predecessor without the archive would have left a later position.
     fn has_whole_period(&self, taken: &Taken) -> bool {
@@ -226,39 +306,56 @@ impl Shipper {
         self.tenure.begins_period || period > 0 && taken.after <= Position { tenure: period, batch: 0 }
     }
 
-    /// Stores frames, and then the index that makes all of them count. An error means a gap.
-    async fn append(
-        &self,
-        mut index: Index,
-        Taken { after, mut batches, until }: Taken,
-    ) -> anyhow::Result<Index> {
+    /// Stores frames, and then the index that makes all of them count. An error means a gap for all readers.
+    async fn append(&self, mut index: Index, taken: Taken, has_sites: bool) -> anyhow::Result<Index> {
+        let Taken { after, mut batches, until, .. } = taken;
         ensure!(pair(after) <= index.position, "a frontend without the archive was active");
-        ensure!(index.until.0 - until.0 <= CLOCK_STEP_MAX_MS, "the clock was set back");
+        let mut appended = Appended::default();
+        if index.is_open && index.until.0 - until.0 > CLOCK_STEP_MAX_MS {
+            appended.end_run("the clock was set back", has_sites)?;
+        }
         batches.retain(|batch| pair(batch.position) > index.position);
-        if batches.is_empty() {
+        if batches.is_empty() && appended.archive_gap.is_none() {
             // A successor may have taken writes meanwhile, unless this read succeeds.
             self.get(self.names.spool(INDEX)).await;
-            return Ok(Index { until: until.max(index.until), ..index });
+            return Ok(if index.is_open { Index { until: until.max(index.until), ..index } } else { index });
         }
-        let (mut framer, mut frames) = (Framer::new(index.end), Vec::new());
+        let (mut framer, mut frames) =
+            (Framer::new(Link { number: index.next_frame(), ..index.end }), Vec::new());
+        let mut time = index.until;
         for batch in batches {
-            (index.position, index.until) = (pair(batch.position), batch.time.max(index.until));
+            (index.position, time) = (pair(batch.position), batch.time.max(time));
+            let mut begins_batch = true;
             for (key, redo) in batch.changes {
-                let mut pieces = Pieces::new(&key, Some(self.with_bytes(redo).await?), index.until);
-                while let Some(record) = self.next_piece(&mut pieces).await? {
+                let mut pieces = Pieces::new(&key, Some(self.with_bytes(redo).await?), time);
+                while let Some(mut record) = self.next_piece(&mut pieces).await? {
+                    record.begins_batch = std::mem::take(&mut begins_batch) && has_sites;
                     let Some(frame) = framer.push(&record) else { continue };
                     frames.push(frame);
                     match frames.len() {
-                        FRAMES_AT_ONCE => self.put_frames(&mut index, std::mem::take(&mut frames)).await?,
+                        FRAMES_AT_ONCE => {
+                            self.put_frames(&index, &mut appended, std::mem::take(&mut frames), has_sites)
+                                .await?
+                        }
                         _ => tokio::task::yield_now().await,
                     }
                 }
             }
         }
-        index.until = until.max(index.until);
-        frames.extend(framer.close(index.until));
-        self.put_frames(&mut index, frames).await?;
-        index.end = framer.end;
+        time = until.max(time);
+        frames.extend(framer.close(time));
+        self.put_frames(&index, &mut appended, frames, has_sites).await?;
+        if let Some(tail) = &mut index.tail {
+            (tail.frame, tail.offset) = (framer.end.number, tail.offset + appended.bytes);
+        }
+        if let Some(reason) = appended.archive_gap {
+            self.end_run(&mut index, reason).await;
+            return Ok(index);
+        }
+        if index.is_open {
+            (index.end, index.until) = (framer.end, time);
+            index.backlog_bytes += appended.bytes;
+        }
         self.save(&index).await;
         Ok(index)
     }
@@ -288,18 +385,22 @@ impl Shipper {
         bail!("the pages of a new value could not be read")
     }
 
-    async fn put_frames(&self, index: &mut Index, frames: Vec<Frame>) -> anyhow::Result<()> {
-        index.backlog_bytes += frames.iter().map(|frame| frame.bytes.len() as u64).sum::<u64>();
-        ensure!(
-            index.backlog_bytes <= self.settings.backlog_bytes_max,
-            "the backlog has reached `archive-backlog-bytes`"
-        );
-        let is_piling_up = self.observed.borrow().upload_error.is_some()
-            && index.backlog_bytes > self.settings.backlog_bytes_max / SHORT_BACKLOG_PARTS;
-        ensure!(
-            !(is_piling_up && self.source.are_disks_short()),
-            "the workers' disks have no room for the backlog"
-        );
+    async fn put_frames(
+        &self,
+        index: &Index,
+        appended: &mut Appended,
+        frames: Vec<Frame>,
+        has_sites: bool,
+    ) -> anyhow::Result<()> {
+        appended.bytes += frames.iter().map(|frame| frame.bytes.len() as u64).sum::<u64>();
+        let (backlog, max) = (index.backlog_bytes + appended.bytes, self.settings.backlog_bytes_max);
+        let is_piling_up =
+            self.observed.borrow().upload_error.is_some() && backlog > max / SHORT_BACKLOG_PARTS;
+        if index.is_open && backlog > max {
+            appended.end_run("the backlog has reached `archive-backlog-bytes`", has_sites)?;
+        } else if index.is_open && is_piling_up && self.source.are_disks_short() {
+            appended.end_run("the workers' disks have no room for the backlog", has_sites)?;
+        }
         join_all(
             frames.into_iter().map(|frame| self.put(self.names.spool(frame.start.number), Some(frame.bytes))),
         )
@@ -341,6 +442,10 @@ mod tests {
         assert_stored_as(&index, stored);
         let index = Index { period: Some(14), origin: Some(Link::default()), closed_in: Some(15), ..index };
         assert_stored_as(&index, &stored.replace("13}", r#"13,"period":14,"origin":{"number":0,"hash":0}}"#));
+        let tail = Some(Tail { epoch: 16, frame: 17, offset: 18, deleted: 19 });
+        let index = Index { period: None, origin: None, tail, ..index };
+        let tail = r#"13,"tail":{"epoch":16,"frame":17,"offset":18,"deleted":19}}"#;
+        assert_stored_as(&index, &stored.replace("13}", tail));
         assert_eq!(Names::UNSHARDED.spool(INDEX).as_bytes(), b"{t10790}spool.index");
     }
 }

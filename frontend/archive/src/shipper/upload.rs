@@ -15,7 +15,6 @@ use crate::objects::{
 };
 use crate::store::Store;
 
-const DELETED_AT_ONCE: usize = 64;
 /// Uploads go on for this long after a change, so that an idle shard keeps step with one that has steady writes.
 const QUIET_AFTER_MS: i64 = 4_000;
 
@@ -120,11 +119,9 @@ impl Shipper {
         if may_have_hole {
             self.upkeep_due.notify_one();
         }
-        let delete = |number| self.put(self.names.spool(number), None);
-        stream::iter(index.deleted..index.end.number).for_each_concurrent(DELETED_AT_ONCE, delete).await;
-        // The next save is soon enough for these.
-        let mut latest = self.index().await;
-        (latest.deleted, latest.uploaded_until) = (index.end.number, index.until);
+        self.trim().await;
+        // The next save is soon enough for this.
+        self.index().await.uploaded_until = index.until;
         self.observed.send_modify(|observed| observed.closed_in = index.closed_in);
         Ok(())
     }

@@ -72,6 +72,10 @@ impl State {
 }
 
 impl Source for Mutex<State> {
+    fn want_tap(&self, is_wanted: bool) -> bool {
+        is_wanted
+    }
+
     fn take(&self) -> Option<Taken> {
         let mut state = self.lock();
         let tenure = state.tenure.track.period.max(1);
@@ -82,7 +86,8 @@ impl Source for Mutex<State> {
         };
         let batches = (1..).zip(state.log.clone()).skip(state.taken).map(batch).collect();
         (state.taken, state.now) = (state.log.len(), state.now + 1);
-        Some(Taken { after: state.complete_after, batches, until: UnixMillis(state.now) })
+        let until = UnixMillis(state.now);
+        Some(Taken { after: state.complete_after, batches, until, horizon: until })
     }
 
     fn are_disks_short(&self) -> bool {
@@ -148,7 +153,7 @@ impl Cluster {
         let tenure = state.tenure;
         let state = Arc::new(Mutex::new(State { taken: 0, now: state.now.max(1_000_000), ..state }));
         let settings = Settings {
-            location: Location::Directory(dir.to_owned()),
+            location: Some(Location::Directory(dir.to_owned())),
             retention: Duration::from_millis(Self::RETENTION_MS as u64),
             backlog_bytes_max: Self::BACKLOG_BYTES as u64,
         };

@@ -11,12 +11,13 @@ use std::path::Path;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::tempdir;
-use tercet_common::{Content, DataType, Database, UnixMillis, Value};
+use tercet_common::{Content, DataType, Database, Key, UnixMillis, Value};
 use tercet_core::transactions::names::Names;
-use tercet_core::transactions::record::Position;
+use tercet_core::transactions::record::{Position, Redo};
 
 use self::cluster::{Cluster, State, key, restore, store, verify};
 use crate::objects::{self, OWNER};
+use crate::shipper::Reading;
 use crate::store::errors::without_secrets;
 use crate::{Catalog, EventKind, Location};
 
@@ -136,6 +137,45 @@ async fn missed_writes_make_a_gap_and_a_new_base() {
         cluster.settle().await;
         assert!(!dir.path().join("000001").exists());
     }
+}
+
+#[tokio::test]
+async fn a_second_site_reads_on_through_a_gap_of_the_archive() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::start(dir.path()).await;
+    let (shipper, before) = (&cluster.shipper, cluster.push("list", "before"));
+    let (path, owner) = (dir.path().join(OWNER), fs::read(dir.path().join(OWNER)).unwrap());
+    fs::write(&path, "").unwrap();
+    let read = async {
+        let mut reading = Reading::new(shipper.open().await.add("site", "").await.unwrap().0);
+        for nth in 0..4 {
+            let (key, value) =
+                (key(&nth.to_string()), Content::string(noise(Cluster::BACKLOG_BYTES / 3), None));
+            cluster.state.lock().write(key.clone(), value.clone());
+            let changes = reading.next(shipper, shipper.refresh().await.frame, usize::MAX).await;
+            assert!(changes == Ok(vec![(key, Some(Redo::Put(value)))]));
+            shipper.advance("site", reading.cursor());
+        }
+    };
+    tokio::select! {
+        () = shipper.run() => {}
+        () = read => {}
+    }
+    assert!(shipper.status().problem.unwrap().contains("not archived") && shipper.is_kept("site"));
+    fs::write(&path, owner).unwrap();
+    cluster.settle().await;
+    assert!(shipper.forget("site").await);
+    let after = cluster.push("list", "after");
+    cluster.settle().await;
+    cluster.expect(&before).await;
+    cluster.expect(&after).await;
+    assert_eq!((spans(dir.path()).await, &*verify(dir.path()).await), (2, ""));
+    let is_spooled = |(key, content): &(&Key, &Content)| key.database().is_hidden() && content.data_len() > 0;
+    assert_eq!(
+        cluster.state.lock().keys.iter().filter(is_spooled).count(),
+        2,
+        "only the index and the readers are left"
+    );
 }
 
 #[tokio::test]

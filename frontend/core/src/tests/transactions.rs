@@ -41,6 +41,8 @@ struct Tenures {
     limits: LogLimits,
     /// Whether the next frontend has an archive.
     taps: bool,
+    /// Whether the next frontend keeps its predecessor's tap, if it has no archive.
+    inherits_tap: bool,
     /// The next frontend's log. All lie in the first partition.
     names: Names,
     last_id: u64,
@@ -87,6 +89,7 @@ impl Tenures {
             limits: LogLimits::default(),
             last_id: 0,
             taps: false,
+            inherits_tap: false,
             names: Names::UNSHARDED,
             loses: |_, _| false,
         };
@@ -118,6 +121,8 @@ impl Tenures {
         let mut transactions = Transactions::new(me, self.names, &TUNING, self.limits, inbox);
         if self.taps {
             transactions.open_tap();
+        } else if self.inherits_tap {
+            transactions.inherit_tap();
         }
         self.frontends.push((transactions, events));
         self.loses = |_, _| false;

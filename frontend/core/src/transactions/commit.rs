@@ -379,7 +379,8 @@ impl Transactions {
         let Some(mut transaction) = self.open.remove(&id) else { return };
         let Commit { staged, tapped, parts, mut records, overflow_rows, roots, weight, .. } = commit;
         records.extend_from_slice(&parts);
-        self.tap_changes(self.log.open_position(), tapped);
+        self.make_room_in_tap(&tapped);
+        self.tap_changes(self.log.open_position(), tapped, transaction.wall);
         let position = self.append(&records, weight + staged.len() * size_of::<Row>());
         self.segment.hidden_keys.extend(overflow_rows);
         if !mutants::on(Mutant::LoggedRootUnpinned) {

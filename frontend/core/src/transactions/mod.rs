@@ -283,8 +283,10 @@ pub struct Transactions {
     checkpoint: Option<Checkpoint>,
     answers: Answers,
     barriers: Barriers,
-    /// Present if there is an archive.
+    /// Present while the spool has readers: the archive, or second sites.
     tap: Option<Tap>,
+    /// The last argument of [`Self::want_tap`].
+    wants_tap: bool,
     /// See [`Self::close`]. It is never reset.
     is_closing: bool,
 }
@@ -320,6 +322,7 @@ impl Transactions {
             answers: Answers::default(),
             barriers: Barriers::default(),
             tap: None,
+            wants_tap: false,
             is_closing: false,
         }
     }
@@ -383,6 +386,7 @@ impl Transactions {
         self.admit_held_back(cores, is_tick);
         self.continue_large(cores);
         self.advance_due(cores);
+        self.drive_tap();
         self.drive_checkpoint(cores, is_tick);
         self.drive_answers(cores, is_tick);
         self.drive_log(cores, is_tick);

@@ -81,7 +81,7 @@ impl Names {
         key(Database::SHARED, format!("{self}damaged"))
     }
 
-    /// A key of the archive's spool. It lies beside the log, whose trimming waits for it, and in the log's
+    /// A key of the spool. It lies beside the log, whose trimming waits for it, and in the log's
     /// database, to which workers do not apply `value-bytes-max`.
     pub fn spool(self, name: impl std::fmt::Display) -> Key {
         key(Database::TRANSACTIONS, format!("{self}spool.{name}"))
@@ -138,6 +138,13 @@ pub fn field_expiry() -> Key {
 /// How far this cluster has followed another one. It stays after a promotion.
 pub fn progress() -> Key {
     key(Database::TRANSACTIONS, format!("{TAG}progress"))
+}
+
+/// A copy for a second site writes this key while it holds the locks of a page of keys. The page belongs at that
+/// write's place in the spool.
+pub fn watermark() -> Key {
+    static WATERMARK: LazyLock<Key> = LazyLock::new(|| Names::UNSHARDED.spool("watermark"));
+    WATERMARK.clone()
 }
 
 /// The receipts of a relayed connection or of an HTTP request. They lie beside the log, which their

@@ -156,6 +156,8 @@ impl Transactions {
     fn replay(&mut self, cores: &mut impl Cores, recovery: &mut Recovery, (head, slots, gap): Extent) {
         self.segment.number = head.first_segment;
         self.log.head.complete_after = head.complete_after;
+        self.tap.take_if(|tap| tap.is_inherited && head.complete_after.is_none());
+        self.wants_tap = self.tap.is_some();
         for record in recovery.take(&self.names.head()).records {
             if let Record::Step { key, redo, .. } = &record {
                 redo.encode(key, None, &mut self.log.head_steps);
@@ -230,7 +232,7 @@ impl Transactions {
         if self.tap.is_some() && origin.is_none() && tap::covers(&entry.key) {
             let opened = result.as_ref().map(|row| Redo::Put(row.content.clone()));
             let change = (entry.key.clone(), opened.unwrap_or_else(|| redo.clone()));
-            self.tap_changes(position, vec![change]);
+            self.tap_changes(position, vec![change], None);
         }
         let entry = &mut self.entries[at];
         let position = origin.unwrap_or(position);

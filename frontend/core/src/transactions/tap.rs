@@ -1,4 +1,4 @@
-//! Hands the log's changes to the archive: `docs/protocol/archive.md#the-archive`.
+//! Hands the log's changes to the spool, which the archive and second sites read: `docs/protocol/archive.md#the-archive`.
 //!
 //! The shell takes the durable batches, stores them, and releases them. Only then is their segment
 //! trimmed, so a successor finds in the log whatever was not released.
@@ -8,13 +8,18 @@ use std::collections::VecDeque;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Database, Key, UnixMillis};
 
+use super::log::Put;
 use super::record::{Position, Redo};
 use super::working_set::Entry;
 use super::{Cores, Transactions, names};
 use crate::key_queue::Queued;
 use crate::op::{Busy, OpError, WriteOp};
 
-/// Whether the archive has this key. If there is one, the shell must send the key's single writes as
+/// While the tap is open, a batch holds at most this many bytes of keys and values, or else one transaction. A second
+/// site takes each batch in one command, and the log's own limit does not count large values.
+const BATCH_BYTES_MAX: usize = 512 * 1024;
+
+/// Whether the spool has this key. While the tap is open, the shell must send the key's single writes as
 /// [`super::Event::Write`].
 pub fn covers(key: &Key) -> bool {
     match key.database() {
@@ -42,22 +47,32 @@ pub struct Taken {
     pub batches: Vec<Tapped>,
     /// No later batch of this frontend has an earlier time, unless its clock is set back.
     pub until: UnixMillis,
+    /// No later batch of this frontend renews a key that has expired by this time.
+    pub horizon: UnixMillis,
 }
 
 #[derive(Default)]
 pub(super) struct Tap {
     /// The changes of the open batch.
     open: Vec<(Key, Redo)>,
-    /// Sorted by position. None is empty.
-    closed: VecDeque<Tapped>,
+    /// The size of the changes that transactions have added to `open`, in bytes.
+    open_bytes: usize,
+    /// The earliest time by which a transaction of the open batch has judged expiry.
+    open_horizon: Option<UnixMillis>,
+    /// The closed batches that have changes, sorted by position, each with its `open_horizon`.
+    closed: VecDeque<(Tapped, Option<UnixMillis>)>,
     released: Position,
+    /// The recovery removes this tap unless the predecessor had one.
+    pub(super) is_inherited: bool,
 }
 
 impl Tap {
     /// Returns `time`.
     pub(super) fn close_batch(&mut self, position: Position, time: UnixMillis) -> UnixMillis {
+        self.open_bytes = 0;
         if !self.open.is_empty() {
-            self.closed.push_back(Tapped { position, time, changes: std::mem::take(&mut self.open) });
+            let batch = Tapped { position, time, changes: std::mem::take(&mut self.open) };
+            self.closed.push_back((batch, self.open_horizon.take()));
         }
         time
     }
@@ -66,7 +81,45 @@ impl Tap {
 impl Transactions {
     /// Says that there is an archive. Call it before the first turn.
     pub fn open_tap(&mut self) {
-        self.tap = Some(Tap::default());
+        (self.tap, self.wants_tap) = (Some(Tap::default()), true);
+    }
+
+    /// Keeps the tap open if the predecessor had one, so that its readers miss no write. Call it before the first
+    /// turn.
+    pub fn inherit_tap(&mut self) {
+        self.tap = Some(Tap { is_inherited: true, ..Tap::default() });
+    }
+
+    /// Asks for the tap to be opened or closed, and returns whether it is open. Writes that are under way when it
+    /// opens may still bypass it. A turn must follow soon.
+    pub fn want_tap(&mut self, is_wanted: bool) -> bool {
+        self.wants_tap = is_wanted;
+        self.log.is_stored && self.log.head.complete_after.is_some()
+    }
+
+    /// Whether single writes have to go through the log: see [`covers`].
+    pub fn has_tap(&self) -> bool {
+        self.tap.is_some()
+    }
+
+    /// Opens or closes the tap as asked. No write bypasses the log until the stored head says that one may.
+    pub(super) fn drive_tap(&mut self) {
+        if !self.log.is_stored || self.log.head_put != Put::Stored {
+            return;
+        }
+        match (self.wants_tap, self.log.head.complete_after, &mut self.tap) {
+            (true, None, _) => {
+                let last = Position { tenure: self.log.head.tenure, batch: self.close_batch(false) };
+                self.tap = Some(Tap { released: last, ..Tap::default() });
+                (self.log.head.complete_after, self.log.head_put) = (Some(last), Put::Due);
+            }
+            (false, Some(_), Some(tap)) => {
+                *tap = Tap { released: self.log.open_position(), ..Tap::default() };
+                (self.log.head.complete_after, self.log.head_put) = (None, Put::Due);
+            }
+            (false, None, _) => self.tap = None,
+            (true, Some(_), _) | (false, Some(_), None) => {}
+        }
     }
 
     /// The batches that have become durable since the last call. `None` until the log is sealed.
@@ -74,9 +127,15 @@ impl Transactions {
         let (tap, after) =
             self.tap.as_mut().zip(self.log.head.complete_after).filter(|_| self.log.is_stored)?;
         let durable = self.log.durable_position();
-        let is_durable = |batch: &Tapped| batch.position <= durable || mutants::on(Mutant::ArchiveBeforeLog);
-        let batches = tap.closed.drain(..tap.closed.partition_point(is_durable)).collect();
-        Some(Taken { after, batches, until: tap.closed.front().map_or(self.time_of_day, |batch| batch.time) })
+        let is_durable =
+            |(batch, _): &(Tapped, _)| batch.position <= durable || mutants::on(Mutant::ArchiveBeforeLog);
+        let batches =
+            tap.closed.drain(..tap.closed.partition_point(is_durable)).map(|(batch, _)| batch).collect();
+        let until = tap.closed.front().map_or(self.time_of_day, |(batch, _)| batch.time);
+        let logged = tap.closed.iter().map(|(_, horizon)| *horizon).chain([tap.open_horizon]);
+        let running = self.open.values().map(|transaction| transaction.wall);
+        let horizon = logged.chain(running).flatten().fold(self.wall, UnixMillis::min);
+        Some(Taken { after, batches, until, horizon })
     }
 
     /// Lets the log be trimmed up to a batch that was taken. Any call counts as progress of a checkpoint
@@ -98,13 +157,38 @@ impl Transactions {
         })
     }
 
-    /// Adds changes to the batch at this position, which is the next one to be closed.
-    pub(super) fn tap_changes(&mut self, position: Position, changes: Vec<(Key, Redo)>) {
+    /// Closes the open batch if these changes of one transaction would take it past [`BATCH_BYTES_MAX`].
+    pub(super) fn make_room_in_tap(&mut self, changes: &[(Key, Redo)]) {
+        let size = |(key, redo): &(Key, Redo)| match redo {
+            Redo::Put(content) => key.as_bytes().len() + content.data_len(),
+            Redo::Edit { edits, .. } => key.as_bytes().len() + edits.len(),
+            Redo::Overflow { .. } => key.as_bytes().len(),
+        };
+        let bytes: usize = changes.iter().map(size).sum();
+        if self
+            .tap
+            .as_ref()
+            .is_some_and(|tap| !tap.open.is_empty() && tap.open_bytes + bytes > BATCH_BYTES_MAX)
+        {
+            self.close_batch(false);
+        }
+        self.tap.iter_mut().for_each(|tap| tap.open_bytes += bytes);
+    }
+
+    /// Adds changes to the batch at this position, which is the next one to be closed. `wall` is the time by which
+    /// their transaction has judged expiry.
+    pub(super) fn tap_changes(
+        &mut self,
+        position: Position,
+        changes: Vec<(Key, Redo)>,
+        wall: Option<UnixMillis>,
+    ) {
         if let Some(tap) = &mut self.tap
             && !changes.is_empty()
             && self.log.head.complete_after.is_some_and(|after| position > after)
         {
             tap.open.extend(changes);
+            tap.open_horizon = tap.open_horizon.into_iter().chain(wall).min();
             self.segment.last_tapped = position;
         }
     }

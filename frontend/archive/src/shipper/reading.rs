@@ -1,0 +1,105 @@
+//! Reads the spool for a second site, a few whole transactions at a time.
+
+use std::collections::VecDeque;
+
+use tercet_common::{Content, DataType, Database, Key, UnixMillis};
+use tercet_core::transactions::names;
+use tercet_core::transactions::record::Redo;
+
+use super::Shipper;
+use super::readers::Cursor;
+use crate::frame::Frame;
+use crate::record::{Kind, Record};
+
+/// A change of a key, by its stored name. It has no step if the cluster could not read the value.
+pub type Change = (Key, Option<Redo>);
+
+/// Why a site cannot read on, and needs a new copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Unreadable(pub &'static str);
+
+const DAMAGED: Unreadable = Unreadable("a frame of the spool is damaged or deleted");
+
+/// One site's way through the spool.
+pub struct Reading {
+    cursor: Cursor,
+    /// The unread records of the cursor's frame. Empty until that frame is loaded.
+    records: VecDeque<Record>,
+    /// The stored size of that frame, in bytes.
+    frame_bytes: u64,
+}
+
+impl Reading {
+    pub fn new(cursor: Cursor) -> Self {
+        Self { cursor, records: VecDeque::new(), frame_bytes: 0 }
+    }
+
+    /// The place of the next record.
+    pub fn cursor(&self) -> Cursor {
+        self.cursor
+    }
+
+    /// The changes up to the next batch of the log or the next [watermark](names::watermark), in their order. They
+    /// are whole transactions, and none at the frame `end`. Fails if their data is longer than `bytes_max`.
+    pub async fn next(
+        &mut self,
+        shipper: &Shipper,
+        end: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<Change>, Unreadable> {
+        let (mut group, mut bytes, watermark) = (Vec::<(Record, Vec<u8>)>::new(), 0, names::watermark());
+        while self.cursor.frame < end {
+            if self.records.is_empty() {
+                self.load(shipper).await?;
+            }
+            let belongs =
+                |record: &mut Record| group.is_empty() || !(record.begins_batch || record.is_of(&watermark));
+            let Some(mut record) = self.records.pop_front_if(belongs) else { break };
+            self.cursor.record += 1;
+            if self.records.is_empty() {
+                let Cursor { stream, frame, offset, .. } = self.cursor;
+                self.cursor = Cursor {
+                    stream,
+                    frame: frame + 1,
+                    offset: offset.saturating_add(self.frame_bytes),
+                    record: 0,
+                };
+            }
+            bytes += record.key.len() + record.data.len();
+            if bytes > bytes_max {
+                return Err(Unreadable("a transaction is too large for one command to the second site"));
+            }
+            let data = std::mem::take(&mut record.data);
+            match (record.kind(), group.last_mut()) {
+                (Kind::More, Some((_, earlier))) => earlier.extend_from_slice(&data),
+                _ => group.push((record, data.to_vec())),
+            }
+        }
+        group.into_iter().map(|(record, data)| change_of(record, data).ok_or(DAMAGED)).collect()
+    }
+
+    async fn load(&mut self, shipper: &Shipper) -> Result<(), Unreadable> {
+        let mut bytes = shipper.get(shipper.names.spool(self.cursor.frame)).await.ok_or(DAMAGED)?;
+        let frame = Frame::split(&mut bytes).ok().filter(|frame| frame.start.number == self.cursor.frame);
+        let frame = frame.ok_or(DAMAGED)?;
+        let records = frame.records().map_err(|_| DAMAGED)?;
+        self.records = records.into_iter().skip(self.cursor.record as usize).collect();
+        self.frame_bytes = frame.bytes.len() as u64;
+        if self.records.is_empty() { Err(DAMAGED) } else { Ok(()) }
+    }
+}
+
+fn change_of(record: Record, data: Vec<u8>) -> Option<Change> {
+    let expires_at = record.expires_at_ms.map(UnixMillis);
+    let redo = match record.kind() {
+        Kind::Put => {
+            let data_type = DataType::from_code(record.data_type.try_into().ok()?)?;
+            Some(Redo::Put(Content::Value { data_type, data: data.into(), expires_at }))
+        }
+        Kind::Edit => Some(Redo::Edit { edits: data, expires_at }),
+        Kind::Delete => Some(Redo::Put(Content::Tombstone)),
+        Kind::Damaged => None,
+        Kind::More => return None,
+    };
+    Some((Key::new(Database::new(record.database.try_into().ok()?)?, record.key).ok()?, redo))
+}
