@@ -34,7 +34,8 @@ names! {
     WorkerNotVoting, WorkerRefused, DatabaseFailing, TableLocked, DurabilityOff, SlowCommits, DiskFilling,
     DiskNearlyFull, CopyingPaused, LossWouldNotFit,
     VacuumBlocked, UnderReplicated, DamagedKeys, DamageBlocksKeys, DamageUnrepaired,
-    DamageFound, SearchImpaired, ArchiveBehind, ArchiveWithoutBase, FollowerBehind, FollowerIncomplete,
+    DamageFound, SearchImpaired, ArchiveBehind, ArchiveWithoutBase, FollowerBehind, FollowerGone,
+    FollowerIncomplete,
     Demoted, ClockSkew, SlowDns, CertificateExpiring, CertificateExpired, BackgroundWorkFailing, WritesSlowed,
     MixedVersions,
 }

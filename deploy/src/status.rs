@@ -98,6 +98,8 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
     let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
     let source = status.replication.source.iter().map(|source| ("source", source.to_string()));
     let followers = source.chain(status.replication.followers.iter().map(|it| ("follower", it.to_string())));
+    let followers =
+        followers.chain(status.replication.absent_sites.iter().map(|it| ("follower", it.to_string())));
     let indexes = status.indexes.iter().map(|index| ("search", index.to_string()));
     let conditions = status
         .conditions()

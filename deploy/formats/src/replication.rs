@@ -73,6 +73,13 @@ pub fn reply(input: &mut impl BufRead, asked: Option<&Position>) -> anyhow::Resu
     }
 }
 
+/// Reads the reply to the PSYNC of a second site that reads the spool. Returns the error's line, if it is one.
+pub fn refusal(input: &mut impl BufRead) -> anyhow::Result<Option<String>> {
+    let reply = line(input)?;
+    ensure!(reply == "+OK" || reply.starts_with('-'), "the reply to PSYNC is {}", shown(reply.as_bytes()));
+    Ok(reply.strip_prefix('-').map(str::to_owned))
+}
+
 /// A command of the stream.
 pub struct Command {
     pub words: Vec<Bytes>,

@@ -192,13 +192,13 @@ impl Role for FrontendRole {
             "archive-backlog-bytes",
             "SIZE",
             "1GiB",
-            "How many bytes of changes the workers keep while the archive is unreachable",
+            "How many bytes of changes the workers keep for the archive or a second site",
         ),
         Setting::new(
             "follower-backlog-bytes",
             "SIZE",
             "256MiB",
-            "How far a follower may fall behind before it needs a new snapshot",
+            "How far a Redis follower may fall behind before it needs a new snapshot",
         ),
         Setting::new(
             "follower-json",

@@ -44,6 +44,7 @@ mod shards;
 mod shards_archive;
 mod shards_resp;
 mod shards_rest;
+mod sites;
 mod starting;
 mod streams;
 mod support;

@@ -4,9 +4,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use redis::cmd;
 use tercet_cli::address;
+use tercet_cli::exit::Unreached;
 use tercet_common::UnixMillis;
 use tercet_formats::{Dataset, Entry, Part};
 use tercet_tls::{Files, Identity, Tls};
@@ -67,7 +68,16 @@ pub struct ImportArgs {
 
 pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
     refuse_bare_address(&args.source)?;
-    let mut cluster = args.cluster.connect()?;
+    let target = args.cluster.server().context(Unreached)?;
+    if let Some((source, mut cluster)) = args.second_site(&target) {
+        follow_as_site(source, &mut cluster, &args.options()?)?;
+        if !args.verify {
+            return Ok(ExitCode::SUCCESS);
+        }
+        let mut cluster = target.connect_to_cluster()?;
+        return verify(args.origin(&mut cluster)?, &mut cluster).map(Compared::report);
+    }
+    let mut cluster = target.connect_to_cluster()?;
     let origin = args.origin(&mut cluster)?;
     if args.dry_run {
         return plan(origin, &mut cluster).map(Plan::report);
@@ -76,10 +86,10 @@ pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
         return verify(origin, &mut cluster).map(Compared::report);
     }
     let Origin::Live(mut source) = origin else { return load(origin, &mut cluster).map(Loaded::report) };
-    let options = live::Options { follow: args.follow, users: args.users, stop: on_signal()? };
+    let options = args.options()?;
     let mut client = source.seed();
     let code = if args.follow && follow::is_chosen(&mut client, source.database, &mut cluster)? {
-        follow::run(client, &mut cluster, &options).map(tercet_cli::exit::done)?
+        follow_as_site(client, &mut cluster, &options).map(tercet_cli::exit::done)?
     } else {
         index_warning(&mut client).inspect(|warning| eprintln!("{warning}"));
         live::import(&mut source, &mut cluster, &options)?.report()
@@ -89,6 +99,12 @@ pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
     }
     let verified = verify(Origin::Live(source), &mut cluster)?.report();
     Ok(if code == ExitCode::SUCCESS { verified } else { code })
+}
+
+fn follow_as_site(source: Client, cluster: &mut Client, options: &live::Options) -> anyhow::Result<()> {
+    let last_line = follow::run(source, cluster, options, &mut |event| eprintln!("{event}"))?;
+    tercet_cli::output::message(&last_line);
+    Ok(())
 }
 
 /// Fails for a source that is no file and looks like a server's address without `redis://`.
@@ -111,18 +127,38 @@ pub(super) fn index_warning(source: &mut Client) -> Option<String> {
 }
 
 impl ImportArgs {
-    fn origin(&self, cluster: &mut Client) -> anyhow::Result<Origin> {
-        if !self.source.contains("://") {
-            ensure!(!self.follow && !self.users, "--follow and --users need a running server, not a file");
-            return Origin::files(Path::new(&self.source));
-        }
+    /// Also begins to catch signals.
+    fn options(&self) -> anyhow::Result<live::Options> {
+        Ok(live::Options { follow: self.follow, users: self.users, stop: on_signal()? })
+    }
+
+    fn source_server(&self) -> anyhow::Result<Server> {
         let identity = self.source_cert.clone().zip(self.source_key.clone());
         let files = Files {
             identity: identity.map(|(cert, key)| Identity { cert, key }),
             ca: self.source_ca.clone(),
         };
         let tls = (files != Files::default()).then(|| Tls::load(files)).transpose()?;
-        let server = Server::parse(&self.source, tls)?;
+        Server::parse(&self.source, tls)
+    }
+
+    /// Clients of the source and of the cluster, if the cluster is to follow as a second site. That needs fewer rights
+    /// than any other import, so it is tried first. The other imports report all errors.
+    fn second_site(&self, cluster: &Server) -> Option<(Client, Client)> {
+        if !self.follow || !self.source.contains("://") {
+            return None;
+        }
+        let source = Client::new(self.source_server().ok().filter(|server| server.database.is_none())?);
+        let mut cluster = Client::new(cluster.clone());
+        follow::can_read_spool(&source, &mut cluster).then_some((source, cluster))
+    }
+
+    fn origin(&self, cluster: &mut Client) -> anyhow::Result<Origin> {
+        if !self.source.contains("://") {
+            ensure!(!self.follow && !self.users, "--follow and --users need a running server, not a file");
+            return Origin::files(Path::new(&self.source));
+        }
+        let server = self.source_server()?;
         let database = server.database;
         let mut client = Client::connect(server)?;
         let is_apart = client.find_shards()?.addresses().is_disjoint(&cluster.slots().addresses());

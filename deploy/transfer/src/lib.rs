@@ -13,6 +13,7 @@ pub mod backup;
 mod client;
 mod commands;
 mod dry_run;
+pub mod embedded;
 pub mod export;
 mod fit;
 mod follow;

@@ -20,6 +20,8 @@ pub(super) struct Link {
     stored: Box<dyn Fn() -> Option<u64> + Send>,
     /// The last acknowledgement. `None` until they may begin.
     acknowledged: Option<(Instant, Option<u64>)>,
+    /// A read fails once no byte has arrived for this long.
+    pub(super) silence_max: Duration,
 }
 
 impl Link {
@@ -29,8 +31,12 @@ impl Link {
         at: Option<&Position>,
         stored: impl Fn() -> Option<u64> + Send + 'static,
     ) -> io::Result<BufReader<Self>> {
-        let mut link =
-            Self { stream: connection.into_stream(TICK)?, stored: Box::new(stored), acknowledged: None };
+        let mut link = Self {
+            stream: connection.into_stream(TICK)?,
+            stored: Box::new(stored),
+            acknowledged: None,
+            silence_max: SILENCE_MAX,
+        };
         match at {
             Some(at) => link.send(cmd("PSYNC").arg(&at.history).arg(at.offset.saturating_add(1)))?,
             None => link.send(cmd("PSYNC").arg("?").arg(-1))?,
@@ -42,7 +48,7 @@ impl Link {
         self.acknowledged = Some((Instant::now(), None));
     }
 
-    fn send(&mut self, command: &Cmd) -> io::Result<()> {
+    pub(super) fn send(&mut self, command: &Cmd) -> io::Result<()> {
         self.stream.write_all(&command.get_packed_command())?;
         self.stream.flush()
     }
@@ -67,7 +73,7 @@ impl Read for Link {
             let is_silence =
                 |error: &io::Error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
             match self.stream.read(out) {
-                Err(error) if is_silence(&error) && start.elapsed() < SILENCE_MAX => {}
+                Err(error) if is_silence(&error) && start.elapsed() < self.silence_max => {}
                 result => return result,
             }
         }

@@ -6,31 +6,39 @@ use anyhow::{bail, ensure};
 use redis::cmd;
 use tercet_cli::{output, units};
 use tercet_common::UnixMillis;
+use tercet_os::blocking::sleep;
 
-use crate::client::{Client, ClusterAt};
+use crate::client::{Client, ClusterAt, Refusal};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// After each expiry at the source, a follower has to hear again that the source is demoted.
+/// A follower may take this long to hear that its source is demoted.
 const HEARTBEAT_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Stop taking writes, and wait until the followers have the last one
 ///
 /// The cluster stays read-only through restarts. `tercet promote --force` undoes it. A demoted
-/// cluster may be made a follower of another one, which replaces its data.
+/// cluster can follow the site that is promoted in its place. After --force it can follow any
+/// cluster, which replaces its data.
 #[derive(clap::Args, Debug)]
 pub struct DemoteArgs {
-    /// Stop taking writes even if followers are behind or missing, and do not wait for them
-    #[arg(long)]
-    force: bool,
-    /// Accept followers that were not sent some kinds of data
-    #[arg(long)]
-    allow_incomplete: bool,
-    /// How long to wait for the followers
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = units::duration)]
-    timeout: Duration,
+    #[command(flatten)]
+    demotion: Demotion,
     #[command(flatten)]
     cluster: ClusterAt,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Demotion {
+    /// Stop taking writes even if followers are behind or missing, and do not wait for them
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Accept followers that were not sent some kinds of data
+    #[arg(long)]
+    pub(crate) allow_incomplete: bool,
+    /// How long to wait for the followers
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = units::duration)]
+    pub(crate) timeout: Duration,
 }
 
 /// Let a cluster that follows another one take writes
@@ -47,6 +55,8 @@ pub struct PromoteArgs {
 
 struct Follower {
     name: String,
+    /// Followers behind one balancer may share it, unless they announce their addresses.
+    id: String,
     is_loading: bool,
     has_all: bool,
     lacks: String,
@@ -59,64 +69,91 @@ fn followers(cluster: &mut Client) -> anyhow::Result<Vec<Follower>> {
         let is_loading = !info.get(&format!("slave{nth}"))?.contains("state=online");
         let (name, rest) = line.strip_prefix("name=")?.split_once(',')?;
         let lacks = rest.split_once("lacks=")?.1.to_owned();
-        Some(Follower { name: name.to_owned(), is_loading, has_all: rest.contains("has_all=1"), lacks })
+        let id = rest.split(',').find_map(|field| field.strip_prefix("id=")).unwrap_or(name).to_owned();
+        Some(Follower { name: name.to_owned(), id, is_loading, has_all: rest.contains("has_all=1"), lacks })
     };
     Ok((0..).map_while(parse).collect())
 }
 
-fn check_complete(args: &DemoteArgs, followers: &[Follower], consequence: &str) -> anyhow::Result<()> {
-    match followers.iter().find(|follower| !args.allow_incomplete && !follower.lacks.is_empty()) {
-        Some(Follower { name, lacks, .. }) => {
-            bail!("the follower {name} was not sent {lacks}, which --allow-incomplete accepts; {consequence}")
-        }
-        None => Ok(()),
-    }
+/// The first of the `expected` followers that is not present. Those that share an id are counted.
+fn first_gone<'a>(expected: &'a [Follower], present: &[Follower]) -> Option<&'a Follower> {
+    let count = |followers: &[Follower], id: &str| followers.iter().filter(|it| it.id == id).count();
+    expected.iter().find(|it| count(present, &it.id) < count(expected, &it.id))
 }
 
 pub fn demote(args: &DemoteArgs) -> anyhow::Result<()> {
-    const UNCHANGED: &str = "nothing was changed, but --force demotes the cluster anyway";
-    const DEMOTED: &str = "the cluster is demoted, which `tercet promote --force` undoes";
-    let mut cluster = args.cluster.connect()?;
-    if args.force {
-        cluster.call::<()>(cmd("FOLLOW").arg("DEMOTE"))?;
-        output::message("the cluster takes no writes");
-        return Ok(());
+    args.demotion.run(&mut args.cluster.connect()?).map(|line| output::message(&line))
+}
+
+impl Demotion {
+    /// Returns the command's last line.
+    pub(crate) fn run(&self, cluster: &mut Client) -> anyhow::Result<String> {
+        const UNCHANGED: &str = "nothing was changed, but --force demotes the cluster anyway";
+        const DEMOTED: &str = "the cluster is demoted, which `tercet promote --force` undoes";
+        if self.force {
+            cluster.call::<()>(cmd("FOLLOW").arg("DEMOTE"))?;
+            return Ok("the cluster takes no writes".to_owned());
+        }
+        let is_follower = cluster.info("replication")?.contains_key("tercet_source");
+        ensure!(!is_follower, "this cluster is a follower itself; {UNCHANGED}");
+        let (expected, began) = (followers(cluster)?, Instant::now());
+        ensure!(!expected.is_empty(), "no follower is connected; {UNCHANGED}");
+        self.check_complete(&expected, "nothing was changed")?;
+        if let Some(Follower { name, .. }) = expected.iter().find(|follower| follower.is_loading) {
+            bail!("the follower {name} is still loading its snapshot; {UNCHANGED}");
+        }
+        // Release 0.5 knows only one kind of demotion.
+        let is_unknown = |refusal: &Refusal| refusal.text.starts_with("wrong number of arguments");
+        match cluster.call::<()>(cmd("FOLLOW").arg("DEMOTE").arg("PLANNED")) {
+            Err(error) if error.downcast_ref().is_some_and(is_unknown) => {
+                cluster.call(cmd("FOLLOW").arg("DEMOTE"))?
+            }
+            outcome => outcome?,
+        }
+        loop {
+            let present = followers(cluster)?;
+            let Some(late) = present.iter().find(|it| !it.has_all).or(first_gone(&expected, &present)) else {
+                self.check_complete(&present, DEMOTED)?;
+                let names = Vec::from_iter(present.into_iter().map(|it| it.name)).join(", ");
+                return Ok(format!(
+                    "the cluster takes no writes, and its followers have the last one: {names}"
+                ));
+            };
+            ensure!(
+                began.elapsed() < self.timeout,
+                "the follower {} has not caught up; {DEMOTED}",
+                late.name
+            );
+            sleep(POLL_INTERVAL);
+        }
     }
-    let is_follower = cluster.info("replication")?.contains_key("tercet_source");
-    ensure!(!is_follower, "this cluster is a follower itself; {UNCHANGED}");
-    let (expected, began) = (followers(&mut cluster)?, Instant::now());
-    ensure!(!expected.is_empty(), "no follower is connected; {UNCHANGED}");
-    check_complete(args, &expected, "nothing was changed")?;
-    if let Some(Follower { name, .. }) = expected.iter().find(|follower| follower.is_loading) {
-        bail!("the follower {name} is still loading its snapshot; {UNCHANGED}");
-    }
-    cluster.call::<()>(cmd("FOLLOW").arg("DEMOTE"))?;
-    loop {
-        let present = followers(&mut cluster)?;
-        let is_gone = |follower: &&Follower| present.iter().all(|it| it.name != follower.name);
-        let Some(late) = present.iter().find(|it| !it.has_all).or(expected.iter().find(is_gone)) else {
-            check_complete(args, &present, DEMOTED)?;
-            let names = Vec::from_iter(present.into_iter().map(|it| it.name)).join(", ");
-            output::message(&format!(
-                "the cluster takes no writes, and its followers have the last one: {names}"
-            ));
-            return Ok(());
-        };
-        ensure!(began.elapsed() < args.timeout, "the follower {} has not caught up; {DEMOTED}", late.name);
-        std::thread::sleep(POLL_INTERVAL);
+
+    fn check_complete(&self, followers: &[Follower], consequence: &str) -> anyhow::Result<()> {
+        match followers.iter().find(|follower| !self.allow_incomplete && !follower.lacks.is_empty()) {
+            Some(Follower { name, lacks, .. }) => {
+                bail!(
+                    "the follower {name} was not sent {lacks}, which --allow-incomplete accepts; {consequence}"
+                )
+            }
+            None => Ok(()),
+        }
     }
 }
 
 pub fn promote(args: &PromoteArgs) -> anyhow::Result<()> {
-    let mut cluster = args.cluster.connect()?;
+    run_promotion(&mut args.cluster.connect()?, args.force).map(|line| output::message(&line))
+}
+
+/// Returns the command's last line.
+pub(crate) fn run_promotion(cluster: &mut Client, force: bool) -> anyhow::Result<String> {
     let lacks_snapshot =
         cluster.info("replication")?.get("tercet_source_lag_ms").is_some_and(|lag| lag == "-1");
     let mut promote =
-        || cluster.call::<Option<i64>>(cmd("FOLLOW").arg("PROMOTE").arg(args.force.then_some("FORCE")));
+        || cluster.call::<Option<i64>>(cmd("FOLLOW").arg("PROMOTE").arg(force.then_some("FORCE")));
     let began = Instant::now();
     let moment = loop {
         match promote() {
-            Err(_) if began.elapsed() < HEARTBEAT_PATIENCE => std::thread::sleep(POLL_INTERVAL),
+            Err(_) if began.elapsed() < HEARTBEAT_PATIENCE => sleep(POLL_INTERVAL),
             promoted => break promoted?,
         }
     };
@@ -127,6 +164,29 @@ pub fn promote(args: &PromoteArgs) -> anyhow::Result<()> {
         }
         None => String::new(),
     };
-    output::message(&format!("the cluster takes writes{held}"));
-    Ok(())
+    Ok(format!("the cluster takes writes{held}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_is_missed_although_another_has_its_name() {
+        let follower = |id: &str| Follower {
+            name: "balancer:6379".to_owned(),
+            id: id.to_owned(),
+            is_loading: false,
+            has_all: true,
+            lacks: String::new(),
+        };
+        let expected = ["a", "a", "b"].map(follower);
+        let gone = |present: &[&str]| {
+            first_gone(&expected, &Vec::from_iter(present.iter().copied().map(follower)))
+                .map(|it| it.id.clone())
+        };
+        assert_eq!(gone(&["b", "a", "a"]), None);
+        assert_eq!(gone(&["a", "b", "c"]).as_deref(), Some("a"));
+        assert_eq!(gone(&["a", "a", "a"]).as_deref(), Some("b"));
+    }
 }

@@ -123,6 +123,8 @@ pub struct Config {
     /// The number of shards. It is acted on when it changes.
     pub shards: Option<u16>,
     pub pools: PoolSizes,
+    /// The most keys that a copy for a second site locks at once. It is no setting: only simulations change it.
+    pub copy_page_keys_max: usize,
 }
 
 /// Which subcommands of DEBUG clients may use.
@@ -241,6 +243,7 @@ impl Config {
             read_only_role: ReportedRole::Master,
             shards: None,
             pools: PoolSizes::default(),
+            copy_page_keys_max: 1_024,
         }
     }
 }

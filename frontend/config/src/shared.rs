@@ -82,6 +82,7 @@ impl Config {
             collection_memory_bytes: _,
             follower_backlog_bytes: _,
             pools: _,
+            copy_page_keys_max: _,
             // These tune one frontend, which may be further from the workers than the others are.
             read_lease: _,
             hedge_after: _,

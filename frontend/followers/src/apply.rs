@@ -3,80 +3,149 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tercet_commands::Entry;
+use tercet_commands::{Entry, Event, Notice, Server};
 use tercet_common::value::Damaged;
-use tercet_common::{Content, Key, Row, Value};
+use tercet_common::{Content, DataType, Key, Row, Value};
 use tercet_coordinator::{Change, CommitError, OpError, Transaction, with_pages};
+use tercet_core::transactions::names;
 use tercet_runner::KEYS_MAX;
 use tercet_runner::rows::{content_of, entry_of};
 
 use crate::wire::{KeyStep, Received};
 
-/// What the steps have left in each key, by its place in the transaction. A swap renames keys, but keeps their places.
-type Entries = BTreeMap<usize, Option<Entry>>;
+/// How the steps of one frame are to be applied.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Rules {
+    /// The edit of an absent key is skipped, because a copy has yet to bring that key, or has left it out.
+    pub(crate) skips_absent: bool,
+    /// A flush also drops the search indexes. The stream of release 0.5 has no step for that.
+    pub(crate) flushes_indexes: bool,
+    /// The steps cause keyspace events.
+    pub(crate) has_events: bool,
+}
+
+/// The effects of the steps so far. A key goes by its place in the transaction, which a swap does not change.
+#[derive(Default)]
+struct Draft {
+    contents: BTreeMap<usize, Content>,
+    events: Vec<(usize, Event)>,
+    /// Whether a hash with an expiring field was written.
+    has_field_expiry: bool,
+}
 
 /// The keys of the steps before the first flush or swap.
 pub(crate) fn leading_keys(steps: &[Received]) -> impl Iterator<Item = (&Key, &KeyStep)> {
     steps.iter().map_while(|step| if let Received::Key(key, step) = step { Some((key, step)) } else { None })
 }
 
-/// Returns the changes to commit. [`OpError::Damaged`] means that the steps do not fit the keys.
+/// Returns the changes to commit, and whether they have a hash field that expires. [`OpError::Damaged`] means that the
+/// steps do not fit the keys.
 pub(crate) async fn run(
     transaction: &mut Transaction,
     mut steps: &[Received],
-) -> Result<Vec<(Key, Change)>, CommitError> {
-    let mut entries = Entries::new();
+    rules: Rules,
+) -> Result<(Vec<(Key, Change)>, bool), CommitError> {
+    let (mut draft, mut notices, classes) = (Draft::default(), Vec::new(), transaction.hub().event_classes());
     while let Some(step) = steps.first() {
         let mut done = 1;
         match *step {
             Received::Swap(one, other) => transaction.swap_unsettled(&[(one, other)]).await?,
             Received::Flush(databases) => {
-                let keys = transaction.flush(databases, KEYS_MAX).await?.ok_or(OpError::Damaged)?;
+                let mut keys = transaction.flush(databases, KEYS_MAX).await?.ok_or(OpError::Damaged)?;
+                keys.retain(|key| rules.flushes_indexes || *key != names::indexes());
                 transaction.extend(keys.clone()).await?;
-                entries.extend(keys.iter().filter_map(|key| Some((transaction.place_of(key)?, None))));
+                draft.contents.extend(
+                    keys.iter().filter_map(|key| Some((transaction.place_of(key)?, Content::Tombstone))),
+                );
             }
             Received::Key(..) => {
                 let keys = Vec::from_iter(leading_keys(steps).map(|(key, _)| key.clone()));
                 done = keys.len();
                 transaction.extend(keys).await?;
-                let placed = Vec::from_iter(leading_keys(steps).map(|(key, step)| {
-                    (
-                        transaction.place_of(key).expect("it was just locked"),
-                        transaction.get(key).cloned(),
-                        step.clone(),
-                    )
+                let placed = Vec::from_iter(leading_keys(steps).map(|(key, step)| Placed {
+                    at: transaction.place_of(key).expect("it was just locked"),
+                    stored: transaction.get(key).cloned(),
+                    // A follower lets its hidden keys expire by its own clock.
+                    may_be_absent: rules.skips_absent || key.database().is_hidden(),
+                    step: step.clone(),
                 }));
-                entries = with_pages(move || change(entries, placed)).await?.map_err(OpError::from)?;
+                let change = move || placed.into_iter().try_fold(draft, Draft::change);
+                draft = with_pages(change).await?.map_err(OpError::from)?;
+                let events =
+                    draft.events.drain(..).filter(|(_, event)| rules.has_events && classes.selects(*event));
+                notices
+                    .extend(events.map(|(at, event)| Notice::Event(transaction.keys()[at].clone(), event)));
             }
         }
         steps = &steps[done..];
     }
-    Ok(entries
+    transaction.announce(notices, Vec::new());
+    let changes = draft
+        .contents
         .into_iter()
-        .map(|(at, entry)| {
-            (transaction.keys()[at].clone(), Change::Write(entry.map_or(Content::Tombstone, content_of)))
-        })
-        .collect())
+        .map(|(at, content)| (transaction.keys()[at].clone(), Change::Write(content)));
+    Ok((changes.collect(), draft.has_field_expiry))
 }
 
-fn change(mut entries: Entries, steps: Vec<(usize, Option<Arc<Row>>, KeyStep)>) -> Result<Entries, Damaged> {
-    for (at, stored, step) in steps {
-        let next = match step {
-            KeyStep::Delete => None,
+/// A step, with the place of its key and the version that the transaction has found there.
+struct Placed {
+    at: usize,
+    stored: Option<Arc<Row>>,
+    may_be_absent: bool,
+    step: KeyStep,
+}
+
+impl Draft {
+    fn change(mut self, Placed { at, stored, may_be_absent, step }: Placed) -> Result<Self, Damaged> {
+        let earlier = self.contents.remove(&at);
+        let (value, expires_at, is_edit) = match step {
+            KeyStep::Delete => return Ok(self.with(at, Content::Tombstone, Event::DEL)),
             KeyStep::Put { data_type, data, expires_at } => {
-                Some(Entry { value: Value::decode(data_type, &data)?, expires_at })
+                (Value::decode(data_type, &data)?, expires_at, false)
             }
             KeyStep::Edit { edits, expires_at } => {
-                let before =
-                    entries.remove(&at).map_or_else(|| entry_of(&stored.ok_or(Damaged)?.content), Ok)?;
-                let value = before.ok_or(Damaged)?.value;
-                Some(Entry {
-                    value: if edits.is_empty() { value } else { value.with_edits(&edits)? },
-                    expires_at,
-                })
+                let before = match earlier.or_else(|| stored.map(|row| row.content.clone())) {
+                    None if may_be_absent => return Ok(self),
+                    Some(Content::Tombstone) if may_be_absent => {
+                        self.contents.insert(at, Content::Tombstone);
+                        return Ok(self);
+                    }
+                    None | Some(Content::Tombstone) => return Err(Damaged),
+                    Some(before) => before,
+                };
+                if edits.is_empty() {
+                    let event = if expires_at.is_some() { Event::EXPIRE } else { Event::PERSIST };
+                    return Ok(self.with(at, before.expiring(expires_at), event));
+                }
+                let value = entry_of(&before)?.ok_or(Damaged)?.value;
+                // The edits change nodes in place only if no other version shares them.
+                drop(before);
+                (value.with_edits(&edits)?, expires_at, true)
             }
         };
-        entries.insert(at, next);
+        self.has_field_expiry |= matches!(&value, Value::Hash(hash) if hash.next_expiry().is_some());
+        let event = event_of(value.data_type(), is_edit);
+        Ok(self.with(at, content_of(Entry { value, expires_at }), event))
     }
-    Ok(entries)
+
+    fn with(mut self, at: usize, content: Content, event: Event) -> Self {
+        self.contents.insert(at, content);
+        self.events.push((at, event));
+        self
+    }
+}
+
+/// The stream has effects and no commands, so each type has one event for all its changes.
+fn event_of(data_type: DataType, is_edit: bool) -> Event {
+    match data_type {
+        DataType::String | DataType::PagedString if is_edit => Event::string("setrange"),
+        DataType::String | DataType::PagedString => Event::SET,
+        DataType::Hash => Event::hash("hset"),
+        DataType::List => Event::list("lset"),
+        DataType::Set => Event::set("sadd"),
+        DataType::SortedSet => Event::sorted_set("zadd"),
+        DataType::Stream => Event::stream("xadd"),
+        DataType::Json => Event::module("json.set"),
+        DataType::Bloom => Event::module("bf.add"),
+    }
 }

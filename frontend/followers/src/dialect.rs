@@ -18,7 +18,8 @@ pub(crate) const CHUNK_BYTES: usize = 512 * 1024;
 pub enum Dialect {
     /// Commands with the effects of each transaction, between MULTI and EXEC.
     Redis(Abilities),
-    /// `APPLY` with the [steps](crate::wire) of whole transactions, which hold every type exactly.
+    /// `APPLY` with the [steps](crate::wire) of whole transactions, which hold every type exactly. It is for
+    /// importers and second sites of release 0.5. Later ones read [the spool](crate::spool).
     Tercet,
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tercet_commands::Entry;
 use tercet_commands::rdb::file;
-use tercet_common::{Database, Key, Row};
+use tercet_common::{Database, Row};
 use tercet_coordinator::api::data_of;
 use tercet_coordinator::snapshot::{Page, SnapshotError, media_types};
 use tercet_coordinator::{Coordinator, check_loadable, with_pages};
@@ -167,7 +167,7 @@ impl Chunk {
             }
             (Format::File { is_saved: false }, true) => {}
             (Format::Follower(channel), is_hidden) => match channel.dialect {
-                Dialect::Tercet => return push_part(&mut self.bytes, key, entry, from),
+                Dialect::Tercet => return wire::push_part(&mut self.bytes, key, entry, from),
                 Dialect::Redis(_) if is_hidden => {}
                 Dialect::Redis(abilities) => {
                     self.select(key.database());
@@ -185,23 +185,4 @@ impl Chunk {
             file::push_select(&mut self.bytes, database.get().into());
         }
     }
-}
-
-/// Appends a step for Tercet with a value's elements from this one on. Returns the next one, unless that was all.
-fn push_part(
-    out: &mut Vec<u8>,
-    key: &Key,
-    &Entry { ref value, expires_at }: &Entry,
-    from: usize,
-) -> Option<usize> {
-    let data_type = value.data_type();
-    let (step, next) = if from == 0 {
-        let (data, next) = value.encode_part(0, CHUNK_BYTES);
-        (KeyStep::Put { data_type, data, expires_at }, next)
-    } else {
-        let (edits, next) = value.edits_part(from, CHUNK_BYTES);
-        (KeyStep::Edit { edits, expires_at }, next)
-    };
-    wire::push_key(out, key, step);
-    next
 }

@@ -1,4 +1,4 @@
-//! What one follower is sent: a snapshot if it needs one, and then the backlog.
+//! What one follower of the backlog is sent: a snapshot if it needs one, and then the backlog.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -58,6 +58,20 @@ impl From<OpError> for Stop {
     }
 }
 
+/// The receiver of the commands that a follower sends after PSYNC.
+pub trait Peer: Send + Sync {
+    /// Takes `REPLCONF option number`. The option is in lower case.
+    fn hear(&self, option: &str, number: u64);
+}
+
+impl Peer for Follower {
+    fn hear(&self, option: &str, offset: u64) {
+        if option == "ack" {
+            self.acknowledge(offset);
+        }
+    }
+}
+
 pub struct Follower {
     request: Request,
     /// Its backlog, and the offset at which it begins to read that.
@@ -93,9 +107,14 @@ impl Follower {
 }
 
 /// The way to a follower's connection.
-pub(crate) struct Out(mpsc::Sender<Vec<u8>>);
+pub(crate) struct Out(pub(crate) mpsc::Sender<Vec<u8>>);
 
 impl Out {
+    /// Waits until the connection has ended.
+    pub(crate) async fn closed(&self) {
+        self.0.closed().await;
+    }
+
     pub(crate) async fn send(&self, bytes: impl AsRef<[u8]>) -> Result<(), Stop> {
         for piece in bytes.as_ref().chunks(CHUNK_BYTES) {
             self.0.send(piece.to_vec()).await.map_err(|_| Stop::Gone)?;
@@ -125,7 +144,7 @@ pub(crate) async fn run(
     let cause = tokio::select! {
         biased;
         reason = stream.writes.until_closed() => Stop::Stream(reason),
-        () = out.0.closed() => Stop::Gone,
+        () = out.closed() => Stop::Gone,
         Err(stop) = Box::pin(feed(&stream, &follower, continued, &out)) => stop,
     };
     tracing::warn!(follower = name, %cause, "a follower is disconnected");

@@ -1,9 +1,11 @@
 //! Replication between Tercet and other servers. The rules: `docs/protocol/followers.md`.
 //!
 //! ```text
-//! source    changes   ─▶ sequencer ─▶ dialect ─▶ backlog ─▶ feed ─▶ Redis, or `tercet import --follow`
-//!                                               snapshot ─┘                         │
-//! follower                                       one transaction ◀─ apply ◀─ site ◀─┘
+//! source   change queue ─▶ sequencer ─▶ dialect ─▶ backlog ─▶ feed ─▶ Redis, or an importer of release 0.5
+//!                                                  snapshot ─┘
+//! source   the spool, and the pages of a copy ─▶ spool::feed ─▶ `tercet import --follow`
+//!                                                                         │
+//! second site                         one transaction ◀─ apply ◀─ site ◀──┘
 //! ```
 
 mod apply;
@@ -11,22 +13,26 @@ mod backlog;
 mod dialect;
 mod encoder;
 mod feed;
+mod lineage;
 mod rdb;
 mod sequencer;
 mod site;
 mod snapshot;
 mod source;
+mod spool;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod wire;
 
+pub use tercet_archive::shipper::Shipper;
 pub use tercet_effects::Abilities;
 
 pub use self::backlog::Position;
 pub use self::dialect::Dialect;
 pub use self::encoder::{Chunk, SnapshotEncoder};
-pub use self::feed::{Follower, Request};
+pub use self::feed::{Follower, Peer, Request};
 pub use self::rdb::MarkedFile;
 pub use self::site::{Applied, Part, Site};
 pub use self::source::{Overview, Source};
+pub use self::spool::{SiteLink, SiteRequest};

@@ -12,11 +12,16 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::backlog::Position;
 use crate::dialect::Dialect;
-use crate::feed::{self, Follower, Request};
+use crate::feed::{self, Follower, Out, Request};
+use crate::site::Site;
+use crate::spool::{self, SiteLink, SiteRequest};
 use crate::stream::Stream;
 
 /// Each takes a share of the frontend's network. Further ones can follow a follower.
 const FOLLOWERS_MAX: usize = 16;
+/// A second site may have several connections: those of other importers, and some that have yet to time out.
+const SITE_LINKS_MAX: usize = 64;
+const NOT_SERVED: &str = "LOADING this frontend does not serve the keys yet";
 const SHARDED: &str = "ERR a cluster of several shards cannot be followed, because its slots move between frontends; \
                        merge them with `tercet shards 1`, or use `tercet export`";
 
@@ -24,7 +29,7 @@ const SHARDED: &str = "ERR a cluster of several shards cannot be followed, becau
 pub struct Source {
     coordinator: Coordinator,
     backlog_bytes: usize,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
     has_stream: Notify,
 }
 
@@ -34,6 +39,8 @@ struct State {
     is_served: bool,
     stream: Option<Arc<Stream>>,
     followers: Vec<Weak<Follower>>,
+    /// The connections of second sites that read the spool, each with this cluster's own site.
+    sites: Vec<(Weak<SiteLink>, Site)>,
     counts: Overview,
 }
 
@@ -53,7 +60,7 @@ pub struct Overview {
 
 impl Source {
     pub fn new(coordinator: Coordinator, backlog_bytes: usize) -> Self {
-        Self { coordinator, backlog_bytes, state: Mutex::default(), has_stream: Notify::new() }
+        Self { coordinator, backlog_bytes, state: Arc::default(), has_stream: Notify::new() }
     }
 
     /// Runs the streams for as long as it is polled, which must end with the tenure.
@@ -90,10 +97,9 @@ impl Source {
     pub fn attach(&self, request: Request) -> Result<(Arc<Follower>, mpsc::Receiver<Vec<u8>>), CommandError> {
         let mut state = self.state.lock();
         state.followers.retain(|follower| follower.strong_count() > 0);
-        if self.coordinator.shards().is_some() {
-            return Err(CommandError::text(SHARDED));
-        } else if !state.is_served {
-            return Err(CommandError::text("LOADING this frontend does not serve the keys yet"));
+        self.check_unsharded()?;
+        if !state.is_served {
+            return Err(CommandError::text(NOT_SERVED));
         } else if state.followers.len() >= FOLLOWERS_MAX {
             return Err(CommandError::text(format!("ERR {FOLLOWERS_MAX} followers are connected already")));
         }
@@ -112,9 +118,52 @@ impl Source {
         Ok((follower, bytes))
     }
 
+    /// Fails if the cluster has several shards, and so can feed no follower.
+    pub fn check_unsharded(&self) -> Result<(), CommandError> {
+        if self.coordinator.shards().is_some() { Err(CommandError::text(SHARDED)) } else { Ok(()) }
+    }
+
+    /// Like [`Self::attach`], for a second site that reads the spool. `own` is this cluster's site.
+    pub fn attach_site(
+        &self,
+        own: &Site,
+        request: SiteRequest,
+    ) -> Result<(Arc<SiteLink>, mpsc::Receiver<Vec<u8>>), CommandError> {
+        self.check_unsharded()?;
+        let spool = own.spool().ok_or_else(|| CommandError::text(NOT_SERVED))?;
+        let mut state = self.state.lock();
+        state.sites.retain(|(link, _)| link.strong_count() > 0);
+        if state.sites.len() >= SITE_LINKS_MAX {
+            return Err(CommandError::text(format!(
+                "TRYAGAIN {SITE_LINKS_MAX} importers are connected already"
+            )));
+        }
+        let link = SiteLink::new(request.hello.identity.clone(), request.host.clone(), spool);
+        let (shared, admitted, (out, bytes)) =
+            (self.state.clone(), (Arc::downgrade(&link), own.clone()), mpsc::channel(1));
+        // A cluster that is refused is no follower, and must not hold a demotion up.
+        let admit = move |needs_copy: bool| {
+            let mut state = shared.lock();
+            state.sites.push(admitted);
+            state.counts.snapshots += u64::from(needs_copy);
+            state.counts.continuations += u64::from(!needs_copy);
+        };
+        tokio::spawn(spool::run(own.clone(), link.clone(), request, Out(out), admit));
+        Ok((link, bytes))
+    }
+
+    /// The connected followers. A second site is listed once, with the connection that has come furthest.
     pub fn followers(&self) -> Vec<FollowerStatus> {
-        let followers = self.state.lock().followers.clone();
-        followers.iter().filter_map(Weak::upgrade).map(|follower| follower.status()).collect()
+        let (followers, links) = {
+            let state = self.state.lock();
+            (state.followers.clone(), state.sites.clone())
+        };
+        let mut sites = Vec::from_iter(
+            links.iter().filter_map(|(link, own)| Some(link.upgrade()?.status(own.known_demotion()))),
+        );
+        sites.sort_by_key(|site| (site.identity.clone(), !site.has_all, site.is_loading, site.lag_ms));
+        sites.dedup_by(|later, first| later.identity == first.identity);
+        followers.iter().filter_map(Weak::upgrade).map(|follower| follower.status()).chain(sites).collect()
     }
 
     pub fn overview(&self) -> Overview {

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tercet_common::{Content, Key, UnixMillis, pages};
 use tercet_coordinator::databases::role::Role;
+use tercet_coordinator::replication::replication_id;
 use tercet_coordinator::status::describe_key;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError, with_pages};
@@ -21,6 +22,7 @@ use crate::backlog::{Backlog, Moment, Position};
 use crate::dialect::{CHUNK_BYTES, Dialect, Encoded};
 use crate::feed::SILENCE_MAX;
 use crate::sequencer::{Ready, Sequencer};
+use crate::site::identity;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Writes gather for this long, so that a busy cluster sends few and large packets.
@@ -101,7 +103,9 @@ impl Stream {
     /// Only for a [cut](Event::Cut).
     pub(crate) fn open_channel(&self, dialect: Dialect) -> Arc<Channel> {
         self.channel(dialect).unwrap_or_else(|| {
-            let history = format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>());
+            let source =
+                if let Role::Follower { source, .. } = self.coordinator.role() { Some(source) } else { None };
+            let history = replication_id(&identity(&self.coordinator), source.as_deref(), rand::random());
             let start = Position { history, offset: self.coordinator.hub().replication_offset().get() };
             let backlog = watch::Sender::new(Backlog::new(start, self.backlog_bytes, UnixMillis::now()));
             let channel = Arc::new(Channel {
@@ -133,7 +137,7 @@ impl Stream {
             let _ = timeout_at(heartbeat_due, self.writes.ended(next)).await;
             sleep(GATHERING).await;
             let mut moment = None;
-            // Keys still expire in a demoted cluster, and each time its followers must hear that it is demoted.
+            // A demotion waits until the followers have heard of it.
             if heartbeat_due <= Instant::now() || self.coordinator.role() == Role::Demoted {
                 moment = self.proven_moment().await;
                 heartbeat_due = Instant::now() + HEARTBEAT_INTERVAL;

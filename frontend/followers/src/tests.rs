@@ -1,4 +1,4 @@
-//! A source and a second site over memory engines, with the tests in the importer's place.
+//! The backlog, and a second site that reads it as in release 0.5. The tests take the importer's place.
 
 use std::sync::Arc;
 
@@ -100,7 +100,7 @@ impl Pair {
                     continue;
                 }
             };
-            self.site.apply(part, (&from, &to), &words[1], &mut Applied::default()).await?;
+            self.site.apply(part, (&from, &to), words[1].to_vec(), &mut Applied::default()).await?;
         }
         self.cursor += 1;
         Ok(words[0].clone())
@@ -246,7 +246,10 @@ async fn damaged_steps_are_refused_or_applied_but_never_panic() {
         let Ok((steps, _)) = wire::decode(&bytes, 16) else { continue };
         let mut transaction = pair.second.begin(Vec::new()).await.unwrap();
         // A thread that panics ends with this error.
-        assert_ne!(apply::run(&mut transaction, &steps).await.err(), Some(OpError::ReadUnavailable.into()));
+        assert_ne!(
+            apply::run(&mut transaction, &steps, apply::Rules::default()).await.err(),
+            Some(OpError::ReadUnavailable.into())
+        );
     }
 }
 
@@ -283,12 +286,12 @@ async fn a_silent_follower_is_dropped_and_then_the_recording_ends() {
 async fn a_promotion_needs_a_demotion_that_no_write_has_followed() {
     let mut pair = Pair::new().await;
     let (mut link, first) = (pair.follow().await, Site::new(pair.first.clone()));
-    first.demote().await.unwrap();
+    first.demote(false, &[]).await.unwrap();
     while pair.pass(&mut link).await.unwrap() != "DEMOTED" {}
     first.promote(true).await.unwrap();
     pair.catch_up(&mut link).await;
     assert!(pair.site.promote(false).await.is_err());
-    first.demote().await.unwrap();
+    first.demote(false, &[]).await.unwrap();
     while pair.pass(&mut link).await.unwrap() != "DEMOTED" {}
     pair.site.promote(false).await.unwrap();
 }
@@ -344,7 +347,7 @@ async fn a_follower_lists_its_own_keys_as_expired_but_not_those_of_its_source() 
         coordinator.set(key, Content::string("", Some(UnixMillis(2)))).await.unwrap();
     }
     let site = Site::new(coordinator.clone());
-    site.demote().await.unwrap();
+    site.demote(false, &[]).await.unwrap();
     site.begin("first".to_owned(), true, "c").await.unwrap();
     let expired_by = Some(UnixMillis(3));
     let filter = ScanFilter { limit: 10, with_data: false, expired_by, databases: Databases::ALL };

@@ -2,16 +2,18 @@
 
 use bytes::Bytes;
 use prost::Message;
+use tercet_commands::Entry;
 use tercet_common::{Content, DataType, Database, Databases, Key, UnixMillis};
 use tercet_hub::changes::{Step, is_followed};
 use tercet_proto::frontends::follower_step::Action;
 use tercet_proto::frontends::{FollowerMoment, FollowerStep};
 
 use crate::backlog::Moment;
+use crate::dialect::CHUNK_BYTES;
 
 /// Four times the keys of the largest transaction.
 const STEPS_MAX: usize = 4 * tercet_runner::KEYS_MAX;
-const DAMAGED: &str = "the steps are damaged, or come from a later release";
+pub(crate) const DAMAGED: &str = "the steps are damaged, or come from a later release";
 
 /// A step as the follower gets it.
 #[derive(Clone)]
@@ -50,6 +52,25 @@ pub(crate) fn push_key(out: &mut Vec<u8>, key: &Key, step: KeyStep) {
     );
 }
 
+/// Appends a step with a value's elements from this one on. Returns the next one, unless that was all.
+pub(crate) fn push_part(
+    out: &mut Vec<u8>,
+    key: &Key,
+    &Entry { ref value, expires_at }: &Entry,
+    from: usize,
+) -> Option<usize> {
+    let data_type = value.data_type();
+    let (step, next) = if from == 0 {
+        let (data, next) = value.encode_part(0, CHUNK_BYTES);
+        (KeyStep::Put { data_type, data, expires_at }, next)
+    } else {
+        let (edits, next) = value.edits_part(from, CHUNK_BYTES);
+        (KeyStep::Edit { edits, expires_at }, next)
+    };
+    push_key(out, key, step);
+    next
+}
+
 /// It reads all pages of a whole value.
 pub(crate) fn push_step(out: &mut Vec<u8>, step: &Step) {
     match step {
@@ -76,14 +97,14 @@ pub(crate) fn push_moment(out: &mut Vec<u8>, Moment { time, is_demoted }: Moment
     push(
         out,
         Database::ZERO,
-        Action::Moment(FollowerMoment { time_ms: time.0, is_demoted }),
+        Action::Moment(FollowerMoment { time_ms: time.0, is_demoted, ..FollowerMoment::default() }),
         FollowerStep::default(),
     );
 }
 
 /// Writes may mean that a demotion was undone. If they were only expiries, the next heartbeat says so.
 pub(crate) fn followed_by_writes(moment: FollowerMoment) -> FollowerMoment {
-    FollowerMoment { is_demoted: false, ..moment }
+    FollowerMoment { time_ms: moment.time_ms, horizon_ms: moment.horizon_ms, ..FollowerMoment::default() }
 }
 
 /// The steps for a cluster with so many databases, and the last moment among them. They keep no part of `bytes`.
@@ -116,6 +137,8 @@ pub(crate) fn decode(
             }
             Action::Edits(edits) => Received::Key(key()?, KeyStep::Edit { edits, expires_at }),
             Action::FlushAll(true) => Received::Flush(Databases::CLIENTS),
+            // A database that this cluster lacks has no keys here.
+            Action::FlushAll(false) if database >= databases.into() => continue,
             Action::FlushAll(false) => Received::Flush(selectable(database)?.into()),
             Action::SwapWith(other) => Received::Swap(selectable(database)?, selectable(other)?),
             Action::Moment(later) => {

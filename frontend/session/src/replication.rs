@@ -1,11 +1,14 @@
 //! What replication means for a gateway and its sessions. `tercet_followers` does the work.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, pending};
 use tercet_commands::{CommandError, Flag};
 use tercet_coordinator::OpError;
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::replication::ReplicationStatus;
+use tercet_followers::Shipper;
 use tercet_runner::Failure;
 
 use crate::Session;
@@ -15,10 +18,10 @@ use crate::routing::commands_of;
 
 impl Gateway {
     /// Serves followers for as long as it is polled, which is for one tenure from its recovery on.
-    pub fn replicate(&self) -> BoxFuture<'_, ()> {
+    pub fn replicate(&self, spool: Option<Arc<Shipper>>) -> BoxFuture<'_, ()> {
         match self.coordinator.shards() {
             Some(_) => Box::pin(pending()),
-            None => Box::pin(async { join(self.source.serve(), self.site.recall()).await.0 }),
+            None => Box::pin(async { join(self.source.serve(), self.site.serve(spool)).await.0 }),
         }
     }
 
@@ -29,7 +32,9 @@ impl Gateway {
 
     pub fn replication(&self) -> ReplicationStatus {
         let is_demoted = self.coordinator.role() == Role::Demoted;
-        ReplicationStatus { is_demoted, source: self.site.status(), followers: self.source.followers() }
+        let followers = self.source.followers();
+        let absent_sites = self.site.absent_sites(&followers);
+        ReplicationStatus { is_demoted, source: self.site.status(), followers, absent_sites }
     }
 }
 
@@ -45,12 +50,11 @@ impl Session {
 
     /// Takes a command that came after PSYNC. It gets no reply, which would become a part of the stream.
     pub fn hear_follower(&self, words: &[Bytes]) {
-        if let (Some(follower), [name, option, offset, ..]) = (&self.follower, words)
+        if let (Some(follower), [name, option, number, ..]) = (&self.follower, words)
             && name.eq_ignore_ascii_case(b"replconf")
-            && option.eq_ignore_ascii_case(b"ack")
-            && let Ok(offset) = String::from_utf8_lossy(offset).parse()
+            && let Ok(number) = String::from_utf8_lossy(number).parse()
         {
-            follower.acknowledge(offset);
+            follower.hear(&String::from_utf8_lossy(option).to_ascii_lowercase(), number);
         }
     }
 }

@@ -69,7 +69,7 @@ impl ReplyMode {
 }
 
 /// The options that the client set with REPLCONF.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub struct SyncOptions {
     /// It can read a file that ends with a mark instead of starting with its length.
     pub accepts_mark: bool,
@@ -80,6 +80,10 @@ pub struct SyncOptions {
     /// It has named a capability that only Redis 8 and later have.
     pub is_redis_8: bool,
     pub listening_port: u16,
+    /// The host under which a follower wants to be known, because a balancer may hide its address.
+    pub announced_host: Option<Box<str>>,
+    /// The reply to FOLLOW HELLO of the second site for which an importer asks.
+    pub site: Option<Box<[u8]>>,
 }
 
 pub struct Session {
@@ -109,7 +113,7 @@ pub struct Session {
     /// The bytes of SYNC or PSYNC, which are sent as they are.
     pub download: Option<mpsc::Receiver<Vec<u8>>>,
     /// Set from PSYNC on. Its commands then go to [`Self::hear_follower`].
-    pub follower: Option<Arc<tercet_followers::Follower>>,
+    pub follower: Option<Arc<dyn tercet_followers::Peer>>,
     /// The next command was blocked at another gateway.
     pub interrupted: Option<Interrupted>,
     /// Set while a blocking command runs.

@@ -153,7 +153,7 @@ impl Task {
             () = background::run(cluster, coordinator, &self.membership, ring, &tasks, &stopped) => {}
             () = self.serve(endings) => self.enter(Stage::Released),
             () = cluster.recovered().then(|()| self.gateways.resp.indexes.serve(coordinator)) => {}
-            () = cluster.recovered().then(|()| self.gateways.resp.replicate()) => {}
+            () = cluster.recovered().then(|()| self.gateways.resp.replicate(cluster.spool())) => {}
             () = self.states.closed() => {}
         }
         archive.abort();

@@ -2,12 +2,12 @@
 //! TLS works as in the other commands.
 
 use std::io::{self, BufWriter, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
 use rustls::{ClientConnection, StreamOwned};
+use tercet_os::blocking::TcpStream;
 
 use super::Server;
 
@@ -77,9 +77,13 @@ impl Connection {
         Ok(connection)
     }
 
+    pub(crate) fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.socket.set_read_timeout(Some(timeout))
+    }
+
     /// The bare stream, for what is not RESP. All replies must have been read.
     pub(crate) fn into_stream(self, read_timeout: Duration) -> io::Result<Box<dyn Stream>> {
-        self.socket.set_read_timeout(Some(read_timeout))?;
+        self.set_read_timeout(read_timeout)?;
         Ok(self.stream.into_inner()?)
     }
 
@@ -145,12 +149,7 @@ fn check_protocol(first: u8) -> io::Result<()> {
 
 /// Connects to the first address of `host:port` that answers.
 pub fn dial(address: &str) -> io::Result<TcpStream> {
-    let mut socket = Err(io::Error::other("the host has no address"));
-    for address in address.to_socket_addrs()? {
-        socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
-    }
-    let socket = socket?;
-    socket.set_nodelay(true)?;
+    let socket = TcpStream::connect(address, CONNECT_TIMEOUT)?;
     socket.set_read_timeout(Some(SILENCE_MAX))?;
     socket.set_write_timeout(Some(SILENCE_MAX))?;
     Ok(socket)

@@ -37,7 +37,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    fn new(server: Server) -> Self {
+    /// It connects when it is first used.
+    pub(crate) fn new(server: Server) -> Self {
         Self { server, connection: None, slots: SlotMap::default(), frontends: HashMap::new(), clock: None }
     }
 
@@ -201,7 +202,7 @@ pub(crate) fn retry<T>(server: &str, mut work: impl FnMut() -> anyhow::Result<T>
         if first_failure.get_or_insert_with(Instant::now).elapsed() > RETRY_FOR {
             return Err(error.context(format!("gave up on {server}")));
         }
-        std::thread::sleep(pause);
+        tercet_os::blocking::sleep(pause);
         pause = PAUSE_MAX.min(pause * 2);
     }
 }

@@ -31,18 +31,10 @@ pub(crate) struct ClusterAt {
 
 impl ClusterAt {
     pub(crate) fn connect(&self) -> anyhow::Result<Client> {
-        let connect = || {
-            let mut client = Client::connect(self.server()?)?;
-            // Redis has the same default port, and must not be written to by mistake.
-            let is_tercet = client.is_tercet()?;
-            ensure!(is_tercet, "{} is not Tercet: name the cluster with --resp", client.server.address);
-            client.find_shards()?;
-            Ok(client)
-        };
-        connect().context(Unreached)
+        self.server().context(Unreached)?.connect_to_cluster()
     }
 
-    fn server(&self) -> anyhow::Result<Server> {
+    pub(crate) fn server(&self) -> anyhow::Result<Server> {
         let dir = DataDir::locate(self.place.data_dir.as_deref()).ok().filter(|_| self.resp.is_none());
         let mut server = match (&self.resp, dir.and_then(|dir| Some((dir.running()?, dir)))) {
             (Some(address), _) => Server::parse(address, self.tls.load(None)?)?,
@@ -73,6 +65,19 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// Connects to a server that has to be Tercet, and finds its shards.
+    pub(crate) fn connect_to_cluster(self) -> anyhow::Result<Client> {
+        let connect = || {
+            let mut client = Client::connect(self)?;
+            // Redis has the same default port, and must not be written to by mistake.
+            let is_tercet = client.is_tercet()?;
+            ensure!(is_tercet, "{} is not Tercet: name the cluster with --resp", client.server.address);
+            client.find_shards()?;
+            Ok(client)
+        };
+        connect().context(Unreached)
+    }
+
     /// Takes `host:port` or a Redis URL. Errors do not repeat the text, which may hold a password.
     pub(crate) fn parse(text: &str, tls: Option<Tls>) -> anyhow::Result<Self> {
         let Some((_, rest)) = text.split_once("://") else {

@@ -1,15 +1,16 @@
-//! Reads Tercet's dialect of the stream on a thread, so that frames gather while the cluster applies earlier ones.
+//! Reads the stream of release 0.5 on a thread, so that frames gather while the cluster applies earlier ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use redis::cmd;
 use tercet_formats::replication::{self, Position, Start};
 
-use crate::client::{Client, Connection, Refusal};
+use super::refusal_in;
+use crate::client::{Client, Connection};
 use crate::link::{Link, TICK};
 
 /// The thread reads no further once this much waits. It bounds the transactions of the cluster, too.
@@ -58,10 +59,7 @@ impl Frames {
                 this.acknowledge(position.offset);
                 position
             }
-            Start::Refused(line) => {
-                let (code, text) = line.split_once(' ').context(line.clone())?;
-                bail!(Refusal { code: code.to_owned(), text: text.to_owned() });
-            }
+            Start::Refused(line) => bail!(refusal_in(&line)?),
         };
         link.get_mut().begin_acknowledging();
         let mut offset = position.offset;

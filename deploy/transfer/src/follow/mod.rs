@@ -1,28 +1,64 @@
 //! `tercet import --follow` between two Tercet clusters. It passes the source's stream on to the cluster's FOLLOW
 //! commands, and keeps no state: the cluster stores how far it has come.
 
+mod backlog;
 mod frames;
+mod spool;
 mod users;
 
-use std::io;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
-use anyhow::bail;
+use anyhow::Context;
 use redis::cmd;
 use tercet_cli::output;
 use tercet_common::UnixMillis;
-use tercet_formats::replication::Position;
+use tercet_os::blocking::sleep;
 
-use self::frames::{Frames, Run};
+use self::spool::Hello;
 use self::users::Users;
 use super::live::Options;
-use super::shown;
 use crate::client::{Client, Refusal};
 
-const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+const RECONNECT_AFTER: Duration = Duration::from_millis(250);
 /// The pause doubles with each snapshot that fails, since those cost the source a lot.
-const BACKOFF_STEPS_MAX: u32 = 6;
+const BACKOFF_STEPS_MAX: u32 = 7;
+/// The least pause of an importer that another one has overtaken.
+const YIELD_FOR: Duration = Duration::from_secs(2);
 const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
+
+/// How long the first question to the cluster is repeated while that is not ready.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A stage that an import into a second site has reached.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    CopyBegun,
+    CopyResumed,
+    /// The cluster has all keys, and takes changes. This comes once for each connection.
+    Following,
+    /// A connection has failed, for another reason than the last one.
+    Retrying(String),
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CopyBegun => f.write_str("loading a snapshot beside the cluster's data"),
+            Self::CopyResumed => f.write_str("continuing the copy"),
+            Self::Following => f.write_str(
+                "all keys are copied; following changes. The cluster takes no writes until `tercet promote`",
+            ),
+            Self::Retrying(failure) => write!(f, "{failure}; trying again"),
+        }
+    }
+}
+
+/// Takes the line of an error reply, without its leading `-`.
+fn refusal_in(line: &str) -> anyhow::Result<Refusal> {
+    let (code, text) = line.split_once(' ').with_context(|| line.to_owned())?;
+    Ok(Refusal { code: code.to_owned(), text: text.to_owned() })
+}
 
 /// The reply to FOLLOW STATUS.
 struct Status {
@@ -38,21 +74,34 @@ impl Status {
         let (role, cursor, moment): (_, _, Option<i64>) = cluster.call(cmd("FOLLOW").arg("STATUS"))?;
         Ok(Self { role, cursor, moment: moment.map(UnixMillis) })
     }
+}
 
-    /// `None` in the middle of a snapshot.
-    fn position(&self) -> Option<Position> {
-        let (history, offset) = self.cursor.as_ref()?.split_once('@')?;
-        Some(Position { history: history.to_owned(), offset: offset.parse().ok()?, database: 0 })
+/// Whether the cluster can be a second site that reads the source's spool. It asks only with the commands that
+/// following needs anyway. After any obstacle, [`is_chosen`] finds out more.
+pub(super) fn can_read_spool(source: &Client, cluster: &mut Client) -> bool {
+    let began = Instant::now();
+    loop {
+        match Hello::of(cluster) {
+            Ok(Some(hello)) => {
+                return hello.may_follow
+                    && match hello.dial(source) {
+                        Ok(connection) => connection.is_some(),
+                        // A follower waits for its source, even one that is away from the start.
+                        Err(error) => {
+                            error.is::<io::Error>()
+                                && Status::of(cluster).is_ok_and(|status| status.role == "follower")
+                        }
+                    };
+            }
+            Err(error)
+                if error.downcast_ref().is_some_and(Refusal::is_transient)
+                    && began.elapsed() < START_TIMEOUT =>
+            {
+                sleep(RECONNECT_AFTER)
+            }
+            Ok(None) | Err(_) => return false,
+        }
     }
-}
-
-fn cursor_at(Position { history, offset, .. }: &Position) -> String {
-    format!("{history}@{offset}")
-}
-
-/// No other importer, and no other part of a snapshot, has the same one.
-fn cursor_in_snapshot() -> String {
-    format!("snapshot-{:032x}", rand::random::<u128>())
 }
 
 /// Whether the cluster is to follow the source's stream. Otherwise the keys are copied one by one, as from Redis.
@@ -105,24 +154,28 @@ fn has_keys(cluster: &mut Client) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-/// Follows until it is told to stop, or the cluster is promoted. It outlasts any outage of either side.
-pub(super) fn run(source: Client, cluster: &mut Client, options: &Options) -> anyhow::Result<()> {
-    let users = options.users.then(Users::default);
+/// Follows until it is told to stop, or the cluster is promoted. It outlasts any outage of either side. Returns the
+/// last line of the import.
+pub(super) fn run(
+    source: Client,
+    cluster: &mut Client,
+    options: &Options,
+    report: &mut dyn FnMut(Event),
+) -> anyhow::Result<String> {
     let mut import = Import {
         source,
         cluster,
         options,
-        users,
+        report,
+        users: options.users.then(Users::default),
         has_followed: false,
+        has_copy: false,
         snapshots_begun: 0,
         last_failure: String::new(),
     };
     loop {
         let failure = match import.connect() {
-            Ok(end) => {
-                output::message(&end);
-                return Ok(());
-            }
+            Ok(end) => return Ok(end),
             Err(failure) => failure,
         };
         let may_pass =
@@ -133,12 +186,14 @@ pub(super) fn run(source: Client, cluster: &mut Client, options: &Options) -> an
             return Err(failure);
         }
         if std::mem::replace(&mut import.last_failure, format!("{failure:#}")) != import.last_failure {
-            eprintln!("{}; trying again", import.last_failure);
+            (import.report)(Event::Retrying(import.last_failure.clone()));
         }
-        let retry_at =
-            Instant::now() + RECONNECT_AFTER * (1 << import.snapshots_begun.min(BACKOFF_STEPS_MAX));
+        let backoff = RECONNECT_AFTER * (1 << import.snapshots_begun.min(BACKOFF_STEPS_MAX));
+        let is_overtaken =
+            failure.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code == "OUTOFSTEP");
+        let retry_at = Instant::now() + if is_overtaken { backoff.max(YIELD_FOR) } else { backoff };
         while Instant::now() < retry_at && !options.stop.is_cancelled() {
-            std::thread::sleep(RECONNECT_AFTER);
+            sleep(RECONNECT_AFTER);
         }
     }
 }
@@ -147,10 +202,13 @@ struct Import<'a> {
     source: Client,
     cluster: &'a mut Client,
     options: &'a Options,
+    report: &'a mut dyn FnMut(Event),
     users: Option<Users>,
     /// Whether this process has seen the cluster as a follower.
     has_followed: bool,
-    /// Since the last one that was completed.
+    /// Whether this process has seen the cluster's latest copy complete.
+    has_copy: bool,
+    /// The number of copies since the last one that was completed.
     snapshots_begun: u32,
     last_failure: String,
 }
@@ -158,86 +216,47 @@ struct Import<'a> {
 impl Import<'_> {
     /// Follows over one connection. Returns the last line of the import.
     fn connect(&mut self) -> anyhow::Result<String> {
-        let status = Status::of(self.cluster)?;
+        // The hello comes first, so that no source is asked to feed a cluster that an operator has just switched.
+        let (hello, status) = (Hello::of(self.cluster)?, Status::of(self.cluster)?);
         match &*status.role {
             "follower" => self.has_followed = true,
             "primary" if self.has_followed => return Ok("the cluster was promoted".to_owned()),
             _ if self.has_followed => return Ok("the cluster was demoted".to_owned()),
             _ => {}
         }
-        let (frames, mut position) = Frames::open(&self.source, status.position().as_ref())?;
-        let (mut cursor, mut stopped_at) = (status.cursor.unwrap_or_default(), None);
-        let mut is_following = false;
-        loop {
-            if cursor == cursor_at(&position) && !std::mem::replace(&mut is_following, true) {
-                self.copy_users()?;
-                (self.snapshots_begun, self.last_failure) = Default::default();
-                eprintln!(
-                    "all keys are copied; following changes. The cluster takes no writes until `tercet promote`"
-                );
-            }
-            for run in frames.take() {
-                cursor = self.pass_on(run?, &cursor, &mut position)?;
-                if cursor == cursor_at(&position) {
-                    frames.acknowledge(position.offset);
-                }
-            }
-            if is_following && self.users.as_ref().is_some_and(Users::is_due) {
-                self.copy_users()?;
-            }
-            if self.options.stop.is_cancelled() {
-                anyhow::ensure!(is_following, "the import was stopped before its snapshot was complete");
-                let goal = *stopped_at.insert(stopped_at.map_or_else(|| self.source_time(), Ok)?);
-                if let Some(moment) = Status::of(self.cluster)?.moment.filter(|moment| *moment > goal) {
-                    self.copy_users()?;
-                    let moment = output::timestamp(moment);
-                    return Ok(format!(
-                        "the cluster has every write up to {moment}, and takes none until `tercet promote`"
-                    ));
-                }
-            }
+        match hello.map(|hello| hello.dial(&self.source)).transpose()?.flatten() {
+            Some(connection) => self.follow_spool(connection),
+            None => self.follow_backlog(status),
         }
     }
 
-    /// Returns the cluster's next cursor.
-    fn pass_on(
-        &mut self,
-        Run { mut name, arguments, len }: Run,
-        from: &str,
-        position: &mut Position,
-    ) -> anyhow::Result<String> {
-        if name == "DEMOTED" {
-            // The cluster may be promoted as soon as it has this frame.
-            self.copy_users()?;
-            name = "APPLY".into();
-        }
-        if name == "APPLY" {
-            position.offset = position.offset.saturating_add(len);
-        }
-        let to = match &name[..] {
-            b"BEGIN" | b"LOAD" => cursor_in_snapshot(),
-            b"FINISH" | b"APPLY" => cursor_at(position),
-            _ => bail!("the source has sent {}, which this release does not know", shown(&name)),
-        };
-        let pieces = Vec::from_iter(arguments.iter().flat_map(|bytes| bytes.chunks(ARGUMENT_BYTES_MAX)));
-        if name == "BEGIN" {
-            self.snapshots_begun += 1;
-            self.cluster.call::<()>(cmd("FOLLOW").arg("BEGIN").arg(pieces).arg(&to))?;
-            self.has_followed = true;
-            eprintln!("loading a snapshot beside the cluster's data");
-        } else {
-            self.cluster.call::<()>(cmd("FOLLOW").arg(&name[..]).arg(from).arg(&to).arg(pieces))?;
-        }
-        Ok(to)
+    fn copy_has_begun(&mut self) {
+        (self.has_followed, self.has_copy) = (true, false);
+        self.snapshots_begun += 1;
+        (self.report)(Event::CopyBegun);
+    }
+
+    /// Notes that the cluster has all keys, and takes changes over the present connection.
+    fn begin_following(&mut self) -> anyhow::Result<()> {
+        self.copy_users()?;
+        (self.has_copy, self.snapshots_begun, self.last_failure) = (true, 0, String::new());
+        (self.report)(Event::Following);
+        Ok(())
+    }
+
+    /// Returns the last line of an import that has caught up after it was told to stop.
+    fn finish(&mut self) -> anyhow::Result<String> {
+        self.copy_users()?;
+        let moment =
+            output::timestamp(Status::of(self.cluster)?.moment.context("the cluster no longer follows")?);
+        Ok(format!("the cluster has every write up to {moment}, and takes none until `tercet promote`"))
     }
 
     fn copy_users(&mut self) -> anyhow::Result<()> {
         self.users.as_mut().map_or(Ok(()), |users| users.copy(&mut self.source, self.cluster))
     }
 
-    fn source_time(&mut self) -> anyhow::Result<UnixMillis> {
-        let micros: i64 =
-            self.source.info("server")?.remove("server_time_usec").unwrap_or_default().parse()?;
-        Ok(UnixMillis(micros / 1000))
+    fn copy_users_if_due(&mut self) -> anyhow::Result<()> {
+        if self.users.as_ref().is_some_and(Users::is_due) { self.copy_users() } else { Ok(()) }
     }
 }

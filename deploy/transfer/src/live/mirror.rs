@@ -14,6 +14,7 @@ use tercet_formats::Entry;
 use tokio_util::sync::CancellationToken;
 
 use super::changes::{Change, Changes, Edit, Name};
+use super::direction::Target;
 use super::source::{Found, Source, WINDOW_KEYS};
 use crate::client::Client;
 use crate::keys_bar;
@@ -27,6 +28,7 @@ const EXPIRY_MARGIN_MILLIS: i64 = 10_000;
 pub(super) struct Mirror<'a> {
     pub(super) source: &'a mut Source,
     cluster: Client,
+    target: Target,
     loader: Loader,
     hasher: RandomState,
     /// By database, the hashes of the keys that this import has written: a flush at the source
@@ -51,16 +53,27 @@ struct Version {
 }
 
 impl<'a> Mirror<'a> {
-    pub(super) fn new(source: &'a mut Source, cluster: &mut Client, follow: bool) -> Self {
-        Self {
+    pub(super) fn new(source: &'a mut Source, cluster: &mut Client, follow: bool) -> anyhow::Result<Self> {
+        let mut mirror = Self {
             source,
             cluster: cluster.another(),
+            target: Target::of(cluster)?,
             loader: Loader::new(cluster),
             hasher: RandomState::new(),
             written: follow.then(BTreeMap::new),
             skipped: HashSet::new(),
             large: HashMap::new(),
             streams: BTreeSet::new(),
+        };
+        mirror.check_direction()?;
+        Ok(mirror)
+    }
+
+    /// See [`Target::check`]. A source of several primaries is a cluster, which follows nobody.
+    pub(super) fn check_direction(&mut self) -> anyhow::Result<()> {
+        match &Vec::from_iter(self.source.primaries())[..] {
+            [only] => self.target.check(self.source.client(only)),
+            _ => Ok(()),
         }
     }
 
@@ -123,7 +136,9 @@ impl<'a> Mirror<'a> {
                 keys.retain(|key| {
                     written.is_some_and(|written| written.contains(&self.hasher.hash_one(key)))
                 });
-                for (exists, key) in self.source.has(database, &keys)?.into_iter().zip(keys) {
+                let exist = self.source.has(database, &keys)?;
+                self.check_direction()?;
+                for (exists, key) in exist.into_iter().zip(keys) {
                     if !exists {
                         self.store((database, key), None)?;
                     }
@@ -136,7 +151,9 @@ impl<'a> Mirror<'a> {
     pub(super) fn finish(mut self, with_users: bool) -> anyhow::Result<Loaded> {
         let streams = Vec::from_iter(std::mem::take(&mut self.streams));
         self.copy_names(None, streams)?;
-        self.source.libraries()?.iter().try_for_each(|text| self.loader.library(text))?;
+        let libraries = self.source.libraries()?;
+        self.check_direction()?;
+        libraries.iter().try_for_each(|text| self.loader.library(text))?;
         if with_users {
             self.loader.users(self.source.users()?.iter().map(Vec::as_slice))?;
         }
@@ -151,6 +168,7 @@ impl<'a> Mirror<'a> {
         history: &str,
         mut edits: Vec<Edit>,
     ) -> anyhow::Result<bool> {
+        self.check_direction()?;
         if edits.iter().any(|edit| edit.expires_at.is_some()) {
             let skew = self.source.skew(node, &mut self.cluster)?;
             edits.iter_mut().for_each(|edit| edit.translate(&name.1, skew));
@@ -174,6 +192,7 @@ impl<'a> Mirror<'a> {
         else {
             return Ok(false);
         };
+        self.check_direction()?;
         let version = match &found {
             Some(Entry::Record(record)) => {
                 let field_expires_at =
@@ -201,7 +220,9 @@ impl<'a> Mirror<'a> {
 
     fn copy(&mut self, node: Option<&str>, database: u64, keys: &[Bytes]) -> anyhow::Result<()> {
         for keys in keys.chunks(WINDOW_KEYS) {
-            for (key, found) in keys.iter().zip(self.source.fetch(node, database, keys, &mut self.cluster)?) {
+            let fetched = self.source.fetch(node, database, keys, &mut self.cluster)?;
+            self.check_direction()?;
+            for (key, found) in keys.iter().zip(fetched) {
                 self.store((database, key.clone()), found)?;
             }
         }

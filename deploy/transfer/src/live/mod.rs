@@ -5,6 +5,7 @@
 //! here while the source renews it comes back. Large keys are the exception: see [`mirror`].
 
 mod changes;
+mod direction;
 mod mirror;
 mod notifications;
 mod replica;
@@ -38,7 +39,7 @@ pub(super) struct Options {
 }
 
 pub(super) fn import(source: &mut Source, cluster: &mut Client, options: &Options) -> anyhow::Result<Loaded> {
-    let mirror = Mirror::new(source, cluster, options.follow);
+    let mirror = Mirror::new(source, cluster, options.follow)?;
     let mut import = Import { mirror, watches: BTreeMap::new(), follow: options.follow };
     import.watch_new_primaries()?;
     import.mirror.copy_all(&options.stop)?;
@@ -48,6 +49,7 @@ pub(super) fn import(source: &mut Source, cluster: &mut Client, options: &Option
     let mut refreshed_at = Instant::now();
     while options.follow && !options.stop.is_cancelled() {
         if refreshed_at.elapsed() >= TOPOLOGY_INTERVAL {
+            import.mirror.check_direction()?;
             import.follow_topology()?;
             refreshed_at = Instant::now();
         }

@@ -158,7 +158,6 @@ struct Current {
     has_retired: AtomicBool,
     /// The same for its role.
     is_read_only: AtomicBool,
-    is_follower: AtomicBool,
 }
 
 impl CurrentNumbering {
@@ -216,7 +215,6 @@ impl CurrentNumbering {
         self.0.changes.fetch_add(u64::from(current.numbering != layout.numbering), Ordering::SeqCst);
         self.0.has_retired.store(!layout.retired.is_empty(), Ordering::SeqCst);
         self.0.is_read_only.store(layout.role != Role::Primary, Ordering::SeqCst);
-        self.0.is_follower.store(matches!(layout.role, Role::Follower { .. }), Ordering::SeqCst);
         *current = layout;
     }
 
@@ -225,11 +223,11 @@ impl CurrentNumbering {
         self.0.is_read_only.load(Ordering::SeqCst)
     }
 
-    /// Whether the engine has to judge the expiry of clients' keys by [`NO_EXPIRY`]. A follower keeps a key until its
-    /// source deletes it, because a renewal may be on its way. The coordinator hides such a key from clients.
+    /// Whether the engine has to judge the expiry of clients' keys by [`NO_EXPIRY`]. A read-only cluster keeps such a
+    /// key, because the site that takes writes may renew it. The coordinator hides the key from clients.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
-        self.0.is_follower.load(Ordering::SeqCst)
+        self.is_read_only()
     }
 
     /// How often the numbering has changed.

@@ -86,18 +86,40 @@ impl Transaction {
 
     /// A spare for each client database, or `None` if there are too few.
     pub async fn find_staging(&mut self) -> Result<Option<Vec<Database>>, OpError> {
+        let needed = self.renaming()?.coordinator.databases();
+        self.find_spares(needed.into()).await
+    }
+
+    /// Flushes and swaps the databases of a snapshot that is arriving. For each client database, `kept` names the staged
+    /// one that it gets, or none if it is to be empty. Returns the staged databases, or `None` if there are too few spares.
+    pub async fn restage(&mut self, kept: Vec<Option<Database>>) -> Result<Option<Vec<Database>>, OpError> {
+        self.lock_layout().await?;
+        let missing = kept.iter().filter(|stored| stored.is_none()).count();
+        let Some(mut spares) = self.find_spares(missing).await? else { return Ok(None) };
+        let next = Vec::from_iter(kept.into_iter().filter_map(|stored| stored.or_else(|| spares.pop())));
+        let layout = &mut self.renaming()?.layout;
+        if let Role::Follower { staging, .. } = &mut layout.role {
+            layout.retired.extend(staging.iter().filter(|stored| !next.contains(stored)));
+            staging.clone_from(&next);
+        }
+        Ok(Some(next))
+    }
+
+    async fn find_spares(&mut self, needed: usize) -> Result<Option<Vec<Database>>, OpError> {
         let renaming = self.renaming()?;
-        let needed = renaming.coordinator.databases();
+        let databases = renaming.coordinator.databases();
         let occupied = renaming.coordinator.engine.stored.listings.count(Accuracy::Recent).await?;
         // Snapshots that fail again and again must not fill the disks with their remains.
         let retired = &renaming.layout.retired;
-        if retired.len() > needed.into() && retired.iter().any(|stored| occupied.contains_key(stored)) {
+        if needed > 0
+            && retired.len() > databases.into()
+            && retired.iter().any(|stored| occupied.contains_key(stored))
+        {
             return Err(OpError::Loading(Loading::Flushing));
         }
-        let candidates = (needed..Database::CLIENTS_MAX).rev().filter_map(Database::new);
+        let candidates = (databases..Database::CLIENTS_MAX).rev().filter_map(Database::new);
         let free = candidates.filter(|stored| renaming.is_spare(*stored) && !occupied.contains_key(stored));
-        Ok(Some(Vec::from_iter(free.take(needed.into())))
-            .filter(|spares| spares.len() == usize::from(needed)))
+        Ok(Some(Vec::from_iter(free.take(needed))).filter(|spares| spares.len() == needed))
     }
 
     /// Puts the staged snapshot in the place of the clients' databases, and retires those.

@@ -7,7 +7,7 @@ use tercet_common::Databases;
 use tercet_common::mutants::{self, Mutant};
 use tokio::time::{sleep, timeout};
 
-use crate::api::{Coordinator, OpError};
+use crate::api::{Busy, Coordinator, OpError};
 use crate::engine::Settling;
 
 /// How long settling may take while other clients go on, and while they wait.
@@ -26,6 +26,14 @@ impl Coordinator {
         this.settle(&databases, CLOSED_TIMEOUT).await?;
         this.exclusive().inspect(|exclusive| exclusive.is_settled.store(true, Ordering::SeqCst));
         Ok(this)
+    }
+
+    /// Waits for the writes that are under way, and settles the in-doubt writes of all clients' databases.
+    pub async fn settle_writes(&self) -> Result<(), OpError> {
+        timeout(OPEN_TIMEOUT, self.snapshots().drain())
+            .await
+            .map_err(|_| OpError::Busy(Busy::EarlierCommands))?;
+        self.settle(&[Databases::CLIENTS], OPEN_TIMEOUT).await
     }
 
     pub(super) fn may_swap(&self) -> bool {

@@ -74,6 +74,9 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
         Name::FollowerBehind => {
             (Problem, "read the log of the follower or of `tercet import`, and the source's log")
         }
+        Name::FollowerGone => {
+            (Problem, "start its `tercet import --follow`, or give the site up with FOLLOW FORGET")
+        }
         Name::FollowerIncomplete => {
             (Problem, "use a follower that can load them; the frontend's log names the keys")
         }

@@ -231,7 +231,8 @@ impl Symptoms {
         }
     }
 
-    fn of_replication(&mut self, ReplicationStatus { is_demoted, source, followers }: &ReplicationStatus) {
+    fn of_replication(&mut self, replication: &ReplicationStatus) {
+        let ReplicationStatus { is_demoted, source, followers, absent_sites } = replication;
         if *is_demoted {
             self.add(Name::Demoted, CLUSTER, "it takes no writes, and follows no other cluster");
         }
@@ -239,6 +240,12 @@ impl Symptoms {
             source.as_ref().filter(|source| source.lag_ms.is_none_or(|lag| lag > LAG_MAX_MS))
         {
             self.add(Name::FollowerBehind, CLUSTER, source);
+        }
+        // A demoted cluster has no writes for its sites, and the one that is promoted leaves it.
+        for site in
+            absent_sites.iter().filter(|it| !is_demoted && (it.is_dropped || it.absent_ms > LAG_MAX_MS))
+        {
+            self.add(Name::FollowerGone, "followers", site);
         }
         for follower in followers {
             if follower.lag_ms > LAG_MAX_MS {

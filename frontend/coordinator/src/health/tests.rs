@@ -1,6 +1,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::replication::AbsentSite;
 use crate::status::DamageStatus;
 
 fn healthy() -> ClusterStatus {
@@ -71,6 +72,16 @@ fn each_state_of_a_worker_has_one_condition() {
     let damaged =
         |it: &mut WorkerStatus| it.damage = Some(DamageStatus { partitions: 1, ..Default::default() });
     assert_eq!(of_worker(damaged), "DamageUnrepaired w1");
+}
+
+#[test]
+fn a_second_site_is_missed_once_a_failover_cannot_explain_its_absence() {
+    let told = |absent_ms, is_dropped| {
+        let site = AbsentSite { identity: "c0ffee".to_owned(), host: String::new(), absent_ms, is_dropped };
+        after(|it| it.replication.absent_sites.push(site)).0
+    };
+    assert_eq!(told(LAG_MAX_MS, false), "");
+    assert_eq!([told(LAG_MAX_MS + 1, false), told(0, true)], ["FollowerGone followers"; 2]);
 }
 
 #[test]

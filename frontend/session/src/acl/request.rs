@@ -58,7 +58,7 @@ impl<'a> Request<'a> {
             keys: keys.map(|(key, flags)| (key, rights(flags))).collect(),
             any_key,
             prefixes: match entry.name {
-                "follow|apply" | "follow|begin" | "follow|finish" | "follow|load" => {
+                "follow|apply" | "follow|begin" | "follow|finish" | "follow|load" | "follow|take" => {
                     (&ALL_PREFIXES, Rights::BOTH)
                 }
                 _ => (&[], Rights::READ),

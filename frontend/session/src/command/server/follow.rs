@@ -1,7 +1,12 @@
-//! `FOLLOW STATUS`, `FOLLOW BEGIN source role cursor`, `FOLLOW LOAD|FINISH|APPLY from to steps…`,
-//! `FOLLOW PROMOTE [FORCE]`, `FOLLOW DEMOTE`: what `tercet import --follow`, `tercet promote` and `tercet demote` are built on.
+//! The commands that `tercet import --follow`, `tercet promote` and `tercet demote` are built on:
 //!
-//! The steps may be divided anywhere, so that no argument exceeds `value-bytes-max`.
+//! ```text
+//! FOLLOW HELLO        FOLLOW PROMOTE [FORCE]     FOLLOW FORGET identity
+//! FOLLOW TAKE frame…  FOLLOW DEMOTE [PLANNED]    FOLLOW STATUS
+//! FOLLOW BEGIN source role cursor, FOLLOW LOAD|FINISH|APPLY from to steps…   the stream of release 0.5
+//! ```
+//!
+//! A frame or the steps may be divided anywhere, so that no argument exceeds `value-bytes-max`.
 
 use std::sync::atomic::Ordering;
 
@@ -9,12 +14,13 @@ use tercet_commands::{Args, CommandError, Flag, Reply};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::{Busy, OpError};
 use tercet_followers::{Applied, Part};
-use tercet_runner::{Pending, atomic};
+use tercet_runner::{Failure, Pending, atomic};
 
 use super::sentinel::events::announce_site_role;
 use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
+use crate::gateway::Gateway;
 use crate::growth::DISKS_SHORT;
 
 const NAME_BYTES_MAX: usize = 256;
@@ -46,7 +52,7 @@ pub(super) const FOLLOW: Spec = Spec {
         },
         Spec {
             name: "demote",
-            arity: 2,
+            arity: -2,
             summary: "Makes the cluster refuse writes.",
             run: Some(Handler::Session(demote)),
             ..OWN
@@ -56,6 +62,21 @@ pub(super) const FOLLOW: Spec = Spec {
             summary: "Puts the snapshot in the place of the cluster's data.",
             run: Some(Handler::Session(|context, args| apply(context, args, Part::SnapshotEnd))),
             ..STEPS
+        },
+        Spec {
+            name: "forget",
+            arity: 3,
+            summary: "Stops keeping changes for the second site with this identity.",
+            run: Some(Handler::Session(forget)),
+            ..OWN
+        },
+        Spec {
+            name: "hello",
+            arity: 2,
+            flags: ROW.flags,
+            summary: "Describes the cluster, so that a source can decide whether it may follow.",
+            run: Some(Handler::Session(hello)),
+            ..OWN
         },
         Spec { run: Some(Handler::Session(|context, _| help(context, "follow"))), ..HELP },
         Spec {
@@ -78,6 +99,13 @@ pub(super) const FOLLOW: Spec = Spec {
             summary: "Returns the cluster's role, its cursor, and the source's moment that it holds.",
             run: Some(Handler::Session(status)),
             ..OWN
+        },
+        Spec {
+            name: "take",
+            arity: -3,
+            summary: "Stores a frame of the source's stream.",
+            run: Some(Handler::Session(take)),
+            ..STEPS
         },
     ],
     ..OWN
@@ -120,21 +148,65 @@ fn begin(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
     ))
 }
 
+fn hello(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    let site = context.gateway.site.clone();
+    Ok(Pending::later(async move {
+        let (hello, may_follow) = site.hello().await?;
+        Ok(Reply::array([Reply::bulk(hello), Reply::Integer(may_follow.into())]))
+    }))
+}
+
+fn forget(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let (site, identity) = (context.gateway.site.clone(), next_name(&mut args)?);
+    let limit = context.gateway.config.request_timeout;
+    Ok(atomic::start(async move {
+        let was_known =
+            tokio::time::timeout(limit, site.forget(&identity)).await.map_err(|_| OpError::Uncertain)?;
+        Ok(Reply::Integer(was_known.into()))
+    }))
+}
+
+/// The refusal of steps while the search indexes have yet to take in earlier ones.
+fn wait_for_indexes(gateway: &Gateway) -> Option<Pending> {
+    gateway
+        .hub()
+        .changes()
+        .is_an_index_behind()
+        .then(|| Err(Failure::from(OpError::Busy(Busy::Indexing))).into())
+}
+
+async fn reread(gateway: &Gateway, applied: Applied) {
+    if applied.functions {
+        gateway.scripting.functions.reread().await;
+    }
+    if applied.indexes {
+        gateway.indexes.reread();
+    }
+}
+
+fn take(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    check_disks(context)?;
+    if let Some(refusal) = wait_for_indexes(context.gateway) {
+        return Ok(refusal);
+    }
+    let (gateway, frame, mut applied) = (context.gateway.clone(), args.rest().concat(), Applied::default());
+    Ok(atomic::start(async move {
+        let outcome = Box::pin(gateway.site.take(&frame, &mut applied)).await;
+        reread(&gateway, applied).await;
+        outcome.map(|wants_promotion| Reply::Integer(wants_promotion.into()))
+    }))
+}
+
 fn apply(context: &mut SessionContext<'_>, mut args: Args, part: Part) -> Result<Pending, CommandError> {
     let (gateway, from, to) = (context.gateway.clone(), next_name(&mut args)?, next_name(&mut args)?);
     check_disks(context)?;
-    if gateway.hub().changes().is_an_index_behind() {
-        return Ok(Err(OpError::Busy(Busy::Indexing).into()).into());
+    if let Some(refusal) = wait_for_indexes(&gateway) {
+        return Ok(refusal);
     }
     let (steps, mut applied) = (args.rest().concat(), Applied::default());
     Ok(atomic::start(async move {
-        let outcome = gateway.site.apply(part, (&from, &to), &steps, &mut applied).await;
-        if applied.functions {
-            gateway.scripting.functions.reread().await;
-        }
-        if applied.indexes {
-            gateway.indexes.reread();
-        }
+        let outcome = gateway.site.apply(part, (&from, &to), steps, &mut applied).await;
+        reread(&gateway, applied).await;
         outcome.map(|()| Reply::OK)
     }))
 }
@@ -149,10 +221,11 @@ fn promote(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, 
     }))
 }
 
-fn demote(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let gateway = context.gateway.clone();
+fn demote(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
+    let (gateway, is_planned) = (context.gateway.clone(), args.take_keyword("PLANNED"));
+    args.finish()?;
     Ok(atomic::start(async move {
-        gateway.site.demote().await?;
+        gateway.site.demote(is_planned, &gateway.source.followers()).await?;
         announce_site_role(&gateway);
         Ok(Reply::OK)
     }))

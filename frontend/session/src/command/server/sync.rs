@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
-use tercet_followers::{Abilities, Dialect, MarkedFile, Position, Request, SnapshotEncoder};
+use tercet_followers::{
+    Abilities, Dialect, MarkedFile, Peer, Position, Request, SiteRequest, SnapshotEncoder,
+};
 use tercet_runner::{Failure, Pending};
 use tokio::sync::mpsc;
 
@@ -17,6 +19,7 @@ use crate::gateway::Gateway;
 
 /// That of Redis 7.0. The header goes out before it is known whether any hash field expires.
 const RDB_VERSION: u16 = 10;
+const HOST_BYTES_MAX: usize = 255;
 const NO_REPLICAS: &str = "ERR Tercet cannot feed a replica this way; it needs PSYNC without a filter";
 
 pub(super) const REPLCONF: Spec = Spec {
@@ -25,7 +28,7 @@ pub(super) const REPLCONF: Spec = Spec {
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::AllowBusy],
     summary: "Says what the next SYNC or PSYNC is to send.",
     since: "3.0.0",
-    notes: "Only the options that `redis-cli` and replicas send.",
+    notes: "Only the options that `redis-cli`, replicas and `tercet import` send.",
     run: Some(Handler::Session(configure)),
     ..ROW
 };
@@ -54,7 +57,7 @@ pub(super) const PSYNC: Spec = Spec {
 fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let (history, next) = (String::from_utf8_lossy(&args.next_bytes()?).into_owned(), args.next_i64()?);
     args.finish()?;
-    let (options, Gateway { config, source, site, .. }) = (context.session.sync, &**context.gateway);
+    let (options, Gateway { config, source, site, .. }) = (context.session.sync.clone(), &**context.gateway);
     if options.functions_only {
         return Err(CommandError::text(NO_REPLICAS));
     }
@@ -65,14 +68,26 @@ fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
     let field_expiry = options.is_redis_8 || config.follower_field_expiry;
     let redis = Dialect::Redis(Abilities { field_expiry, json: config.follower_json });
     let client = &context.session.client;
-    let (follower, download) = source.attach(Request {
-        dialect: if options.is_tercet { Dialect::Tercet } else { redis },
-        from: next.saturating_sub(1).try_into().ok().map(|offset| Position { history, offset }),
-        host: client.peer.ip().map(|ip| ip.to_string()).unwrap_or_default(),
-        port: options.listening_port,
-        temporary_dir: (!options.accepts_mark && !options.is_tercet)
-            .then(|| config.snapshot_dir.clone().unwrap_or_else(std::env::temp_dir)),
-    })?;
+    let host = options
+        .announced_host
+        .map(String::from)
+        .or(client.peer.ip().map(|ip| ip.to_string()))
+        .unwrap_or_default();
+    let (follower, download): (Arc<dyn Peer>, _) = if let Some(hello) = &options.site {
+        let request = SiteRequest::new(hello, host, config.copy_page_keys_max).ok_or(CommandError::SYNTAX)?;
+        let (link, download) = source.attach_site(site, request)?;
+        (link, download)
+    } else {
+        let (follower, download) = source.attach(Request {
+            dialect: if options.is_tercet { Dialect::Tercet } else { redis },
+            from: next.saturating_sub(1).try_into().ok().map(|offset| Position { history, offset }),
+            host,
+            port: options.listening_port,
+            temporary_dir: (!options.accepts_mark && !options.is_tercet)
+                .then(|| config.snapshot_dir.clone().unwrap_or_else(std::env::temp_dir)),
+        })?;
+        (follower, download)
+    };
     client.is_follower.store(true, Ordering::Relaxed);
     (context.session.follower, context.session.download) = (Some(follower), Some(download));
     context.session.has_pushed_reply = true;
@@ -94,7 +109,17 @@ fn configure(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
                 options.listening_port =
                     String::from_utf8_lossy(port).parse().map_err(|_| CommandError::NOT_AN_INTEGER)?
             }
-            (b"capa" | b"ip-address" | b"version" | b"rdb-no-compress" | b"rdb-no-checksum", _) => {}
+            (b"ip-address", host) => {
+                // It is shown in the fields of INFO.
+                let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_%".contains(byte);
+                let is_valid = (1..=HOST_BYTES_MAX).contains(&host.len()) && host.iter().all(is_plain);
+                options.announced_host = is_valid.then(|| String::from_utf8_lossy(host).into());
+            }
+            (b"tercet-site", _) => {
+                context.gateway.source.check_unsharded()?;
+                options.site = Some(value[..].into());
+            }
+            (b"capa" | b"version" | b"rdb-no-compress" | b"rdb-no-checksum", _) => {}
             (b"rdb-only", b"0" | b"1") => options.file_only = value == "1",
             (b"rdb-filter-only", b"functions") => options.functions_only = true,
             (b"rdb-filter-only", b"") => return Err(CommandError::text(NO_REPLICAS)),
@@ -110,7 +135,7 @@ fn configure(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
 }
 
 fn sync(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let (options, gateway) = (context.session.sync, context.gateway.clone());
+    let (options, gateway) = (context.session.sync.clone(), context.gateway.clone());
     if !options.file_only || !options.accepts_mark {
         return Err(CommandError::text(NO_REPLICAS));
     }

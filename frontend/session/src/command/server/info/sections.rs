@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tercet_coordinator::KeyCounts;
-use tercet_coordinator::replication::FollowerStatus;
+use tercet_coordinator::replication::{AbsentSite, FollowerStatus};
 use tercet_coordinator::status::ClusterStatus;
 use tercet_followers::Overview;
 use tercet_hub::channels::Kind;
@@ -293,10 +293,11 @@ fn replication(facts: &Facts<'_>, out: &mut String) {
             format_args!("ip={host},port={port},state={state},offset={offset},lag={}", lag_ms / 1000),
         );
         let (name, has_all, lacks) = (follower.name(), u8::from(follower.has_all), follower.lacked());
+        let id = follower.identity.as_ref().unwrap_or(&name);
         field(
             out,
             &format!("tercet_follower{nth}"),
-            format_args!("name={name},lag_ms={lag_ms},has_all={has_all},lacks={lacks}"),
+            format_args!("name={name},lag_ms={lag_ms},has_all={has_all},id={id},lacks={lacks}"),
         );
     }
     for (standby, nth) in facts.roles.own_replicas().zip(status.followers.len()..) {
@@ -318,7 +319,18 @@ fn replication(facts: &Facts<'_>, out: &mut String) {
     field(out, "repl_backlog_first_byte_offset", if backlog.is_some() { end - len + 1 } else { 0 });
     field(out, "repl_backlog_histlen", len);
     field(out, "tercet_role", gateway.coordinator.role().name());
+    field(out, "tercet_identity", facts.status.identity.as_ref().unwrap_or(&facts.status.cluster_id));
+    for (nth, AbsentSite { identity, host, absent_ms, is_dropped }) in status.absent_sites.iter().enumerate()
+    {
+        let dropped = u8::from(*is_dropped);
+        field(
+            out,
+            &format!("tercet_absent_site{nth}"),
+            format_args!("id={identity},name={host},absent_ms={absent_ms},dropped={dropped}"),
+        );
+    }
     if let Some(source) = status.source {
+        field(out, "tercet_upstream", gateway.site.upstream().join(","));
         field(out, "tercet_source", source.identity);
         field(out, "tercet_source_lag_ms", source.lag_ms.map_or(-1, u64::cast_signed));
         field(out, "tercet_source_snapshot_in_progress", u8::from(source.is_loading));

@@ -1,0 +1,43 @@
+//! The commands for second sites, for a program that runs them on its own runtime, such as the simulation. They
+//! print nothing and catch no signal. Addresses are `host:port` or URLs.
+//!
+//! Each runs on a thread of its own, which goes on if its future is dropped.
+
+use std::time::Duration;
+
+use tercet_os::thread::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+
+use crate::client::{Client, Server};
+pub use crate::follow::Event;
+use crate::live::Options;
+use crate::sites::Demotion;
+
+fn client(address: &str) -> anyhow::Result<Client> {
+    Server::parse(address, None).map(Client::new)
+}
+
+/// `tercet import --follow` into a second site. It ends when the cluster is promoted or demoted, when it has caught up
+/// after `stop`, or with a refusal that would not pass. Returns the command's last line.
+pub async fn follow(
+    source: &str,
+    cluster: &str,
+    stop: CancellationToken,
+    mut report: impl FnMut(Event) + Send + 'static,
+) -> anyhow::Result<String> {
+    let (source, mut cluster, options) =
+        (client(source)?, client(cluster)?, Options { follow: true, users: false, stop });
+    spawn_blocking(move || crate::follow::run(source, &mut cluster, &options, &mut report)).await?
+}
+
+/// `tercet demote`. Returns the command's last line.
+pub async fn demote(cluster: &str, force: bool, timeout: Duration) -> anyhow::Result<String> {
+    let (mut cluster, demotion) = (client(cluster)?, Demotion { force, allow_incomplete: false, timeout });
+    spawn_blocking(move || demotion.run(&mut cluster)).await?
+}
+
+/// `tercet promote`. Returns the command's last line.
+pub async fn promote(cluster: &str, force: bool) -> anyhow::Result<String> {
+    let mut cluster = client(cluster)?;
+    spawn_blocking(move || crate::sites::run_promotion(&mut cluster, force)).await?
+}

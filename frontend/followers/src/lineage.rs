@@ -1,0 +1,106 @@
+//! Decides whether a cluster may follow a source, which can replace its data. Pure. The rules:
+//! `docs/protocol/followers.md#who-may-follow-whom`.
+
+use tercet_common::mutants::{self, Mutant};
+use tercet_proto::frontends::{
+    FollowerMoment, FollowerProgress, FormerSource, SiteHello, SpoolMark, SpoolPlace,
+};
+
+/// The names of the roles in a [`SiteHello`].
+const PRIMARY: &str = "primary";
+const DEMOTED: &str = "demoted";
+const FOLLOWER: &str = "follower";
+
+/// How a site that is admitted begins to follow.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub(crate) struct Admission {
+    /// The place from which the site can do without a copy, if the spool still has it.
+    pub(crate) place: Option<SpoolPlace>,
+    /// Whether the site follows this source already.
+    pub(crate) is_returning: bool,
+    /// A point of the source's history that includes all of the site's data. `None` if none is known.
+    pub(crate) mark: Option<SpoolMark>,
+    /// The moment that the site holds at `place`, if it comes from another source.
+    pub(crate) moment: Option<FollowerMoment>,
+    /// Whether the site may have writes that the source lacks, and an operator has given them up.
+    pub(crate) is_foreign: bool,
+}
+
+/// Adds the remedy to the reason for which a cluster keeps its data.
+pub(crate) fn keeps_data(reason: impl std::fmt::Display) -> String {
+    format!("{reason}; to replace its data, run `tercet demote --force` on it first")
+}
+
+/// Admits a site, or says why it must not follow. `has_mark` says whether the site's mark is in the source's
+/// history. "This cluster" in a refusal is the site, as in the other messages of its importer.
+pub(crate) fn admit(site: &SiteHello, source: &SiteHello, has_mark: bool) -> Result<Admission, String> {
+    let (held, offered) =
+        (site.progress.clone().unwrap_or_default(), source.progress.clone().unwrap_or_default());
+    if site.identity == source.identity {
+        return Err(
+            "the source is also the target, or a clone of it: name the cluster with --resp".to_owned()
+        );
+    }
+    if source.source == site.identity || offered.upstream.contains(&site.identity) {
+        return Err("the source follows this cluster; promote the source first".to_owned());
+    }
+    if site.role == FOLLOWER && site.source == source.identity {
+        if held.mark.is_some() && !has_mark && !mutants::on(Mutant::FollowRestored) {
+            return Err(keeps_data(
+                "this cluster has writes that its source lacks, as after a restore of the source's disks",
+            ));
+        }
+        return Ok(Admission {
+            place: held.place,
+            is_returning: true,
+            mark: held.mark,
+            ..Admission::default()
+        });
+    }
+    if let Some(admission) = offered.former_source.and_then(|former| inherit(site, &held, former)) {
+        return Ok(admission);
+    }
+    let is_guarded = held.demotion.is_some_and(|it| it.is_guarded) && !mutants::on(Mutant::FollowStranger);
+    match &*site.role {
+        FOLLOWER => Err(keeps_data(format_args!(
+            "this cluster follows cluster {}, but the source is cluster {}",
+            site.source, source.identity
+        ))),
+        // An earlier release does not say whom the source follows.
+        DEMOTED if source.role != PRIMARY => {
+            Err("a demoted cluster follows only one that takes writes; promote the source first".to_owned())
+        }
+        DEMOTED if is_guarded => Err(keeps_data(
+            "the source was not promoted after this cluster's last demotion, so it may lack writes",
+        )),
+        DEMOTED => Ok(Admission { is_foreign: true, ..Admission::default() }),
+        _ if site.progress.is_some() => Err(keeps_data("this cluster was promoted")),
+        _ if site.is_blank => Ok(Admission::default()),
+        _ => Err(keeps_data("this cluster has keys of its own")),
+    }
+}
+
+/// Admits the cluster from which the source was promoted, and that cluster's other followers, if the source has all
+/// their writes.
+fn inherit(site: &SiteHello, held: &FollowerProgress, former: FormerSource) -> Option<Admission> {
+    let token = former.moment.map_or(0, |moment| moment.demotion);
+    let (own_token, is_behind) = match &*site.role {
+        DEMOTED if site.identity == former.identity => (held.demotion.as_ref().map(|it| it.token), false),
+        FOLLOWER if site.source == former.identity => (
+            held.moment.map(|moment| moment.demotion),
+            held.mark.zip(former.mark).is_some_and(|(own, other)| {
+                own.epoch == other.epoch && (own.offset, own.record) <= (other.offset, other.record)
+            }),
+        ),
+        _ => return None,
+    };
+    let is_equal = token != 0 && own_token == Some(token);
+    (is_equal || is_behind).then(|| Admission {
+        mark: former.place.as_ref().and_then(|place| place.mark),
+        place: former.place.filter(|_| is_equal),
+        moment: former
+            .moment
+            .map(|moment| FollowerMoment { time_ms: moment.time_ms, ..FollowerMoment::default() }),
+        ..Admission::default()
+    })
+}

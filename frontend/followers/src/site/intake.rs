@@ -1,0 +1,367 @@
+//! Stores the source's stream, as `tercet import --follow` brings it.
+//!
+//! Each command of the importer names the cursor that it continues from, and stores the next one in the same
+//! transaction as its steps. So no step is skipped or applied twice, whichever process fails, and however many
+//! importers run.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+
+use prost::Message;
+use tercet_commands::CommandError;
+use tercet_common::{Content, Database, Key};
+use tercet_coordinator::databases::role::Role;
+use tercet_coordinator::transaction::Intent;
+use tercet_coordinator::{Change, CommitError, Need, OpError, Transaction};
+use tercet_core::transactions::names;
+use tercet_proto::frontends::site_frame::Kind;
+use tercet_proto::frontends::{FollowerProgress, SiteFrame};
+use tercet_runner::Failure;
+
+use super::{Site, new_cursor, refusal};
+use crate::apply::{self, Rules, leading_keys};
+use crate::lineage::keeps_data;
+use crate::wire::{self, KeyStep, Received, followed_by_writes};
+
+const TOO_FEW_SPARES: &str =
+    "there are too few spare databases for a snapshot; lower the setting `databases`";
+
+/// Which part of the stream some steps are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    Snapshot,
+    /// It puts the snapshot in the place of the cluster's data.
+    SnapshotEnd,
+    Writes,
+}
+
+/// The cached documents that steps may have replaced.
+#[derive(Default)]
+pub struct Applied {
+    pub functions: bool,
+    pub indexes: bool,
+}
+
+/// The importer has to ask for the cursor, and to connect to the source again.
+fn out_of_step(text: &str) -> Failure {
+    CommandError::text(format!("OUTOFSTEP {text}")).into()
+}
+
+fn elsewhere() -> Failure {
+    out_of_step("this cluster is at another place of the stream; another importer may be running")
+}
+
+/// The progress after a frame, given the one before it.
+fn progress_after(frame: &SiteFrame, before: FollowerProgress) -> FollowerProgress {
+    FollowerProgress {
+        cursor: frame.to.clone(),
+        moment: frame.moment.or(before.moment.map(followed_by_writes)),
+        place: frame.place.clone(),
+        mark: frame.mark,
+        upstream: frame.upstream.clone(),
+        ..FollowerProgress::default()
+    }
+}
+
+impl Site {
+    /// Stores an encoded [`SiteFrame`], all or none. It may be repeated after any error. Returns whether the importer
+    /// is to ask the source to choose this site for a promotion.
+    pub async fn take(&self, frame: &[u8], applied: &mut Applied) -> Result<bool, Failure> {
+        self.check_unsharded()?;
+        let frame = SiteFrame::decode(frame).map_err(|_| refusal(wire::DAMAGED))?;
+        let is_name = |name: &String| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+        if frame.upstream.is_empty() || !frame.upstream.iter().chain([&frame.to]).all(is_name) {
+            return Err(refusal(wire::DAMAGED));
+        }
+        match Kind::try_from(frame.kind).map_err(|_| refusal(wire::DAMAGED))? {
+            Kind::Begin | Kind::Switch => self.turn_to_source(&frame).await?,
+            Kind::Copy => self.store(Part::Snapshot, &frame, applied).await?,
+            Kind::Finish => self.store(Part::SnapshotEnd, &frame, applied).await?,
+            Kind::Writes => self.store(Part::Writes, &frame, applied).await?,
+            Kind::Reset => self.forget_place(&frame.from).await?,
+        }
+        Ok(self.shared.wants_promotion.swap(false, Ordering::SeqCst))
+    }
+
+    /// Begins a copy of the frame's source, or follows it at once. The source has admitted this cluster as it was at
+    /// the frame's first cursor.
+    async fn turn_to_source(&self, frame: &SiteFrame) -> Result<(), Failure> {
+        // Asked first, so that an importer which has lost a race holds no client up.
+        let seen = self.progress().await?;
+        if seen.as_ref().is_some_and(|seen| seen.cursor == frame.to) {
+            return Ok(());
+        }
+        self.check_admitted(seen.as_ref(), frame).await?;
+        let source = frame.upstream[0].clone();
+        self.leave_own_sites(&source, frame.is_foreign).await;
+        let mut transaction = self.lock_exclusively().await?;
+        let before = self.progress_in(&transaction);
+        self.check_admitted(before.as_ref(), frame).await?;
+        let staging = match frame.kind() {
+            Kind::Begin => transaction.find_staging().await?.ok_or_else(|| refusal(TOO_FEW_SPARES))?,
+            _ => Vec::new(),
+        };
+        transaction.set_role(Role::Follower { source, staging }).await?;
+        Ok(self.commit(transaction, Vec::new(), progress_after(frame, before.unwrap_or_default())).await?)
+    }
+
+    /// Stops keeping changes for the cluster that is to be the source. If that `is_foreign`, and so may lack writes of
+    /// this cluster, the other sites are kept from giving those up too.
+    async fn leave_own_sites(&self, source: &str, is_foreign: bool) {
+        let Some(spool) = self.spool() else { return };
+        spool.forget(source).await;
+        if is_foreign {
+            spool.forget_history().await;
+        }
+    }
+
+    async fn check_admitted(
+        &self,
+        progress: Option<&FollowerProgress>,
+        frame: &SiteFrame,
+    ) -> Result<(), Failure> {
+        if progress.map_or("", |progress| &progress.cursor) != frame.from {
+            return Err(elsewhere());
+        }
+        self.check_blank_or_read_only(progress).await
+    }
+
+    /// Clients' writes do not change the cursor, so a cluster that takes them has to be checked by itself.
+    async fn check_blank_or_read_only(&self, progress: Option<&FollowerProgress>) -> Result<(), Failure> {
+        match self.coordinator.role() {
+            Role::Primary if progress.is_some() => Err(refusal(keeps_data("this cluster was promoted"))),
+            Role::Primary if !self.is_empty().await? => {
+                Err(refusal(keeps_data("this cluster has keys of its own")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Prepares for a snapshot in the stream of release 0.5, which has no history. The identity `source` has no white
+    /// space.
+    pub async fn begin(&self, source: String, is_primary: bool, cursor: &str) -> Result<(), Failure> {
+        // Asked first, so that a misdirected importer holds no client up.
+        self.check_source(&source, is_primary, self.progress().await?.as_ref()).await?;
+        self.leave_own_sites(&source, self.coordinator.role() == Role::Demoted).await;
+        let mut transaction = self.lock_exclusively().await?;
+        let before = self.progress_in(&transaction);
+        self.check_source(&source, is_primary, before.as_ref()).await?;
+        let staging = transaction.find_staging().await?.ok_or_else(|| refusal(TOO_FEW_SPARES))?;
+        transaction.set_role(Role::Follower { source, staging }).await?;
+        let frame = SiteFrame { to: cursor.to_owned(), ..SiteFrame::default() };
+        Ok(self.commit(transaction, Vec::new(), progress_after(&frame, before.unwrap_or_default())).await?)
+    }
+
+    /// The part of [`crate::lineage::admit`] that the stream of release 0.5 allows.
+    async fn check_source(
+        &self,
+        source: &str,
+        is_primary: bool,
+        progress: Option<&FollowerProgress>,
+    ) -> Result<(), Failure> {
+        // The source may be an earlier state of the present one, or a frontend that has yet to be upgraded.
+        if progress.is_some_and(|progress| progress.mark.is_some()) {
+            let reason = "this cluster may have writes that its source lacks, which release 0.5 cannot tell: upgrade the source and the importer";
+            return Err(CommandError::text(format!("TRYAGAIN {}", keeps_data(reason))).into());
+        }
+        let guard = progress.and_then(|progress| progress.demotion.as_ref()).filter(|it| it.is_guarded);
+        Err(refusal(match self.coordinator.role() {
+            _ if source == self.identity() => "the source is this cluster, or a clone of it".to_owned(),
+            Role::Follower { source: own, .. } if own != source => keeps_data(format_args!(
+                "this cluster follows cluster {own}, but the source is cluster {source}"
+            )),
+            // It may be this cluster's own follower, and lack its last writes.
+            Role::Demoted if !is_primary => {
+                "a demoted cluster follows only one that takes writes; promote the source first".to_owned()
+            }
+            Role::Demoted if guard.is_some_and(|demotion| demotion.heir != source) => {
+                keeps_data("the source was not promoted from this cluster, so it may lack writes")
+            }
+            _ => return self.check_blank_or_read_only(progress).await,
+        }))
+    }
+
+    /// Applies the steps between two cursors of the stream of release 0.5, all or none. It may be repeated after any
+    /// error.
+    pub async fn apply(
+        &self,
+        part: Part,
+        (from, to): (&str, &str),
+        steps: Vec<u8>,
+        applied: &mut Applied,
+    ) -> Result<(), Failure> {
+        self.check_unsharded()?;
+        let frame = SiteFrame {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            steps: steps.into(),
+            ..SiteFrame::default()
+        };
+        self.store(part, &frame, applied).await
+    }
+
+    /// Stores a frame. One without a place belongs to the stream of release 0.5, which has its moments among the steps.
+    async fn store(&self, part: Part, frame: &SiteFrame, applied: &mut Applied) -> Result<(), Failure> {
+        let (steps, moment) = wire::decode(&frame.steps, self.coordinator.databases()).map_err(refusal)?;
+        for step in &steps {
+            match step {
+                Received::Key(key, _) if key.database().is_hidden() => {
+                    applied.functions |= *key == names::functions();
+                    applied.indexes |= *key == names::indexes();
+                }
+                _ if part == Part::SnapshotEnd => return Err(refusal("these steps cannot end a snapshot")),
+                Received::Flush(_) | Received::Swap(..) => applied.indexes |= part == Part::Writes,
+                Received::Key(..) => {}
+            }
+        }
+        let frame = SiteFrame { moment: frame.moment.or(moment), ..frame.clone() };
+        match Box::pin(self.store_steps(part, &frame, steps)).await {
+            Err(Failure::Op(OpError::Damaged)) => {
+                self.forget_place(&frame.from).await?;
+                Err(out_of_step("a key is damaged or does not fit the stream, so a new snapshot is needed"))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Makes the next connection begin with a copy, if the cluster is still at this cursor.
+    async fn forget_place(&self, cursor: &str) -> Result<(), OpError> {
+        let transaction = self.lock_progress().await?;
+        let Some(before) = self.progress_in(&transaction).filter(|it| it.cursor == cursor) else {
+            return Ok(());
+        };
+        self.commit(transaction, Vec::new(), FollowerProgress { cursor: new_cursor(), place: None, ..before })
+            .await
+    }
+
+    /// The role and the staged databases change only together with the cursor.
+    async fn store_steps(
+        &self,
+        part: Part,
+        frame: &SiteFrame,
+        mut steps: Vec<Received>,
+    ) -> Result<(), Failure> {
+        let role = self.coordinator.role();
+        let is_exclusive = part == Part::SnapshotEnd || leading_keys(&steps).count() < steps.len();
+        let mut transaction = if is_exclusive {
+            self.lock_exclusively().await?
+        } else {
+            if part == Part::Snapshot {
+                self.stage(&mut steps, role.staging())?;
+            }
+            self.lock_keys(&steps).await?
+        };
+        let before = self.progress_in(&transaction).unwrap_or_default();
+        if before.cursor == frame.to {
+            return Ok(transaction.commit(Vec::new()).await.map_err(CommitError::refusal)?);
+        }
+        let present = self.coordinator.role();
+        let Role::Follower { staging, .. } = &present else {
+            return Err(out_of_step("this cluster no longer follows"));
+        };
+        let staged = if part == Part::Writes { 0 } else { self.coordinator.databases().into() };
+        if before.cursor != frame.from || staging.len() != staged || present != role {
+            return Err(elsewhere());
+        }
+        match part {
+            Part::SnapshotEnd => {
+                if let Some(spool) = self.spool() {
+                    spool.drop_sites("this cluster has loaded a copy of its own source").await;
+                }
+                transaction.adopt_staging().await?;
+            }
+            Part::Snapshot if is_exclusive => {
+                let staging = restage(&mut transaction, &mut steps, staging).await?;
+                self.stage(&mut steps, &staging)?;
+            }
+            Part::Snapshot | Part::Writes => {}
+        }
+        let rules = Rules {
+            skips_absent: frame.place.as_ref().is_some_and(|place| place.copy.is_some() || place.lacks_keys),
+            flushes_indexes: frame.place.is_none(),
+            has_events: part == Part::Writes,
+        };
+        let (mut changes, has_field_expiry) =
+            apply::run(&mut transaction, &steps, rules).await.map_err(CommitError::refusal)?;
+        // The source writes this key past its log, so the spool lacks it.
+        let marks = has_field_expiry
+            && !self.shared.has_field_expiry.load(Ordering::Relaxed)
+            && frame.place.is_some();
+        if marks {
+            transaction.extend(vec![names::field_expiry()]).await.map_err(CommitError::refusal)?;
+            changes.push((names::field_expiry(), Change::Write(Content::string("", None))));
+        }
+        let has_changes = !changes.is_empty();
+        self.commit(transaction, changes, progress_after(frame, before)).await?;
+        self.shared.has_field_expiry.fetch_or(marks, Ordering::Relaxed);
+        if has_changes {
+            self.coordinator.waiters().recheck_all();
+        }
+        Ok(())
+    }
+
+    /// Locks the progress and the steps' keys, and reads no more of each than its steps need. So a new expiry does
+    /// not load a large value, and is not stored with it.
+    async fn lock_keys(&self, steps: &[Received]) -> Result<Transaction, OpError> {
+        let is_edit = |step: &KeyStep| matches!(step, KeyStep::Edit { edits, .. } if !edits.is_empty());
+        let edited =
+            Vec::from_iter(leading_keys(steps).filter(|(_, step)| is_edit(step)).map(|(key, _)| key.clone()));
+        let whole = HashSet::<&Key>::from_iter(&edited);
+        let others = leading_keys(steps)
+            .map(|(key, _)| key)
+            .filter(|key| !whole.contains(key))
+            .cloned()
+            .collect::<Vec<_>>();
+        if others.is_empty() {
+            return self
+                .coordinator
+                .lock([edited, vec![names::progress()]].concat(), Need::Whole, Intent::Upkeep)
+                .await;
+        }
+        let only_replaces = leading_keys(steps).all(|(_, step)| !matches!(step, KeyStep::Edit { .. }));
+        let need = if only_replaces { Need::Nothing } else { Need::Outline };
+        let mut transaction = self.coordinator.lock(others, need, Intent::Upkeep).await?;
+        transaction.extend([edited, vec![names::progress()]].concat()).await.map_err(CommitError::refusal)?;
+        Ok(transaction)
+    }
+
+    /// Gives the keys of a snapshot the names under which they wait, out of the clients' reach.
+    fn stage(&self, steps: &mut [Received], staging: &[Database]) -> Result<(), Failure> {
+        let numbering = self.coordinator.numbering();
+        for step in steps {
+            let Received::Key(key, _) = step else {
+                return Err(refusal("these steps are no part of a snapshot"));
+            };
+            if !key.database().is_hidden() {
+                let stored = staging.get(usize::from(key.database().get()));
+                let stored = stored.ok_or_else(|| out_of_step("no snapshot is being loaded"))?;
+                *key = key.clone().within(numbering.shown(*stored));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Takes the leading flushes and swaps off the steps, and applies them to the staged databases. Returns those.
+async fn restage(
+    transaction: &mut Transaction,
+    steps: &mut Vec<Received>,
+    staging: &[Database],
+) -> Result<Vec<Database>, Failure> {
+    let mut kept = Vec::from_iter(staging.iter().copied().map(Some));
+    let count = steps.iter().take_while(|step| !matches!(step, Received::Key(..))).count();
+    for step in steps.drain(..count) {
+        match step {
+            Received::Flush(databases) => {
+                let flushed = kept
+                    .iter_mut()
+                    .take(usize::from(databases.last.get()) + 1)
+                    .skip(databases.first.get().into());
+                flushed.for_each(|stored| *stored = None);
+            }
+            Received::Swap(one, other) => kept.swap(one.get().into(), other.get().into()),
+            Received::Key(..) => {}
+        }
+    }
+    transaction.restage(kept).await?.ok_or_else(|| refusal(TOO_FEW_SPARES))
+}

@@ -1,0 +1,167 @@
+//! Demotion and promotion. The rules: `docs/protocol/followers.md#roles`.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tercet_commands::CommandError;
+use tercet_common::UnixMillis;
+use tercet_common::mutants::{self, Mutant};
+use tercet_coordinator::databases::role::Role;
+use tercet_coordinator::replication::FollowerStatus;
+use tercet_coordinator::{CommitError, OpError};
+use tercet_proto::frontends::{Demotion, FollowerMoment, FollowerProgress, FormerSource, SpoolPlace};
+use tercet_runner::Failure;
+use tokio::time::timeout;
+
+use super::{Site, age_ms, new_cursor, refusal};
+use crate::spool::add_reader;
+
+/// A source that was demoted longer ago than this may have been promoted again, unheard.
+const DEMOTION_AGE_MAX_MS: u64 = 30_000;
+/// A site that follows as in release 0.5 is promoted without asking, so no other site may be.
+const UNKNOWN_HEIR: &str = "a site of release 0.5";
+/// A promotion waits this long for a place in the spool. Without one, the old source needs a copy to follow.
+const SPOOL_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Site {
+    /// Makes the cluster refuse writes, once those under way have ended. After a planned demotion it yields its data
+    /// only to a site that is promoted from it, and otherwise to any cluster. `followers` are the connected ones.
+    pub async fn demote(&self, is_planned: bool, followers: &[FollowerStatus]) -> Result<(), Failure> {
+        let mut transaction = self.lock_exclusively().await?;
+        let before = self.progress_in(&transaction).unwrap_or_default();
+        let sites = Vec::from_iter(followers.iter().filter(|it| it.is_tercet).map(|it| it.identity.clone()));
+        let token = if mutants::on(Mutant::DemotionReused) { 1 } else { rand::random_range(1..u64::MAX) };
+        let demotion = match (self.coordinator.role(), before.demotion) {
+            (Role::Follower { .. }, _) if is_planned => {
+                return Err(refusal("this cluster is a follower itself"));
+            }
+            (Role::Demoted, Some(earlier)) => {
+                Demotion { is_guarded: earlier.is_guarded && is_planned, ..earlier }
+            }
+            _ => Demotion {
+                token,
+                heir: match &sites[..] {
+                    [Some(only)] => only.clone(),
+                    [_, _, ..] if sites.contains(&None) => UNKNOWN_HEIR.to_owned(),
+                    _ => String::new(),
+                },
+                // A site that follows as in release 0.5 cannot show later that it was promoted from here.
+                is_guarded: is_planned && !sites.contains(&None),
+            },
+        };
+        transaction.set_role(Role::Demoted).await?;
+        let progress = FollowerProgress {
+            cursor: new_cursor(),
+            demotion: Some(demotion),
+            former_source: before.former_source,
+            ..FollowerProgress::default()
+        };
+        Ok(self.commit(transaction, Vec::new(), progress).await?)
+    }
+
+    /// The cluster's demotion, if it is demoted. One of release 0.5 has no token.
+    pub(crate) async fn demotion(&self) -> Result<Option<Demotion>, OpError> {
+        if self.coordinator.role() != Role::Demoted {
+            return Ok(None);
+        }
+        let demotion = self.progress().await?.and_then(|progress| progress.demotion).unwrap_or_default();
+        Ok((self.coordinator.role() == Role::Demoted).then_some(demotion))
+    }
+
+    /// The token of [`Self::demotion`], as far as this frontend knows it without a read.
+    pub(crate) fn known_demotion(&self) -> Option<u64> {
+        let token = || self.shared.known.lock().demotion.as_ref().map_or(0, |demotion| demotion.token);
+        (self.coordinator.role() == Role::Demoted).then(token)
+    }
+
+    /// Lets this second site be promoted, if the cluster is demoted and has not chosen another.
+    pub(crate) async fn choose_heir(&self, identity: &str) -> Result<(), OpError> {
+        let transaction = self.lock_progress().await?;
+        let mut progress = self.progress_in(&transaction).unwrap_or_default();
+        let Some(demotion) = progress.demotion.as_mut().filter(|it| it.heir.is_empty()) else {
+            return Ok(());
+        };
+        demotion.heir = identity.to_owned();
+        self.commit(transaction, Vec::new(), FollowerProgress { cursor: new_cursor(), ..progress }).await
+    }
+
+    /// Lets the cluster take writes. Without `force`, it must hold the last write of a demoted source that has chosen
+    /// it. Returns the source's moment that it holds.
+    pub async fn promote(&self, force: bool) -> Result<Option<UnixMillis>, Failure> {
+        self.check_unsharded()?;
+        // Asked first, so that a promotion which has to wait holds no client up.
+        let seen = self.progress().await?.and_then(|progress| progress.moment);
+        self.check_promotion(seen, force)?;
+        let token = seen.map_or(0, |moment| moment.demotion);
+        let place = if token == 0 { None } else { self.keep_changes_for_source().await };
+        let mut transaction = self.lock_exclusively().await?;
+        let before = self.progress_in(&transaction).unwrap_or_default();
+        self.check_promotion(before.moment, force)?;
+        let former_source = match self.coordinator.role() {
+            Role::Primary => {
+                transaction.commit(Vec::new()).await.map_err(CommitError::refusal)?;
+                return Ok(None);
+            }
+            Role::Demoted => before.former_source,
+            Role::Follower { source, .. } => Some(FormerSource {
+                identity: source,
+                moment: before.moment,
+                mark: before.mark,
+                // With the same token, the data has not changed since the place was taken.
+                place: place.filter(|_| before.moment.is_some_and(|moment| moment.demotion == token)),
+            }),
+        };
+        transaction.set_role(Role::Primary).await?;
+        let progress =
+            FollowerProgress { cursor: new_cursor(), former_source, ..FollowerProgress::default() };
+        self.commit(transaction, Vec::new(), progress).await?;
+        Ok(before.moment.map(|moment| UnixMillis(moment.time_ms)))
+    }
+
+    /// Adds the demoted source to the spool's readers, so that it can follow this cluster without a copy.
+    async fn keep_changes_for_source(&self) -> Option<SpoolPlace> {
+        let (Role::Follower { source, .. }, Some(spool)) = (self.coordinator.role(), self.spool()) else {
+            return None;
+        };
+        let added = timeout(SPOOL_TIMEOUT, add_reader(&self.coordinator, &spool, (&source, ""), true)).await;
+        let place = added.ok().and_then(Result::ok);
+        if place.is_none() {
+            tracing::warn!(
+                "the spool cannot be opened, so the demoted site will need a copy to follow this one"
+            );
+        }
+        place
+    }
+
+    fn check_promotion(&self, moment: Option<FollowerMoment>, force: bool) -> Result<(), Failure> {
+        let obstacle = match (self.coordinator.role(), moment) {
+            (Role::Primary, _) => return Ok(()),
+            _ if force => return Ok(()),
+            (Role::Demoted, _) => "this cluster was demoted, so another site may take writes".to_owned(),
+            (_, None) => "no snapshot of the source has arrived whole".to_owned(),
+            (_, Some(moment)) if age_ms(moment) > DEMOTION_AGE_MAX_MS => {
+                format!("this cluster is {} s behind the source", age_ms(moment) / 1000)
+            }
+            (_, Some(moment)) if !moment.is_demoted => {
+                "the source takes writes; run `tercet demote` on it first".to_owned()
+            }
+            // A source of release 0.5 chooses no site.
+            (_, Some(moment))
+                if moment.is_heir || moment.demotion == 0 || mutants::on(Mutant::PromoteUnchosen) =>
+            {
+                return Ok(());
+            }
+            (_, Some(moment)) if moment.has_heir => {
+                "the source has chosen another second site to be promoted".to_owned()
+            }
+            (_, Some(_)) => {
+                self.shared.wants_promotion.store(true, Ordering::SeqCst);
+                return Err(CommandError::text(
+                    "TRYAGAIN the source has yet to choose among its second sites",
+                )
+                .into());
+            }
+        };
+        Err(refusal(format!("{obstacle}. If the other site is lost and cannot serve, use --force")))
+    }
+}

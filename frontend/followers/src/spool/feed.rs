@@ -1,0 +1,443 @@
+//! Turns the spool and the pages of a copy into the frames for one second site.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use tercet_archive::shipper::{Change, Cursor, Mark, ReaderStatus, Reading, SpoolEnd, Unreadable};
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::{Content, Database, Key, KeyHash, PartitionId, Row, RowId, UnixMillis};
+use tercet_coordinator::status::describe_key;
+use tercet_coordinator::{Coordinator, with_pages};
+use tercet_core::transactions::names::{self, Names};
+use tercet_core::transactions::record::Redo;
+use tercet_hub::changes::Step;
+use tercet_proto::frontends::site_frame::Kind;
+use tercet_proto::frontends::{CopyPlace, FollowerMoment, SiteFrame, SpoolMark, SpoolPlace};
+use tercet_runner::rows::save_if_intact;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::layout::Layout;
+use super::link::{Sent, SiteLink};
+use super::pages::{self, Page, Pages};
+use super::{End, SiteRequest, add_reader, move_to};
+use crate::dialect::{CHUNK_BYTES, command};
+use crate::feed::{Out, Stop};
+use crate::lineage::{self, Admission, keeps_data};
+use crate::site::{Site, new_cursor};
+use crate::stream::RETRY_AFTER;
+use crate::wire::{self, KeyStep};
+
+/// Writes gather for this long, so that a busy cluster spools few and large frames.
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// A site that has acknowledged a frame this recently is being fed.
+const ACTIVE_WITHIN: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// A frontend that cannot reach the spool for this long sends the importer away, since it may have a successor.
+const SPOOL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most frames that are not acknowledged. Further changes wait in the spool, and then share a frame.
+const FRAMES_IN_FLIGHT_MAX: usize = 4;
+
+const DAMAGED_LAYOUT: Unreadable = Unreadable("the table of databases in the spool is damaged");
+
+fn cursor_of(place: &SpoolPlace) -> Cursor {
+    Cursor { stream: place.stream, frame: place.frame, offset: place.offset, record: place.record }
+}
+
+fn mark_of(SpoolMark { epoch, offset, .. }: SpoolMark) -> Mark {
+    Mark { epoch, offset }
+}
+
+fn copy_place(RowId { partition, hash }: RowId) -> CopyPlace {
+    CopyPlace { partition: partition.get().into(), hash: hash.0.to_vec().into(), ..CopyPlace::default() }
+}
+
+pub(super) struct Feed<'a> {
+    own: &'a Site,
+    link: &'a SiteLink,
+    /// Its holder sends one whole command.
+    sender: &'a Mutex<&'a Out>,
+    reading: Reading,
+    /// The spool's end when it was last refreshed.
+    end: SpoolEnd,
+    /// The source's databases at the cursor of `reading`.
+    layout: Layout,
+    /// The steps that are not sent yet, and the site's place once it has them.
+    steps: Vec<u8>,
+    place: SpoolPlace,
+    /// The site's cursor after the last frame.
+    cursor: String,
+    /// The mark of the data that the site's clients see while a copy loads.
+    visible_mark: Option<SpoolMark>,
+    /// This cluster's identity, and those of its own sources.
+    upstream: Vec<String>,
+    /// Present while `place.copy` is.
+    pages: Option<Pages>,
+    /// The latest moment of which the site has every write after `steps`, and the replication offset at that moment.
+    reached: (UnixMillis, u64),
+}
+
+impl<'a> Feed<'a> {
+    /// Admits the site, and sends the frame with which it turns to this source, if it needs one.
+    pub(super) async fn begin(
+        own: &'a Site,
+        link: &'a SiteLink,
+        SiteRequest { hello, page_keys_max, .. }: SiteRequest,
+        sender: &'a Mutex<&'a Out>,
+        admitted: impl FnOnce(bool),
+    ) -> Result<Self, End> {
+        let (coordinator, spool, site) = (own.coordinator(), &*link.spool, (&*link.identity, &*link.host));
+        let (source, held) = (own.describe().await?, hello.progress.clone().unwrap_or_default());
+        let has_mark = match held.mark {
+            Some(mark) => spool.has(mark_of(mark)).await,
+            None => false,
+        };
+        let Admission { mut place, is_returning, mark, moment, is_foreign } =
+            lineage::admit(&hello, &source, has_mark).map_err(End::Refused)?;
+        if let Some(wanted) = &place {
+            let mark = mark_of(wanted.mark.unwrap_or_default());
+            if !spool.open().await.resume(site.0, site.1, cursor_of(wanted), mark).await {
+                // Another importer may have taken the site further since its hello.
+                let is_moving =
+                    |it: &ReaderStatus| it.identity == site.0 && !it.is_dropped && it.silence < ACTIVE_WITHIN;
+                if is_returning && spool.sites().iter().any(is_moving) {
+                    return Err(Stop::Stream("the site has moved on; another importer may be running").into());
+                }
+                place = None;
+            }
+        }
+        let needs_copy = place.is_none();
+        let place = match place {
+            Some(place) => place,
+            None => SpoolPlace {
+                copy: Some(copy_place(RowId::start_of(PartitionId::MIN))),
+                ..add_reader(coordinator, spool, site, false).await?
+            },
+        };
+        tracing::info!(site = link.identity, needs_copy, "a second site has connected");
+        admitted(needs_copy);
+        let layout = Layout::decode(&place.numbering, &place.retired, coordinator.databases());
+        // A site that brings a moment from another source has data, all of which this source has by now.
+        let visible_mark = mark.or(moment.and(place.mark));
+        let mut feed = Self {
+            own,
+            link,
+            sender,
+            reading: Reading::new(cursor_of(&place)),
+            end: spool.refresh().await,
+            layout: layout.ok_or_else(|| End::Refused("the site's place is damaged".to_owned()))?,
+            steps: Vec::new(),
+            place,
+            cursor: held.cursor,
+            visible_mark,
+            upstream: [vec![source.identity], source.progress.unwrap_or_default().upstream].concat(),
+            pages: None,
+            reached: (
+                held.moment
+                    .filter(|_| is_returning && !needs_copy)
+                    .map_or_else(UnixMillis::now, |it| UnixMillis(it.time_ms)),
+                0,
+            ),
+        };
+        if needs_copy {
+            feed.send("BEGIN", SiteFrame { kind: Kind::Begin.into(), is_foreign, ..SiteFrame::default() })
+                .await?;
+        } else if !is_returning {
+            feed.send("WRITES", SiteFrame { kind: Kind::Switch.into(), moment, ..SiteFrame::default() })
+                .await?;
+        }
+        feed.resume_copy(page_keys_max).await?;
+        Ok(feed)
+    }
+
+    /// Prepares the pages that the site lacks, if it lacks any.
+    async fn resume_copy(&mut self, page_keys_max: usize) -> Result<(), End> {
+        let Some(copy) = &mut self.place.copy else { return Ok(()) };
+        let partition = copy.partition.try_into().ok().and_then(PartitionId::new);
+        let from = partition.zip(copy.hash[..].try_into().ok());
+        let (partition, hash) = from.ok_or_else(|| End::Refused("the site's place is damaged".to_owned()))?;
+        let database = copy.partial_database.try_into().ok().and_then(Database::new);
+        if let Some(Ok(key)) =
+            database.zip(copy.partial_key.take()).map(|(database, name)| Key::new(database, name))
+        {
+            wire::push_key(&mut self.steps, &key, KeyStep::Delete);
+        }
+        self.link.spool.checkpoint().await?;
+        let from = RowId { partition, hash: KeyHash(hash) };
+        self.pages = Some(Pages::new(self.own.coordinator(), from, page_keys_max));
+        Ok(())
+    }
+
+    pub(super) async fn run(&mut self) -> Result<Infallible, End> {
+        let (mut heartbeat_due, mut last_sent) = (Instant::now(), FollowerMoment::default());
+        loop {
+            let (mut wants_promotion, mut wants_end) = (false, false);
+            let is_complete = self.pages.is_none();
+            self.link.heard.send_if_modified(|heard| {
+                wants_promotion = std::mem::take(&mut heard.wants_promotion);
+                wants_end = is_complete && std::mem::take(&mut heard.wants_end);
+                false
+            });
+            if wants_promotion {
+                self.own.choose_heir(&self.link.identity).await?;
+            }
+            let page = self.next_page().await;
+            let offset = self.own.coordinator().hub().replication_offset().get();
+            let moment = timeout(SPOOL_TIMEOUT, self.refresh()).await;
+            let moment = moment.map_err(|_| Stop::Stream("this frontend cannot reach the spool"))??;
+            self.send_changes(page).await?;
+            self.reached = (UnixMillis(moment.time_ms), offset);
+            let is_due = heartbeat_due <= Instant::now() || !self.steps.is_empty();
+            if self.pages.is_some() {
+                if is_due {
+                    heartbeat_due = Instant::now() + HEARTBEAT_INTERVAL;
+                    self.send_steps().await?;
+                }
+                continue;
+            }
+            if is_due
+                || wants_end
+                || (moment.demotion, moment.has_heir) != (last_sent.demotion, last_sent.has_heir)
+            {
+                (heartbeat_due, last_sent) = (Instant::now() + HEARTBEAT_INTERVAL, moment);
+                let name = if moment.is_demoted { "DEMOTED" } else { "WRITES" };
+                self.send(name, SiteFrame { moment: Some(moment), ..SiteFrame::default() }).await?;
+            }
+            if wants_end {
+                self.sender.lock().await.send(command(&[b"END"])).await?;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The next page of the copy, if one is due and can be read.
+    async fn next_page(&mut self) -> Option<Page> {
+        let pages = self.pages.as_mut()?;
+        let page = pages.next(&self.link.spool, &self.layout).await;
+        for key in std::mem::take(&mut pages.damaged) {
+            self.omit(&key);
+        }
+        let page = self.own.coordinator().hub().background().note("copying keys to a second site", page);
+        if page.is_none() {
+            sleep(RETRY_AFTER).await;
+        }
+        page.flatten()
+    }
+
+    /// Brings the spool up to the present. Returns the moment that a site holds once it has read all of it.
+    async fn refresh(&mut self) -> Result<FollowerMoment, End> {
+        let (time, before) = (UnixMillis::now(), self.own.demotion().await?);
+        // A demotion does not wait for writes to Tercet's own databases, such as those of functions.
+        let is_drained = before.is_some()
+            && timeout(HEARTBEAT_INTERVAL, self.own.coordinator().snapshots().drain()).await.is_ok();
+        self.end = self.link.spool.refresh().await;
+        if self.end.stream != Some(self.place.stream) || !self.link.spool.is_kept(&self.link.identity) {
+            return Err(Stop::Stream("the spool no longer has the changes that the site lacks").into());
+        }
+        let horizon_ms = if tercet_common::time::is_disputed() { 0 } else { self.end.horizon.0 };
+        let moment = FollowerMoment { time_ms: time.0, horizon_ms, ..FollowerMoment::default() };
+        let is_same = |token| is_drained && before.as_ref().is_some_and(|before| before.token == token);
+        let Some(demotion) = self.own.demotion().await?.filter(|after| is_same(after.token)) else {
+            return Ok(moment);
+        };
+        let (has_heir, is_heir) = (!demotion.heir.is_empty(), demotion.heir == self.link.identity);
+        Ok(FollowerMoment { is_demoted: true, demotion: demotion.token, has_heir, is_heir, ..moment })
+    }
+
+    /// Turns the spool up to its end into steps, with the page at its watermark. The last steps stay unsent.
+    async fn send_changes(&mut self, mut page: Option<Page>) -> Result<(), End> {
+        // A command may hold four values, and a frame has other steps too.
+        let bytes_max = 3 * self.own.coordinator().value_bytes_max().max(CHUNK_BYTES);
+        loop {
+            let changes = self.reading.next(&self.link.spool, self.end.frame, bytes_max).await?;
+            let Some((key, redo)) = changes.first() else { break };
+            let is_watermark = |page: &mut Page| {
+                *key == names::watermark()
+                    && matches!(redo, Some(Redo::Put(content)) if content.inline_data() == page.watermark)
+                    && !mutants::on(Mutant::PageAfterMark)
+            };
+            if let Some(page) = page.take_if(is_watermark) {
+                self.send_page(page).await?;
+            }
+            if self.steps.len() >= CHUNK_BYTES {
+                self.send_steps().await?;
+            }
+            self.add_changes(changes).await?;
+            let cursor = self.reading.cursor();
+            move_to(&mut self.place, cursor, self.link.spool.mark_at(cursor, self.end).await);
+        }
+        match page {
+            Some(page) if mutants::on(Mutant::PageAfterMark) => self.send_page(page).await,
+            Some(_) => Err(Unreadable("the watermark of a page has missed the spool").into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the steps for whole transactions. A flush or a swap holds its databases until it is durable, so the
+    /// keys of its own transaction are the only ones among them that it concerns. They go by the new table.
+    async fn add_changes(&mut self, changes: Vec<Change>) -> Result<(), End> {
+        let (mut numbering, mut retired) = (self.place.numbering.clone(), self.place.retired.clone());
+        for (key, redo) in changes.iter().filter(|(key, _)| key.database() == Database::TRANSACTIONS) {
+            for (name, text) in
+                [(Names::UNSHARDED.numbering(), &mut numbering), (Names::UNSHARDED.retired(), &mut retired)]
+            {
+                match redo {
+                    _ if *key != name => {}
+                    Some(Redo::Put(content)) => *text = content.inline_data().to_vec().into(),
+                    _ => return Err(DAMAGED_LAYOUT.into()),
+                }
+            }
+        }
+        if (&numbering, &retired) != (&self.place.numbering, &self.place.retired) {
+            if !self.steps.is_empty() {
+                self.send_steps().await?;
+            }
+            let next = Layout::decode(&numbering, &retired, self.own.coordinator().databases())
+                .ok_or(DAMAGED_LAYOUT)?;
+            self.layout.steps_to(&next).iter().for_each(|step| wire::push_step(&mut self.steps, step));
+            (self.layout, self.place.numbering, self.place.retired) = (next, numbering, retired);
+        }
+        let withheld = self.pages.as_ref().map(|_| pages::documents());
+        for (stored, redo) in changes {
+            let Some(key) = self.layout.followed_name(stored) else { continue };
+            let step = match redo {
+                _ if withheld.as_ref().is_some_and(|documents| documents.contains(&key)) => continue,
+                Some(Redo::Put(Content::Value { data_type, data, expires_at })) => {
+                    KeyStep::Put { data_type, data, expires_at }
+                }
+                Some(Redo::Edit { edits, expires_at }) => KeyStep::Edit { edits: edits.into(), expires_at },
+                Some(Redo::Put(Content::Tombstone)) => KeyStep::Delete,
+                _ => {
+                    self.omit(&key);
+                    KeyStep::Delete
+                }
+            };
+            wire::push_key(&mut self.steps, &key, step);
+        }
+        Ok(())
+    }
+
+    /// Adds a page, and sends all but its last steps.
+    async fn send_page(&mut self, Page { keys, next, is_last, time, .. }: Page) -> Result<(), End> {
+        if is_last {
+            if self.place.lacks_keys && self.visible_mark.is_some() {
+                return Err(End::Refused(keeps_data(
+                    "the source has damaged keys, of which this cluster may have the only intact copies",
+                )));
+            }
+            self.send_steps().await?;
+            for (key, row) in keys {
+                let content = row.map_or(Content::Tombstone, |row| row.content.clone());
+                wire::push_step(&mut self.steps, &Step::Put { key, content });
+            }
+            (self.place.copy, self.pages) = (None, None);
+            let moment = Some(FollowerMoment { time_ms: time.0, ..FollowerMoment::default() });
+            return self
+                .send("WRITES", SiteFrame { kind: Kind::Finish.into(), moment, ..SiteFrame::default() })
+                .await;
+        }
+        let rows = keys
+            .into_iter()
+            .filter_map(|(stored, row)| Some((RowId::of(&stored), self.layout.followed_name(stored)?, row?)));
+        let (rows, mut at) = (Arc::<[_]>::from_iter(rows), (0, 0));
+        while at.0 < rows.len() {
+            let (coordinator, part) = (self.own.coordinator().as_stored(), rows.clone());
+            let (steps, damaged, end) = with_pages(move || encode(&coordinator, &part, at)).await?;
+            self.steps.extend(steps);
+            damaged.iter().for_each(|key| self.omit(key));
+            at = end;
+            if let Some((id, key, _)) = rows.get(at.0) {
+                let (partial_key, partial_database) =
+                    ((at.1 > 0).then(|| key.bytes()), key.database().get().into());
+                self.place.copy = Some(CopyPlace { partial_key, partial_database, ..copy_place(*id) });
+                self.send_steps().await?;
+            }
+        }
+        self.place.copy = Some(copy_place(next));
+        Ok(())
+    }
+
+    /// Reports that the site does not get a damaged key.
+    fn omit(&mut self, key: &Key) {
+        let key = describe_key(key.database().get().into(), key.as_bytes());
+        tracing::warn!(%key, "a second site is not sent a damaged key");
+        self.place.lacks_keys = true;
+    }
+
+    /// Sends the steps so far, without a moment.
+    async fn send_steps(&mut self) -> Result<(), End> {
+        match self.place.copy {
+            Some(_) => self.send("COPY", SiteFrame { kind: Kind::Copy.into(), ..SiteFrame::default() }).await,
+            None => self.send("WRITES", SiteFrame::default()).await,
+        }
+    }
+
+    /// Completes a frame with the steps so far and the place behind them, and sends it.
+    async fn send(&mut self, name: &str, frame: SiteFrame) -> Result<(), End> {
+        let sent = Sent {
+            cursor: cursor_of(&self.place),
+            is_copying: self.place.copy.is_some(),
+            lacks_keys: self.place.lacks_keys,
+            time: self.reached.0,
+            offset: self.reached.1,
+            demotion: frame.moment.filter(|moment| moment.is_demoted).map(|moment| moment.demotion),
+        };
+        if !sent.is_copying {
+            self.visible_mark = self.place.mark;
+        }
+        let frame = SiteFrame {
+            place: Some(self.place.clone()),
+            steps: std::mem::take(&mut self.steps).into(),
+            ..frame
+        };
+        let mut heard = self.link.heard.subscribe();
+        heard
+            .wait_for(|heard| heard.in_flight.len() < FRAMES_IN_FLIGHT_MAX)
+            .await
+            .map(drop)
+            .map_err(|_| Stop::Gone)?;
+        self.link.heard.send_if_modified(|heard| {
+            heard.in_flight.push_back(sent);
+            false
+        });
+        self.send_next(name, frame).await
+    }
+
+    /// Makes the site forget its place, so that it gets a copy at its next attempt.
+    pub(super) async fn reset(&mut self) -> Result<(), End> {
+        self.send_next("RESET", SiteFrame { kind: Kind::Reset.into(), ..SiteFrame::default() }).await
+    }
+
+    async fn send_next(&mut self, name: &str, frame: SiteFrame) -> Result<(), End> {
+        let (from, to) = (self.cursor.clone(), new_cursor());
+        self.cursor.clone_from(&to);
+        let frame = SiteFrame { from, to, mark: self.visible_mark, upstream: self.upstream.clone(), ..frame };
+        Ok(self.sender.lock().await.send(command(&[name.as_bytes(), &frame.encode_to_vec()])).await?)
+    }
+}
+
+/// A row of a page, and the index of one of its elements.
+type PagePlace = (usize, usize);
+
+/// Encodes about one chunk of a page, on a thread that may wait for pages. Also returns the damaged keys, and where
+/// the next chunk begins.
+fn encode(
+    coordinator: &Coordinator,
+    rows: &[(RowId, Key, Arc<Row>)],
+    mut at: PagePlace,
+) -> (Vec<u8>, Vec<Key>, PagePlace) {
+    let (mut out, mut damaged) = (Vec::new(), Vec::new());
+    while let Some((_, key, row)) = rows.get(at.0).filter(|_| out.len() < CHUNK_BYTES) {
+        let start = out.len();
+        let rest = save_if_intact(coordinator, row, |entry| wire::push_part(&mut out, key, &entry, at.1));
+        if !matches!(rest, Ok(Some(_))) {
+            out.truncate(start);
+            wire::push_key(&mut out, key, KeyStep::Delete);
+            damaged.push(key.clone());
+        }
+        at = rest.ok().flatten().flatten().map_or((at.0 + 1, 0), |element| (at.0, element));
+    }
+    (out, damaged, at)
+}

@@ -1,0 +1,100 @@
+//! The state of one importer's connection: the frames that it has yet to acknowledge, and its requests.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tercet_archive::shipper::{Cursor, Shipper};
+use tercet_common::UnixMillis;
+use tercet_coordinator::replication::FollowerStatus;
+use tokio::sync::watch;
+
+use crate::feed::Peer;
+
+/// What the source knows about a site once that has acknowledged a frame.
+#[derive(Clone, Copy)]
+pub(super) struct Sent {
+    pub(super) cursor: Cursor,
+    pub(super) is_copying: bool,
+    pub(super) lacks_keys: bool,
+    /// The site has every write up to this time, for the keys that it has.
+    pub(super) time: UnixMillis,
+    /// The replication offset that clients were shown at that time.
+    pub(super) offset: u64,
+    /// The token of the source's demotion, if the frame says that it is demoted.
+    pub(super) demotion: Option<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Heard {
+    /// The number of frames that the site has stored.
+    acknowledged: u64,
+    /// The frames after those, oldest first.
+    pub(super) in_flight: VecDeque<Sent>,
+    last: Option<Sent>,
+    /// The site asks to be the one that may be promoted.
+    pub(super) wants_promotion: bool,
+    /// The importer is stopping, and asks to be told when the site has all writes so far.
+    pub(super) wants_end: bool,
+}
+
+/// A second site that reads the spool over one connection.
+pub struct SiteLink {
+    pub(crate) identity: String,
+    pub(super) host: String,
+    pub(super) spool: Arc<Shipper>,
+    connected_at: UnixMillis,
+    /// Its receivers are woken by every word from the importer.
+    pub(super) heard: watch::Sender<Heard>,
+}
+
+impl SiteLink {
+    pub(crate) fn new(identity: String, host: String, spool: Arc<Shipper>) -> Arc<Self> {
+        Arc::new(Self {
+            identity,
+            host,
+            spool,
+            connected_at: UnixMillis::now(),
+            heard: watch::Sender::default(),
+        })
+    }
+
+    /// `demotion` is the token of the source's present demotion.
+    pub(crate) fn status(&self, demotion: Option<u64>) -> FollowerStatus {
+        let heard = self.heard.borrow();
+        let last = heard.last;
+        let time = last.map_or(self.connected_at, |last| last.time);
+        FollowerStatus {
+            host: self.host.clone(),
+            port: 0,
+            identity: Some(self.identity.clone()),
+            is_tercet: true,
+            is_loading: last.or(heard.in_flight.front().copied()).is_none_or(|sent| sent.is_copying),
+            offset: last.map_or(0, |last| last.offset),
+            lag_ms: (UnixMillis::now().0 - time.0).try_into().unwrap_or(0),
+            has_all: demotion.is_some() && last.is_some_and(|last| last.demotion == demotion),
+            lacks: last
+                .filter(|last| last.lacks_keys)
+                .map(|_| "damaged keys".to_owned())
+                .into_iter()
+                .collect(),
+        }
+    }
+}
+
+impl Peer for SiteLink {
+    fn hear(&self, option: &str, number: u64) {
+        self.heard.send_modify(|heard| match option {
+            "ack" => {
+                while heard.acknowledged < number
+                    && let Some(sent) = heard.in_flight.pop_front()
+                {
+                    (heard.acknowledged, heard.last) = (heard.acknowledged + 1, Some(sent));
+                    self.spool.advance(&self.identity, sent.cursor);
+                }
+            }
+            "promote" => heard.wants_promotion = true,
+            "end" => heard.wants_end = true,
+            _ => {}
+        });
+    }
+}

@@ -1,0 +1,161 @@
+//! Feeds a second site from the spool: a copy if it needs one, and every change. The rules:
+//! `docs/protocol/followers.md#the-spool-and-its-readers`.
+//!
+//! After `+OK`, the connection carries these commands. The importer hands each `frame` (a `SiteFrame`) to the site,
+//! and acknowledges the number of frames that the site has stored.
+//!
+//! ```text
+//! BEGIN frame     a copy begins          WRITES frame    the site is complete after it
+//! COPY frame      a part of the copy     DEMOTED frame   the same, and the site may then be promoted
+//! RESET frame     the site needs a copy  END             the answer to REPLCONF END
+//! PING            the source lives       ERROR line      the last command
+//! ```
+
+mod feed;
+mod layout;
+mod link;
+mod pages;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use tercet_archive::shipper::{Cursor, Mark, Shipper, Unreadable};
+use tercet_coordinator::{Coordinator, OpError};
+use tercet_proto::frontends::{SiteHello, SpoolMark, SpoolPlace};
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use self::feed::Feed;
+pub use self::link::SiteLink;
+use crate::dialect::command;
+use crate::feed::{Out, SILENCE_MAX, Stop};
+use crate::site::Site;
+
+const IDENTITY_BYTES_MAX: usize = 256;
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// An importer's PSYNC, with what it has said about its site before.
+pub struct SiteRequest {
+    pub(crate) hello: SiteHello,
+    pub(crate) host: String,
+    /// The most keys in one page of a copy. Not 0.
+    page_keys_max: usize,
+}
+
+impl SiteRequest {
+    /// `hello` is the site's reply to FOLLOW HELLO. `None` if that is damaged.
+    pub fn new(hello: &[u8], host: String, page_keys_max: usize) -> Option<Self> {
+        let hello = SiteHello::decode(hello).ok()?;
+        // The identity is stored, and shown in the fields of INFO.
+        let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b',';
+        let is_valid =
+            (1..=IDENTITY_BYTES_MAX).contains(&hello.identity.len()) && hello.identity.bytes().all(is_plain);
+        is_valid.then_some(Self { hello, host, page_keys_max: page_keys_max.max(1) })
+    }
+}
+
+/// Why a site's feed ends.
+#[derive(Debug, thiserror::Error)]
+enum End {
+    /// Another attempt would be refused too.
+    #[error("{0}")]
+    Refused(String),
+    /// The site has to be told that it needs a new copy.
+    #[error("{}", .0.0)]
+    Unreadable(Unreadable),
+    #[error(transparent)]
+    Stop(#[from] Stop),
+}
+
+impl From<OpError> for End {
+    fn from(error: OpError) -> Self {
+        Self::Stop(error.into())
+    }
+}
+
+impl From<Unreadable> for End {
+    fn from(reason: Unreadable) -> Self {
+        Self::Unreadable(reason)
+    }
+}
+
+fn move_to(place: &mut SpoolPlace, cursor: Cursor, Mark { epoch, offset }: Mark) {
+    Cursor { stream: place.stream, frame: place.frame, offset: place.offset, record: place.record } = cursor;
+    place.mark = Some(SpoolMark { epoch, offset, record: cursor.record });
+}
+
+/// Adds a site to the spool's readers, and returns the place from which it has to read. Unless the site `has_keys`
+/// already, every write that may still change a key comes after that place.
+pub(crate) async fn add_reader(
+    coordinator: &Coordinator,
+    spool: &Shipper,
+    (identity, name): (&str, &str),
+    has_keys: bool,
+) -> Result<SpoolPlace, Stop> {
+    let open = spool.open().await;
+    if !has_keys {
+        coordinator.settle_writes().await?;
+    }
+    // No flush or swap may fall between the table that is read and the place.
+    let turn = coordinator.excluding(Vec::new()).await?;
+    let layout = turn.engine().numbering.layout();
+    if !layout.role.staging().is_empty() {
+        return Err(Stop::Stream("this cluster is loading a copy of its own source"));
+    }
+    let (cursor, mark) = open
+        .add(identity, name)
+        .await
+        .ok_or(Stop::Stream("this cluster has too many second sites; FOLLOW FORGET removes one"))?;
+    let [numbering, retired, _] = layout.encode();
+    let mut place =
+        SpoolPlace { numbering: numbering.into(), retired: retired.into(), ..SpoolPlace::default() };
+    move_to(&mut place, cursor, mark);
+    Ok(place)
+}
+
+/// Feeds a site until its connection or the tenure ends. `admitted` is called once the site may follow,
+/// with whether it needs a copy.
+pub(crate) async fn run(
+    own: Site,
+    link: Arc<SiteLink>,
+    request: SiteRequest,
+    out: Out,
+    admitted: impl FnOnce(bool),
+) {
+    let (sender, mut heard) = (Mutex::new(&out), link.heard.subscribe());
+    let feed = async {
+        let mut feed = Feed::begin(&own, &link, request, &sender, admitted).await?;
+        let Err(end) = feed.run().await;
+        if let End::Unreadable(_) = end {
+            feed.reset().await?;
+        }
+        Err::<Infallible, _>(end)
+    };
+    let ping = async {
+        while sender.lock().await.send(command(&[b"PING"])).await.is_ok() {
+            sleep(PING_INTERVAL).await;
+        }
+    };
+    let _ = out.send("+OK\r\n").await;
+    let end = tokio::select! {
+        biased;
+        () = own.tenure_ended() => End::Stop(Stop::Stream("this frontend is no longer the active one")),
+        () = out.closed() => End::Stop(Stop::Gone),
+        () = async { while let Ok(Ok(())) = timeout(SILENCE_MAX, heard.changed()).await {} } => End::Stop(Stop::Silent),
+        Err(end) = Box::pin(feed) => {
+            let code = if let End::Refused(_) = end { "ERR" } else { "TRYAGAIN" };
+            // In the other cases a frame may have been cut off, so nothing can follow it.
+            let line = command(&[b"ERROR", format!("{code} {end}").as_bytes()]);
+            // Closing first would reset the connection, and the importer could lose the last commands.
+            let _ = timeout(CLOSE_TIMEOUT, async { (out.send(line).await, out.closed().await) }).await;
+            end
+        }
+        () = ping => End::Stop(Stop::Gone),
+    };
+    tracing::warn!(site = link.identity, cause = %end, "a second site is disconnected");
+}

@@ -1,0 +1,138 @@
+//! Reads the pages of a copy while clients write. The rules: `docs/protocol/followers.md#the-first-copy`.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tercet_archive::shipper::Shipper;
+use tercet_common::{Content, Database, Key, Row, RowId, UnixMillis};
+use tercet_coordinator::transaction::Intent;
+use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError};
+use tercet_core::transactions::names;
+
+use super::layout::Layout;
+
+/// Pages grow and shrink towards this size, in bytes.
+const PAGE_BYTES: usize = 2 * 1024 * 1024;
+const FIRST_PAGE_KEYS: usize = 16;
+
+/// Some keys as they were at one watermark in the spool.
+pub(super) struct Page {
+    /// The value of that watermark.
+    pub(super) watermark: Bytes,
+    /// The keys by their stored names, in the order of their listing, each with its version if it has one.
+    pub(super) keys: Vec<(Key, Option<Arc<Row>>)>,
+    /// The first key of the next page, or of this one if no further keys are listed.
+    pub(super) next: RowId,
+    /// Whether it ends the copy. Its keys are then the [`documents`].
+    pub(super) is_last: bool,
+    /// The spool has all writes that were acknowledged by this time before the watermark.
+    pub(super) time: UnixMillis,
+}
+
+/// The hidden keys that a second site must not get before the keys that go with them.
+pub(super) fn documents() -> [Key; 2] {
+    [names::functions(), names::indexes()]
+}
+
+/// Reads all keys once, in the order of the workers' listings.
+pub(super) struct Pages {
+    /// It names databases as the workers do, so that a swap does not disturb the order.
+    coordinator: Coordinator,
+    /// The keys that are listed and in no page yet.
+    listed: VecDeque<Key>,
+    /// Where the next listing begins. `None` after the last.
+    unlisted: Option<RowId>,
+    /// The `next` of the last page.
+    reached: RowId,
+    page_keys: usize,
+    page_keys_max: usize,
+    /// The keys that were left out because they are damaged. The caller takes them.
+    pub(super) damaged: Vec<Key>,
+}
+
+impl Pages {
+    /// The workers must hold all keys that the site has not got through the stream.
+    pub(super) fn new(coordinator: &Coordinator, from: RowId, page_keys_max: usize) -> Self {
+        Self {
+            coordinator: coordinator.as_stored(),
+            listed: VecDeque::new(),
+            unlisted: Some(from),
+            reached: from,
+            page_keys: FIRST_PAGE_KEYS.min(page_keys_max),
+            page_keys_max,
+            damaged: Vec::new(),
+        }
+    }
+
+    /// The next page. It returns `None` after work that has yielded none, so that the stream can go on meanwhile.
+    /// After an error it may be called again.
+    pub(super) async fn next(&mut self, spool: &Shipper, layout: &Layout) -> Result<Option<Page>, OpError> {
+        if let Some(from) = self.unlisted.filter(|_| self.listed.is_empty()) {
+            let (mut keys, next) = spool.list(from).await?;
+            // A database that clients get later than `layout` is empty then, so the stream has its keys.
+            keys.retain(|key| {
+                (!key.database().is_hidden() || key.database() == Database::MEDIA_TYPES)
+                    && layout.followed_name(key.clone()).is_some()
+            });
+            (self.listed, self.unlisted) = (keys.into(), next);
+        }
+        if self.listed.is_empty() {
+            if self.unlisted.is_some() {
+                return Ok(None);
+            }
+            return self
+                .read(documents().into(), Need::Whole)
+                .await
+                .map(|page| page.map(|page| Page { is_last: true, ..page }));
+        }
+        let keys = Vec::from_iter(self.listed.iter().take(self.page_keys).cloned());
+        let asked = keys.len();
+        let read = match self.read(keys, Need::Outline).await {
+            Ok(None) => self.read(Vec::from_iter(self.listed.front().cloned()), Need::Whole).await,
+            read => read,
+        };
+        let mut page = match read {
+            Ok(Some(page)) => page,
+            Err(OpError::Damaged) if asked == 1 => {
+                self.damaged.extend(self.listed.pop_front());
+                return Ok(None);
+            }
+            failed => {
+                self.page_keys = asked.div_ceil(2);
+                return failed.or_else(|error| if error == OpError::Damaged { Ok(None) } else { Err(error) });
+            }
+        };
+        self.listed.drain(..page.keys.len());
+        self.reached = self.listed.front().map(RowId::of).or(self.unlisted).unwrap_or(self.reached);
+        page.next = self.reached;
+        let bytes: usize = page.keys.iter().flat_map(|(_, row)| row).map(|row| row.content.data_len()).sum();
+        // The short rest of a listing says nothing about the size that suits.
+        let taken = if page.keys.len() == asked { self.page_keys } else { page.keys.len() };
+        let fitting = page.keys.len().saturating_mul(PAGE_BYTES) / bytes.max(1);
+        self.page_keys = fitting.min(2 * taken).clamp(1, self.page_keys_max);
+        Ok(Some(page))
+    }
+
+    /// Locks keys, and writes a watermark before it frees them. The page ends before the first value that has come
+    /// without its bytes. `None` if that is the first.
+    async fn read(&self, keys: Vec<Key>, need: Need) -> Result<Option<Page>, OpError> {
+        let (time, locked) = (UnixMillis::now(), keys.iter().cloned().chain([names::watermark()]).collect());
+        let transaction = self.coordinator.lock(locked, need, Intent::Upkeep).await?;
+        let is_whole = |row: &Arc<Row>| {
+            need == Need::Whole || row.content.body().is_none() && row.content.root().is_none()
+        };
+        let versions = keys.into_iter().map(|key| {
+            let row = transaction.get(&key).cloned();
+            (key, row)
+        });
+        let keys = Vec::from_iter(versions.take_while(|(_, row)| row.as_ref().is_none_or(is_whole)));
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        let watermark = Bytes::copy_from_slice(&rand::random::<u128>().to_be_bytes());
+        let change = (names::watermark(), Change::Write(Content::string(watermark.clone(), None)));
+        transaction.commit(vec![change]).await.map_err(CommitError::refusal)?;
+        Ok(Some(Page { watermark, keys, next: self.reached, is_last: false, time }))
+    }
+}

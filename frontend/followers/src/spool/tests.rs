@@ -1,0 +1,726 @@
+//! Sites over memory engines, with a real spool, and with the tests in the importer's place.
+
+use std::collections::HashMap;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use redis_protocol::resp2::decode::decode_bytes_mut;
+use redis_protocol::resp2::types::BytesFrame;
+use tercet_archive::shipper::{self, Answer, Settings, Shipper, Tenure};
+use tercet_commands::testing::{Store, words};
+use tercet_common::mutants::{self, Mutant};
+use tercet_common::{Content, Database, Databases, Key, RowId, UnixMillis};
+use tercet_coordinator::engine::{Engine, Flushes, Operations};
+use tercet_coordinator::memory::MemoryEngine;
+use tercet_coordinator::transaction::{Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
+use tercet_coordinator::{Change, CommitError, Coordinator, Op, OpError, ReadLevel};
+use tercet_core::transactions::names;
+use tercet_core::transactions::record::{Position, Redo};
+use tercet_core::transactions::tap::{Taken, Tapped};
+use tercet_runner::{Failure, rows};
+use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::SiteLink;
+use crate::dialect::CHUNK_BYTES;
+use crate::feed::SILENCE_MAX;
+use crate::{Applied, Peer, Site, SiteRequest, Source};
+
+const BACKLOG_BYTES: usize = 100_000;
+const PAGE_KEYS: usize = 4;
+/// The spool deletes frames several times meanwhile.
+const TIDYING: Duration = Duration::from_secs(10);
+
+/// What a cluster's workers keep for the spool.
+#[derive(Clone, Default)]
+struct Disks {
+    spool: HashMap<Key, Content>,
+    /// The number of commits so far, each of which is a batch.
+    commits: u64,
+    /// `None` while the tap is closed.
+    complete_after: Option<u64>,
+    /// The batches that are not released, and how many of them the present tenure has taken.
+    log: Vec<(u64, Vec<(Key, Redo)>)>,
+    taken: usize,
+    /// The latest content of each key, to tell a renewal from a new value.
+    contents: HashMap<Key, Content>,
+    horizon: UnixMillis,
+    /// Notified whenever a copy has read a page.
+    watermarks: Arc<Notify>,
+}
+
+/// A memory engine whose transactions go through a log.
+#[derive(Clone)]
+struct Logged {
+    memory: Arc<MemoryEngine>,
+    disks: Arc<Mutex<Disks>>,
+}
+
+struct LoggedLocks(Box<dyn Locks>, Arc<Mutex<Disks>>);
+
+impl Locks for LoggedLocks {
+    fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
+        self.0.extend(keys)
+    }
+
+    fn commit(self: Box<Self>, changes: Vec<KeyChange>, order: Order, done: Committed) {
+        let (Self(locks, disks), written) =
+            (*self, Vec::from_iter(changes.iter().map(|it| (it.key.clone(), it.content.clone().packed()))));
+        let log = move |outcome: Result<(), CommitError>| {
+            let mut disks = disks.lock();
+            let mut redo = |(key, content): (Key, Content)| {
+                let before = disks.contents.insert(key.clone(), content.clone());
+                let is_renewal = !key.database().is_hidden()
+                    && content.expires_at().is_some()
+                    && before.is_some_and(|before| before.expiring(content.expires_at()) == content);
+                (
+                    key,
+                    if is_renewal {
+                        Redo::Edit { edits: Vec::new(), expires_at: content.expires_at() }
+                    } else {
+                        Redo::Put(content)
+                    },
+                )
+            };
+            let changes = Vec::from_iter(written.into_iter().filter(|_| outcome.is_ok()).map(&mut redo));
+            if changes.iter().any(|(key, _)| *key == names::watermark()) {
+                disks.watermarks.notify_one();
+            }
+            disks.commits += 1;
+            if disks.complete_after.is_some() && !changes.is_empty() {
+                let number = disks.commits;
+                disks.log.push((number, changes));
+            }
+            drop(disks);
+            done(outcome);
+        };
+        locks.commit(changes, order, Box::new(log));
+    }
+}
+
+impl Operations for Logged {
+    fn submit(&self, op: Op) {
+        self.memory.submit(op);
+    }
+
+    fn begin(
+        &self,
+        keys: Vec<Key>,
+        need: Need,
+        intent: Intent,
+    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+        let (locked, disks) = (self.memory.begin(keys, need, intent), self.disks.clone());
+        Box::pin(async move {
+            let Locked { versions, locks } = locked.await?;
+            Ok(Locked { versions, locks: Box::new(LoggedLocks(locks, disks)) })
+        })
+    }
+
+    fn pieces_moved(&self) -> u64 {
+        0
+    }
+}
+
+fn position(batch: u64) -> Position {
+    Position { tenure: 1, batch }
+}
+
+impl shipper::Source for Logged {
+    fn want_tap(&self, is_wanted: bool) -> bool {
+        let mut disks = self.disks.lock();
+        disks.complete_after = is_wanted.then_some(disks.complete_after.unwrap_or(disks.commits));
+        if !is_wanted {
+            (disks.log, disks.taken) = (Vec::new(), 0);
+        }
+        is_wanted
+    }
+
+    fn take(&self) -> Option<Taken> {
+        let (mut disks, until) = (self.disks.lock(), UnixMillis::now());
+        let batch = |(number, changes): &(u64, Vec<_>)| Tapped {
+            position: position(*number),
+            time: until,
+            changes: changes.clone(),
+        };
+        let batches = disks.log[disks.taken..].iter().map(batch).collect();
+        disks.taken = disks.log.len();
+        Some(Taken { after: position(disks.complete_after?), batches, until, horizon: disks.horizon })
+    }
+
+    fn release(&self, upto: Position) {
+        let mut disks = self.disks.lock();
+        let count = disks.log.partition_point(|(number, _)| *number <= upto.batch);
+        disks.log.drain(..count);
+        (disks.taken, disks.complete_after) =
+            (disks.taken - count, disks.complete_after.map(|after| after.max(upto.batch)));
+    }
+
+    fn are_disks_short(&self) -> bool {
+        false
+    }
+
+    fn get(&self, key: Key) -> Answer<'_, Option<Content>> {
+        // Like a real read it takes time, in which clients write.
+        Box::pin(async move {
+            sleep(Duration::from_millis(1)).await;
+            Ok(self.disks.lock().spool.get(&key).cloned())
+        })
+    }
+
+    fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>> {
+        self.get(key)
+    }
+
+    fn put(&self, key: Key, content: Content) -> Answer<'_, ()> {
+        let mut disks = self.disks.lock();
+        match content {
+            Content::Tombstone => disks.spool.remove(&key),
+            content => disks.spool.insert(key, content),
+        };
+        Box::pin(ready(Ok(())))
+    }
+
+    fn checkpoint(&self) -> Answer<'_, ()> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
+        Box::pin(async move {
+            let page = self.memory.copies(from, 3 * PAGE_KEYS, Databases::ALL, ReadLevel::Quorum).await?;
+            Ok((page.rows.into_iter().map(|row| row.key).collect(), page.next))
+        })
+    }
+
+    fn read(&self, _: Key, _: ReadLevel, _: bool) -> Answer<'_, Option<Content>> {
+        panic!("only the archive reads keys this way")
+    }
+}
+
+struct Cluster {
+    engine: Logged,
+    coordinator: Coordinator,
+    identity: &'static str,
+    site: Site,
+    source: Source,
+    tenure: JoinHandle<()>,
+}
+
+fn key(database: u16, name: impl ToString) -> Key {
+    Key::new(Database::new(database).unwrap(), name.to_string()).unwrap()
+}
+
+fn string(text: impl ToString) -> Content {
+    Content::string(text.to_string(), None)
+}
+
+impl Cluster {
+    async fn new(identity: &'static str) -> Self {
+        let engine = Logged { memory: MemoryEngine::new(), disks: Arc::default() };
+        let coordinator =
+            Coordinator::new(Engine { operations: Arc::new(engine.clone()), ..engine.memory.clone().into() });
+        let (site, source) = (Site::new(coordinator.clone()), Source::new(coordinator.clone(), 0));
+        let mut cluster =
+            Self { engine, coordinator, identity, site, source, tenure: tokio::spawn(ready(())) };
+        cluster.fail_over(|_| ()).await;
+        cluster
+    }
+
+    /// Begins another tenure, after something has happened to the disks.
+    async fn fail_over(&mut self, happen: impl FnOnce(&mut Disks)) {
+        self.tenure.abort();
+        let _ = (&mut self.tenure).await;
+        happen(&mut self.engine.disks.lock());
+        self.engine.disks.lock().taken = 0;
+        let settings =
+            Settings { location: None, retention: Duration::ZERO, backlog_bytes_max: BACKLOG_BYTES as u64 };
+        let shipper = Arc::new(Shipper::new(settings, Tenure::default(), Arc::new(self.engine.clone())));
+        (self.site, self.source) =
+            (Site::named(self.coordinator.clone(), self.identity), Source::new(self.coordinator.clone(), 0));
+        let site = self.site.clone();
+        self.tenure = tokio::spawn(async move {
+            tokio::join!(shipper.run(), site.serve(Some(shipper.clone())));
+        });
+        sleep(Duration::from_millis(10)).await;
+    }
+
+    async fn write(&self, changes: impl IntoIterator<Item = (Key, Content)>) {
+        let changes = Vec::from_iter(changes.into_iter().map(|(key, content)| (key, Change::Write(content))));
+        let transaction =
+            self.coordinator.begin(changes.iter().map(|(key, _)| key.clone()).collect()).await.unwrap();
+        transaction.commit(changes).await.unwrap();
+    }
+
+    async fn set(&self, name: &str, value: impl ToString) {
+        self.write([(key(0, name), string(value))]).await;
+    }
+
+    /// A key's content, even if its time is over by the clock of the machine.
+    async fn content(&self, key: Key) -> Option<Content> {
+        let found = self.coordinator.as_stored().get(self.coordinator.numbering().stored_key(key)).await;
+        found.unwrap().map(|row| row.content.clone().packed())
+    }
+
+    async fn demote(&self, is_planned: bool) {
+        self.site.demote(is_planned, &self.source.followers()).await.unwrap();
+    }
+
+    fn copies(&self) -> u64 {
+        self.source.overview().snapshots
+    }
+
+    fn has_tap(&self) -> bool {
+        self.engine.disks.lock().complete_after.is_some()
+    }
+}
+
+/// One connection of an importer.
+struct Importer {
+    site: Site,
+    link: Arc<SiteLink>,
+    bytes: mpsc::Receiver<Vec<u8>>,
+    input: BytesMut,
+    stored: u64,
+}
+
+impl Importer {
+    async fn connect(from: &Cluster, to: &Cluster) -> Self {
+        let request =
+            SiteRequest::new(&to.site.hello().await.unwrap().0, "test".to_owned(), PAGE_KEYS).unwrap();
+        let (link, bytes) = from.source.attach_site(&from.site, request).unwrap();
+        Self { site: to.site.clone(), link, bytes, input: BytesMut::new(), stored: 0 }
+    }
+
+    /// Connects, and waits until the site has all writes.
+    async fn follow(from: &Cluster, to: &Cluster) -> Self {
+        let mut importer = Self::connect(from, to).await;
+        importer.catch_up().await.unwrap();
+        importer
+    }
+
+    /// Passes the next frame on, and returns its name. It is sent twice, as after a lost reply.
+    async fn pass(&mut self) -> Result<Bytes, String> {
+        let bytes =
+            |frame| if let BytesFrame::BulkString(bytes) = frame { bytes } else { panic!("{frame:?}") };
+        let words = loop {
+            match decode_bytes_mut(&mut self.input).unwrap() {
+                Some((BytesFrame::Array(words), ..)) => match Vec::from_iter(words.into_iter().map(bytes)) {
+                    words if words[0] == "PING" => self.link.hear("ack", self.stored),
+                    words => break words,
+                },
+                Some(_) => {}
+                None => {
+                    self.input.extend_from_slice(&self.bytes.recv().await.ok_or("the connection has ended")?)
+                }
+            }
+        };
+        match &words[..] {
+            [name, line] if name == "ERROR" => return Err(String::from_utf8_lossy(line).into_owned()),
+            [_, frame] => {
+                for _ in 0..2 {
+                    if self
+                        .site
+                        .take(frame, &mut Applied::default())
+                        .await
+                        .map_err(|failure| failure.line())?
+                    {
+                        self.link.hear("promote", 1);
+                    }
+                }
+                self.stored += 1;
+                self.link.hear("ack", self.stored);
+            }
+            _ => {}
+        }
+        Ok(words[0].clone())
+    }
+
+    async fn catch_up(&mut self) -> Result<(), String> {
+        self.link.hear("end", 1);
+        while self.pass().await? != "END" {}
+        Ok(())
+    }
+}
+
+async fn refusal(from: &Cluster, to: &Cluster) -> String {
+    let refusal = Importer::connect(from, to).await.pass().await.unwrap_err();
+    assert!(refusal.starts_with("ERR "), "{refusal}");
+    refusal
+}
+
+/// A source with one key, and a second site that has it.
+async fn pair() -> (Cluster, Cluster, Importer) {
+    let (first, second) = (Cluster::new("first").await, Cluster::new("second").await);
+    first.set("k", "old").await;
+    let importer = Importer::follow(&first, &second).await;
+    (first, second, importer)
+}
+
+/// A pair after a planned switch.
+async fn switched() -> (Cluster, Cluster) {
+    let (first, second, mut importer) = pair().await;
+    first.demote(true).await;
+    importer.catch_up().await.unwrap();
+    assert!(first.source.followers()[0].has_all);
+    second.site.promote(false).await.unwrap();
+    (first, second)
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_copy_outlasts_writes_flushes_breaks_and_failovers_and_then_the_site_has_only_states_of_its_source()
+ {
+    const KEYS: u16 = 120;
+    let state =
+        async |cluster: &Cluster| join_all((0..KEYS).map(|n| cluster.content(key(n % 3, n / 3)))).await;
+    let (mut first, second) = (Cluster::new("first").await, Cluster::new("second").await);
+    first.write((0..KEYS).map(|n| (key(n % 3, n / 3), string(n)))).await;
+    let (mut importer, mut random) = (Importer::connect(&first, &second).await, StdRng::seed_from_u64(1));
+    let (mut states, mut begun, mut checked) = (vec![state(&first).await], 0, 0);
+    for step in 0..400 {
+        let [one, other] =
+            [0..20, 20..40].map(|names| key(random.random_range(0..3), random.random_range(names)));
+        let expires_at = Some(UnixMillis(i64::MAX - step));
+        match random.random_range(0..40) {
+            _ if step % 100 == 5 => first.coordinator.flush(one.database().into()).await.unwrap(),
+            0..3 => first.coordinator.swap(one.database(), other.database()).await.unwrap(),
+            3..6 => first.write([(one, Content::Tombstone)]).await,
+            6..9 => importer = Importer::connect(&first, &second).await,
+            9 => {
+                first.fail_over(|_| ()).await;
+                importer = Importer::connect(&first, &second).await;
+            }
+            10..20 => {
+                first.write(first.content(one.clone()).await.map(|it| (one, it.expiring(expires_at)))).await
+            }
+            20..23 => first.write((0..KEYS).map(|n| (key(n % 3, n / 3), string(step)))).await,
+            _ => first.write([one, other].map(|key| (key, string(step)))).await,
+        }
+        states.push(state(&first).await);
+        sleep(Duration::from_millis(random.random_range(0..3))).await;
+        if random.random_bool(0.3) {
+            begun += usize::from(importer.pass().await.unwrap() == "BEGIN");
+        }
+        let held = state(&second).await;
+        if second.site.status().is_some_and(|source| source.lag_ms.is_some()) {
+            states.drain(
+                ..states.iter().position(|state| *state == held).expect("the source has had this state"),
+            );
+            checked += 1;
+        } else {
+            assert!(held.iter().all(Option::is_none));
+        }
+    }
+    importer.catch_up().await.unwrap();
+    assert_eq!((Some(state(&second).await), begun), (states.pop(), 1));
+    assert!(checked > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_does_not_undo_the_writes_that_have_followed_it() {
+    let (first, second) = (Cluster::new("first").await, Cluster::new("second").await);
+    first.set("k", "old").await;
+    let (coordinator, watermarks) = (first.coordinator.clone(), first.engine.disks.lock().watermarks.clone());
+    tokio::spawn(async move {
+        watermarks.notified().await;
+        let transaction = coordinator.begin(vec![key(0, "k")]).await.unwrap();
+        transaction.commit(vec![(key(0, "k"), Change::Write(string("new")))]).await.unwrap();
+    });
+    Importer::follow(&first, &second).await;
+    assert_eq!(second.content(key(0, "k")).await, Some(string("new")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_break_amid_a_large_collection_leaves_no_part_of_it() {
+    for is_deleted in [false, true] {
+        let (first, second, mut store) =
+            (Cluster::new("first").await, Cluster::new("second").await, Store::default());
+        (0..100)
+            .for_each(|n| drop(store.run(&words(&format!("sadd s {}{n}", "x".repeat(CHUNK_BYTES / 40))))));
+        let (name, value) =
+            store.entries.into_iter().map(|(key, entry)| (key, rows::content_of(entry))).next().unwrap();
+        first.write([(name.clone(), value)]).await;
+        let mut importer = Importer::connect(&first, &second).await;
+        while second.site.progress().await.unwrap().and_then(|it| it.place?.copy?.partial_key).is_none() {
+            importer.pass().await.unwrap();
+        }
+        drop(importer);
+        if is_deleted {
+            // As an expiry does, this goes past the log.
+            first.coordinator.set(name.clone(), Content::Tombstone).await.unwrap();
+        }
+        Importer::follow(&first, &second).await;
+        assert!(second.content(name.clone()).await == first.content(name).await);
+        assert_eq!(first.copies(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_key_is_left_out_and_reported() {
+    let (first, second) = (Cluster::new("first").await, Cluster::new("second").await);
+    first.write((0..10).map(|n| (key(0, n), string(n)))).await;
+    first.engine.memory.damage(key(0, 3));
+    let _importer = Importer::follow(&first, &second).await;
+    for n in 0..10 {
+        assert_eq!(second.content(key(0, n)).await, (n != 3).then(|| string(n)));
+    }
+    assert_eq!(first.source.followers()[0].lacked(), "damaged keys");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_copy_does_not_replace_a_key_that_is_damaged_only_at_the_source() {
+    let (first, second, _) = pair().await;
+    first.engine.memory.damage(key(0, "k"));
+    first.site.forget("second").await;
+    let refusal = Importer::connect(&first, &second).await.catch_up().await.unwrap_err();
+    assert!(refusal.contains("only intact copies"), "{refusal}");
+    assert_eq!(second.content(key(0, "k")).await, Some(string("old")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_follows_a_promoted_sibling_only_if_that_has_read_at_least_as_far() {
+    for (frames_of_promoted, frames_of_other) in [(1, 2), (2, 2), (2, 1)] {
+        let ((first, second, _), third) = (pair().await, Cluster::new("third").await);
+        drop(Importer::follow(&first, &third).await);
+        // These share one frame of the spool, and each swap begins a frame for the sites.
+        for value in 0..3 {
+            first.set("k", value).await;
+            first.coordinator.swap(Database::ZERO, Databases::OTHERS.first).await.unwrap();
+        }
+        for (site, frames) in [(&second, frames_of_promoted), (&third, frames_of_other)] {
+            let mut importer = Importer::connect(&first, site).await;
+            for _ in 0..frames {
+                importer.pass().await.unwrap();
+            }
+        }
+        second.site.promote(true).await.unwrap();
+        let outcome = Importer::connect(&second, &third).await.catch_up().await;
+        assert_eq!(outcome.is_ok(), frames_of_other <= frames_of_promoted, "{outcome:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_foreign_snapshot_of_release_0_5_voids_the_marks_of_the_clusters_own_sites() {
+    let (first, second, _) = pair().await;
+    first.demote(false).await;
+    first.site.begin("stranger".to_owned(), true, "c").await.unwrap();
+    assert!(refusal(&first, &second).await.contains("writes that its source lacks"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_importers_share_one_copy() {
+    let (first, second) = (Cluster::new("first").await, Cluster::new("second").await);
+    first.write((0..40).map(|n| (key(0, n), string(n)))).await;
+    let mut importers = [Importer::connect(&first, &second).await, Importer::connect(&first, &second).await];
+    let mut begun = 0;
+    while second.content(key(0, 0)).await.is_none() {
+        for importer in &mut importers {
+            match importer.pass().await {
+                Ok(name) => begun += usize::from(name == "BEGIN"),
+                Err(_) => *importer = Importer::connect(&first, &second).await,
+            }
+        }
+    }
+    assert_eq!((begun, first.source.followers().len()), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_spool_keeps_changes_for_an_absent_site_until_it_is_too_far_behind_or_forgotten() {
+    let (first, second, importer) = pair().await;
+    drop(importer);
+    first.set("k", "new").await;
+    sleep(TIDYING).await;
+    let absent = || first.site.absent_sites(&first.source.followers());
+    assert!(matches!(&absent()[..], [site] if site.identity == "second" && !site.is_dropped));
+    drop(Importer::follow(&first, &second).await);
+    assert_eq!((second.content(key(0, "k")).await, first.copies()), (Some(string("new")), 1));
+
+    let noise = || Vec::from_iter((0..BACKLOG_BYTES / 2).map(|_| rand::random::<u8>()));
+    for n in 0..3 {
+        first.write([(key(0, n), Content::string(noise(), None))]).await;
+    }
+    sleep(TIDYING).await;
+    assert!(absent()[0].is_dropped && !first.has_tap());
+    drop(Importer::follow(&first, &second).await);
+    assert!(second.content(key(0, 2)).await.is_some() && first.copies() == 2);
+
+    assert!(first.site.forget("second").await);
+    sleep(TIDYING).await;
+    assert!(absent().is_empty() && !first.has_tap());
+    assert_eq!(first.engine.disks.lock().spool.len(), 2, "only the index and the history are left");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_importer_is_disconnected() {
+    let (_first, _second, mut importer) = pair().await;
+    let since = Instant::now();
+    while importer.bytes.recv().await.is_some() {}
+    assert_eq!(since.elapsed().as_secs(), SILENCE_MAX.as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_have_missed_the_spool_cause_a_new_copy() {
+    let (mut first, second, _) = pair().await;
+    first.coordinator.set(key(0, "k"), string("past the log")).await.unwrap();
+    first.fail_over(|disks| (disks.complete_after, disks.commits) = (None, disks.commits + 1)).await;
+    Importer::follow(&first, &second).await;
+    assert_eq!(second.content(key(0, "k")).await, Some(string("past the log")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_frame_causes_a_new_copy() {
+    let (first, second, _) = pair().await;
+    first.set("k", "new").await;
+    sleep(TIDYING).await;
+    first.engine.disks.lock().spool.retain(|key, _| !key.as_bytes().last().unwrap().is_ascii_digit());
+    let mut importer = Importer::connect(&first, &second).await;
+    assert_eq!(importer.pass().await.unwrap(), "RESET");
+    Importer::follow(&first, &second).await;
+    assert_eq!(second.content(key(0, "k")).await, Some(string("new")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_keeps_the_writes_that_a_restored_source_lacks_until_it_is_demoted() {
+    for fails_over_first in [false, true] {
+        let (mut first, second, mut importer) = pair().await;
+        let earlier = first.engine.disks.lock().clone();
+        if fails_over_first {
+            first.fail_over(|_| ()).await;
+            importer = Importer::connect(&first, &second).await;
+        }
+        first.set("k", "new").await;
+        importer.catch_up().await.unwrap();
+        first.fail_over(|disks| *disks = earlier).await;
+        // The restored source uses the site's offset again, and goes past it.
+        for _ in 0..5 {
+            first.set("k", "old").await;
+            sleep(TIDYING).await;
+        }
+        assert!(refusal(&first, &second).await.contains("tercet demote --force"));
+        assert!(second.site.begin("first".to_owned(), true, "as in release 0.5").await.is_err());
+        assert_eq!(second.content(key(0, "k")).await, Some(string("new")));
+        second.demote(false).await;
+        Importer::follow(&first, &second).await;
+        assert_eq!(second.content(key(0, "k")).await, Some(string("old")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_switch_there_and_back_copies_nothing() {
+    let (first, second) = switched().await;
+    second.set("k", "at the second site").await;
+    let mut back = Importer::follow(&second, &first).await;
+    assert_eq!(first.content(key(0, "k")).await, Some(string("at the second site")));
+    sleep(TIDYING).await;
+    assert!(!first.has_tap());
+    second.demote(true).await;
+    back.catch_up().await.unwrap();
+    first.site.promote(false).await.unwrap();
+    first.set("k", "at the first site").await;
+    Importer::follow(&first, &second).await;
+    assert_eq!(second.content(key(0, "k")).await, Some(string("at the first site")));
+    assert_eq!((first.copies(), second.copies()), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_demoted_site_follows_no_stranger_unless_it_was_forced() {
+    let ((first, _second), stranger) = (switched().await, Cluster::new("stranger").await);
+    assert!(refusal(&stranger, &first).await.contains("tercet demote --force"));
+    assert!(first.site.begin("stranger".to_owned(), true, "as in release 0.5").await.is_err());
+    assert!(!stranger.has_tap() && stranger.source.followers().is_empty());
+    first.demote(false).await;
+    Importer::follow(&stranger, &first).await;
+    assert_eq!(first.content(key(0, "k")).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_that_has_taken_writes_after_a_switch_keeps_them() {
+    let (first, second) = switched().await;
+    first.site.promote(true).await.unwrap();
+    first.set("k", "only here").await;
+    assert!(refusal(&second, &first).await.contains("was promoted"));
+    first.demote(true).await;
+    assert!(refusal(&second, &first).await.contains("tercet demote --force"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_cluster_follows_its_own_follower_or_passes_a_foreign_source_on() {
+    let ((first, second, _), third) = (pair().await, Cluster::new("third").await);
+    drop(Importer::follow(&second, &third).await);
+    first.demote(false).await;
+    for follower in [&second, &third] {
+        assert!(refusal(follower, &first).await.contains("the source follows this cluster"));
+    }
+    second.demote(false).await;
+    Importer::follow(&Cluster::new("stranger").await, &second).await;
+    assert!(refusal(&second, &third).await.contains("writes that its source lacks"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_one_of_two_second_sites_is_promoted_and_the_other_follows_it() {
+    let ((first, second, one), third) = (pair().await, Cluster::new("third").await);
+    let mut importers = [one, Importer::follow(&first, &third).await];
+    first.demote(true).await;
+    let mut outcomes = Vec::new();
+    for (importer, site) in importers.iter_mut().zip([&second, &third]) {
+        importer.catch_up().await.unwrap();
+        if site.site.promote(false).await.is_err() {
+            // One frame takes the wish to the source, and a later one brings the answer.
+            importer.catch_up().await.unwrap();
+            importer.catch_up().await.unwrap();
+        }
+        outcomes.push(site.site.promote(false).await.map(drop).map_err(|failure: Failure| failure.line()));
+    }
+    assert!(matches!(&outcomes[..], [Ok(()), Err(line)] if line.contains("chosen another")), "{outcomes:?}");
+    second.set("k", "new").await;
+    Importer::follow(&second, &third).await;
+    assert_eq!((third.content(key(0, "k")).await, second.copies()), (Some(string("new")), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frame_that_was_meant_for_a_demoted_cluster_does_not_reach_a_promoted_one() {
+    let (first, second) = (Cluster::new("first").await, Cluster::new("second").await);
+    second.demote(false).await;
+    let mut importer = Importer::connect(&first, &second).await;
+    second.site.promote(true).await.unwrap();
+    assert!(importer.pass().await.unwrap_err().starts_with("OUTOFSTEP"));
+    second.set("k", "own").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_deletes_an_expired_key_only_once_its_source_cannot_renew_it() {
+    let (first, second, mut importer) = pair().await;
+    [&first, &second].iter().for_each(|cluster| cluster.engine.memory.set_now(UnixMillis(1)));
+    first.write([(key(0, "k"), Content::string("", Some(UnixMillis(100_000))))]).await;
+    for (horizon, is_kept) in [(104_000, true), (106_000, false)] {
+        first.engine.disks.lock().horizon = UnixMillis(horizon);
+        importer.catch_up().await.unwrap();
+        sleep(TIDYING).await;
+        assert_eq!(second.content(key(0, "k")).await.is_some(), is_kept);
+    }
+}
+
+#[test]
+fn the_broken_rules_are_noticed() {
+    let cases: [(Mutant, fn()); 8] = [
+        (Mutant::FollowRestored, a_site_keeps_the_writes_that_a_restored_source_lacks_until_it_is_demoted),
+        (Mutant::FollowStranger, a_demoted_site_follows_no_stranger_unless_it_was_forced),
+        (Mutant::DemotionReused, a_site_that_has_taken_writes_after_a_switch_keeps_them),
+        (Mutant::PromoteUnchosen, only_one_of_two_second_sites_is_promoted_and_the_other_follows_it),
+        (Mutant::PageAfterMark, a_page_does_not_undo_the_writes_that_have_followed_it),
+        (
+            Mutant::TrimUnread,
+            the_spool_keeps_changes_for_an_absent_site_until_it_is_too_far_behind_or_forgotten,
+        ),
+        (Mutant::SpoolGapUnnoticed, writes_that_have_missed_the_spool_cause_a_new_copy),
+        (Mutant::ExpireAheadOfSource, a_site_deletes_an_expired_key_only_once_its_source_cannot_renew_it),
+    ];
+    for (mutant, test) in cases {
+        assert!(mutants::fails_without(mutant, test), "{mutant:?}");
+    }
+}
