@@ -22,6 +22,9 @@ pub(crate) const DOCUMENTS: Range<usize> = 8..TAGS.len();
 
 /// After a long fault, dozens of commands end at once.
 const BUDGET: usize = 5_000_000;
+/// The spans that [`is_explained_near_answers`] tries: a few commits each.
+const SHORT_SPANS: [Duration; 3] =
+    [Duration::from_millis(50), Duration::from_millis(100), Duration::from_millis(200)];
 const OPEN_MAX: usize = 8;
 /// So many operations of clients pay for one sample of the follower.
 const OPERATIONS_PER_SAMPLE: usize = 3;
@@ -128,7 +131,7 @@ impl Histories {
                 _ => true,
             });
             let mut sampled = [&history[..], &self.samples.lock()[group][..]].concat();
-            if is_explained_in_call_order(&sampled) {
+            if is_explained_near_answers(&sampled) || is_explained_in_call_order(&sampled) {
                 continue;
             }
             let (tag, has_samples) = (TAGS[group], sampled.len() > history.len());
@@ -153,6 +156,22 @@ impl Histories {
             }
         }
     }
+}
+
+/// Whether the history can be explained if every answered command took effect shortly before its answer.
+///
+/// A paused frontend collects dozens of commands that all overlap, which have too many orders to try. But it runs them
+/// only when it goes on. Shortening a command's span allows no new order, so what this explains is explained.
+fn is_explained_near_answers(history: &History) -> bool {
+    SHORT_SPANS.iter().any(|span| {
+        let mut history = history.clone();
+        for operation in &mut history {
+            if let Outcome::Answered { at, .. } = operation.outcome {
+                operation.called = operation.called.max(at.saturating_sub(span.as_nanos() as u64));
+            }
+        }
+        check(&InCallOrder(Group { excuses_flushes: false }), &history, BUDGET / 100).is_linearizable()
+    })
 }
 
 fn is_explained_in_call_order(history: &History) -> bool {
