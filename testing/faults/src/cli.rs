@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use tercet_harness::binary::{Binary, TEST_THREADS};
 
 use crate::faults::{Kind, kinds};
-use crate::{archive, pressure};
+use crate::{archive, pressure, sites};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -76,6 +76,8 @@ pub(crate) enum Command {
     Pressure(pressure::Args),
     /// Archives a cluster under faults, destroys it, and checks restores against the recorded history
     Archive(archive::Args),
+    /// Lets a large second site follow through failovers and a switch there and back, and compares the sites
+    Sites(sites::Args),
 }
 
 impl Args {
@@ -146,6 +148,7 @@ mod tests {
             "pressure --only pair",
             "pressure --kills 0",
             "--workers 5 pressure",
+            "sites --keys 0",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }

@@ -12,6 +12,7 @@
 //!
 //! `tercet-faults pressure` overloads the cluster instead: see [`pressure`].
 //! `tercet-faults archive` restores moments of a cluster's past: see [`archive`].
+//! `tercet-faults sites` takes a large second site through failovers and switches: see [`sites`].
 
 mod archive;
 mod cli;
@@ -26,6 +27,7 @@ mod replicas;
 mod report;
 mod run;
 mod seed;
+mod sites;
 mod violation;
 
 use std::process::ExitCode;
@@ -59,6 +61,7 @@ async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
         let run = match command {
             Command::Pressure(wanted) => pressure::run(wanted, &binary).boxed_local(),
             Command::Archive(wanted) => archive::run(wanted, &binary).boxed_local(),
+            Command::Sites(wanted) => sites::run(wanted, &binary).boxed_local(),
         };
         return tokio::select! {
             code = run => code,
