@@ -12,6 +12,7 @@ mod model;
 mod os;
 mod run;
 mod scenario;
+mod sites;
 mod trace;
 mod world;
 
@@ -26,6 +27,8 @@ use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
 
 use crate::faults::Fault;
+use crate::scenario::Choices;
+use crate::sites::plan::Story;
 
 /// A seed that takes more seconds of processor time is in a loop.
 const PROCESSOR_SECONDS_MAX: u64 = if cfg!(debug_assertions) { 480 } else { 120 };
@@ -55,6 +58,9 @@ struct Arguments {
     /// Give every seed these kinds of faults, and no others
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',', conflicts_with = "without_faults")]
     only: Vec<Fault>,
+    /// Give every seed a second site, and this story
+    #[arg(long, value_name = "STORY")]
+    sites: Option<Story>,
     /// Break this rule of docs/protocol.md, to see whether a seed notices
     #[arg(long, value_name = "NAME", value_parser = mutant_named)]
     mutant: Option<Mutant>,
@@ -70,10 +76,11 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// The faults, unless the seed is to draw them. Their order on the command line does not matter.
-    fn faults(&self) -> Option<Vec<Fault>> {
+    /// The order of the faults on the command line does not matter.
+    fn choices(&self) -> Choices {
         let chosen = Fault::value_variants().iter().copied().filter(|fault| self.only.contains(fault));
-        (self.without_faults || !self.only.is_empty()).then(|| chosen.collect())
+        let faults = (self.without_faults || !self.only.is_empty()).then(|| chosen.collect());
+        Choices { faults, story: self.sites }
     }
 }
 
@@ -93,13 +100,13 @@ fn main() -> ExitCode {
         trace::switch_on(&arguments.log);
     }
     let has_passed = match arguments.trace.or(arguments.seed) {
-        Some(seed) => run_here(seed, arguments.faults(), arguments.mutant),
+        Some(seed) => run_here(seed, arguments.choices(), arguments.mutant),
         None => run_many(&arguments),
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn run_here(seed: u64, only: Option<Vec<Fault>>, mutant: Option<Mutant>) -> bool {
+fn run_here(seed: u64, choices: Choices, mutant: Option<Mutant>) -> bool {
     // A lower limit that is in force already serves as well.
     _ = setrlimit(Resource::RLIMIT_CPU, PROCESSOR_SECONDS_MAX, PROCESSOR_SECONDS_MAX);
     // tokio would catch the panic of a task, and go on.
@@ -113,7 +120,7 @@ fn run_here(seed: u64, only: Option<Vec<Fault>>, mutant: Option<Mutant>) -> bool
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let simulate = move || {
         mutants::switch(mutant);
-        run::simulate(seed, only)
+        run::simulate(seed, choices)
     };
     let thread = thread.spawn(simulate).expect("a thread");
     let outcome = thread.join().expect("a panic ends the process");
@@ -132,6 +139,9 @@ fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     for fault in arguments.only.iter().filter_map(Fault::to_possible_value) {
         child.args(["--only", fault.get_name()]);
     }
+    child.args(
+        arguments.sites.and_then(|it| it.to_possible_value()).map(|it| format!("--sites={}", it.get_name())),
+    );
     child.args(arguments.mutant.map(|mutant| format!("--mutant={}", mutant.name())));
     let output = child.output().expect("this program can be started");
     let report = String::from_utf8_lossy(&output.stdout);

@@ -23,7 +23,9 @@ use crate::faults::{Fault, clocks};
 use crate::history::Histories;
 use crate::os::random::{chance, millis, within};
 use crate::os::{self, clock};
-use crate::scenario::Scenario;
+use crate::scenario::{Choices, Scenario};
+use crate::sites::following::Following;
+use crate::sites::{Sites, drills};
 use crate::trace::note;
 use crate::world::{Action, Program, World};
 
@@ -73,6 +75,14 @@ pub(crate) enum Violation {
     Adopted,
     /// The replication stream was malformed, or gave its follower other keys than the cluster had.
     Follower,
+    /// A site showed a state that its source never had, or did not become equal to it.
+    Site,
+    /// A site gave up writes that its source lacks, or an acknowledged write is missing after a switch.
+    GivenUp,
+    /// A site was copied again, though it could have continued.
+    Copies,
+    /// A site was promoted without `--force`, though another one may take writes.
+    Promotion,
 }
 
 /// When faults are drawn.
@@ -99,7 +109,7 @@ pub(crate) struct Run {
     pub(crate) open: Mutex<BTreeMap<u64, String>>,
     /// When a client last got MOVED, by frontend and slot.
     pub(crate) moved_at: Mutex<BTreeMap<(usize, u16), Duration>>,
-    /// The machines that a fault has struck so far.
+    /// The machines that a fault has struck so far, without those of further sites and of importers.
     pub(crate) struck: Mutex<BTreeSet<usize>>,
     /// The machines of the workers that were drained and switched off for good.
     pub(crate) removed: Mutex<BTreeSet<usize>>,
@@ -116,7 +126,9 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) fn act(&self, machine: usize, action: Action) {
-        self.struck.lock().insert(machine);
+        if machine < self.scenario.first_site_machine() {
+            self.struck.lock().insert(machine);
+        }
         self.actions.send((machine, action)).expect("the world outlives its clients");
     }
 
@@ -234,6 +246,11 @@ impl Run {
         if let Err(why) = self.found_cluster().await {
             return self.report(Violation::NoRecovery, format!("the cluster did not start: {why}"));
         }
+        let sites = match Sites::found(&self).await {
+            Ok(Some(sites)) if sites.story().is_drill() => return drills::perform(sites).await,
+            Ok(sites) => sites,
+            Err(why) => return self.report(Violation::NoRecovery, format!("a site did not start: {why}")),
+        };
         let scenario = &self.scenario;
         let staging = scenario.faults.iter().filter(|fault| fault.is_staged()).count();
         self.rounds
@@ -241,7 +258,8 @@ impl Run {
         self.struck.lock().clear();
         let subscribers = clients::start(&self);
         sleep(scenario.lead_time()).await;
-        let faults: JoinSet<_> = scenario.faults.iter().map(|fault| fault.repeat(self.clone())).collect();
+        let mut faults: JoinSet<_> = scenario.faults.iter().map(|fault| fault.repeat(self.clone())).collect();
+        let following = sites.map(|sites| Following::start(sites, &mut faults));
         sleep(scenario.length).await;
         faults.join_all().await;
         // The clock may have been wrong from the founding, with no step since.
@@ -255,7 +273,7 @@ impl Run {
         if let Err(why) = self.has_first_keys() {
             self.report(Violation::Deleted, why);
         }
-        recovery::check(&self, &subscribers).await;
+        recovery::check(&self, &subscribers, following.as_deref()).await;
         health::check_calm(&self).await;
         foreign::check_disks(&self);
     }
@@ -276,9 +294,9 @@ pub(crate) struct Outcome {
 }
 
 /// Only once in a process, since the product's statics and threads stay behind.
-pub(crate) fn simulate(seed: u64, only: Option<Vec<Fault>>) -> Outcome {
+pub(crate) fn simulate(seed: u64, choices: Choices) -> Outcome {
     os::simulate(seed);
-    let scenario = Scenario::draw(only);
+    let scenario = Scenario::draw(choices);
     note!("{scenario:?}");
     let (actions, inbox) = mpsc::channel();
     let run = Arc::new(Run {
@@ -286,7 +304,7 @@ pub(crate) fn simulate(seed: u64, only: Option<Vec<Fault>>) -> Outcome {
         foreigner: OnceLock::new(),
         lifetimes: Lifetimes::default(),
         follower: Follower::default(),
-        shelters: Shelters::new(scenario.client_machine()),
+        shelters: Shelters::new(scenario.machines()),
         rounds: watch::Sender::default(),
         scenario,
         histories: Histories::default(),

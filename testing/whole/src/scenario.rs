@@ -14,12 +14,19 @@ use tercet_worker::Config as WorkerConfig;
 use crate::faults::Fault;
 use crate::os::network::ip;
 use crate::os::random::{chance, millis, pick, within};
+use crate::sites::plan::{Layout, Plan, Story};
 
 const CLUSTER_SECRET: &str = "simulated";
 const VIRTUAL_NODES: u32 = 8;
 
+/// What the command line decides in the place of the seed.
+pub(crate) struct Choices {
+    pub(crate) faults: Option<Vec<Fault>>,
+    pub(crate) story: Option<Story>,
+}
+
 /// Machines are numbered: the frontends, then the workers, then the one of all clients. Those of the foreign
-/// frontend, the foreign worker and the clones follow, if the seed needs them.
+/// frontend, the foreign worker and the clones follow, if the seed needs them, and then those of further sites.
 #[derive(Debug)]
 pub(crate) struct Scenario {
     pub(crate) frontends: usize,
@@ -49,6 +56,8 @@ pub(crate) struct Scenario {
     pub(crate) clients: Clients,
     /// Only if the cluster begins with one shard.
     pub(crate) has_follower: bool,
+    /// The further sites, if the seed has any. Then each site has one shard.
+    pub(crate) sites: Option<Plan>,
     /// `None`: the defaults.
     scarcity: Option<Scarcity>,
 }
@@ -111,14 +120,16 @@ pub(crate) struct Clients {
 }
 
 impl Scenario {
-    /// `only` takes the place of the faults that are drawn.
-    pub(crate) fn draw(only: Option<Vec<Fault>>) -> Self {
+    pub(crate) fn draw(choices: Choices) -> Self {
+        let sites = Plan::draw(&choices);
         let (frontends, workers, shards) =
             (pick(&[1, 2, 2, 3, 3]), pick(&[3, 3, 4]), pick(&[1, 1, 1, 2, 2, 3]));
         let mut faults = Fault::value_variants().to_vec();
         let share = pick(&[0.15, 0.25, 0.4]);
         faults.retain(|fault| chance(share * fault.weight()));
-        let faults = only.unwrap_or(faults);
+        let mut faults = choices.faults.unwrap_or(faults);
+        faults.retain(|fault| sites.as_ref().is_none_or(|plan| plan.allows(*fault)));
+        let shards = if sites.is_some() { 1 } else { shards };
         let leavers = if faults.contains(&Fault::Removal) { pick(&[1, 2, 3, 3]) } else { 0 };
         let workers = (workers + leavers).min(6);
         let has_mistakes = faults.iter().any(|fault| fault.is_mistake());
@@ -167,7 +178,8 @@ impl Scenario {
                 crowd: is_scarce && chance(0.7),
             },
             scarcity: is_scarce.then(Scarcity::draw),
-            has_follower: shards == 1 && chance(1.0 / 3.0),
+            has_follower: shards == 1 && sites.is_none() && chance(1.0 / 3.0),
+            sites,
             faults,
         }
     }
@@ -226,11 +238,32 @@ impl Scenario {
         self.client_machine() + 3 + (original - self.frontends)
     }
 
-    pub(crate) fn machines(&self) -> usize {
+    /// The first machine after those of the cluster, its clients, the foreigners and the clones.
+    pub(crate) fn first_site_machine(&self) -> usize {
         match self.has_foreigners() || self.has(Fault::Clones) {
             true => self.clone_machine(self.worker_machines().end),
             false => self.client_machine() + 1,
         }
+    }
+
+    /// The machines of each site. The first one is the cluster that every seed has.
+    pub(crate) fn layouts(&self) -> Vec<Layout> {
+        let first = Layout { frontends: 0..self.frontends, workers: self.worker_machines() };
+        let further = self.sites.iter().flat_map(|plan| plan.layouts(self.first_site_machine()));
+        std::iter::once(first).chain(further).collect()
+    }
+
+    /// The further site to which the machine belongs, with its number among all sites.
+    fn further_site_of(&self, machine: usize) -> Option<(usize, Layout)> {
+        self.layouts().into_iter().enumerate().skip(1).find(|(_, layout)| layout.parts().contains(&machine))
+    }
+
+    pub(crate) fn importer_machines(&self) -> Range<usize> {
+        self.machines() - self.sites.as_ref().map_or(0, Plan::importers)..self.machines()
+    }
+
+    pub(crate) fn machines(&self) -> usize {
+        self.first_site_machine() + self.sites.as_ref().map_or(0, Plan::machines)
     }
 
     /// How many addresses the network has: one for each machine, and a second for each worker that may move.
@@ -244,10 +277,16 @@ impl Scenario {
     }
 
     pub(crate) fn name(&self, machine: usize) -> String {
+        if let Some((site, layout)) = self.further_site_of(machine) {
+            return layout.name(site, machine);
+        }
         match machine.checked_sub(self.frontends) {
             None => frontend_name(machine),
             Some(worker) if worker < self.workers => format!("w{}", worker + 1),
             _ if machine == self.client_machine() => "clients".to_owned(),
+            _ if machine >= self.first_site_machine() => {
+                format!("import{}", machine - self.importer_machines().start + 1)
+            }
             _ if machine == self.foreign_frontend_machine() => "old-f".to_owned(),
             _ if machine == self.foreign_worker_machine() => "old-w".to_owned(),
             _ => format!("clone{}", machine - self.foreign_worker_machine()),
@@ -264,7 +303,8 @@ impl Scenario {
             virtual_nodes: VIRTUAL_NODES,
             zone: String::new(),
         };
-        let defaults = Config::new(self.worker_machines().map(worker).collect());
+        let workers = self.further_site_of(machine).map_or(self.worker_machines(), |(_, site)| site.workers);
+        let defaults = Config::new(workers.map(worker).collect());
         let defaults = match &self.scarcity {
             Some(scarcity) => scarcity.apply(defaults),
             None => defaults,
@@ -284,13 +324,17 @@ impl Scenario {
             scrub_interval: self.scrub_interval,
             owner_cache_bytes: if self.has_owner_cache { defaults.owner_cache_bytes } else { 0 },
             read_lease: self.read_leases[machine % self.frontends],
+            copy_page_keys_max: self
+                .sites
+                .as_ref()
+                .map_or(defaults.copy_page_keys_max, |it| it.copy_page_keys),
             ..defaults
         }
     }
 
     pub(crate) fn frontend_addresses(&self, with_foreign: bool) -> Vec<String> {
         let machines = (0..self.frontends).chain(with_foreign.then(|| self.foreign_frontend_machine()));
-        machines.map(|machine| SocketAddr::new(ip(machine), Config::GRPC_PORT).to_string()).collect()
+        machines.map(grpc_address).collect()
     }
 
     pub(crate) fn worker_config(&self, machine: usize) -> WorkerConfig {
@@ -298,13 +342,20 @@ impl Scenario {
             cluster_secret: Some(Secret::new(CLUSTER_SECRET)),
             grpc_listen: SocketAddr::new(ip(machine), WorkerConfig::GRPC_PORT),
             metrics_listen: None,
-            frontends: self.frontend_addresses(self.lists_foreign_frontend),
+            frontends: match self.further_site_of(machine) {
+                Some((_, site)) => site.frontends.map(grpc_address).collect(),
+                None => self.frontend_addresses(self.lists_foreign_frontend),
+            },
             heartbeat_interval: self.heartbeat_interval,
             statement_timeout: self.statement_timeout,
             virtual_nodes: VIRTUAL_NODES,
             ..WorkerConfig::new(self.worker_id(machine), "")
         }
     }
+}
+
+fn grpc_address(frontend: usize) -> String {
+    SocketAddr::new(ip(frontend), Config::GRPC_PORT).to_string()
 }
 
 pub(crate) fn frontend_name(frontend: usize) -> String {

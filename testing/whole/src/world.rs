@@ -15,6 +15,7 @@ use crate::os::network::{Network, ip};
 use crate::os::process::Process;
 use crate::os::{clock, random};
 use crate::run::Run;
+use crate::sites::importer::Import;
 use crate::trace::{self, note};
 
 /// What a machine runs when it is started.
@@ -23,6 +24,7 @@ pub(crate) enum Program {
     Frontend(Box<Config>),
     /// It listens at its machine's address, whatever the settings say.
     Worker(Box<WorkerConfig>, Disk),
+    Importer(Import),
 }
 
 impl Program {
@@ -64,6 +66,8 @@ pub(crate) enum Action {
     RestartDatabase,
     CutWireTo(usize),
     MendWireTo(usize),
+    /// The process finds all its connections reset. Their other ends learn of it only when they send.
+    ResetConnections,
 }
 
 struct Machine {
@@ -196,9 +200,10 @@ impl World {
                 let worker = tercet_worker::run(*config, disk.store(scenario), None, shutdown);
                 worker.map_err(|error| format!("{error:?}")).boxed()
             }
+            Program::Importer(import) => import.run(shutdown).map(Ok).boxed(),
         };
         // Clones and foreigners may give up when they are refused.
-        let may_fail = number > scenario.client_machine();
+        let may_fail = (scenario.client_machine()..scenario.first_site_machine()).contains(&number);
         machine.process = Some(Process::start(async move {
             tokio::time::sleep(delay).await;
             if let Err(error) = part.await {
@@ -259,6 +264,7 @@ impl World {
             Action::RestartDatabase => self.run.disk(number).memory.lose(),
             Action::CutWireTo(other) => self.change_wires(number, other, Network::cut),
             Action::MendWireTo(other) => self.change_wires(number, other, Network::mend),
+            Action::ResetConnections => self.network.forget_sockets(self.machines[number].host),
         }
     }
 }

@@ -9,6 +9,16 @@ fn simulate(arguments: &[&str]) -> (String, bool) {
     (String::from_utf8_lossy(&output.stdout).into(), output.status.success())
 }
 
+/// Looks for a seed that fails with the mutant, and only with it. A seed takes another course in another build, so no
+/// single one can be named.
+fn assert_is_noticed(mutant: &str, options: &[&str]) {
+    let passes =
+        |seed: &u32, more: &[&str]| simulate(&[&["--seed", &seed.to_string()], options, more].concat()).1;
+    let seed = (0..1_000).find(|seed| !passes(seed, &["--mutant", mutant]));
+    let seed = seed.unwrap_or_else(|| panic!("no seed notices {mutant}"));
+    assert!(passes(&seed, &[]), "seed {seed} fails even without {mutant}");
+}
+
 #[test]
 fn a_seed_repeats_exactly_with_and_without_a_trace() {
     let [(first, _), (second, _), (report, has_passed)] =
@@ -18,16 +28,36 @@ fn a_seed_repeats_exactly_with_and_without_a_trace() {
     assert!(has_passed && report.contains("digest") && first.ends_with(&report), "{report}");
 }
 
-/// A seed takes another course in another build, so no single one can be named. About one in 70 notices it.
+/// The importer, `tercet demote` and `tercet promote` run on threads, which must take their turns in the same order.
+#[test]
+fn a_switch_of_sites_passes_and_repeats_exactly() {
+    let [(first, has_passed), (second, _)] =
+        [(); 2].map(|()| simulate(&["--seed", "5", "--sites", "switch"]));
+    assert!(has_passed && first.contains("digest"), "{first}");
+    assert_eq!(first, second);
+}
+
+#[test]
+#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
+fn each_broken_rule_of_sites_gets_noticed() {
+    for (mutant, story) in [
+        ("follow-restored", "restored-source"),
+        ("follow-stranger", "foreign-source"),
+        ("demotion-reused", "forced-promotion"),
+        ("promote-unchosen", "rival-sites"),
+        ("page-after-mark", "switch"),
+        ("trim-unread", "absent-importer"),
+        ("expire-ahead-of-source", "absent-importer"),
+    ] {
+        assert_is_noticed(mutant, &["--sites", story, "--without-faults"]);
+    }
+}
+
+/// About one seed in 70 notices it.
 #[test]
 #[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
 fn a_mirror_that_is_searched_as_it_is_gets_noticed() {
-    let passes = |seed: &u32, more: &[&str]| {
-        simulate(&[&["--seed", &seed.to_string(), "--only", "failover,crash"], more].concat()).1
-    };
-    let seed =
-        (0..1_000).find(|seed| !passes(seed, &["--mutant", "mirror-as-is"])).expect("a seed notices it");
-    assert!(passes(&seed, &[]), "seed {seed} fails even without the mutant");
+    assert_is_noticed("mirror-as-is", &["--only", "failover,crash"]);
 }
 
 #[test]

@@ -15,7 +15,6 @@ use crate::model::Numbers;
 use crate::os::random::within;
 use crate::os::{clock, network};
 use crate::run::{Run, Violation};
-use crate::scenario::frontend_name;
 use crate::trace::note;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,7 +23,7 @@ const REFUSALS: [&str; 8] =
     ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "NOREPLICAS", "EXECABORT", "Timeout"];
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Nil,
     /// A string of any kind, or a number.
     Text(String),
@@ -53,16 +52,16 @@ impl Reply {
         }
     }
 
-    pub(super) fn is(&self, wanted: &str) -> bool {
+    pub(crate) fn is(&self, wanted: &str) -> bool {
         matches!(self, Self::Text(text) if text == wanted)
     }
 
     /// Whether it is an error about the cluster, which any command may get.
-    pub(super) fn is_trouble(&self) -> bool {
+    pub(crate) fn is_trouble(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::Uncertain)
     }
 
-    pub(super) fn is_error(&self, start: &str) -> bool {
+    pub(crate) fn is_error(&self, start: &str) -> bool {
         matches!(self, Self::Error(text) if text.starts_with(start))
     }
 
@@ -73,7 +72,7 @@ impl Reply {
     }
 
     /// The numbers in it, without words such as OK and the names of keys. `None` if there is an error.
-    pub(super) fn numbers(&self) -> Option<Numbers> {
+    pub(crate) fn numbers(&self) -> Option<Numbers> {
         match self {
             Self::Nil => Some(Vec::new()),
             Self::Text(text) => Some(text.parse().into_iter().collect()),
@@ -88,7 +87,7 @@ pub(super) async fn dial(frontend: usize) -> Option<Box<dyn Stream>> {
     timeout(CONNECT_TIMEOUT, network::connect(address)).await.ok()?.ok()
 }
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     run: Arc<Run>,
     pub(super) id: u64,
     pub(super) frontend: usize,
@@ -101,18 +100,18 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(run: &Arc<Run>, frontend: usize) -> Option<Self> {
+    pub(crate) async fn open(run: &Arc<Run>, frontend: usize) -> Option<Self> {
         let stream = Some(dial(frontend).await?);
         let (decoder, open, last_answered) = Default::default();
         Some(Self { run: run.clone(), id: run.unique(), frontend, stream, decoder, open, last_answered })
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.stream.is_none()
     }
 
     /// Sends the commands together. Tabs separate the words of one that has any, and else spaces do.
-    pub(super) async fn send(&mut self, commands: &[impl AsRef<str>]) {
+    pub(crate) async fn send(&mut self, commands: &[impl AsRef<str>]) {
         let mut bytes = Vec::new();
         for command in commands.iter().map(AsRef::as_ref) {
             let words: Vec<_> = command.split(if command.contains('\t') { '\t' } else { ' ' }).collect();
@@ -129,7 +128,7 @@ impl Connection {
     }
 
     /// The reply to the oldest open command, or a message if there is none. Cancel-safe.
-    pub(super) async fn reply(&mut self) -> Reply {
+    pub(crate) async fn reply(&mut self) -> Reply {
         let frame = self.read().await;
         let command = self.open.pop_front().map(|(command, _)| command).unwrap_or_default();
         self.publish_open();
@@ -147,13 +146,13 @@ impl Connection {
         reply
     }
 
-    pub(super) async fn call(&mut self, command: &str) -> Reply {
+    pub(crate) async fn call(&mut self, command: &str) -> Reply {
         self.send(&[command]).await;
         self.reply().await
     }
 
     /// Reports that the last reply is not one that its command can have.
-    pub(super) fn reject(&self, reply: &Reply) {
+    pub(crate) fn reject(&self, reply: &Reply) {
         let text = format!("{self} answered `{}` with {reply:?} at {:.4?}", self.last_answered, clock::now());
         self.run.report(Violation::WrongReply, text);
     }
@@ -187,7 +186,7 @@ impl Drop for Connection {
 
 impl std::fmt::Display for Connection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}#{}", frontend_name(self.frontend), self.id)
+        write!(f, "{}#{}", self.run.scenario.name(self.frontend), self.id)
     }
 }
 
@@ -210,7 +209,7 @@ pub(super) async fn call_owner(run: Arc<Run>, command: String) -> Reply {
 }
 
 /// Sends one command on a new connection.
-pub(super) async fn call_once(run: Arc<Run>, frontend: usize, command: String) -> Reply {
+pub(crate) async fn call_once(run: Arc<Run>, frontend: usize, command: String) -> Reply {
     match Connection::open(&run, frontend).await {
         Some(mut connection) => connection.call(&command).await,
         None => Reply::Refused("no connection".to_owned()),

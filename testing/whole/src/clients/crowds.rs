@@ -10,6 +10,7 @@ use crate::faults::Fault;
 use crate::os::clock;
 use crate::os::random::{millis, pick, within};
 use crate::run::{Run, Violation};
+use crate::sites::plan::Plan;
 
 /// With these, the hash lies in pages, and the command that fills it counts as large.
 const FIELDS: usize = 70;
@@ -48,7 +49,9 @@ fn fill(may_edit: bool) -> String {
 async fn send(run: Arc<Run>) {
     // After a failover, one thread replays the logged edits while others wait at a lock of the operating system.
     // The simulation runs one thread at a time, and would stand still there.
-    let may_edit = run.scenario.is_harmless() && !run.scenario.faults.contains(&Fault::ClockStep);
+    let may_edit = run.scenario.is_harmless()
+        && !run.scenario.faults.contains(&Fault::ClockStep)
+        && run.scenario.sites.as_ref().is_none_or(Plan::spares_sites);
     let command = match within(0..8) {
         0 => fill(may_edit),
         1 => "HMGET {p}hash a z".to_owned(),

@@ -19,8 +19,18 @@ use crate::run::Run;
 const SCRIPT: &str = "local r = {} for i, line in ipairs(ARGV) do local words = {} \
     for word in line:gmatch('%S+') do words[#words + 1] = word end r[i] = redis.call(unpack(words)) end return r";
 
-pub(super) fn key_name(group: usize, key: usize) -> String {
+pub(crate) fn key_name(group: usize, key: usize) -> String {
     format!("{{{}}}{key}", TAGS[group])
+}
+
+/// The step that reads all of a key in the group.
+pub(super) fn read_step(group: usize, key: usize) -> Step {
+    if group < FIRST_QUEUE || DOCUMENTS.contains(&group) { Step::Get(key) } else { Step::Range(key) }
+}
+
+/// The commands that read both keys of the group.
+pub(crate) fn read_commands(group: usize) -> Vec<String> {
+    Request { group, form: Form::Plain, steps: vec![read_step(group, 0), read_step(group, 1)] }.commands()
 }
 
 /// How steps are sent.
@@ -84,11 +94,7 @@ impl Request {
     fn draw_pipeline(run: &Run, group: impl Fn() -> usize, role: Role) -> Vec<Self> {
         let any = |_| Self::draw(run, group(), role);
         let plain = |Self { group, steps, .. }| Self { group, form: Form::Plain, steps: steps[..1].to_vec() };
-        let read = |group| {
-            let step =
-                if group < FIRST_QUEUE || DOCUMENTS.contains(&group) { Step::Get } else { Step::Range };
-            Self { group, form: Form::Plain, steps: vec![step(within(0..2))] }
-        };
+        let read = |group| Self { group, form: Form::Plain, steps: vec![read_step(group, within(0..2))] };
         match within(0..10) {
             _ if role != Role::Anything => vec![any(0)],
             // The frontend squashes these.

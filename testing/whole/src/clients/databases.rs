@@ -142,7 +142,7 @@ async fn fill(run: Arc<Run>) {
 }
 
 /// Whether [`fill`] writes this key after its first one, which can stand for all of them.
-pub(super) fn is_further_filler(name: &str) -> bool {
+pub(crate) fn is_further_filler(name: &str) -> bool {
     name.split_once("}x").is_some_and(|(_, number)| number != "0")
 }
 

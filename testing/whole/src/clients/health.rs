@@ -63,7 +63,7 @@ pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
     }
 }
 
-/// A follower may well be behind while writes fail, but that does not explain them.
+/// A follower may well be behind or gone while writes fail, but that does not explain them.
 fn without_follower(mut told: Vec<Condition>) -> Vec<Condition> {
     told.retain(|condition| !matches!(&*condition.name, "FollowerBehind" | "FollowerGone"));
     told

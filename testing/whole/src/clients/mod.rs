@@ -1,10 +1,10 @@
 //! The clients. They reach the cluster through its sockets, and only their checks look at its disks.
 
 pub(crate) mod cold;
-mod connection;
+pub(crate) mod connection;
 mod crowds;
-mod data;
-mod databases;
+pub(crate) mod data;
+pub(crate) mod databases;
 pub(crate) mod follower;
 mod functions;
 pub(crate) mod health;

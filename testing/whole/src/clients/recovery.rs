@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{Connection, Reply, call_once};
-use super::data::{Form, Request, Session};
+use super::data::{Form, Request, Session, read_step};
 use super::messages::Subscribers;
 use super::{databases, follower, http, indexes};
 use crate::damage;
@@ -16,9 +16,10 @@ use crate::model::Step;
 use crate::os::random::within;
 use crate::run::{Run, Violation, eventually};
 use crate::scenario::frontend_name;
+use crate::sites::following::Following;
 
 /// How long the cluster may take, beyond `slow-timeout`. A flush waits for 30 s at most.
-pub(super) const RECOVERY_TIME: Duration = Duration::from_secs(45);
+pub(crate) const RECOVERY_TIME: Duration = Duration::from_secs(45);
 /// How long `/readyz` may say that all is well while commands fail, beyond `slow-timeout`.
 const READINESS_LAG: Duration = Duration::from_secs(5);
 
@@ -33,7 +34,7 @@ pub(crate) async fn await_start(run: &Arc<Run>, disks: &[Disk]) -> Result<(), St
 }
 
 /// Waits for repairs, reads every key for the histories, and then tries every kind of command at every frontend.
-pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers) {
+pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers, following: Option<&Following>) {
     let mut deadline = Instant::now() + run.scenario.slow_timeout + RECOVERY_TIME;
     if let Err(why) = retry(deadline, || damage::is_repaired(run)).await {
         return run.report(Violation::Unrepaired, why);
@@ -48,9 +49,12 @@ pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers) {
     };
     let try_everything = async {
         read_everything(run, deadline).await?;
-        // The follower has a deadline of its own.
+        // The follower and the second site have deadlines of their own.
         let began = Instant::now();
         follower::comparison::check(run).await;
+        if let Some(following) = following {
+            following.check().await;
+        }
         deadline += began.elapsed();
         change_everything(run, subscribers, deadline).await
     };
@@ -76,9 +80,8 @@ async fn read_everything(run: &Arc<Run>, deadline: Instant) -> Result<(), String
     let frontends = 0..run.scenario.frontends;
     for database in 0..=usize::from(run.scenario.clients.swap) {
         for group in 0..TAGS.len() {
-            let read =
-                if group < FIRST_QUEUE || DOCUMENTS.contains(&group) { Step::Get } else { Step::Range };
-            let request = Request { group, form: Form::Multi, steps: vec![read(0), read(1)] };
+            let request =
+                Request { group, form: Form::Multi, steps: vec![read_step(group, 0), read_step(group, 1)] };
             retry(deadline, || send(run, within(frontends.clone()), database, &request)).await?;
         }
     }
@@ -111,10 +114,10 @@ async fn change_everything(
 }
 
 /// Tries at growing intervals, and gives the last error at the deadline.
-pub(crate) async fn retry<F: Future<Output = Result<(), String>>>(
+pub(crate) async fn retry<T, F: Future<Output = Result<T, String>>>(
     deadline: Instant,
     mut attempt: impl FnMut() -> F,
-) -> Result<(), String> {
+) -> Result<T, String> {
     let mut pause = Duration::from_millis(20);
     loop {
         match timeout_at(deadline, attempt()).await {

@@ -207,7 +207,7 @@ impl Fault {
     }
 
     /// Some outlast every timeout in the code.
-    fn draw_length(self) -> Duration {
+    pub(crate) fn draw_length(self) -> Duration {
         match within(0.0..1.0) {
             ..0.02 => millis(15_000.0, 40_000.0),
             ..0.1 => millis(4_000.0, 15_000.0),
@@ -221,5 +221,9 @@ impl Fault {
 }
 
 pub(crate) async fn order(run: &Run, method: &str, path: &str) {
-    _ = timeout(ORDER_TIMEOUT, http::request(within(0..run.scenario.frontends), method, path)).await;
+    order_at(within(0..run.scenario.frontends), method, path).await;
+}
+
+pub(crate) async fn order_at(frontend: usize, method: &str, path: &str) {
+    _ = timeout(ORDER_TIMEOUT, http::request(frontend, method, path)).await;
 }

@@ -29,7 +29,7 @@ impl Shelters {
     }
 
     /// Waits until a fault may hit these machines. It has to hold the result while it lasts.
-    pub(super) async fn expose(&self, machines: &BTreeSet<usize>) -> Vec<RwLockReadGuard<'_, ()>> {
+    pub(crate) async fn expose(&self, machines: &BTreeSet<usize>) -> Vec<RwLockReadGuard<'_, ()>> {
         let (asked, mut guards) = (clock::now(), Vec::new());
         for machine in machines {
             guards.push(self.0[*machine].access.read().await);
@@ -49,7 +49,7 @@ impl Shelters {
     }
 
     /// Waits for the faults of these machines to end. No other begins until the result is dropped.
-    pub(super) async fn shelter(&self, machines: &BTreeSet<usize>) -> Vec<RwLockWriteGuard<'_, ()>> {
+    pub(crate) async fn shelter(&self, machines: &BTreeSet<usize>) -> Vec<RwLockWriteGuard<'_, ()>> {
         let mut guards = Vec::new();
         for machine in machines {
             guards.push(self.0[*machine].access.write().await);

@@ -73,6 +73,13 @@ unsafe extern "C" fn getrusage(_who: c_int, usage: *mut libc::rusage) -> c_int {
     0
 }
 
+/// A socket that has not come from `tercet-os` must not reach the real network, which may have the same addresses.
+#[unsafe(no_mangle)]
+extern "C" fn connect(_socket: c_int, _address: *const c_void, _len: libc::socklen_t) -> c_int {
+    Errno::EPERM.set();
+    -1
+}
+
 /// A runtime calls this when it has nothing to do before its next timer. Only simulated processes
 /// have runtimes, and they have no real sockets, so there is never an event.
 #[unsafe(no_mangle)]

@@ -10,6 +10,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::task::{Context, Poll, Waker};
 use std::thread;
 
+use tercet_common::mutants::{self, Mutant};
 use tokio::runtime::Handle;
 
 /// A thread's side of taking turns.
@@ -42,7 +43,9 @@ impl Turns {
 
 pub(super) async fn run(work: Box<dyn FnOnce() + Send>) {
     let ((give, given), (ended, ends), runtime) = (channel(), channel(), Handle::current());
+    let mutant = Mutant::ALL.iter().copied().find(|mutant| mutants::on(*mutant));
     let thread = thread::spawn(move || {
+        mutants::switch(mutant);
         TURNS.with(|turns| {
             let turns = turns.get_or_init(|| Turns { given, ended, waker: Waker::noop().clone().into() });
             turns.await_next();

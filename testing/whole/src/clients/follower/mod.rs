@@ -1,5 +1,5 @@
-//! A follower that takes the replication stream from any frontend, in Tercet's dialect. The histories get samples of
-//! its keys.
+//! A follower that takes the stream in memory from any frontend, as an importer of release 0.5 does. Redis followers get
+//! their writes from the same queue, which a real second site does not use. The histories get samples of its keys.
 
 pub(super) mod comparison;
 mod keys;

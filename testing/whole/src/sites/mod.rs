@@ -1,0 +1,70 @@
+//! Further sites: whole clusters that follow the first one through the importer that ships, and the operator who
+//! demotes and promotes them. All checks look at them through their sockets.
+
+mod comparison;
+pub(crate) mod drills;
+mod faults;
+pub(crate) mod following;
+pub(crate) mod importer;
+mod ledger;
+pub(crate) mod plan;
+mod site;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::Instant;
+
+use self::faults::STRAY_IMPORTERS_MAX;
+use self::plan::{Plan, Story};
+use self::site::Site;
+use crate::clients::recovery::RECOVERY_TIME;
+use crate::run::Run;
+
+/// The longest fault ends within this time.
+const FAULT_TIME_MAX: Duration = Duration::from_secs(45);
+
+pub(crate) struct Sites {
+    run: Arc<Run>,
+    /// The first one is the cluster that every seed has.
+    all: Vec<Arc<Site>>,
+    /// By machine, the importers that are in use. Sending a time crashes one for so long.
+    importers: Mutex<BTreeMap<usize, UnboundedSender<Duration>>>,
+    /// Limits the importers that faults start, so that a story always finds a machine for its own.
+    strays: Semaphore,
+    /// The source and the target of the importer that has last begun to follow.
+    direction: Mutex<Option<[Arc<Site>; 2]>>,
+}
+
+impl Sites {
+    /// Starts the further sites, if the seed has any, and gives the first one some keys for them to copy.
+    pub(crate) async fn found(run: &Arc<Run>) -> Result<Option<Arc<Self>>, String> {
+        if run.scenario.sites.is_none() {
+            return Ok(None);
+        }
+        let layouts = run.scenario.layouts().into_iter().enumerate();
+        let all = Vec::from_iter(layouts.map(|(number, layout)| Arc::new(Site::new(run, number, layout))));
+        tokio::try_join!(all[0].fill(), try_join_all(all[1..].iter().map(|site| site.found())))?;
+        let (importers, direction) = Default::default();
+        let strays = Semaphore::new(STRAY_IMPORTERS_MAX);
+        Ok(Some(Arc::new(Self { run: run.clone(), all, importers, strays, direction })))
+    }
+
+    fn plan(&self) -> &Plan {
+        self.run.scenario.sites.as_ref().expect("only a seed with a plan has sites")
+    }
+
+    pub(crate) fn story(&self) -> Story {
+        self.plan().story
+    }
+}
+
+/// The time by which anything that the sites are asked now must have happened, if no further fault begins.
+fn deadline(run: &Run) -> Instant {
+    Instant::now() + FAULT_TIME_MAX + run.scenario.slow_timeout + RECOVERY_TIME
+}

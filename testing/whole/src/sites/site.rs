@@ -1,0 +1,193 @@
+//! One cluster, and what its operator does with it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tercet_config::Config;
+use tercet_transfer::embedded;
+use tokio::time::{sleep, timeout};
+
+use super::deadline;
+use super::plan::{Layout, letter};
+use crate::clients::connection::{Connection, Reply};
+use crate::clients::recovery::retry;
+use crate::disk::Disk;
+use crate::model::Numbers;
+use crate::os::network::ip;
+use crate::os::random::{millis, within};
+use crate::run::Run;
+use crate::trace::note;
+use crate::world::{Action, Program};
+
+/// So many keys make the first copy last long enough for faults to meet it.
+const FILL_KEYS: usize = 40;
+/// How long a client waits for a site before it tries another connection.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// How long `tercet demote` waits for the followers.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Site {
+    run: Arc<Run>,
+    number: usize,
+    pub(super) layout: Layout,
+    /// In the order of the workers.
+    pub(super) disks: Vec<Disk>,
+    /// Whether the story gives a reason for the next copy into this site.
+    may_be_copied: AtomicBool,
+}
+
+/// The names of the keys that [`Site::fill`] writes.
+pub(super) fn filled_keys() -> impl Iterator<Item = String> {
+    (0..FILL_KEYS).map(|key| format!("old{key}"))
+}
+
+impl Site {
+    /// The first site runs already, and the others begin empty, so each of them needs one copy.
+    pub(super) fn new(run: &Arc<Run>, number: usize, layout: Layout) -> Self {
+        let disks = match number {
+            0 => run.disks.clone(),
+            _ => layout.workers.clone().map(|machine| Disk::new(&run.scenario.name(machine))).collect(),
+        };
+        Self { run: run.clone(), number, layout, disks, may_be_copied: AtomicBool::new(number > 0) }
+    }
+
+    /// Starts a further site, and waits until it serves.
+    pub(super) async fn found(&self) -> Result<(), String> {
+        let (run, scenario) = (&self.run, &self.run.scenario);
+        for machine in self.layout.frontends.clone() {
+            run.act(machine, Action::Install(Program::frontend(scenario.frontend_config(machine))));
+        }
+        for (machine, disk) in self.layout.workers.clone().zip(&self.disks) {
+            run.act(machine, Action::Install(Program::worker(scenario.worker_config(machine), disk)));
+        }
+        self.layout.parts().for_each(|part| run.act(part, Action::Start));
+        self.insist("EXISTS any").await
+    }
+
+    pub(super) async fn fill(&self) -> Result<(), String> {
+        self.insist(&filled_keys().fold("MSET".to_owned(), |command, key| format!("{command} {key} {self}")))
+            .await
+    }
+
+    /// Switches all machines off, changes their disks, and starts them again.
+    pub(super) async fn replace_disks(&self, replace: impl Fn(usize, &Disk)) {
+        let _shelter = self.run.shelters.shelter(&BTreeSet::from_iter(self.layout.parts())).await;
+        self.layout.parts().for_each(|part| self.run.act(part, Action::SwitchOff));
+        sleep(millis(5.0, 2_000.0)).await;
+        note!("FAULT {self} gets other disks");
+        self.disks.iter().enumerate().for_each(|(worker, disk)| replace(worker, disk));
+        self.layout.parts().for_each(|part| self.run.act(part, Action::Start));
+    }
+
+    pub(super) fn any_frontend(&self) -> usize {
+        within(self.layout.frontends.clone())
+    }
+
+    /// Where Redis clients reach one of its frontends.
+    pub(super) fn any_address(&self) -> String {
+        SocketAddr::new(ip(self.any_frontend()), Config::RESP_PORT).to_string()
+    }
+
+    pub(super) async fn connect(&self) -> Result<Connection, String> {
+        Connection::open(&self.run, self.any_frontend())
+            .await
+            .ok_or_else(|| format!("{self} takes no client"))
+    }
+
+    /// Sends a command on a new connection. It waits for the reply however long that takes, so that the command cannot
+    /// take effect after it has returned.
+    async fn call(&self, command: &str) -> Result<Reply, String> {
+        match self.connect().await?.call(command).await {
+            reply if reply.numbers().is_some() => Ok(reply),
+            reply => Err(format!("{self} answered `{command:.40}` with {reply:?}")),
+        }
+    }
+
+    /// Repeats a command until it succeeds.
+    pub(super) async fn insist(&self, command: &str) -> Result<(), String> {
+        retry(deadline(&self.run), || async { self.call(command).await.map(drop) }).await
+    }
+
+    /// Runs the commands as one transaction in a database, and returns the numbers in each reply. After an error it may still run.
+    pub(super) async fn transact(
+        &self,
+        database: usize,
+        commands: &[String],
+    ) -> Result<Vec<Numbers>, String> {
+        let exchange = async {
+            let mut connection = self.connect().await?;
+            // The commands would run elsewhere, or one by one, if they were sent behind a refusal.
+            for opening in
+                (database > 0).then(|| format!("SELECT {database}")).into_iter().chain(["MULTI".into()])
+            {
+                if !connection.call(&opening).await.is("OK") {
+                    return Err(format!("{self} has refused {opening}"));
+                }
+            }
+            connection.send(&[commands, &["EXEC".to_owned()]].concat()).await;
+            for _ in commands {
+                connection.reply().await;
+            }
+            let reply = connection.reply().await;
+            let answers = match &reply {
+                Reply::Array(replies) if replies.len() == commands.len() => {
+                    replies.iter().map(Reply::numbers).collect()
+                }
+                _ => None,
+            };
+            answers.ok_or_else(|| format!("{self} answered EXEC with {reply:?}"))
+        };
+        timeout(PATIENCE, exchange).await.unwrap_or_else(|_| Err(format!("{self} is silent")))
+    }
+
+    /// The fields of `INFO replication`.
+    pub(super) async fn info(&self) -> Result<BTreeMap<String, String>, String> {
+        let asked = timeout(PATIENCE, self.call("INFO replication")).await;
+        let Reply::Text(text) = asked.map_err(|_| format!("{self} is silent"))?? else {
+            return Err(format!("the INFO of {self} is no text"));
+        };
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// Runs `tercet demote` once.
+    pub(super) async fn demote(&self, force: bool) -> Result<(), String> {
+        note!("the operator demotes {self}, by force: {force}");
+        self.run.announce();
+        let said = embedded::demote(&self.any_address(), force, DEMOTION_TIMEOUT).await;
+        note!("demoting {self} gives {said:?}");
+        said.map(drop).map_err(|error| format!("demoting {self}: {error:#}"))
+    }
+
+    /// Runs `tercet promote` once.
+    pub(super) async fn promote(&self, force: bool) -> Result<(), String> {
+        note!("the operator promotes {self}, by force: {force}");
+        self.run.announce();
+        let said = embedded::promote(&self.any_address(), force).await;
+        note!("promoting {self} gives {said:?}");
+        said.map(drop).map_err(|error| format!("promoting {self}: {error:#}"))
+    }
+
+    pub(super) fn allow_copy(&self) {
+        self.may_be_copied.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that a copy into this site has begun, and returns whether that was allowed.
+    pub(super) fn note_copy(&self) -> bool {
+        self.may_be_copied.swap(false, Ordering::Relaxed)
+    }
+
+    pub(super) fn number(&self) -> usize {
+        self.number
+    }
+}
+
+impl fmt::Display for Site {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "site-{}", letter(self.number))
+    }
+}
