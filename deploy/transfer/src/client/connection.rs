@@ -56,8 +56,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn open(server: &Server) -> anyhow::Result<Self> {
-        let socket = dial(&server.address)?;
+    /// A `timeout` replaces the usual ones, also for connecting and logging in.
+    pub(super) fn open(server: &Server, timeout: Option<Duration>) -> anyhow::Result<Self> {
+        let socket = TcpStream::connect(&server.address, timeout.unwrap_or(CONNECT_TIMEOUT))?;
+        set_timeouts(&socket, timeout.unwrap_or(SILENCE_MAX))?;
         let stream: Box<dyn Stream> = match &server.tls {
             None => Box::new(socket.try_clone()?),
             Some(tls) => {
@@ -77,13 +79,13 @@ impl Connection {
         Ok(connection)
     }
 
-    pub(crate) fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
-        self.socket.set_read_timeout(Some(timeout))
+    pub(super) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+        set_timeouts(&self.socket, timeout)
     }
 
     /// The bare stream, for what is not RESP. All replies must have been read.
     pub(crate) fn into_stream(self, read_timeout: Duration) -> io::Result<Box<dyn Stream>> {
-        self.set_read_timeout(read_timeout)?;
+        self.socket.set_read_timeout(Some(read_timeout))?;
         Ok(self.stream.into_inner()?)
     }
 
@@ -149,8 +151,10 @@ fn check_protocol(first: u8) -> io::Result<()> {
 
 /// Connects to the first address of `host:port` that answers.
 pub fn dial(address: &str) -> io::Result<TcpStream> {
-    let socket = TcpStream::connect(address, CONNECT_TIMEOUT)?;
-    socket.set_read_timeout(Some(SILENCE_MAX))?;
-    socket.set_write_timeout(Some(SILENCE_MAX))?;
-    Ok(socket)
+    TcpStream::connect(address, CONNECT_TIMEOUT)
+}
+
+fn set_timeouts(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
+    socket.set_read_timeout(Some(timeout))?;
+    socket.set_write_timeout(Some(timeout))
 }

@@ -34,12 +34,21 @@ pub(crate) struct Client {
     frontends: HashMap<String, Client>,
     /// The last reading of the server's clock.
     clock: Option<Reading>,
+    /// The number of attempts in a row that have lost their connection.
+    losses: u32,
 }
 
 impl Client {
     /// It connects when it is first used.
     pub(crate) fn new(server: Server) -> Self {
-        Self { server, connection: None, slots: SlotMap::default(), frontends: HashMap::new(), clock: None }
+        Self {
+            server,
+            connection: None,
+            slots: SlotMap::default(),
+            frontends: HashMap::new(),
+            clock: None,
+            losses: 0,
+        }
     }
 
     /// Fails at once if the server cannot be reached or refuses the login.
@@ -60,13 +69,26 @@ impl Client {
         Self::new(Server { address: address.to_owned(), ..self.server.clone() })
     }
 
+    /// Like [`Self::another`], but it soon gives up on a silent server, whose successor may be waiting at the same
+    /// address. The timeout doubles with each lost connection, so that a slow command succeeds in the end.
+    pub(crate) fn impatient(&self, timeout: Duration) -> Self {
+        Self::new(Server { timeout: Some(timeout), ..self.server.clone() })
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        self.server
+            .timeout
+            .map(|first| first.saturating_mul(2u32.saturating_pow(self.losses)).min(SILENCE_MAX))
+    }
+
     /// `host:port`
     pub(crate) fn address(&self) -> &str {
         &self.server.address
     }
 
     pub(crate) fn dial(&self) -> anyhow::Result<Connection> {
-        Connection::open(&self.server).with_context(|| format!("connecting to {}", self.server.address))
+        Connection::open(&self.server, self.timeout())
+            .with_context(|| format!("connecting to {}", self.server.address))
     }
 
     pub(crate) fn connection(&mut self) -> anyhow::Result<&mut Connection> {
@@ -96,7 +118,11 @@ impl Client {
     ) -> anyhow::Result<T> {
         let result = self.connection().and_then(work);
         if result.as_ref().is_err_and(|error| error.is::<std::io::Error>()) {
-            self.connection = None;
+            (self.connection, self.losses) = (None, self.losses.saturating_add(1));
+        } else if std::mem::take(&mut self.losses) > 0
+            && let Some((connection, timeout)) = self.connection.as_ref().zip(self.timeout())
+        {
+            connection.set_timeout(timeout)?;
         }
         result
     }
@@ -204,5 +230,29 @@ pub(crate) fn retry<T>(server: &str, mut work: impl FnMut() -> anyhow::Result<T>
         }
         tercet_os::blocking::sleep(pause);
         pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn an_impatient_client_leaves_a_silent_server_for_its_successor() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = Server::parse(&listener.local_addr().unwrap().to_string(), None).unwrap();
+        std::thread::spawn(move || {
+            // They all stay open, and the first never answers.
+            let mut connections = vec![listener.accept().unwrap().0];
+            for mut connection in listener.incoming().flatten() {
+                connection.write_all(b"+PONG\r\n").unwrap();
+                connections.push(connection);
+            }
+        });
+        let mut client = Client::new(server).impatient(Duration::from_millis(20));
+        assert_eq!(client.call::<String>(&cmd("PING")).unwrap(), "PONG");
     }
 }

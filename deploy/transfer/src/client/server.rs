@@ -1,5 +1,7 @@
 //! Where a RESP server is, and how to log in.
 
+use std::time::Duration;
+
 use anyhow::{Context, bail, ensure};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
@@ -62,6 +64,8 @@ pub(crate) struct Server {
     pub(super) user: Option<Vec<u8>>,
     pub(super) password: Option<Vec<u8>>,
     pub(crate) database: Option<u64>,
+    /// If set, it replaces the usual timeouts: see [`Client::impatient`].
+    pub(super) timeout: Option<Duration>,
 }
 
 impl Server {
@@ -105,6 +109,7 @@ impl Server {
         Ok(Self {
             address: format!("{host}:{}", url.port().unwrap_or(Config::RESP_PORT)),
             tls,
+            timeout: None,
             user: decode(user),
             password: decode(password),
             database: database

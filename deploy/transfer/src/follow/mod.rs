@@ -25,6 +25,8 @@ const RECONNECT_AFTER: Duration = Duration::from_millis(250);
 const BACKOFF_STEPS_MAX: u32 = 7;
 /// The least pause of an importer that another one has overtaken.
 const YIELD_FOR: Duration = Duration::from_secs(2);
+/// The source sends something twice a second. If either side is silent for this long, its successor may be waiting.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
 
 /// How long the first question to the cluster is repeated while that is not ready.
@@ -88,7 +90,8 @@ pub(super) fn can_read_spool(source: &Client, cluster: &mut Client) -> bool {
                         Ok(connection) => connection.is_some(),
                         // A follower waits for its source, even one that is away from the start.
                         Err(error) => {
-                            error.is::<io::Error>()
+                            (error.is::<io::Error>()
+                                || error.downcast_ref().is_some_and(Refusal::is_transient))
                                 && Status::of(cluster).is_ok_and(|status| status.role == "follower")
                         }
                     };
@@ -163,8 +166,8 @@ pub(super) fn run(
     report: &mut dyn FnMut(Event),
 ) -> anyhow::Result<String> {
     let mut import = Import {
-        source,
-        cluster,
+        source: source.impatient(SILENCE_MAX),
+        cluster: &mut cluster.impatient(SILENCE_MAX),
         options,
         report,
         users: options.users.then(Users::default),

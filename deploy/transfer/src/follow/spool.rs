@@ -2,21 +2,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use redis::cmd;
 use tercet_formats::replication;
 
-use super::{ARGUMENT_BYTES_MAX, Event, Import, refusal_in};
+use super::{ARGUMENT_BYTES_MAX, Event, Import, SILENCE_MAX, refusal_in};
 use crate::client::{Client, Connection, Refusal};
 use crate::link::Link;
 use crate::shown;
-
-/// The source sends something twice a second. After this long without a byte, its successor may be waiting.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reply to FOLLOW HELLO.
 pub(super) struct Hello {
@@ -46,7 +41,6 @@ impl Hello {
     /// A connection on which PSYNC gives the spool. `None` if the source runs release 0.5, or is no Tercet.
     pub(super) fn dial(&self, source: &Client) -> anyhow::Result<Option<Connection>> {
         let mut connection = source.dial()?;
-        connection.set_read_timeout(HANDSHAKE_TIMEOUT)?;
         let accepted =
             if_known(connection.call::<()>(cmd("REPLCONF").arg("tercet-site").arg(&self.description)))?;
         Ok(accepted.map(|()| connection))
