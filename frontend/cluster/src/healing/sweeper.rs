@@ -32,6 +32,10 @@ const LAG_MAX: Duration = Duration::from_secs(15);
 /// A page with fewer keys says nothing about a backlog, however old they are.
 const BACKLOG_KEYS_MIN: usize = 128;
 
+/// A read-only cluster sweeps only its hidden keys. It does so rarely, because the workers have to pass over all the
+/// expired keys of clients that it keeps.
+const READ_ONLY_INTERVAL: Duration = Duration::from_secs(10 * 60);
+
 /// Two frontends may each be wrong by the tolerated skew, and their reference times are not exactly equal.
 const CLOCK_SPREAD: Duration = Duration::from_millis(2 * time::SKEW_MAX_MS + 1_000);
 /// A collection takes a transaction at each replica, so tombstones are cheaper for fewer keys of a partition than this.
@@ -54,11 +58,13 @@ pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
     let (interval, start) = (cluster.config.sweep_interval, RowId::start_of(cluster.partitions.first));
     let (earlier_lag, lag) = (Duration::ZERO, Duration::ZERO);
     let mut sweeper = Sweeper { cluster, coordinator, earlier_lag, lag, has_left_rows: false };
-    let (mut from, mut pause) = (start, interval);
+    let (mut from, mut pause, mut swept_at) = (start, interval, Instant::now());
     loop {
         sleep(pause).await;
         let began = Instant::now();
-        let is_done = sweeper.may_sweep() && {
+        let is_due = !cluster.numbering.keeps_expired() || swept_at.elapsed() >= READ_ONLY_INTERVAL;
+        let is_done = is_due && sweeper.may_sweep() && {
+            swept_at = began;
             let outcome = sweeper.round(&mut from).await;
             cluster.hub.background().note("looking for expired keys", outcome).is_some()
         };
