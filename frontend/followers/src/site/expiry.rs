@@ -1,7 +1,9 @@
 //! Deletes the expired keys of a second site. The rules: `docs/protocol/followers.md#expiry`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use tercet_commands::{Event, Notice};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::time::SKEW_MAX_MS;
@@ -15,73 +17,110 @@ use super::Site;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const PAGE_KEYS: usize = 2_000;
-/// The stream may wait for the locks of this many keys.
-const DELETED_AT_ONCE: usize = 500;
+/// The keys of one transaction. Those of a page run side by side.
+const DELETED_AT_ONCE: usize = 250;
+/// Two frontends of the source may each be wrong by the tolerated skew, and their reference times differ a little.
+const CLOCK_SPREAD_MS: i64 = 2 * SKEW_MAX_MS.cast_signed() + 1_000;
+
+/// The time by which an expiry is final: no step that the site has yet to get renews such a key, not even one of a
+/// later frontend of the source whose clock is behind.
+#[derive(Clone, Copy)]
+struct Horizon {
+    time: UnixMillis,
+    /// Whether it holds for the keys of a copy that is loading. The clients' keys then get no steps, and all stay.
+    is_of_copy: bool,
+}
 
 impl Site {
     pub(super) async fn keep_deleting_expired(&self) {
         loop {
-            sleep(SWEEP_INTERVAL).await;
-            if self.expiry_horizon().is_some() {
-                let swept = Box::pin(self.delete_expired()).await;
+            let swept = match self.horizon() {
+                Some(_) => Box::pin(self.delete_expired()).await,
+                None => Ok(0),
+            };
+            let deleted =
                 self.coordinator.hub().background().note("deleting the source's expired keys", swept);
+            if deleted.is_none_or(|deleted| deleted < PAGE_KEYS) {
+                sleep(SWEEP_INTERVAL).await;
             }
         }
     }
 
-    /// The time by which an expiry is final: no step that the site has yet to get renews such a key, not even one of
-    /// a later frontend of the source whose clock is behind. `None` if the site has to keep all keys.
-    fn expiry_horizon(&self) -> Option<UnixMillis> {
-        let is_following =
-            matches!(self.coordinator.role(), Role::Follower { staging, .. } if staging.is_empty());
-        let horizon_ms = self.shared.known.lock().moment?.horizon_ms;
-        if mutants::on(Mutant::ExpireAheadOfSource) {
-            return is_following.then(UnixMillis::now);
-        }
-        (is_following && horizon_ms > 0).then(|| UnixMillis(horizon_ms - SKEW_MAX_MS.cast_signed()))
-    }
-
-    async fn delete_expired(&self) -> Result<(), OpError> {
-        // The ordinary handle of a follower lists no expired keys of clients.
-        let (stored, mut from) = (self.coordinator.as_stored(), Some(RowId::start_of(PartitionId::MIN)));
-        while let Some((at, horizon)) = from.zip(self.expiry_horizon()) {
-            let expired_by = Some(UnixMillis::latest_over(horizon));
-            let filter =
-                ScanFilter { limit: PAGE_KEYS, with_data: false, expired_by, databases: Databases::CLIENTS };
-            let (page, numbering) = (stored.scan(at, filter).await?, self.coordinator.numbering());
-            let keys = page.rows.into_iter().map(|row| numbering.shown_key(row.key));
-            let keys = Vec::from_iter(keys.filter(|key| key.database().get() < self.coordinator.databases()));
-            for keys in keys.chunks(DELETED_AT_ONCE) {
-                if self.delete_if_expired(keys).await? {
-                    continue;
-                }
-                // A damaged key holds back no other.
-                for key in keys.chunks(1) {
-                    self.delete_if_expired(key).await?;
-                }
-            }
-            from = page.next;
-        }
-        Ok(())
-    }
-
-    /// If any key is damaged, it deletes none and returns false.
-    async fn delete_if_expired(&self, keys: &[Key]) -> Result<bool, OpError> {
-        // The horizon is taken first, so the locked versions have all steps before it.
-        let Some(horizon) = self.expiry_horizon() else { return Ok(true) };
-        let mut transaction = match self.coordinator.lock(keys.to_vec(), Need::Outline, Intent::Upkeep).await
-        {
-            Err(OpError::Damaged) => return Ok(false),
-            locked => locked?,
+    /// `None` if the site has to keep all keys.
+    fn horizon(&self) -> Option<Horizon> {
+        let Role::Follower { staging, .. } = self.coordinator.role() else { return None };
+        let is_of_copy = !staging.is_empty();
+        let horizon_ms = match is_of_copy {
+            true => self.shared.copy_horizon_ms.load(Ordering::SeqCst),
+            false => self.shared.known.lock().moment?.horizon_ms,
         };
-        let has_expired =
-            |key: &&Key| transaction.get(key).is_some_and(|row| row.content.is_expired(horizon));
-        let expired = Vec::from_iter(keys.iter().filter(has_expired).cloned());
-        transaction.announce(
-            expired.iter().map(|key| Notice::Event(key.clone(), Event::EXPIRED)).collect(),
-            Vec::new(),
-        );
-        let deletions = expired.into_iter().map(|key| (key, Change::Write(Content::Tombstone))).collect();
-        transaction.commit(deletions).await.map(|()| true).map_err(CommitError::refusal)
+        if mutants::on(Mutant::ExpireAheadOfSource) {
+            return Some(Horizon { time: UnixMillis::now(), is_of_copy });
+        }
+        (horizon_ms > 0).then(|| Horizon { time: UnixMillis(horizon_ms - CLOCK_SPREAD_MS), is_of_copy })
+    }
+
+    /// Goes through all keys once, and returns how many it has deleted. Each page is listed while the keys of the
+    /// previous one are deleted.
+    async fn delete_expired(&self) -> Result<usize, OpError> {
+        let (mut deleted, (mut keys, mut next)) =
+            (0, self.list_expired(Some(RowId::start_of(PartitionId::MIN))).await?);
+        while !keys.is_empty() || next.is_some() {
+            let deletions =
+                join_all(keys.chunks(DELETED_AT_ONCE).map(|keys| self.delete_unless_damaged(keys)));
+            let (counts, listed) = join(deletions, self.list_expired(next)).await;
+            deleted += counts.into_iter().sum::<Result<usize, _>>()?;
+            (keys, next) = listed?;
+        }
+        Ok(deleted)
+    }
+
+    /// A page of the keys that look expired, and the start of the next one.
+    async fn list_expired(&self, from: Option<RowId>) -> Result<(Vec<Key>, Option<RowId>), OpError> {
+        let Some((from, horizon)) = from.zip(self.horizon()) else { return Ok((Vec::new(), None)) };
+        let expired_by = Some(UnixMillis::latest_over(horizon.time));
+        let filter =
+            ScanFilter { limit: PAGE_KEYS, with_data: false, expired_by, databases: Databases::CLIENTS };
+        // The ordinary handle of a follower lists no expired keys of clients.
+        let page = self.coordinator.as_stored().scan(from, filter).await?;
+        let layout = self.coordinator.engine().numbering.layout();
+        let stored =
+            page.rows.into_iter().map(|row| row.key).filter(|key| !layout.retired.contains(&key.database()));
+        Ok((stored.map(|key| layout.numbering.shown_key(key)).collect(), page.next))
+    }
+
+    /// A damaged key holds back no other.
+    async fn delete_unless_damaged(&self, keys: &[Key]) -> Result<usize, OpError> {
+        let all = self.delete_if_expired(keys).await;
+        if all != Err(OpError::Damaged) {
+            return all;
+        }
+        let mut deleted = 0;
+        for key in keys.chunks(1) {
+            deleted += self
+                .delete_if_expired(key)
+                .await
+                .or_else(|error| if error == OpError::Damaged { Ok(0) } else { Err(error) })?;
+        }
+        Ok(deleted)
+    }
+
+    async fn delete_if_expired(&self, keys: &[Key]) -> Result<usize, OpError> {
+        // The horizon is taken first, so the locked versions have all steps before it.
+        let Some(Horizon { time, is_of_copy }) = self.horizon() else { return Ok(0) };
+        let is_staged = |key: &Key| key.database().get() >= self.coordinator.databases();
+        let keys = Vec::from_iter(keys.iter().filter(|key| is_staged(key) == is_of_copy).cloned());
+        if keys.is_empty() {
+            return Ok(0);
+        }
+        let mut transaction = self.coordinator.lock(keys.clone(), Need::Outline, Intent::Upkeep).await?;
+        let has_expired = |key: &Key| transaction.get(key).is_some_and(|row| row.content.is_expired(time));
+        let expired = Vec::from_iter(keys.into_iter().filter(has_expired));
+        let events =
+            expired.iter().filter(|_| !is_of_copy).map(|key| Notice::Event(key.clone(), Event::EXPIRED));
+        transaction.announce(events.collect(), Vec::new());
+        let (count, deletions) =
+            (expired.len(), expired.into_iter().map(|key| (key, Change::Write(Content::Tombstone))));
+        transaction.commit(deletions.collect()).await.map(|()| count).map_err(CommitError::refusal)
     }
 }

@@ -68,14 +68,19 @@ impl Site {
     /// is to ask the source to choose this site for a promotion.
     pub async fn take(&self, frame: &[u8], applied: &mut Applied) -> Result<bool, Failure> {
         self.check_unsharded()?;
-        let frame = SiteFrame::decode(frame).map_err(|_| refusal(wire::DAMAGED))?;
+        let mut frame = SiteFrame::decode(frame).map_err(|_| refusal(wire::DAMAGED))?;
         let is_name = |name: &String| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
         if frame.upstream.is_empty() || !frame.upstream.iter().chain([&frame.to]).all(is_name) {
             return Err(refusal(wire::DAMAGED));
         }
         match Kind::try_from(frame.kind).map_err(|_| refusal(wire::DAMAGED))? {
             Kind::Begin | Kind::Switch => self.turn_to_source(&frame).await?,
-            Kind::Copy => self.store(Part::Snapshot, &frame, applied).await?,
+            Kind::Copy => {
+                // Its moment is not that of the data that clients see.
+                let horizon_ms = frame.moment.take().map(|moment| moment.horizon_ms);
+                self.store(Part::Snapshot, &frame, applied).await?;
+                horizon_ms.inspect(|ms| self.shared.copy_horizon_ms.store(*ms, Ordering::SeqCst));
+            }
             Kind::Finish => self.store(Part::SnapshotEnd, &frame, applied).await?,
             Kind::Writes => self.store(Part::Writes, &frame, applied).await?,
             Kind::Reset => self.forget_place(&frame.from).await?,
@@ -97,6 +102,7 @@ impl Site {
         let mut transaction = self.lock_exclusively().await?;
         let before = self.progress_in(&transaction);
         self.check_admitted(before.as_ref(), frame).await?;
+        self.shared.copy_horizon_ms.store(0, Ordering::SeqCst);
         let staging = match frame.kind() {
             Kind::Begin => transaction.find_staging().await?.ok_or_else(|| refusal(TOO_FEW_SPARES))?,
             _ => Vec::new(),
@@ -146,6 +152,7 @@ impl Site {
         let mut transaction = self.lock_exclusively().await?;
         let before = self.progress_in(&transaction);
         self.check_source(&source, is_primary, before.as_ref()).await?;
+        self.shared.copy_horizon_ms.store(0, Ordering::SeqCst);
         let staging = transaction.find_staging().await?.ok_or_else(|| refusal(TOO_FEW_SPARES))?;
         transaction.set_role(Role::Follower { source, staging }).await?;
         let frame = SiteFrame { to: cursor.to_owned(), ..SiteFrame::default() };

@@ -8,7 +8,7 @@ mod expiry;
 mod intake;
 mod switch;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -46,6 +46,8 @@ struct Shared {
     known: Mutex<FollowerProgress>,
     /// Present while [`Site::serve`] runs.
     spool: watch::Sender<Option<Arc<Shipper>>>,
+    /// The latest `horizon_ms` that has come with the copy that is loading, or 0.
+    copy_horizon_ms: AtomicI64,
     /// A promotion waits for the source to choose this site. The importer takes that wish along.
     wants_promotion: AtomicBool,
     /// Whether the cluster is known to have the key [`names::field_expiry`].

@@ -103,10 +103,11 @@ impl Site {
                 return Ok(None);
             }
             Role::Demoted => before.former_source,
-            Role::Follower { source, .. } => Some(FormerSource {
+            Role::Follower { source, staging } => Some(FormerSource {
                 identity: source,
                 moment: before.moment,
-                mark: before.mark,
+                // During a copy, the mark may lie past the cluster's data.
+                mark: before.mark.filter(|_| staging.is_empty()),
                 // With the same token, the data has not changed since the place was taken.
                 place: place.filter(|_| before.moment.is_some_and(|moment| moment.demotion == token)),
             }),

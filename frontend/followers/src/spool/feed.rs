@@ -71,6 +71,8 @@ pub(super) struct Feed<'a> {
     cursor: String,
     /// The mark of the data that the site's clients see while a copy loads.
     visible_mark: Option<SpoolMark>,
+    /// Whether the site has data that no operator has given up.
+    has_data: bool,
     /// This cluster's identity, and those of its own sources.
     upstream: Vec<String>,
     /// Present while `place.copy` is.
@@ -132,6 +134,7 @@ impl<'a> Feed<'a> {
             place,
             cursor: held.cursor,
             visible_mark,
+            has_data: visible_mark.is_some() || is_returning && held.moment.is_some(),
             upstream: [vec![source.identity], source.progress.unwrap_or_default().upstream].concat(),
             pages: None,
             reached: (
@@ -193,7 +196,10 @@ impl<'a> Feed<'a> {
             if self.pages.is_some() {
                 if is_due {
                     heartbeat_due = Instant::now() + HEARTBEAT_INTERVAL;
-                    self.send_steps().await?;
+                    let moment =
+                        Some(FollowerMoment { horizon_ms: moment.horizon_ms, ..FollowerMoment::default() });
+                    self.send("COPY", SiteFrame { kind: Kind::Copy.into(), moment, ..SiteFrame::default() })
+                        .await?;
                 }
                 continue;
             }
@@ -322,7 +328,9 @@ impl<'a> Feed<'a> {
     /// Adds a page, and sends all but its last steps.
     async fn send_page(&mut self, Page { keys, next, is_last, time, .. }: Page) -> Result<(), End> {
         if is_last {
-            if self.place.lacks_keys && self.visible_mark.is_some() {
+            if self.place.lacks_keys && self.has_data {
+                // The next attempt gets the keys that an operator has repaired meanwhile.
+                self.reset().await?;
                 return Err(End::Refused(keeps_data(
                     "the source has damaged keys, of which this cluster may have the only intact copies",
                 )));

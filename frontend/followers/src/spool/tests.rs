@@ -19,7 +19,7 @@ use tercet_common::{Content, Database, Databases, Key, RowId, UnixMillis};
 use tercet_coordinator::engine::{Engine, Flushes, Operations};
 use tercet_coordinator::memory::MemoryEngine;
 use tercet_coordinator::transaction::{Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
-use tercet_coordinator::{Change, CommitError, Coordinator, Op, OpError, ReadLevel};
+use tercet_coordinator::{Accuracy, Change, CommitError, Coordinator, Op, OpError, ReadLevel};
 use tercet_core::transactions::names;
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::tap::{Taken, Tapped};
@@ -479,6 +479,7 @@ async fn a_new_copy_does_not_replace_a_key_that_is_damaged_only_at_the_source() 
     first.site.forget("second").await;
     let refusal = Importer::connect(&first, &second).await.catch_up().await.unwrap_err();
     assert!(refusal.contains("only intact copies"), "{refusal}");
+    assert_eq!(Importer::connect(&first, &second).await.pass().await.unwrap(), "BEGIN");
     assert_eq!(second.content(key(0, "k")).await, Some(string("old")));
 }
 
@@ -697,12 +698,33 @@ async fn a_site_deletes_an_expired_key_only_once_its_source_cannot_renew_it() {
     let (first, second, mut importer) = pair().await;
     [&first, &second].iter().for_each(|cluster| cluster.engine.memory.set_now(UnixMillis(1)));
     first.write([(key(0, "k"), Content::string("", Some(UnixMillis(100_000))))]).await;
-    for (horizon, is_kept) in [(104_000, true), (106_000, false)] {
+    for (horizon, is_kept) in [(110_000, true), (112_000, false)] {
         first.engine.disks.lock().horizon = UnixMillis(horizon);
         importer.catch_up().await.unwrap();
         sleep(TIDYING).await;
         assert_eq!(second.content(key(0, "k")).await.is_some(), is_kept);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_expire_in_a_copy_that_is_loading_but_not_beside_it() {
+    let (first, second, mut importer) = pair().await;
+    [&first, &second].iter().for_each(|cluster| cluster.engine.memory.set_now(UnixMillis(1)));
+    first.write((0..100).map(|n| (key(0, n), Content::string("", Some(UnixMillis(100_000)))))).await;
+    importer.catch_up().await.unwrap();
+    first.site.forget("second").await;
+    first.engine.disks.lock().horizon = UnixMillis(200_000);
+    let expiring = async || {
+        let counts = second.coordinator.as_stored().count(Accuracy::ExactKeys).await.unwrap();
+        counts.values().map(|count| count.expiring).sum::<u64>()
+    };
+    let mut importer = Importer::connect(&first, &second).await;
+    while expiring().await == 100 {
+        importer.pass().await.unwrap();
+    }
+    sleep(TIDYING).await;
+    assert!(second.site.status().unwrap().is_loading && second.content(key(0, 0)).await.is_some());
+    assert_eq!(expiring().await, 100);
 }
 
 #[test]
