@@ -8,8 +8,8 @@ use crate::{
     WorkerIx,
 };
 
-/// The feature level of a worker that can leave keys out of a count, up to [`COUNT_EXCEPTIONS_MAX`] of
-/// them. Each level includes the lower ones, and release 0.2.0 has 5.
+/// The feature level of a worker that can leave up to 16,384 keys out of a count. Each level includes the lower
+/// ones, and release 0.2.0 has 5.
 pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
 /// It stores ring configurations with several shards.
 pub const KNOWS_SHARDS: u32 = 7;
@@ -17,8 +17,11 @@ pub const KNOWS_SHARDS: u32 = 7;
 pub const KNOWS_IDENTITY: u32 = 8;
 /// It stores rows of the type [`crate::DataType::Bloom`].
 pub const KNOWS_BLOOM_FILTERS: u32 = 9;
+/// The feature level of a worker that can leave up to [`COUNT_EXCEPTIONS_MAX`] keys out of a count.
+pub const KNOWS_LARGE_COUNTS: u32 = 10;
 
-pub const COUNT_EXCEPTIONS_MAX: usize = 16 * 1024;
+/// The most keys that a count can leave out. A transaction log of the usual size names fewer.
+pub const COUNT_EXCEPTIONS_MAX: usize = 1024 * 1024;
 
 /// A scan by expiry may leave out all but this many rows of a partition, namely those that expire first. So the cost
 /// of a page does not depend on how many rows have expired.

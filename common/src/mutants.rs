@@ -231,6 +231,12 @@ mutants! {
     ReadUncommitted => "read-uncommitted",
     /// A listing leaves out a key that has expired while a transaction holds it.
     ListingSkipsHeld => "listing-skips-held",
+    /// A listing leaves out the keys that only a predecessor's log has.
+    ListingSkipsRecovered => "listing-skips-recovered",
+    /// A listing does not wait for the steps of a large transaction to reach the working set.
+    ListingSkipsArriving => "listing-skips-arriving",
+    /// A page of a listing goes on past the last logged key that it has asked for.
+    ListingPastLogged => "listing-past-logged",
     /// A running transaction is given a key that a listing has already left out as expired.
     RevivedAfterListing => "revived-after-listing",
     /// A read without locks finds a field expired that the holder of its hash can still renew.

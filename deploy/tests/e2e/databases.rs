@@ -84,6 +84,33 @@ async fn a_count_is_exact_after_each_logged_creation_and_deletion() {
     }
 }
 
+/// The keys share a hash tag, and are more than a page, a turn or an ordinary request for a count takes.
+#[tokio::test(flavor = "multi_thread")]
+async fn listings_are_exact_amid_many_logged_keys_and_amid_recovered_ones() {
+    const KEYS: usize = 17_000;
+    let cluster = Cluster::start(&["--workers=3"]).await;
+    let mut client = cluster.client().await;
+    assert_eq!(client.command("MSET {t}deleted 1 stored 1").await, Reply::ok());
+    client.command("WAIT 2 0").await;
+    let pairs = String::from_iter((2..KEYS).map(|n| format!(" {{t}}{n} 1")));
+    assert_eq!(client.command(&format!("MSET rare 1{pairs}")).await, Reply::ok());
+    assert_eq!(client.command("DEL {t}deleted absent").await, Reply::Integer(1));
+    for is_recovered in [false, true] {
+        if is_recovered {
+            cluster.node("kill", "frontend").await;
+            cluster.node("start", "frontend").await;
+            cluster.wait_for_status("it serves", |status| status.ready).await;
+            client = cluster.client().await;
+        }
+        assert_eq!(client.command("KEYS ra*").await, Reply::Array(vec![Reply::bulk("rare")]));
+        assert_eq!(client.command("KEYS {t}d*").await, Reply::Array(Vec::new()));
+        assert_eq!(client.command("DBSIZE").await, Reply::Integer(KEYS as i64));
+        let Reply::Array(keys) = client.command("KEYS *").await else { panic!("a list") };
+        assert_eq!(keys.len(), KEYS);
+    }
+    cluster.stop().await;
+}
+
 /// w1 has missed the value, an uncertain deletion has reached only w2, and w3 misses the flush.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_deletes_a_value_that_only_an_absent_worker_shows() {

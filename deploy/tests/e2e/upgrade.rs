@@ -173,7 +173,6 @@ async fn opens_with_every_write_in_its_log(format: &str) {
         ("JSON.GET large", Reply::bulk(serde_json::json!(and(&items, "logged-large")).to_string())),
         ("JSON.GET small", Reply::bulk(r#"{"tags":["stored","logged-small"]}"#)),
         ("RPUSH list new", Reply::Integer(1001)),
-        // It waits for a checkpoint.
         ("DBSIZE", Reply::Integer(8)),
         ("SELECT 3", Reply::ok()),
         ("GET other", Reply::bulk("logged-script")),

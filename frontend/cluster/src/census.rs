@@ -8,14 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_COUNT_EXCEPTIONS};
-use tercet_common::{Database, Databases, Row, UnixMillis};
+use tercet_common::{Database, Databases, UnixMillis};
 use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError};
 use tercet_proto::v1::DatabaseCount;
 
 use super::Cluster;
 use super::scan::count;
-use super::scan::moment::Moment;
+use super::scan::exact::{self, ExactCount};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two counts, unless the number of keys is changing quickly.
@@ -100,7 +99,7 @@ impl Census {
 }
 
 impl Cluster {
-    pub(super) async fn count(&self, accuracy: Accuracy) -> Result<KeyCounts, OpError> {
+    pub(super) async fn count(self: &Arc<Self>, accuracy: Accuracy) -> Result<KeyCounts, OpError> {
         match accuracy {
             Accuracy::Any => return self.last_count().await,
             Accuracy::Recent => {
@@ -110,31 +109,11 @@ impl Cluster {
             }
             Accuracy::ExactKeys | Accuracy::ExactKeysAndBytes => {}
         }
-        let (writes, moment) = (self.census.writes(), Moment::take(self, Databases::CLIENTS));
-        let (now, logged) = moment.for_count(self.logged_keys(accuracy).await?, self.exceptions_max());
-        let counts = count::at_workers(self, accuracy, &logged, now).await?;
-        // The stored size of a logged value is not known yet.
-        let basis = if logged.is_empty() { Basis::Exact } else { Basis::Estimate };
+        let writes = self.census.writes();
+        let ExactCount { counts, has_exact_bytes } = exact::count(self, accuracy).await?;
+        let basis = if has_exact_bytes { Basis::Exact } else { Basis::Estimate };
         self.census.record(Counted { counts: counts.clone(), writes, basis });
         Ok(counts)
-    }
-
-    /// The logged versions that count instead of the workers'. If that will not do, it waits until the
-    /// workers have them.
-    async fn logged_keys(&self, accuracy: Accuracy) -> Result<Vec<Arc<Row>>, OpError> {
-        if accuracy != Accuracy::ExactKeysAndBytes {
-            let logged = self.transactor.unapplied(Databases::CLIENTS).await?.recounted;
-            if logged.len() <= self.exceptions_max() {
-                return Ok(logged);
-            }
-        }
-        self.transactor.applied().await?;
-        Ok(Vec::new())
-    }
-
-    /// How many keys the workers can leave out of a count.
-    fn exceptions_max(&self) -> usize {
-        if self.features() >= KNOWS_COUNT_EXCEPTIONS { COUNT_EXCEPTIONS_MAX } else { 0 }
     }
 
     async fn estimate(&self) -> Result<KeyCounts, OpError> {
@@ -144,7 +123,7 @@ impl Cluster {
         Ok(counts)
     }
 
-    /// `None` if an exact count is needed. That may wait for a checkpoint, so a new frontend tries an estimate first.
+    /// `None` if an exact count is needed. That is slow beside a long log, so a new frontend tries an estimate first.
     async fn recent_count(&self) -> Result<Option<KeyCounts>, OpError> {
         let retired = self.numbering.layout().retired;
         let recent = || self.census.recent(|stored| !retired.contains(&stored));
@@ -182,7 +161,7 @@ impl Cluster {
     }
 
     /// Keeps the count recent, for as long as it is polled.
-    pub(crate) async fn run_census(&self) {
+    pub(crate) async fn run_census(self: &Arc<Self>) {
         let (mut keys, mut counted_at, mut is_changing) = (0, None::<Instant>, true);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

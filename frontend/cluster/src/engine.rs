@@ -19,11 +19,10 @@ use tercet_coordinator::scrub::ScrubState;
 use tercet_coordinator::status::ClusterStatus;
 use tercet_coordinator::transaction::{Intent, Locked, Need};
 use tercet_core::op::ReadLevel;
-use tercet_core::transactions::Unapplied;
+use tercet_core::transactions::{Changes, Selection, Unapplied};
 use tercet_hub::Hub;
 use tokio::sync::oneshot;
 
-use super::scan::moment::Moment;
 use super::{Cluster, TICK, scan};
 
 /// The engine over a [`Cluster`].
@@ -110,14 +109,7 @@ impl Listings for ClusterEngine {
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move {
-            let moment = Moment::take(&cluster, filter.database.into());
-            let unapplied = cluster.transactor.unapplied(filter.database.into()).await?;
-            let page = scan::listing::list(&cluster, from, limit, &filter, moment.now());
-            let ((), page) = tokio::try_join!(cluster.transactor.prove_active(), page)?;
-            let overrides = moment.overrides(unapplied.rows);
-            Ok(scan::listing::overlay(page, &overrides, from, limit, &filter, moment.now()))
-        })
+        Box::pin(async move { scan::listing::page(&cluster, from, limit, &filter).await })
     }
 
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {
@@ -151,7 +143,14 @@ impl Flushes for ClusterEngine {
 
     fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.transactor.unapplied(databases).await })
+        Box::pin(
+            async move { cluster.transactor.unapplied(Selection::all(Changes::Unapplied, databases)).await },
+        )
+    }
+
+    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { cluster.transactor.applied().await })
     }
 
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
@@ -184,12 +183,7 @@ impl Admin for ClusterEngine {
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
         let (cluster, worker) = (self.0.clone(), worker.to_owned());
-        Box::pin(async move {
-            let moment = Moment::take(&cluster, database.into());
-            // A worker's rows are worth showing even while a transaction cannot be applied.
-            let _ = cluster.transactor.applied().await;
-            scan::worker_page(&cluster, worker, from, limit, database, &moment).await
-        })
+        Box::pin(async move { scan::worker_page(&cluster, worker, from, limit, database).await })
     }
 
     fn scrub(&self, partition: PartitionId) -> BoxFuture<'static, ScrubState> {

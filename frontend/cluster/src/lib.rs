@@ -127,6 +127,9 @@ pub struct Cluster {
     timers_set: Notify,
     rounds: rounds::Rounds,
     census: Census,
+    large_counts: scan::exact::LargeCounts,
+    /// Whether the workers hold an exit marker of this shard. It is set when a listing first meets a recovered key.
+    has_exit_markers: tokio::sync::OnceCell<bool>,
     traffic: upkeep::Traffic,
     /// By their stored names: see [`damage`].
     damaged: Mutex<BTreeSet<Key>>,
@@ -174,6 +177,8 @@ impl Cluster {
             timers_set: Notify::new(),
             rounds: rounds::Rounds::default(),
             census: Census::default(),
+            large_counts: scan::exact::LargeCounts::default(),
+            has_exit_markers: tokio::sync::OnceCell::new(),
             traffic: upkeep::Traffic::default(),
             damaged: Mutex::default(),
             instruments: Instruments::new(),

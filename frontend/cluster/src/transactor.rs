@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use smallvec::SmallVec;
-use tercet_common::{Content, Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
+use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tercet_coordinator::api::{Coordinator, Loading, OpError, RowId};
 use tercet_coordinator::locking::{self, ask};
 use tercet_coordinator::transaction::{Intent, Locked, Need};
@@ -18,7 +18,7 @@ use tercet_core::op::WriteOp;
 use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
-use tercet_core::transactions::{Cores, Event, ExpiryTimes, LogLimits, Transactions, Unapplied};
+use tercet_core::transactions::{Cores, Event, ExpiryTimes, LogLimits, Selection, Transactions, Unapplied};
 use tercet_core::{Core, FlushDone};
 use tercet_os::fail_stop::or_abort;
 use tokio::sync::{Notify, mpsc};
@@ -154,9 +154,9 @@ impl Transactor {
     }
 
     /// See [`Event::Unapplied`].
-    pub(super) async fn unapplied(&self, databases: Databases) -> Result<Unapplied, OpError> {
+    pub(super) async fn unapplied(&self, selection: Selection) -> Result<Unapplied, OpError> {
         self.check_ready()?;
-        ask(OpError::MOVING, |done| self.events.send(Event::Unapplied(databases, done))).await
+        ask(OpError::MOVING, |done| self.events.send(Event::Unapplied(selection, done))).await
     }
 
     /// See [`Event::ProveActive`].

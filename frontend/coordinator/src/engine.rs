@@ -128,8 +128,11 @@ pub trait Flushes: Send + Sync {
     fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>>;
 
     /// The keys whose latest versions [`Self::copies`] may not show, because only the transaction log
-    /// holds them. Ask for these first. It waits for a checkpoint if they are many.
+    /// holds them. Ask for these first.
     fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>>;
+
+    /// Waits until the replicas hold every change that has been acknowledged so far.
+    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>>;
 
     /// Deletes all keys of database 0 by flush ballots. After an error some partitions may still hold
     /// theirs, so [`super::Coordinator::flush`] retires the database first.

@@ -361,6 +361,10 @@ impl Flushes for MemoryEngine {
         Box::pin(async { Ok(Unapplied::default()) })
     }
 
+    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
         let mut state = self.state.lock();
         let outcome = state.admit_write();

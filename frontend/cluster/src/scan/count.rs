@@ -4,7 +4,6 @@
 //! differ, the third ones do too and the median counts. Workers answer only sums, so partitions are compared in groups.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -12,12 +11,20 @@ use smallvec::SmallVec;
 use tercet_common::{Database, PARTITIONS, PartitionId, Row, UnixMillis};
 use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError, RowId};
 use tercet_core::WorkerIx;
+use tercet_core::transactions::{KeyState, LoggedKey};
 use tercet_links::link::Link;
 use tercet_proto::v1;
 
 use super::pages::{PAGE_TIMEOUT, View};
 use crate::Cluster;
 use crate::roster::RingState;
+
+/// The keys that one request asks a worker to leave out, unless a single partition has more. The worker looks each
+/// of them up, so this keeps its statements short.
+pub(super) const REQUEST_EXCEPTIONS: usize = 8 * 1024;
+
+/// The keys that the workers leave out of a count.
+type Exceptions = BTreeMap<PartitionId, Vec<RowId>>;
 
 /// Indexes into the ring's members.
 type Members = SmallVec<[usize; 3]>;
@@ -44,37 +51,44 @@ struct Lagging {
 /// Without concurrent writes the count is exact, but [`Accuracy::Any`] takes one replica's estimate. A slow
 /// worker is soon skipped; the full timeout applies only when a partition has no other replica.
 ///
-/// The workers leave out the keys of `logged`, which count as those versions say.
+/// The workers leave out the keys of `logged`, which count as their states say.
 pub(crate) async fn at_workers(
     cluster: &Cluster,
     accuracy: Accuracy,
-    logged: &[Arc<Row>],
+    logged: &[LoggedKey],
     now: UnixMillis,
 ) -> Result<KeyCounts, OpError> {
     let formed = cluster.formed().ok_or(OpError::STARTING)?;
     let view = View::of(formed);
     let lagging = Lagging { being_written: formed.being_written(), behind: formed.behind() };
     let mut total = KeyCounts::new();
-    let mut except: BTreeMap<PartitionId, Vec<v1::ScanPosition>> = BTreeMap::new();
-    for Row { key, content, .. } in logged.iter().map(Arc::as_ref) {
-        except.entry(key.partition()).or_default().push(RowId::of(key).into());
-        if content.is_live(now) {
+    let mut except = Exceptions::new();
+    for LoggedKey { id, key, state, .. } in logged {
+        except.entry(id.partition).or_default().push(*id);
+        if let KeyState::Present { expires_at, data_len, .. } = *state
+            && state.is_live(now)
+        {
             let total = total.entry(key.database()).or_default();
             total.live += 1;
-            total.expiring += u64::from(content.expires_at().is_some());
-            total.bytes += Row::weight_of(key, content.data_len()) as u64;
+            total.expiring += u64::from(expires_at.is_some());
+            total.bytes += Row::weight_of(key, data_len) as u64;
         }
     }
+    let blank = v1::CountRequest { now_ms: now.0, estimate: accuracy == Accuracy::Any, ..Default::default() };
     let mut left: Vec<PartitionId> = cluster.partitions.iter().collect();
     for timeout in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
         let mut up = view.up();
         let ask = |member: usize, share: &[PartitionId]| {
-            let partitions = share.iter().map(|id| id.get().into()).collect();
-            let except = share.iter().filter_map(|id| except.get(id)).flatten().cloned().collect();
-            let request =
-                v1::CountRequest { partitions, now_ms: now.0, estimate: accuracy == Accuracy::Any, except };
-            let counts = count_at(&view.links[member], request, timeout);
-            async move { counts.await.ok_or(member) }
+            let (link, requests) = (&view.links[member], requests(&blank, share, &except));
+            async move {
+                let mut counts = KeyCounts::new();
+                for request in requests {
+                    let timeout =
+                        if request.except.len() > REQUEST_EXCEPTIONS { PAGE_TIMEOUT } else { timeout };
+                    counts = add(counts, count_at(link, request, timeout).await.ok_or(member)?);
+                }
+                Ok::<_, usize>(counts)
+            }
         };
         while let Some(groups) = groups(&view.ring, &left, &up, &lagging, accuracy) {
             left.clear();
@@ -94,6 +108,21 @@ pub(crate) async fn at_workers(
         }
     }
     Err(OpError::ReadUnavailable)
+}
+
+/// Divides the count of `share` into requests with at most [`REQUEST_EXCEPTIONS`] each. A partition is never split.
+fn requests(blank: &v1::CountRequest, share: &[PartitionId], except: &Exceptions) -> Vec<v1::CountRequest> {
+    let (mut all, mut open) = (Vec::new(), blank.clone());
+    for id in share {
+        let own = except.get(id).map_or(&[][..], Vec::as_slice);
+        if !own.is_empty() && !open.except.is_empty() && open.except.len() + own.len() > REQUEST_EXCEPTIONS {
+            all.push(std::mem::replace(&mut open, blank.clone()));
+        }
+        open.partitions.push(id.get().into());
+        open.except.extend(own.iter().map(|id| v1::ScanPosition::from(*id)));
+    }
+    all.push(open);
+    all
 }
 
 /// Assigns each partition to those of its replicas that are not behind. If all are, it avoids those that are
@@ -216,6 +245,7 @@ pub(crate) fn from_wire(count: &v1::DatabaseCount) -> Option<(Database, KeyCount
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+    use std::sync::Arc;
 
     use futures_util::FutureExt;
     use tercet_common::{Epoch, Member, REPLICAS, RingConfig, WorkerId};
@@ -249,6 +279,20 @@ mod tests {
     }
 
     const ALL: u64 = PARTITIONS as u64;
+
+    #[test]
+    fn many_exceptions_are_spread_over_requests_by_whole_partitions() {
+        const HALF: usize = REQUEST_EXCEPTIONS / 2;
+        let share = Vec::from_iter(PartitionId::all().take(6));
+        let sizes = [HALF, HALF, 1, 3 * HALF, 0, 1];
+        let except =
+            share.iter().zip(sizes).map(|(id, size)| (*id, vec![RowId::start_of(*id); size])).collect();
+        let requests = requests(&v1::CountRequest::default(), &share, &except);
+        assert_eq!(
+            Vec::from_iter(requests.into_iter().map(|request| (request.partitions, request.except.len()))),
+            [(vec![0, 1], 2 * HALF), (vec![2], 1), (vec![3, 4], 3 * HALF), (vec![5], 1)]
+        );
+    }
 
     #[test]
     fn replicas_that_agree_need_few_requests() {

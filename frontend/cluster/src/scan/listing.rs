@@ -5,7 +5,6 @@
 //! live, because a deletion would have reached one of them. Any other key is **in doubt**, since a
 //! replica may have missed its write or its deletion. There are few of these, and each is read.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,21 +14,23 @@ use futures_util::{StreamExt, stream};
 use tercet_common::quorum::majority;
 use tercet_common::ring_config::Assignment;
 use tercet_common::{KeyFilter, ListedKey, PartitionId, Row, UnixMillis};
-use tercet_coordinator::api::{Coordinator, KeyPage, OpError, RowId};
+use tercet_coordinator::api::{KeyPage, OpError, RowId};
+use tercet_core::transactions::{Changes, Selection, Unapplied};
 use tercet_proto::listing::{keys_from_wire, with_filter};
 use tercet_proto::v1;
 use tokio::sync::Semaphore;
 
+use crate::Cluster;
+use crate::scan::logged::{self, Reader};
+use crate::scan::moment::Moment;
+use crate::scan::overlay::Overlay;
 use crate::scan::pages::{self, Plan, View};
-use crate::{Cluster, ClusterEngine};
 
 /// The most keys asked of a worker at once.
-const PAGE_KEYS_MAX: usize = 10_000;
+pub(super) const PAGE_KEYS_MAX: usize = 10_000;
 /// With more keys in doubt than this, one worker is far behind, so more replicas are asked before
 /// any key is read.
 const IN_DOUBT_MAX: usize = 64;
-/// Reads of keys in doubt at once.
-const READS_AT_ONCE: usize = 64;
 
 /// Concurrent page reads, kept below the limit at which workers refuse them.
 const PAGES_AT_ONCE: usize = 16;
@@ -38,7 +39,31 @@ static PLACES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
 /// Rotates which workers are asked.
 static TURN: AtomicUsize = AtomicUsize::new(0);
 
-/// A page of the keys that the workers hold, and that are live at `now`.
+/// See [`tercet_coordinator::engine::Listings::keys`].
+pub(crate) async fn page(
+    cluster: &Arc<Cluster>,
+    from: RowId,
+    limit: usize,
+    filter: &KeyFilter,
+) -> Result<KeyPage, OpError> {
+    let (limit, databases) = (limit.clamp(1, PAGE_KEYS_MAX), filter.database.into());
+    let moment = Moment::take(cluster, databases);
+    // The log comes before the workers. In the other order, a checkpoint could move a key between the two unseen.
+    let prefix = filter.prefix.clone();
+    let selection = Selection { from, prefix, limit, ..Selection::all(Changes::Unapplied, databases) };
+    let Unapplied { keys, next } = logged::select(cluster, selection).await?;
+    let mut logged = moment.overrides(keys);
+    logged.retain(|logged| logged.id >= from);
+    let overlay = Overlay { logged, next, filter, now: moment.now() };
+    let page = async {
+        let merged = at_workers(cluster, from, limit, &overlay).await?;
+        Ok::<_, OpError>(read_keys_in_doubt(cluster, merged, filter).await)
+    };
+    let ((), page) = tokio::try_join!(cluster.transactor.prove_active(), page)?;
+    Ok(page)
+}
+
+/// A page of the keys that the workers hold and that are live at `now`, for a database that bypasses the log.
 pub(crate) async fn list(
     cluster: &Arc<Cluster>,
     from: RowId,
@@ -46,11 +71,23 @@ pub(crate) async fn list(
     filter: &KeyFilter,
     now: UnixMillis,
 ) -> Result<KeyPage, OpError> {
+    let merged = at_workers(cluster, from, limit.min(PAGE_KEYS_MAX), &Overlay::empty(filter, now)).await?;
+    Ok(read_keys_in_doubt(cluster, merged, filter).await)
+}
+
+/// A page of the live keys that the workers hold, corrected by `overlay`.
+pub(super) async fn at_workers(
+    cluster: &Cluster,
+    from: RowId,
+    limit: usize,
+    overlay: &Overlay<'_>,
+) -> Result<Merged, OpError> {
+    let Overlay { filter, now, .. } = *overlay;
     // Never an error: nobody closes it.
-    let place = PLACES.acquire().await;
+    let _place = PLACES.acquire().await;
     let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
     let (from, partitions) = pages::rest_of(cluster.partitions, from);
-    let request = with_filter(pages::request(from, partitions, limit.min(PAGE_KEYS_MAX)), filter);
+    let request = with_filter(pages::request(from, partitions, limit), filter);
     let request = v1::ScanRequest { live_at_ms: Some(now.0), ..request };
     let decode = |reply| worker_page(reply, filter);
     let ask = |asked, hedge_after| Plan { partitions, asked, hedge_after, grace: Duration::ZERO };
@@ -59,8 +96,8 @@ pub(crate) async fn list(
     let few = pages::few(&view.ring, partitions, available.clone(), turn);
     let mut pages = view.gather(ask(few, cluster.config.replica_timeout), &request, decode).await?;
     let assignment = |id| view.ring.config.assignment(id);
-    let mut merged = merge(pages.clone(), assignment);
-    if merged.in_doubt.len() > IN_DOUBT_MAX {
+    let mut merged = overlay.apply(merge(pages.clone(), assignment), limit);
+    if merged.in_doubt.len() > IN_DOUBT_MAX + overlay.in_doubt_max() {
         let answered: Vec<usize> = pages.iter().map(|(ix, _)| *ix).collect();
         let others = available.into_iter().filter(|ix| !answered.contains(ix));
         // If they do not answer, the keys stay in doubt.
@@ -72,68 +109,29 @@ pub(crate) async fn list(
             async move { Some((ix, page.await.ok()?.and_then(decode).ok()?)) }
         });
         pages.extend(join_all(others).await.into_iter().flatten());
-        merged = merge(pages, assignment);
+        merged = overlay.apply(merge(pages, assignment), limit);
     }
-    drop(place);
-    let in_doubt = std::mem::take(&mut merged.in_doubt);
+    Ok(merged)
+}
+
+async fn read_keys_in_doubt(cluster: &Arc<Cluster>, merged: Merged, filter: &KeyFilter) -> KeyPage {
+    let Merged { mut keys, in_doubt, next } = merged;
     if !in_doubt.is_empty() {
-        let coordinator = Coordinator::new(Arc::new(ClusterEngine(cluster.clone()))).as_stored();
-        let read = |listed: ListedKey| {
-            let coordinator = &coordinator;
-            async move {
-                // A read would wait for the key's lock, which the script that lists may hold.
-                if let Some(row) = cluster.transactor.peek(listed.key.clone()).await {
-                    return listed_as(row.as_deref(), &listed);
-                }
-                match coordinator.outline(listed.key.clone()).await {
-                    Ok(found) => listed_as(found.as_ref().map(|found| &*found.row), &listed),
-                    // List it anyway, so that no acknowledged key is missed.
-                    Err(_) => Some(listed),
-                }
+        let reader = &Reader::new(cluster);
+        let read = |listed: ListedKey| async move {
+            match reader.read(listed.key.clone()).await {
+                Ok(row) => ListedKey::of(&*row?, listed.place),
+                // List it anyway, so that no acknowledged key is missed.
+                Err(_) => Some(listed),
             }
         };
-        let live = stream::iter(in_doubt.into_iter().map(read)).buffer_unordered(READS_AT_ONCE);
+        let live = stream::iter(in_doubt.into_iter().map(read)).buffer_unordered(Reader::AT_ONCE);
         let live: Vec<Option<ListedKey>> = live.collect().await;
-        merged.keys.extend(live.into_iter().flatten().filter(|listed| filter.wants(listed)));
-        merged.keys.sort_by_key(|listed| listed.place);
+        keys.extend(live.into_iter().flatten().filter(|listed| filter.wants(listed)));
     }
-    Ok(KeyPage { keys: merged.keys, next: merged.next })
-}
-
-/// Brings a page of the workers up to date with the versions that count instead of theirs.
-pub(crate) fn overlay(
-    mut page: KeyPage,
-    overrides: &[Arc<Row>],
-    from: RowId,
-    limit: usize,
-    filter: &KeyFilter,
-    now: UnixMillis,
-) -> KeyPage {
-    // Partitions are cheaper to compute than hashes.
-    let is_near = |id| from.partition <= id && page.next.is_none_or(|next| id <= next.partition);
-    let rows =
-        overrides.iter().filter(|row| is_near(row.key.partition())).map(|row| (RowId::of(&row.key), row));
-    let rows: HashMap<_, _> = rows
-        .filter(|(id, _)| from <= *id && page.next.is_none_or(|next| *id < next))
-        .map(|(id, row)| ((id.partition, id.hash), row))
-        .collect();
-    if rows.is_empty() {
-        return page;
-    }
-    let len_max = page.keys.len().max(limit).max(1);
-    page.keys.retain(|listed| !rows.contains_key(&listed.place));
-    let logged = rows.into_iter().filter_map(|(place, row)| ListedKey::of(row, place));
-    page.keys.extend(logged.filter(|listed| listed.is_live(now) && filter.wants(listed)));
-    page.keys.sort_by_key(|listed| listed.place);
-    if let Some(&ListedKey { place: (partition, hash), .. }) = page.keys.get(len_max) {
-        page.keys.truncate(len_max);
-        page.next = Some(RowId { partition, hash });
-    }
-    page
-}
-
-fn listed_as(row: Option<&Row>, listed: &ListedKey) -> Option<ListedKey> {
-    ListedKey::of(row?, listed.place)
+    // The stable sort is fast on presorted runs.
+    keys.sort_by_key(|listed| listed.place);
+    KeyPage { keys, next }
 }
 
 /// A page of one worker's listing.
@@ -156,10 +154,28 @@ fn worker_page(reply: v1::ScanReply, filter: &KeyFilter) -> Result<WorkerPage, S
 }
 
 /// The merged pages of one range.
-struct Merged {
-    keys: Vec<ListedKey>,
-    in_doubt: Vec<ListedKey>,
-    next: Option<RowId>,
+pub(super) struct Merged {
+    pub(super) keys: Vec<ListedKey>,
+    /// The keys that have to be read before they are listed.
+    pub(super) in_doubt: Vec<ListedKey>,
+    pub(super) next: Option<RowId>,
+}
+
+impl Merged {
+    pub(super) fn len(&self) -> usize {
+        self.keys.len() + self.in_doubt.len()
+    }
+
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&ListedKey) -> bool) {
+        self.keys.retain(&is_kept);
+        self.in_doubt.retain(&is_kept);
+    }
+
+    /// Makes the page end before `end`, unless it ends earlier.
+    pub(super) fn end_at(&mut self, end: RowId) {
+        self.next = Some(self.next.map_or(end, |next| next.min(end)));
+        self.retain(|listed| listed.place < (end.partition, end.hash));
+    }
 }
 
 /// Keys past the end of the shortest unfinished page are not known yet, so the merged page ends

@@ -7,13 +7,17 @@
 //! are read one after the other, and while clients write.
 
 pub(super) mod count;
+pub(super) mod exact;
 pub(super) mod expired;
 pub(super) mod fence;
 pub(super) mod listing;
-pub(super) mod moment;
+mod logged;
+mod moment;
+mod overlay;
 mod pages;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use tercet_common::{Ballot, Database, Row, UnixMillis};
 use tercet_coordinator::api::{OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
@@ -140,13 +144,13 @@ fn page(reply: v1::ScanReply) -> Result<ScanPage, String> {
     Ok(ScanPage { rows, next })
 }
 
+/// See [`tercet_coordinator::engine::Admin::worker_page`].
 pub(super) async fn worker_page(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     worker: String,
     from: RowId,
     limit: usize,
     database: Database,
-    moment: &Moment,
 ) -> Result<ScanPage, WorkerReadError> {
     let peers = cluster.formed().map(|formed| formed.roster.all()).unwrap_or_default();
     // The newest connected peer with this id.
@@ -155,17 +159,23 @@ pub(super) async fn worker_page(
     else {
         return Err(WorkerReadError::Unknown(worker));
     };
+    let (moment, limit) = (Moment::take(cluster, database.into()), limit.clamp(1, PAGE_ROWS_MAX));
+    let end = logged::put_ahead(cluster, from, limit, database).await;
     let request = v1::ScanRequest {
         with_data: true,
         first_database: database.get().into(),
         last_database: database.get().into(),
-        ..pages::request(from, cluster.partitions, limit.min(PAGE_ROWS_MAX))
+        ..pages::request(from, cluster.partitions, limit)
     };
     let mut page = pages::ask(link.clone(), request)
         .await
         .and_then(page)
         .map_err(|error| WorkerReadError::Failed(worker, error))?;
     page.rows.retain(|row| row.key.database() == database && moment.shows(row));
+    if let Some(end) = end.filter(|end| page.next.is_none_or(|next| *end < next)) {
+        page.rows.retain(|row| RowId::of(&row.key) < end);
+        page.next = Some(end);
+    }
     cluster
         .fill(page)
         .await

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tercet_common::{Databases, Key, Row, UnixMillis};
-use tercet_core::transactions::ExpiryTimes;
+use tercet_core::transactions::{ExpiryTimes, LoggedKey};
 
 use crate::Cluster;
 
 pub(crate) struct Moment {
     times: ExpiryTimes,
-    /// The keys whose expiry is over, and which a write under way may yet renew. Each has the version that this
+    /// The keys whose expiry is over, and which a write under way may yet renew. Each has the state that this
     /// write has found, changed so that it lives through the moment.
-    renewable: BTreeMap<Key, Arc<Row>>,
+    renewable: BTreeMap<Key, LoggedKey>,
 }
 
 impl Moment {
@@ -30,7 +30,7 @@ impl Moment {
     fn new(times: ExpiryTimes, renewable: &[Arc<Row>]) -> Self {
         let prolonged = |row: &Arc<Row>| {
             let content = row.content.expiring(Some(times.now));
-            (row.key.clone(), Arc::new(Row { content, ..Row::clone(row) }))
+            (row.key.clone(), LoggedKey::new(row.key.clone(), &content))
         };
         Self { times, renewable: renewable.iter().map(prolonged).collect() }
     }
@@ -45,9 +45,9 @@ impl Moment {
             || row.content.expires_at().is_some() && self.renewable.contains_key(&row.key)
     }
 
-    /// The versions that count instead of the workers': the renewable ones, and the `logged` ones of other keys.
-    pub(crate) fn overrides(&self, mut logged: Vec<Arc<Row>>) -> Vec<Arc<Row>> {
-        logged.retain(|row| !self.renewable.contains_key(&row.key));
+    /// The keys whose state counts instead of the workers': the renewable ones, and the other `logged` ones.
+    pub(crate) fn overrides(&self, mut logged: Vec<LoggedKey>) -> Vec<LoggedKey> {
+        logged.retain(|logged| !self.renewable.contains_key(&logged.key));
         logged.extend(self.renewable.values().cloned());
         logged
     }
@@ -56,9 +56,9 @@ impl Moment {
     /// the time at which the renewable keys were alive.
     pub(crate) fn for_count(
         &self,
-        logged: Vec<Arc<Row>>,
+        logged: Vec<LoggedKey>,
         overrides_max: usize,
-    ) -> (UnixMillis, Vec<Arc<Row>>) {
+    ) -> (UnixMillis, Vec<LoggedKey>) {
         if logged.len() + self.renewable.len() > overrides_max {
             return (self.times.horizon, logged);
         }
@@ -91,8 +91,9 @@ mod tests {
     #[test]
     fn a_count_has_each_renewable_key_once_however_many_there_are() {
         let moment = Moment::new(TIMES, &[row("held", 10)]);
-        let logged = || vec![row("held", 10), row("free", 10)];
-        assert_eq!(moment.for_count(logged(), 3), (TIMES.now, vec![row("free", 10), row("held", 100)]));
+        let key = |name, at| LoggedKey::new(row(name, at).key.clone(), &row(name, at).content);
+        let logged = || vec![key("held", 10), key("free", 10)];
+        assert_eq!(moment.for_count(logged(), 3), (TIMES.now, vec![key("free", 10), key("held", 100)]));
         assert_eq!(moment.for_count(logged(), 2), (TIMES.horizon, logged()));
     }
 }

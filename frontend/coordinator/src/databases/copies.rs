@@ -1,9 +1,8 @@
 //! Which keys a flush has to delete. Pure.
 
-use std::sync::Arc;
-
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Key, Row};
+use tercet_core::transactions::{KeyState, LoggedKey};
 use tercet_core::{Group, WorkerIx};
 
 /// Whether a later read could find a value that was acknowledged. `copies` are the rows of one key
@@ -17,12 +16,12 @@ pub fn may_have_value(group: &Group, copies: &[(WorkerIx, Row)]) -> bool {
         || !group.is_quorum(holds_highest) && !mutants::on(Mutant::FlushTrustsTombstone)
 }
 
-/// The keys among the latest versions in the transaction log that are not deleted.
-pub(super) fn with_values(unapplied: &[Arc<Row>]) -> impl Iterator<Item = Key> {
-    let has_value = |row: &&Arc<Row>| {
-        !matches!(row.content, Content::Tombstone) && !mutants::on(Mutant::FlushSkipsLogged)
+/// The logged keys that are not known to be deleted.
+pub(super) fn with_values(unapplied: &[LoggedKey]) -> impl Iterator<Item = Key> {
+    let has_value = |logged: &&LoggedKey| {
+        (logged.state != KeyState::Absent || logged.may_be_void) && !mutants::on(Mutant::FlushSkipsLogged)
     };
-    unapplied.iter().filter(has_value).map(|row| row.key.clone())
+    unapplied.iter().filter(has_value).map(|logged| logged.key.clone())
 }
 
 #[cfg(test)]

@@ -60,8 +60,8 @@ impl Renaming {
         let (flushes, mut from) =
             (&self.coordinator.engine.stored.flushes, RowId::start_of(PartitionId::MIN));
         let is_flushed = |key: &Key| !self.layout.retired.contains(&key.database());
-        let unapplied = flushes.unapplied(range).await?.rows;
-        let logged: HashSet<&Key> = unapplied.iter().map(|row| &row.key).collect();
+        let unapplied = flushes.unapplied(range).await?.keys;
+        let logged: HashSet<&Key> = unapplied.iter().map(|logged| &logged.key).collect();
         let mut keys: Vec<Key> = with_values(&unapplied).filter(is_flushed).collect();
         for _ in 0..pages_max {
             let page = flushes.copies(from, SMALL_KEYS_MAX + 1, range, ReadLevel::Quorum).await?;
@@ -194,8 +194,7 @@ impl Coordinator {
 
     async fn flush_shard(&self, databases: Databases) -> Result<(), OpError> {
         let waiting = self.engine.progress.begin(&[databases.first]);
-        // Its listing may need a checkpoint, and other clients need not wait for the bulk of that.
-        self.engine.stored.flushes.unapplied(self.numbering().stored_range(databases)).await?;
+        self.prepare_flush_ballots(databases).await?;
         let this = self.excluding(vec![databases]).await?;
         if this.is_read_only() {
             return Err(OpError::ReadOnly);
@@ -211,6 +210,19 @@ impl Coordinator {
             this.databases_changed();
         }
         outcome.inspect(|()| waiting.succeeded())
+    }
+
+    /// A large stored database 0 is emptied by flush ballots, which must follow the checkpoint of its keys. This waits
+    /// for the bulk of that checkpoint while other clients can still use the database.
+    async fn prepare_flush_ballots(&self, databases: Databases) -> Result<(), OpError> {
+        let flushes = &self.engine.stored.flushes;
+        if self.numbering().stored_range(databases).has(Database::ZERO)
+            && flushes.unapplied(Database::ZERO.into()).await?.keys.len() > SMALL_KEYS_MAX
+        {
+            // If it fails, the flush can still retire the database.
+            let _ = flushes.checkpoint().await;
+        }
+        Ok(())
     }
 
     async fn flush_stored(&self, stored: Databases) -> Result<(), OpError> {

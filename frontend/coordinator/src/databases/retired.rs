@@ -70,7 +70,7 @@ impl Coordinator {
         else {
             return Ok(());
         };
-        let unapplied = self.engine.stored.flushes.unapplied(Databases { first, last }).await?.rows;
+        let unapplied = self.engine.stored.flushes.unapplied(Databases { first, last }).await?.keys;
         self.delete_stored(with_values(&unapplied).filter(|key| retired.contains(&key.database())).collect())
             .await?;
         let mut from = Some(RowId::start_of(PartitionId::MIN));

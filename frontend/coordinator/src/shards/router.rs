@@ -186,6 +186,10 @@ impl Flushes for Router {
         refused()
     }
 
+    fn checkpoint(&self) -> Answer<()> {
+        refused()
+    }
+
     fn flush(&self) -> Answer<()> {
         refused()
     }

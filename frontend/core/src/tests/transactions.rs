@@ -1,9 +1,9 @@
 //! Each rule of transactions, in the schedule that needs it. `testing/sim` has the random ones.
 
 mod closing;
-mod counts;
 mod exits;
 mod expiry;
+mod listings;
 mod optional;
 mod order;
 mod patience;
@@ -530,6 +530,14 @@ fn every_broken_rule_is_noticed() {
         (Mutant::LogUnsealed, a_batch_that_one_frontend_did_not_find_is_never_replayed),
         (Mutant::MultiReadUnproven, a_deposed_frontend_answers_no_read_of_several_keys),
         (Mutant::ClaimWithoutEpochs, a_deposed_frontend_answers_no_read_of_several_keys),
+        (
+            Mutant::ListingSkipsRecovered,
+            listings::recovered_keys_are_listed_while_their_checkpoint_never_ends,
+        ),
+        (
+            Mutant::ListingSkipsArriving,
+            listings::a_large_transaction_is_listed_whole_as_soon_as_it_is_acknowledged,
+        ),
         (Mutant::ListingSkipsHeld, expiry::a_key_is_listed_past_its_expiry_while_a_transaction_can_renew_it),
         (
             Mutant::RevivedAfterListing,

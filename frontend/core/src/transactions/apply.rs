@@ -84,6 +84,7 @@ impl Transactions {
         assert!(!entry.is_recovered(), "a recovered key is put before it takes a new step");
         assert!(entry.steps.last().is_none_or(|last| last.position <= step.position), "steps are in order");
         assert!(entry.put_upto < step.position, "a put covers only batches whose steps have all arrived");
+        entry.replayed = None;
         if step.redo.replaces() {
             entry.steps.retain(|earlier| earlier.segment != step.segment);
         }
@@ -175,6 +176,7 @@ impl Transactions {
             // No later segment has a step that it voids.
             self.segment.hidden_keys.push(names::exit_marker(&entry.key));
             self.segment.grow(0, self.now);
+            entry.replayed = None;
         }
         entry.logged = Logged::Sealed { segment };
     }

@@ -87,6 +87,7 @@ impl Entry {
 impl Transactions {
     /// Keeps a key pinned until the open segment is trimmed.
     pub(super) fn name_in_segment(&mut self, at: EntryId) {
+        self.entries.add_to_scan_order(at);
         let (logged, open) = (&mut self.entries[at].logged, self.segment.number);
         if logged.segment() != Some(open) {
             self.segment.keys.push(at);

@@ -1,5 +1,7 @@
 //! Checks the invariants that are written on the fields of the transactions' state.
 
+use tercet_common::{PartitionId, RowId};
+
 use super::working_set::{Entry, EntryId, LoadFailure, Logged};
 use super::{Cores, Phase, Transactions};
 
@@ -17,6 +19,13 @@ impl Transactions {
         assert_eq!(shares, self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.in_flight));
         let flushable = entries().filter(|entry| entry.key.database() == tercet_common::Database::ZERO);
         assert_eq!(flushable.count(), self.entries.flushable);
+        let first = (tercet_common::Database::ZERO, RowId::start_of(PartitionId::MIN));
+        let mut indexed_keys = 0;
+        for ((_, id), indexed) in self.entries.scan_order.starting_at(first) {
+            assert_eq!(self.entries[indexed.entry].row_id, Some(id));
+            indexed_keys += 1;
+        }
+        assert_eq!(entries().filter(|entry| entry.row_id.is_some()).count(), indexed_keys);
         for (at, entry) in self.entries.iter() {
             assert_eq!(self.entries.find(&entry.key), Some(at));
             assert!(cores.with(entry.partition, |core| core.pins.contains_key(&entry.key)));
@@ -48,6 +57,7 @@ impl Transactions {
             }
             Logged::Sealed { .. } => assert!(steps.is_empty() || entry.loaded().is_some()),
         }
+        assert!(entry.row_id.is_some() && (entry.replayed.is_some() || !entry.is_recovered()));
         let mut segments =
             self.checkpoint.iter().map(|checkpoint| &checkpoint.segment).chain([&self.segment]);
         assert!(

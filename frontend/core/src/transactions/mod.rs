@@ -30,6 +30,7 @@ mod operations;
 mod optional;
 pub mod record;
 mod recovery;
+mod scan_order;
 pub mod tap;
 mod unapplied;
 mod working_set;
@@ -40,7 +41,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
-use tercet_common::{Databases, Incarnation, Key, PartitionId, Row, UnixMillis};
+use tercet_common::{Incarnation, Key, PartitionId, Row, UnixMillis};
 
 use self::answers::{Answers, Seen};
 use self::barriers::Barriers;
@@ -54,7 +55,8 @@ use self::names::Names;
 pub use self::operations::Outcome;
 use self::recovery::Recovery;
 use self::tap::Tap;
-pub use self::unapplied::{Unapplied, UnappliedDone};
+use self::unapplied::Walk;
+pub use self::unapplied::{Changes, KeyState, LoggedKey, Selection, Unapplied, UnappliedDone};
 use self::working_set::{EntryId, Rank, WorkingSet};
 use crate::key_queue::Queued;
 use crate::op::{Busy, CommitError, Need, OpError, Versions, WriteOp};
@@ -130,8 +132,8 @@ pub enum Event {
     Parked(Vec<Key>),
     /// Answers once the replicas of their keys hold all changes that were acknowledged so far.
     AwaitApplied(FlushDone),
-    /// Answers with the changes to these stored databases that their replicas may lack.
-    Unapplied(Databases, UnappliedDone),
+    /// Answers with logged keys whose latest state their replicas may lack. It waits for no checkpoint.
+    Unapplied(Selection, UnappliedDone),
     /// Answers once it is proven that this frontend was still active when it was asked. A deposed one
     /// does not know its successor's changes.
     ProveActive(FlushDone),
@@ -273,6 +275,8 @@ pub struct Transactions {
     /// Large transactions that go on with their next slice of keys in the next turn.
     sliced: Vec<TransactionId>,
     unlocking: Vec<Unlock>,
+    /// The walks over the logged keys that go on in the next turn.
+    walks: VecDeque<Walk>,
     /// Numbers single operations, overflow rows and rounds of probes.
     last_own_id: u64,
     /// `None` once the previous frontend's log has been taken over. No transaction is open until then.
@@ -314,6 +318,7 @@ impl Transactions {
             postponed: Vec::new(),
             sliced: Vec::new(),
             unlocking: Vec::new(),
+            walks: VecDeque::new(),
             last_own_id: u64::MAX / 2,
             recovery: Some(Recovery::new(names)),
             log: Log::new(names),
@@ -360,7 +365,7 @@ impl Transactions {
             Event::Write(op) => self.write_through_log(cores, op),
             Event::Parked(keys) => self.admit_parked(cores, keys),
             Event::AwaitApplied(done) => self.await_applied(done),
-            Event::Unapplied(databases, done) => self.answer_unapplied(databases, done),
+            Event::Unapplied(selection, done) => self.begin_walk(selection, done),
             Event::ProveActive(done) => self.prove_active(cores, done),
             Event::Peek(key, done) => done(self.peek(&key).ok_or(())),
             Event::Pause(done) => self.pause(done),
@@ -388,6 +393,7 @@ impl Transactions {
         self.advance_due(cores);
         self.drive_tap();
         self.drive_checkpoint(cores, is_tick);
+        self.drive_walks();
         self.drive_answers(cores, is_tick);
         self.drive_log(cores, is_tick);
         self.answer_barriers();
@@ -395,7 +401,8 @@ impl Transactions {
 
     /// When a turn is due even without events. `None`: nothing is under way.
     pub fn next_timer(&self) -> Option<Duration> {
-        if !self.sliced.is_empty() || !self.unlocking.is_empty() || self.checkpoint_can_go_on() {
+        let has_slices = !self.sliced.is_empty() || !self.unlocking.is_empty() || !self.walks.is_empty();
+        if has_slices || self.checkpoint_can_go_on() {
             return Some(self.now);
         }
         let is_idle = self.is_at_rest() && self.open.is_empty();
@@ -410,6 +417,7 @@ impl Transactions {
             && self.segment.is_empty()
             && self.log.is_idle()
             && self.answers.is_idle()
+            && self.walks.is_empty()
             && self.barriers.is_idle()
     }
 

@@ -106,6 +106,12 @@ pub fn exit_marker(of: &Key) -> Key {
     key(Database::TRANSACTIONS, format!("{{{tag}}}exit.{hash:032x}"))
 }
 
+/// Whether this is the name of an [`exit_marker`].
+pub fn is_exit_marker(key: &Key) -> bool {
+    let untagged = key.as_bytes().splitn(2, |byte| *byte == b'}').nth(1);
+    key.database() == Database::TRANSACTIONS && untagged.is_some_and(|name| name.starts_with(b"exit."))
+}
+
 /// The name of [`users`].
 pub const USERS: &str = "users";
 
@@ -219,6 +225,13 @@ mod tests {
                 PartitionId::all().all(|id| probe(id, nth).partition() == id && is_probe(&probe(id, nth)))
             );
         }
+    }
+
+    #[test]
+    fn exit_markers_are_distinguished_from_the_other_keys_beside_the_log() {
+        let names = Names::UNSHARDED;
+        assert!(is_exit_marker(&exit_marker(&users())));
+        assert!(![names.head(), names.slot(0, 0), names.spool("exit.")].iter().any(is_exit_marker));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use super::log::Put;
 use super::names::Names;
 use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
+use super::unapplied::KeyState;
 use super::working_set::{Logged, Step};
 use super::{Cores, Transactions, tap};
 use crate::op::{CommitError, OpError};
@@ -242,5 +243,6 @@ impl Transactions {
             if redo.replaces() { 0 } else { entry.steps.partition_point(|step| step.position <= position) };
         entry.steps.truncate(kept);
         entry.steps.push(Step { redo, result, position, segment });
+        (entry.replayed, entry.recounted_in) = (KeyState::after(&entry.steps), Some(segment));
     }
 }

@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hashbrown::{DefaultHashBuilder, HashMap};
-use tercet_common::{Database, Key, PartitionId, Row};
+use tercet_common::{Database, Key, PartitionId, Row, RowId};
 
 use super::exit::Marker;
 use super::log::BatchNumber;
 use super::record::{Position, Redo};
+use super::scan_order::ScanOrder;
+use super::unapplied::KeyState;
 use super::{Cores, TransactionId};
 use crate::CallId;
 use crate::arena::Arena;
@@ -40,6 +42,11 @@ pub(super) struct Entry {
     pub(super) changed_in: BatchNumber,
     /// The last segment that may have created or deleted the key, or changed its expiry.
     pub(super) recounted_in: Option<u64>,
+    /// The state in which the key's recovered steps leave it. It is `None` once the key has a step of this
+    /// frontend, or has been put despite an exit marker.
+    pub(super) replayed: Option<KeyState>,
+    /// The key's row id, if the entry is in [`WorkingSet::scan_order`]. It is there whenever the log names the key.
+    pub(super) row_id: Option<RowId>,
     /// The last position that a put has covered. Every step that is added lies behind it, because the
     /// end of a put drops all steps up to its position.
     pub(super) put_upto: Position,
@@ -160,6 +167,8 @@ pub(super) struct WorkingSet {
     index: [HashMap<Key, EntryId>; INDEX_PARTS],
     /// Chooses the part. The slot would not do, because all keys may have one hash tag.
     hasher: DefaultHashBuilder,
+    /// Has exactly the entries that have a `row_id`.
+    pub(super) scan_order: ScanOrder,
     /// The number of entries in database 0, which flush ballots concern.
     pub(super) flushable: usize,
 }
@@ -170,6 +179,7 @@ impl Default for WorkingSet {
             entries: Arena::new(CallId::BITS),
             index: Default::default(),
             hasher: Default::default(),
+            scan_order: ScanOrder::default(),
             flushable: 0,
         }
     }
@@ -207,6 +217,8 @@ impl WorkingSet {
             logged: Logged::No,
             changed_in: 0,
             recounted_in: None,
+            replayed: None,
+            row_id: None,
             put_upto: Position::default(),
             checkpoint_share: None,
             is_working: false,
@@ -219,12 +231,24 @@ impl WorkingSet {
         id
     }
 
+    /// Lets listings find a key, until it is unpinned.
+    pub(super) fn add_to_scan_order(&mut self, at: EntryId) {
+        let entry = self.entries.get_mut(at).expect("the key is pinned");
+        if entry.row_id.is_none() {
+            let id = *entry.row_id.insert(RowId::of(&entry.key));
+            self.scan_order.insert(&entry.key, id, at);
+        }
+    }
+
     pub(super) fn unpin(&mut self, cores: &mut impl Cores, id: EntryId) {
         if let Some(entry) = self.entries.remove(id) {
             assert!(entry.steps.is_empty(), "a key is unpinned only when its replicas have all its changes");
             self.flushable -= usize::from(entry.key.database() == Database::ZERO);
             let part = self.part_of(&entry.key);
             self.index[part].remove(&entry.key);
+            if let Some(id) = entry.row_id {
+                self.scan_order.remove((entry.key.database(), id));
+            }
             cores.with(entry.partition, |core| core.unpin(&entry.key));
         }
     }

@@ -24,7 +24,7 @@ use tercet_coordinator::{
     Accuracy, Busy, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
 };
 use tercet_core::op::ReadLevel;
-use tercet_core::transactions::{Event, Unapplied};
+use tercet_core::transactions::{Changes, Event, Selection, Unapplied};
 use tercet_hub::Hub;
 use tokio::sync::oneshot;
 
@@ -117,7 +117,12 @@ impl Flushes for SimEngine {
     }
 
     fn unapplied(&self, databases: Databases) -> Asked<Unapplied> {
-        ask(OpError::MOVING, |done| self.mailbox.send(Event::Unapplied(databases, done)))
+        let selection = Selection::all(Changes::Unapplied, databases);
+        ask(OpError::MOVING, |done| self.mailbox.send(Event::Unapplied(selection, done)))
+    }
+
+    fn checkpoint(&self) -> Asked<()> {
+        ask(OpError::MOVING, |done| self.mailbox.send(Event::AwaitApplied(done)))
     }
 
     fn flush(&self) -> Asked<()> {

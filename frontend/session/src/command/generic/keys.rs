@@ -118,14 +118,16 @@ async fn first_key(
     database: Database,
     from: Option<RowId>,
 ) -> Result<Option<bytes::Bytes>, OpError> {
+    let mut limit = 1;
     for mut from in [from, start()] {
         while let Some(at) = from {
             let filter = KeyFilter { database, ..KeyFilter::default() };
-            let page = coordinator.keys(at, 1, filter).await?;
+            let page = coordinator.keys(at, limit, filter).await?;
             if let Some(listed) = page.keys.first() {
                 return Ok(Some(listed.key.bytes()));
             }
-            from = page.next;
+            // A page is empty if the transaction log has deleted its keys, and many such pages may follow.
+            (from, limit) = (page.next, PAGE_KEYS.min(limit * 8));
         }
     }
     Ok(None)

@@ -1,0 +1,137 @@
+//! Exact counts of keys. The workers leave out the keys that the transaction log has created or deleted, and the
+//! frontend counts those itself.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_COUNT_EXCEPTIONS, KNOWS_LARGE_COUNTS};
+use tercet_common::{Content, Databases};
+use tercet_coordinator::api::{Accuracy, KeyCounts, OpError};
+use tercet_core::transactions::{Changes, LoggedKey, Selection, Unapplied};
+use tokio::sync::Mutex;
+
+use super::count::{self, REQUEST_EXCEPTIONS};
+use super::logged::{self, Reader};
+use super::moment::Moment;
+use crate::Cluster;
+
+/// The most keys that a worker below [`KNOWS_LARGE_COUNTS`] can leave out.
+const OLD_EXCEPTIONS_MAX: usize = 16 * 1024;
+
+#[derive(Clone)]
+pub(crate) struct ExactCount {
+    pub(crate) counts: KeyCounts,
+    /// Whether the bytes are exact too. The stored size of a logged value is not known yet.
+    pub(crate) has_exact_bytes: bool,
+}
+
+/// The result of the last count that had to leave out many keys, and when that count began. The workers look each
+/// such key up, so these counts run one at a time.
+#[derive(Default)]
+pub(crate) struct LargeCounts(Mutex<Option<(Instant, Result<ExactCount, OpError>)>>);
+
+impl LargeCounts {
+    /// Returns the result of a count that has begun after `asked_at`, and runs `count` only if there is none. Errors
+    /// are shared too, so a caller waits for two counts at most.
+    async fn share(
+        &self,
+        asked_at: Instant,
+        count: impl Future<Output = Result<ExactCount, OpError>>,
+    ) -> Result<ExactCount, OpError> {
+        let mut last = self.0.lock().await;
+        match last.as_ref().filter(|(began_at, _)| *began_at > asked_at) {
+            Some((_, result)) => result.clone(),
+            None => last.insert((Instant::now(), count.await)).1.clone(),
+        }
+    }
+}
+
+/// Counts the keys. The count is exact unless clients write meanwhile.
+pub(crate) async fn count(cluster: &Arc<Cluster>, accuracy: Accuracy) -> Result<ExactCount, OpError> {
+    if accuracy == Accuracy::ExactKeysAndBytes {
+        return after_checkpoint(cluster, accuracy).await;
+    }
+    let (asked_at, exceptions_max) = (Instant::now(), exceptions_max(cluster));
+    if let Some(count) = beside_log(cluster, accuracy, exceptions_max.min(REQUEST_EXCEPTIONS)).await? {
+        return Ok(count);
+    }
+    let large = async {
+        match beside_log(cluster, accuracy, exceptions_max).await? {
+            Some(count) => Ok(count),
+            None => after_checkpoint(cluster, accuracy).await,
+        }
+    };
+    cluster.large_counts.share(asked_at, Box::pin(large)).await
+}
+
+/// How many keys all workers can leave out of a count.
+fn exceptions_max(cluster: &Cluster) -> usize {
+    match cluster.features() {
+        KNOWS_LARGE_COUNTS.. => COUNT_EXCEPTIONS_MAX,
+        KNOWS_COUNT_EXCEPTIONS.. => OLD_EXCEPTIONS_MAX,
+        _ => 0,
+    }
+}
+
+/// Returns `None` if the workers would have to leave out more than `limit` logged keys.
+async fn beside_log(
+    cluster: &Arc<Cluster>,
+    accuracy: Accuracy,
+    limit: usize,
+) -> Result<Option<ExactCount>, OpError> {
+    let moment = Moment::take(cluster, Databases::CLIENTS);
+    let selection = Selection { limit, ..Selection::all(Changes::Recounted, Databases::CLIENTS) };
+    let Unapplied { mut keys, next: None } = logged::select(cluster, selection).await? else {
+        return Ok(None);
+    };
+    let unsure = Vec::from_iter(keys.extract_if(.., |logged| logged.may_be_void));
+    if !unsure.is_empty() {
+        let reader = &Reader::new(cluster);
+        let reads = stream::iter(unsure).map(|LoggedKey { key, .. }| async move {
+            let row = reader.read(key.clone()).await?;
+            Ok::<_, OpError>(LoggedKey::new(
+                key,
+                row.as_ref().map_or(&Content::Tombstone, |row| &row.content),
+            ))
+        });
+        keys.extend(reads.buffer_unordered(Reader::AT_ONCE).try_collect::<Vec<_>>().await?);
+    }
+    at_moment(cluster, accuracy, &moment, keys).await.map(Some)
+}
+
+async fn after_checkpoint(cluster: &Cluster, accuracy: Accuracy) -> Result<ExactCount, OpError> {
+    let moment = Moment::take(cluster, Databases::CLIENTS);
+    cluster.transactor.applied().await?;
+    at_moment(cluster, accuracy, &moment, Vec::new()).await
+}
+
+async fn at_moment(
+    cluster: &Cluster,
+    accuracy: Accuracy,
+    moment: &Moment,
+    logged: Vec<LoggedKey>,
+) -> Result<ExactCount, OpError> {
+    let (now, logged) = moment.for_count(logged, exceptions_max(cluster));
+    let counts = count::at_workers(cluster, accuracy, &logged, now).await?;
+    Ok(ExactCount { counts, has_exact_bytes: logged.is_empty() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn the_result_of_a_count_is_shared_only_with_callers_who_asked_before_it_began() {
+        let (counts, earlier) = (LargeCounts::default(), Instant::now() - Duration::from_millis(1));
+        let error = |asked_at, own| counts.share(asked_at, ready(Err(own))).now_or_never().unwrap().err();
+        assert_eq!(error(earlier, OpError::ReadUnavailable), Some(OpError::ReadUnavailable));
+        assert_eq!(error(earlier, OpError::MOVING), Some(OpError::ReadUnavailable));
+        assert_eq!(error(Instant::now(), OpError::MOVING), Some(OpError::MOVING));
+    }
+}
