@@ -6,12 +6,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tercet_common::sync::{Changes, SYNC_ENTRIES_MAX};
 use tercet_common::{
-    Ballot, Key, KeyHash, Member, PartitionId, Refusal, ReplicaReply, ReplicaRequest, RingConfig, Row,
-    SyncReply, SyncRequest,
+    Ballot, Databases, Key, KeyHash, Member, PartitionId, Refusal, ReplicaReply, ReplicaRequest, RingConfig,
+    Row, SyncReply, SyncRequest,
 };
 use tercet_coordinator::OpError;
 use tercet_coordinator::inspect::{Inspect, KeyNames};
 use tercet_core::WorkerIx;
+use tercet_core::transactions::{self, LoggedKey, Selection};
 
 use super::Cluster;
 
@@ -119,7 +120,8 @@ impl Inspect for Cluster {
         &self.key_names
     }
 
-    fn checkpoint(&self) -> BoxFuture<'_, Result<(), OpError>> {
-        Box::pin(self.transactor.applied())
+    fn unapplied(&self) -> BoxFuture<'_, Result<Vec<LoggedKey>, OpError>> {
+        let selection = Selection::all(transactions::Changes::Unapplied, Databases::ALL);
+        Box::pin(async move { Ok(self.transactor.unapplied(selection).await?.keys) })
     }
 }

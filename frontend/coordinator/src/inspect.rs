@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tercet_common::cache::{Cache, Footprint};
 use tercet_common::sync::Changes;
 use tercet_common::{Key, KeyHash, Member, PartitionId, RingConfig, Row, WorkerId};
+use tercet_core::transactions::LoggedKey;
 
 use crate::OpError;
 
@@ -32,8 +33,8 @@ pub trait Inspect: Send + Sync {
         hashes: &'a [KeyHash],
     ) -> BoxFuture<'a, Option<Vec<Option<Row>>>>;
     fn names(&self) -> &KeyNames;
-    /// Waits until the journals name every write that only the transaction log has at the call.
-    fn checkpoint(&self) -> BoxFuture<'_, Result<(), OpError>>;
+    /// The stored keys whose acknowledged writes the journals may lack, because only the transaction log has them.
+    fn unapplied(&self) -> BoxFuture<'_, Result<Vec<LoggedKey>, OpError>>;
 }
 
 /// One replica's version of a key.

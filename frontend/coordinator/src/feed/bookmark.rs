@@ -9,7 +9,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
-use tercet_common::{KeyFilter, KeyHash, Member, PartitionId};
+use tercet_common::{Database, KeyFilter, KeyHash, Member, PartitionId};
+use tercet_core::transactions::LoggedKey;
 use tokio::time::{sleep, timeout};
 
 use super::{Changed, Cursor, Feed, Hashes};
@@ -40,9 +41,9 @@ pub async fn changed_since(
     workers: Arc<dyn Inspect>,
     bookmark: &Cursor,
 ) -> Result<Option<Changed>, OpError> {
-    if !mutants::on(Mutant::BookmarkSkipsLogged) {
-        workers.checkpoint().await?;
-    }
+    // The log comes before the journals. In the other order, a checkpoint could move a write between the two unseen.
+    let logged =
+        if mutants::on(Mutant::BookmarkSkipsLogged) { Vec::new() } else { workers.unapplied().await? };
     let ring = workers.ring().ok_or(OpError::STARTING)?;
     // The one configuration since then is this frontend's claim.
     let has_same_replicas =
@@ -65,8 +66,22 @@ pub async fn changed_since(
     for (partition, hash) in journals.into_iter().flat_map(|journal| journal.entries) {
         hashes.entry(partition).or_default().insert(hash);
     }
+    let (numbering, mut logged_keys) = (coordinator.numbering(), Vec::new());
+    for LoggedKey { id, key, .. } in logged {
+        let unnamed = hashes.entry(id.partition).or_default();
+        if key.database() == Database::TRANSACTIONS {
+            // It may tell of a flush or a swap, which the feed looks for.
+            workers.names().keep(&key);
+            unnamed.insert(id.hash);
+        } else {
+            unnamed.remove(&id.hash);
+            logged_keys.extend(Some(numbering.shown_key(key)).filter(|key| key.database() == Database::ZERO));
+        }
+    }
     let feed = Feed::open(coordinator.clone(), workers, KeyFilter::default(), Some(bookmark.clone())).await?;
-    feed.all_names(&ring, hashes).await
+    let Some(mut changed) = feed.all_names(&ring, hashes).await? else { return Ok(None) };
+    changed.keys.append(&mut logged_keys);
+    Ok(Some(changed))
 }
 
 #[derive(Default)]

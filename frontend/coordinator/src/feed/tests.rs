@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use tercet_commands::Random;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Epoch, VectorClock, WorkerId};
+use tercet_core::transactions::LoggedKey;
 
 use super::*;
 use crate::inspect::KeyNames;
@@ -83,14 +84,9 @@ impl Inspect for Workers {
         self.journal_end(worker)
     }
 
-    fn checkpoint(&self) -> BoxFuture<'_, Result<(), OpError>> {
-        let logged = self.logged.lock().take();
-        Box::pin(async move {
-            if let Some(key) = logged {
-                self.write(key, None).await;
-            }
-            Ok(())
-        })
+    fn unapplied(&self) -> BoxFuture<'_, Result<Vec<LoggedKey>, OpError>> {
+        let logged = self.logged.lock().clone().map(|key| LoggedKey::new(key, &Content::Tombstone));
+        Box::pin(std::future::ready(Ok(Vec::from_iter(logged))))
     }
 
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>> {
