@@ -237,6 +237,8 @@ mutants! {
     ListingSkipsArriving => "listing-skips-arriving",
     /// A page of a listing goes on past the last logged key that it has asked for.
     ListingPastLogged => "listing-past-logged",
+    /// A snapshot takes a value from a scan although no quorum shows that version.
+    SnapshotTrustsOne => "snapshot-trusts-one",
     /// A running transaction is given a key that a listing has already left out as expired.
     RevivedAfterListing => "revived-after-listing",
     /// A read without locks finds a field expired that the holder of its hash can still renew.

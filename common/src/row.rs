@@ -190,6 +190,11 @@ impl Content {
         }
     }
 
+    /// Whether the row holds the whole value in its stored form, and that value is not known to be damaged.
+    pub fn is_plain(&self) -> bool {
+        matches!(self, Self::Value { .. }) && self.root().is_none() && !self.is_quarantined()
+    }
+
     /// Whether it is open, and using it may need pages.
     pub fn is_paged(&self) -> bool {
         self.open().is_some_and(|open| open.is_paged())

@@ -112,6 +112,16 @@ impl Listings for ClusterEngine {
         Box::pin(async move { scan::listing::page(&cluster, from, limit, &filter).await })
     }
 
+    fn current_rows(
+        &self,
+        from: RowId,
+        limit: usize,
+        database: Database,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { scan::values::current_rows(&cluster, from, limit, database).await })
+    }
+
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move { scan::fence::fence(&cluster).await })

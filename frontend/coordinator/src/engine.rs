@@ -103,6 +103,14 @@ pub trait Listings: Send + Sync {
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
+    /// A page of about `limit` rows at or after `from`, each as a linearizable read would return it. It is much
+    /// cheaper than those reads, but may leave out any key, so the caller has to read the others.
+    fn current_rows(
+        &self,
+        from: RowId,
+        limit: usize,
+        database: Database,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>>;
     /// Makes sure that no put which has ended, of any frontend, can still land on a replica that is in reach.
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>>;
     fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>>;

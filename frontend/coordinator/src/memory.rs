@@ -306,6 +306,19 @@ impl Listings for MemoryEngine {
         Box::pin(async move { Ok(page) })
     }
 
+    /// Leaves out about half of the rows, so that tests reach both ways in which a snapshot gets its values.
+    fn current_rows(
+        &self,
+        from: RowId,
+        limit: usize,
+        database: Database,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+        let filter = ScanFilter { limit, with_data: true, expired_by: None, databases: database.into() };
+        let mut page = self.page(from, filter);
+        page.rows.retain(|row| row.key.slot().is_multiple_of(2) && row.content.is_plain());
+        Box::pin(async move { Ok(page) })
+    }
+
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {
         let (this, late_puts) =
             (self.this.upgrade().expect("the engine is in use"), self.state.lock().late_puts);

@@ -129,6 +129,7 @@ const DIRECTED: &[Mutant] = &[
     Mutant::ListingSkipsRecovered,
     Mutant::ListingSkipsArriving,
     Mutant::ListingPastLogged,
+    Mutant::SnapshotTrustsOne,
     Mutant::RevivedAfterListing,
     Mutant::ReadPastFieldRenewal,
     Mutant::LaterExpiryUnnoticed,

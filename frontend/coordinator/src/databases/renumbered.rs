@@ -180,6 +180,17 @@ impl Renumbered {
         ))
     }
 
+    pub(crate) fn current_rows(
+        &self,
+        from: RowId,
+        limit: usize,
+        database: Database,
+    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+        let numbering = self.numbering.get();
+        let page = self.stored.listings.current_rows(from, limit, numbering.stored(database));
+        Box::pin(page.map_ok(move |page| shown_page(&numbering, page)))
+    }
+
     pub fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let layout = self.numbering.layout();
         Box::pin(self.stored.listings.count(accuracy).map_ok(move |counts| shown_counts(&layout, counts)))

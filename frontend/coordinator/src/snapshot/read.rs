@@ -1,10 +1,11 @@
 //! Reads the pages of a snapshot.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tercet_common::{Database, KeyFilter, Partitions, Row, UnixMillis};
+use tercet_common::{Database, Key, KeyFilter, ListedKey, Partitions, Row, RowId, UnixMillis};
 use tercet_core::transactions::names::Names;
 
 use super::ledger::{Place, place_of, start_of};
@@ -17,6 +18,8 @@ const PAGE_KEYS: usize = 5_000;
 const PAGE_BYTES: usize = 32 * 1024 * 1024;
 /// Each of these reads brings at most a megabyte: larger values are fetched one at a time.
 const READS_AT_ONCE: usize = 128;
+/// A scan that brings fewer values than this saves too few reads to be continued.
+const SCANNED_ROWS_MIN: usize = 64;
 
 impl Coordinator {
     /// Opens a snapshot. Returns its id, its moment, and the partitions that it covers.
@@ -115,25 +118,34 @@ impl Coordinator {
     }
 }
 
-/// Live rows from a place on, and where the following ones start. Values come from linearizable
-/// reads, because a scan may show a version that only one replica has.
+/// Live rows from a place on, and where the following ones start. Each value is one that a
+/// linearizable read has returned, or would have.
 async fn live_rows(
     coordinator: &Coordinator,
     (database, from): Place,
 ) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
     let listed = coordinator.keys(from, PAGE_KEYS, KeyFilter { database, ..KeyFilter::default() }).await?;
-    let reads = stream::iter(listed.keys).map(|listed| coordinator.outline(listed.key));
+    let mut scanned = scan_values(coordinator, database, &listed.keys).await;
+    let reads = stream::iter(listed.keys).map(|ListedKey { key, .. }| {
+        let scanned = scanned.remove(&key);
+        async move {
+            match scanned {
+                Some(row) => Ok::<_, OpError>(Some(Arc::new(row))),
+                None => Ok(coordinator.outline(key).await?.map(|found| found.row)),
+            }
+        }
+    });
     let mut reads = reads.buffered(READS_AT_ONCE);
     let (mut rows, mut bytes) = (Vec::new(), 0);
-    while let Some(found) = reads.try_next().await? {
-        let Some(found) = found else { continue };
+    while let Some(row) = reads.try_next().await? {
+        let Some(row) = row else { continue };
         if bytes >= PAGE_BYTES {
-            return Ok((rows, Some(place_of(&coordinator.listing_numbering(), &found.row.key))));
+            return Ok((rows, Some(place_of(&coordinator.listing_numbering(), &row.key))));
         }
-        bytes += found.row.content.data_len();
-        match found.row.content.body() {
-            Some(_) => rows.extend(coordinator.get(found.row.key.clone()).await?),
-            None => rows.push(found.row),
+        bytes += row.content.data_len();
+        match row.content.body() {
+            Some(_) => rows.extend(coordinator.get(row.key.clone()).await?),
+            None => rows.push(row),
         }
     }
     let next_database = match database.get() + 1 {
@@ -141,4 +153,25 @@ async fn live_rows(
         _ => (database != Database::MEDIA_TYPES).then_some(Database::MEDIA_TYPES),
     };
     Ok((rows, listed.next.map(|next| (database, next)).or(next_database.map(start_of))))
+}
+
+/// Fetches as many values of the `listed` keys as scans of their range bring cheaply. After an error it returns
+/// those that it has, since the caller reads all others one by one.
+async fn scan_values(
+    coordinator: &Coordinator,
+    database: Database,
+    mut listed: &[ListedKey],
+) -> HashMap<Key, Row> {
+    let (mut rows, mut bytes) = (HashMap::new(), 0);
+    while let Some(&ListedKey { place: (partition, hash), .. }) = listed.first()
+        && bytes < PAGE_BYTES
+        && let Ok(page) = coordinator.current_rows(RowId { partition, hash }, listed.len(), database).await
+    {
+        let next = page.next.filter(|_| page.rows.len() >= SCANNED_ROWS_MIN);
+        bytes += page.rows.iter().map(Row::weight).sum::<usize>();
+        rows.extend(page.rows.into_iter().map(|row| (row.key.clone(), row)));
+        let Some(next) = next else { break };
+        listed = &listed[listed.partition_point(|key| key.place < (next.partition, next.hash))..];
+    }
+    rows
 }

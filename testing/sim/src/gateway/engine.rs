@@ -89,6 +89,10 @@ impl Listings for SimEngine {
         unreachable!("simulated clients do not list keys")
     }
 
+    fn current_rows(&self, _: RowId, _: usize, _: Database) -> Asked<ScanPage> {
+        unreachable!("simulated clients do not list keys")
+    }
+
     fn fence(&self) -> Asked<Fence> {
         unreachable!("simulated clients do not list keys")
     }
