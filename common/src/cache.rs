@@ -24,6 +24,16 @@ const SHARE: usize = 8;
 const ENTRY_BYTES: usize = 64;
 /// After this many marked entries in a row, the next one is evicted even if it is marked.
 const SCAN_STEPS_MAX: usize = 64;
+/// The index is split into this many hash tables. A table rehashes all its keys at once, while the cache's owner
+/// holds a lock, and one table of many millions would take tenths of a second.
+const TABLES: usize = 256;
+/// The most entries that one call of [`Cache::resize`] evicts, so that it takes only milliseconds.
+const RESIZE_EVICTIONS_MAX: usize = 32 * 1024;
+
+/// The bytes that the allocator uses for a block of this size. It has four size classes for each power of two.
+pub fn allocated(bytes: usize) -> usize {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
+}
 
 struct Entry<K, V> {
     print: u32,
@@ -43,7 +53,8 @@ struct Place {
 
 /// A map with CLOCK eviction and a limit in bytes.
 pub struct Cache<K, V> {
-    places: HashTable<Place>,
+    /// The index of the entries. [`table_of`] gives the table of a key.
+    places: Box<[HashTable<Place>]>,
     entries: Clock<Entry<K, V>>,
     hasher: DefaultHashBuilder,
     bytes: usize,
@@ -64,7 +75,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
 
     fn sharing(bytes_max: usize, share: usize) -> Self {
         Self {
-            places: HashTable::new(),
+            places: (0..TABLES).map(|_| HashTable::new()).collect(),
             entries: Clock::default(),
             hasher: DefaultHashBuilder::default(),
             bytes: 0,
@@ -96,7 +107,8 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         // One loop for each step: the shorter a loop is, the more of its reads overlap.
         let likely = |key: &K| {
             let print = self.print(key);
-            self.places.find(spread(print), |place| place.print == print).map(|place| place.at as usize)
+            let table = &self.places[table_of(print)];
+            table.find(spread(print), |place| place.print == print).map(|place| place.at as usize)
         };
         let places: Vec<usize> = keys.filter_map(likely).collect();
         let entries: Vec<&Entry<K, V>> = places.into_iter().filter_map(|at| self.entries.get(at)).collect();
@@ -135,7 +147,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
             self.bytes -= old.map_or(0, |old| weight(&old.value));
         } else {
             let place = Place { print, at: self.entries.insert(entry) as u32 };
-            self.places.insert_unique(spread(print), place, |place| spread(place.print));
+            self.places[table_of(print)].insert_unique(spread(print), place, |place| spread(place.print));
         }
         while self.bytes > self.bytes_max {
             self.turn_out();
@@ -148,25 +160,16 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         }
     }
 
-    /// Visits every entry. Slow, so only for rare events.
-    pub fn remove_where(&mut self, goes: impl Fn(&K) -> bool) {
-        for at in 0..self.entries.places() {
-            if self.entries.get(at).is_some_and(|entry| goes(&entry.key)) {
-                self.take(at);
-            }
-        }
-    }
-
-    /// Changes the limit, and evicts entries until they fit.
+    /// Changes the limit. A large cache takes several calls to shrink, and does not grow in between, so call this
+    /// regularly.
     pub fn resize(&mut self, bytes_max: usize) {
-        self.bytes_max = bytes_max;
-        while self.bytes > bytes_max {
+        for _ in 0..RESIZE_EVICTIONS_MAX {
+            if self.bytes <= bytes_max {
+                break;
+            }
             self.turn_out();
         }
-    }
-
-    pub fn clear(&mut self) {
-        *self = Self::sharing(self.bytes_max, self.share);
+        self.bytes_max = bytes_max.max(self.bytes);
     }
 
     /// The weight of all entries.
@@ -175,11 +178,11 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     }
 
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.entries.held()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.len() == 0
     }
 
     fn print(&self, key: &K) -> u32 {
@@ -190,13 +193,14 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         let is_it = |place: &Place| {
             place.print == print && self.entries.get(place.at as usize).is_some_and(|entry| entry.key == *key)
         };
-        self.places.find(spread(print), is_it).map(|place| place.at as usize)
+        self.places[table_of(print)].find(spread(print), is_it).map(|place| place.at as usize)
     }
 
     fn take(&mut self, at: usize) {
         let Some(entry) = self.entries.remove(at) else { return };
         self.bytes -= weight(&entry.value);
-        if let Ok(place) = self.places.find_entry(spread(entry.print), |place| place.at as usize == at) {
+        let table = &mut self.places[table_of(entry.print)];
+        if let Ok(place) = table.find_entry(spread(entry.print), |place| place.at as usize == at) {
             place.remove();
         }
     }
@@ -210,6 +214,11 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         });
         self.take(chosen.expect("a cache above its limit has an entry"));
     }
+}
+
+/// Chooses a table by the highest bits, because the lowest ones choose the place within it.
+fn table_of(print: u32) -> usize {
+    (print >> (u32::BITS - TABLES.ilog2())) as usize
 }
 
 /// The table takes a key's place from the lowest bits of a hash and tells keys apart by its
@@ -302,12 +311,32 @@ mod tests {
             cache.insert(key, "1234");
         }
         cache.insert(5, "12345678");
-        cache.remove_where(|key| key % 2 == 0);
-        cache.remove(&1);
+        [0, 1, 2, 4].iter().for_each(|key| cache.remove(key));
         assert_eq!((cache.len(), cache.bytes()), (2, weight(&"1234") + weight(&"12345678")));
-        cache.clear();
-        assert_eq!((cache.len(), cache.bytes()), (0, 0));
         cache.insert(1, "1");
         assert_eq!(cache.get(&1), Some(&"1"));
+    }
+
+    #[test]
+    fn no_call_rehashes_or_evicts_much_of_a_large_cache() {
+        let (keys, each) = (2 * RESIZE_EVICTIONS_MAX, weight(&"1"));
+        let mut cache = Cache::new(keys * each);
+        (0..keys).for_each(|key| cache.insert(key, "1"));
+        assert!(cache.places.iter().all(|table| table.len() < keys / 16));
+
+        cache.resize(0);
+        assert_eq!(cache.len(), keys - RESIZE_EVICTIONS_MAX);
+        cache.insert(keys, "1");
+        assert_eq!(cache.len(), keys - RESIZE_EVICTIONS_MAX, "it neither grows nor empties itself");
+        cache.resize(0);
+        assert!(cache.is_empty() && !cache.keeps(1));
+    }
+
+    #[test]
+    fn blocks_are_rounded_up_to_the_allocator_s_size_classes() {
+        assert_eq!(
+            [0, 1, 64, 65, 129, 256, 257, 1_025].map(allocated),
+            [0, 16, 64, 80, 160, 256, 320, 1_280]
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::body::INLINE_BYTES_MAX;
-use crate::cache::Footprint;
+use crate::cache::{Footprint, allocated};
 use crate::value::{Hash, Open};
 use crate::{Ballot, Body, BodyId, Checksum, Database, Key, UnixMillis, Value, VectorClock, pages};
 
@@ -99,18 +99,21 @@ fn small_buffer<const CAPACITY: usize>(key: &[u8], data: &[u8]) -> Bytes {
     bytes
 }
 
+/// Counts the allocations of a [detached](Row::detached) row in an `Arc`, which is how caches hold it.
 impl Footprint for Row {
     fn footprint(&self) -> usize {
-        self.weight() + size_of_val(self.clock.entries())
-    }
-}
-
-/// `None` caches the fact that a key has no row.
-impl Footprint for Option<Arc<Row>> {
-    fn footprint(&self) -> usize {
-        /// Reference counts and allocator slack for the row and its bytes.
-        const SHARED: usize = 48;
-        self.as_ref().map_or(0, |row| SHARED + row.footprint())
+        const WORD: usize = size_of::<usize>();
+        let buffer = match self.key.as_bytes().len() + self.content.inline_data().len() {
+            0..=56 => 64,
+            57..=120 => 128,
+            121..=248 => 256,
+            // The reference count of a larger buffer is an allocation of its own.
+            len => allocated(len) + allocated(3 * WORD),
+        };
+        // Up to two entries of the clock lie in the row itself.
+        let clock = self.clock.entries();
+        let spilled = if clock.len() > 2 { allocated(size_of_val(clock)) } else { 0 };
+        allocated(2 * WORD + size_of::<Self>()) + buffer + spilled
     }
 }
 

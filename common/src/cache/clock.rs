@@ -37,6 +37,11 @@ impl<T> Clock<T> {
         self.pieces.last().map_or(0, |last| (self.pieces.len() - 1) * PIECE + last.len())
     }
 
+    /// The number of places that hold an entry.
+    pub(crate) fn held(&self) -> usize {
+        self.places() - self.free.len()
+    }
+
     /// Returns the entry's place.
     pub(crate) fn insert(&mut self, entry: T) -> usize {
         if let Some(at) = self.free.pop() {

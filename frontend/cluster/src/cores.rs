@@ -83,7 +83,9 @@ impl Cluster {
         self.transactor.end();
         for cell in self.formed().iter().flat_map(|formed| &formed.cells) {
             let core = cell.core.lock().take();
-            drop(core);
+            if let Some(caches) = core.and_then(Core::into_large_caches) {
+                drop(tercet_os::thread::spawn_blocking(move || drop(caches)));
+            }
         }
     }
 

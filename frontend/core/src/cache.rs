@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::cache::{Cache, Footprint};
+use tercet_common::cache::{Cache, Footprint, allocated};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Key, PartitionId, Promise, Row, UnixMillis, WorkerId};
 
@@ -21,6 +21,11 @@ use super::arena::Id;
 use super::key_queue::{Item, LastPut, Queued};
 use super::{Core, Replicas, WorkerIx};
 use crate::op::{Found, ReadLevel, ReadOp};
+
+/// Caches up to this size are freed within a few milliseconds.
+const LARGE_CACHES_BYTES: usize = 8 << 20;
+/// The allocation in which the clones of a key count their references.
+const KEY_COUNTER_BYTES: usize = 32;
 
 pub(super) struct OwnerCache {
     keys: Cache<Key, Cached>,
@@ -89,7 +94,8 @@ impl OwnerCache {
             return;
         }
         // A row shares its bytes with the key.
-        let footprint = size_of::<Cached>() + row.map_or(key.as_bytes().len(), Footprint::footprint);
+        let key_alone = || allocated(key.as_bytes().len()) + KEY_COUNTER_BYTES;
+        let footprint = size_of::<Cached>() + row.map_or_else(key_alone, Footprint::footprint);
         // Pages have a cache of their own.
         if !self.keys.keeps(footprint) || key.database() == tercet_common::Database::PAGES {
             return self.forget(key);
@@ -119,6 +125,13 @@ impl Core {
 
     pub fn resize_cache(&mut self, bytes_max: usize) {
         self.cache.keys.resize(bytes_max);
+    }
+
+    /// Drops the core. If its caches are large, this returns them, for the caller to drop on another thread: freeing
+    /// millions of entries takes seconds.
+    pub fn into_large_caches(self) -> Option<Box<dyn Send>> {
+        let is_large = self.cache_bytes() + self.opened_bytes() > LARGE_CACHES_BYTES;
+        if is_large { Some(Box::new((self.cache.keys, self.opened))) } else { None }
     }
 
     /// Queues a read for the next batch of cache lookups, or returns it if it cannot use the cache.

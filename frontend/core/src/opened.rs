@@ -13,6 +13,10 @@ use tercet_common::{BodyId, Content, DataType, Key, Row};
 
 use super::Core;
 
+/// The memory of a cached collection that no footprint counts: the reference counts of its key, row and blocks, and
+/// the allocator's rounding.
+const OVERHEAD_BYTES: usize = 160;
+
 /// The cache of open collections.
 pub(super) struct Opened {
     keys: Cache<Key, Kept>,
@@ -80,7 +84,8 @@ impl Opened {
 
     /// Caches a row's collection, unless a newer version is cached, and returns the row with it.
     pub(super) fn keep(&mut self, row: &Row, open: Arc<Open>) -> Arc<Row> {
-        let footprint = size_of::<Kept>() + size_of::<Row>() + open.footprint();
+        let fixed = size_of::<Kept>() + size_of::<Row>() + OVERHEAD_BYTES;
+        let footprint = fixed + row.key.as_bytes().len() + open.footprint();
         let content = Content::Open { open, expires_at: row.content.expires_at() };
         let key = row.key.detached();
         let shown = Arc::new(Row {

@@ -164,7 +164,7 @@ impl Replica {
     /// Queues a write. A row that will be cached is first copied out of its gRPC message, once for
     /// all holders and while its bytes are still in the CPU cache.
     pub(super) fn queue_write(&mut self, row_id: RowId, row: Row, writer: Writer) {
-        let row = Arc::new(if self.cache.keeps(&row) { row.detached() } else { row });
+        let row = self.cache.prepare(row);
         if let Err(writer) = self.writes.push(row_id, row, writer) {
             self.end_write(writer, ReplicaReply::Refused(Refusal::KeyCollision));
             self.release(row_id.partition);

@@ -400,20 +400,15 @@ impl Replica {
             return;
         }
         self.membership = membership;
-        let mut begins = vec![false; self.partitions.len()];
         for id in PartitionId::all().take(self.partitions.len()) {
             if let Some(place) = self.membership.place(id) {
                 if self.partitions[id.index()].hold(place, &mut self.raised) {
-                    begins[id.index()] = true;
+                    // The cached rows of a regained partition may be stale.
+                    self.cache.remove_partition(id);
                     self.partition_mut(id).commits_ended += 1;
                 }
                 self.refuse_older_epochs(id);
             }
-        }
-        // Cached rows of regained partitions may be stale. Drop them in one pass, since the cache
-        // is large.
-        if begins.contains(&true) {
-            self.cache.remove_where(|row_id| begins[row_id.partition.index()]);
         }
     }
 

@@ -1,7 +1,5 @@
 //! Reads of committed state: from the cache, or from the database in batches.
 
-use std::sync::Arc;
-
 use tercet_common::damage::Flaw;
 use tercet_common::message::Held;
 use tercet_common::mutants::{self, Mutant};
@@ -179,7 +177,8 @@ impl Replica {
             if self.partition(row_id).commits_ended == began.commits_ended
                 || mutants::on(Mutant::CacheFilledLate)
             {
-                self.cache.insert(row_id, row.map(Arc::new));
+                let row = row.map(|row| self.cache.prepare(row));
+                self.cache.insert(row_id, row);
             }
         }
     }
