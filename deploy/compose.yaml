@@ -39,6 +39,9 @@ x-controller-environment: &controller-environment
   TERCET_REST: 0.0.0.0:8080
   TERCET_LISTEN: 0.0.0.0:7379
   TERCET_PROTECTED_MODE: "no"
+  # The containers share one machine. The two controllers count on half of its memory, and the workers on the rest.
+  # If you give a container a memory limit, raise its share to 100%.
+  TERCET_MEMORY_BYTES: 25%
   TERCET_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
 
 x-worker: &worker
@@ -50,6 +53,7 @@ x-worker: &worker
 x-worker-environment: &worker-environment
   TERCET_LISTEN: 0.0.0.0:7380
   TERCET_METRICS_LISTEN: 0.0.0.0:9380
+  TERCET_MEMORY_BYTES: 12%
   TERCET_FRONTENDS: kv-controller:7379,kv-controller2:7379
   TERCET_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
   TERCET_POSTGRES_PASSWORD_FILE: /run/secrets/db_password
@@ -60,19 +64,26 @@ x-worker-environment: &worker-environment
 x-database: &database
   image: postgres:16-alpine
   restart: unless-stopped
-  # fsync, synchronous_commit and full_page_writes stay as they are: a worker refuses a database without them.
+  # These are the settings of `tercet postgres-settings --memory-bytes 1GiB`.
   command:
     - postgres
     - -cmax_connections=24
-    - -cshared_buffers=128MB
+    - -cshared_buffers=256MB
+    - -cwork_mem=8MB
     - -cwal_level=minimal
     - -cmax_wal_senders=0
-    - -cmax_wal_size=2GB
+    - -cwal_buffers=16MB
+    - -cmax_wal_size=2048MB
+    - -cmin_wal_size=64MB
     - -ccheckpoint_timeout=15min
-    - -cdefault_statistics_target=10
     - -cautovacuum_vacuum_scale_factor=0.05
-    - -cmax_parallel_workers_per_gather=0
+    - -cautovacuum_vacuum_cost_delay=1ms
+    - -cautovacuum_max_workers=2
     - -cjit=off
+    - -cdefault_statistics_target=10
+    - -cmax_parallel_workers_per_gather=0
+    - -crandom_page_cost=1.1
+    - -cupdate_process_title=off
   environment:
     # From version 18 on, the image's default is outside the volumes below.
     PGDATA: /var/lib/postgresql/data

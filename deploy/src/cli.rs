@@ -162,6 +162,7 @@ Examples:
   cache-bytes = \"1GiB\""
     )]
     Worker(WorkerArgs),
+    PostgresSettings(crate::postgres_settings::PostgresSettingsArgs),
     /// Create a private authority and certificates for TLS
     Certs(CertsArgs),
     /// Exit with 0 if a frontend or worker is ready, and with 1 if not (for containers)
@@ -271,6 +272,7 @@ mod tests {
             "tercet frontend --workers w1,w2,w3 --password-file x --hedge-after 10ms",
             "tercet worker --id w1 --postgres host=/x --config y --exit-with-parent",
             "tercet healthcheck http://127.0.0.1:9380/readyz",
+            "tercet postgres-settings --memory-bytes 50%",
             "tercet completions zsh",
         ] {
             Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));

@@ -9,6 +9,7 @@
 //! | `tercet scrub` | checks every copy, and repairs the damaged ones |
 //! | `tercet shards N` | changes the number of shards |
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
+//! | `tercet postgres-settings` | the tuning of a worker's PostgreSQL |
 //! | `tercet certs DIR` | a private authority and certificates for TLS |
 //! | `tercet healthcheck` | asks `/readyz`, for containers |
 //! | `tercet rollout` | replaces outdated pods, for the Helm chart |
@@ -52,7 +53,9 @@ mod healthcheck;
 mod http;
 mod logging;
 mod manual;
+mod memory;
 mod node;
+mod postgres_settings;
 mod progress;
 mod recover;
 mod role;
@@ -115,6 +118,7 @@ pub fn run() -> ExitCode {
         Command::Worker(args) => {
             role::worker(args.flags, &ProcessEnvironment, args.exit_with_parent).map(done)
         }
+        Command::PostgresSettings(args) => Ok(output::report(args.settings())),
         Command::Certs(args) => certs::run(args),
         Command::Healthcheck(args) => healthcheck::run(&args),
         Command::Rollout(args) => rollout::run(&args).map(done),

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::logging;
 use crate::settings::process::Process;
+use crate::settings::sizing;
 use crate::settings::spelling::misspelt_variables;
 use crate::settings::{Environment, Flags, ProcessEnvironment, frontend::FrontendRole, worker::WorkerRole};
 
@@ -49,7 +50,13 @@ pub(crate) fn frontend(
 ) -> anyhow::Result<()> {
     let (mut config, process) = crate::settings::frontend::read(flags, env)?;
     config.version = VERSION;
+    let caches = [
+        ("owner-cache-bytes", config.owner_cache_bytes),
+        ("collection-memory-bytes", config.collection_memory_bytes),
+    ];
+    let sizes = sizing::report(process.memory, &caches);
     run("frontend", &process, exit_with_parent, async move |metrics, shutdown| {
+        tracing::info!("{sizes}");
         linked::frontend(config, metrics, shutdown).await
     })
 }
@@ -63,7 +70,9 @@ pub(crate) fn worker(
     let (mut config, process) = crate::settings::worker::read(flags, env)?;
     config.version = VERSION;
     end_on_panic();
+    let sizes = sizing::report(process.memory, &[("cache-bytes", config.cache_bytes)]);
     run("worker", &process, exit_with_parent, async move |metrics, shutdown| {
+        tracing::info!("{sizes}");
         linked::worker(config, metrics, shutdown).await
     })
 }

@@ -52,6 +52,7 @@ frontend:
   tag: ""
   # Any of `tercet frontend --help`, such as {request-timeout: 2s}.
   settings: {}
+  # The caches are sized from the memory limit, or from the request if there is no limit.
   resources:
     requests: {cpu: 500m, memory: 1Gi}
   nodeSelector: {}
@@ -68,6 +69,7 @@ worker:
   shareNodes: false
   # Any of `tercet worker --help`, such as {cache-bytes: 1GiB}.
   settings: {}
+  # The caches are sized from the memory limit, or from the request if there is no limit.
   resources:
     requests: {cpu: 250m, memory: 512Mi}
   nodeSelector: {}
@@ -84,15 +86,25 @@ postgres:
   image: postgres:17-bookworm
   storage: 20Gi
   storageClass: ""
+  # These are the settings of `tercet postgres-settings --memory-bytes 1GiB`, for the request below.
   settings:
-    max_connections: 24
-    shared_buffers: 256MB
-    wal_level: minimal
-    max_wal_senders: 0
-    max_wal_size: 2GB
-    checkpoint_timeout: 15min
-    default_statistics_target: 10
-    autovacuum_vacuum_scale_factor: 0.05
+    max_connections: "24"
+    shared_buffers: "256MB"
+    work_mem: "8MB"
+    wal_level: "minimal"
+    max_wal_senders: "0"
+    wal_buffers: "16MB"
+    max_wal_size: "2048MB"
+    min_wal_size: "64MB"
+    checkpoint_timeout: "15min"
+    autovacuum_vacuum_scale_factor: "0.05"
+    autovacuum_vacuum_cost_delay: "1ms"
+    autovacuum_max_workers: "2"
+    jit: "off"
+    default_statistics_target: "10"
+    max_parallel_workers_per_gather: "0"
+    random_page_cost: "1.1"
+    update_process_title: "off"
   resources:
     requests: {cpu: 500m, memory: 1Gi}
 

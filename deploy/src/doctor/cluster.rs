@@ -52,7 +52,7 @@ pub(super) async fn check(report: &mut Report, at: &FrontendAt) {
     }
     if let Some(dir) = local {
         for worker in preflight::workers(&dir) {
-            postgres::check(report, &worker).await;
+            postgres::check(report, &worker, None).await;
         }
         preflight::certificates(&dir).iter().for_each(|path| machine::certificate_file(report, path));
     }

@@ -4,16 +4,18 @@ use tercet_worker::Config;
 use tercet_worker::store::{Inspection, StoreError, inspect};
 
 use crate::findings::{Report, machine};
+use crate::postgres_settings::PostgresSettings;
 
 /// The oldest major version that the README promises.
 const MAJOR_SUPPORTED: usize = 15;
 /// Beside the worker's: two for the doctor, or for people.
 const SPARE_CONNECTIONS: usize = 2;
 
-pub(super) async fn check(report: &mut Report, worker: &Config) {
+/// `memory` is the number of bytes for the worker and its PostgreSQL, if that is known.
+pub(super) async fn check(report: &mut Report, worker: &Config, memory: Option<u64>) {
     let subject = format!("{}-db", worker.id);
     match Box::pin(inspect(worker)).await {
-        Ok(found) => judge(report, &subject, &found),
+        Ok(found) => judge(report, &subject, &found, memory),
         Err(StoreError::Refused(reason)) => {
             report.problem(&subject, reason, "correct that, or the setting `postgres`")
         }
@@ -24,7 +26,7 @@ pub(super) async fn check(report: &mut Report, worker: &Config) {
     }
 }
 
-fn judge(report: &mut Report, subject: &str, found: &Inspection) {
+fn judge(report: &mut Report, subject: &str, found: &Inspection, memory: Option<u64>) {
     let setting = |name: &str| found.settings.get(name).map_or("", String::as_str);
     let number = |name: &str| setting(name).parse::<usize>().unwrap_or_default();
     let major = number("server_version_num") / 10_000;
@@ -62,6 +64,17 @@ fn judge(report: &mut Report, subject: &str, found: &Inspection) {
     for name in ["autovacuum", "track_counts"].into_iter().filter(|name| setting(name) == "off") {
         let advice = format!("ALTER SYSTEM SET {name} = on");
         report.problem(subject, format!("{name} is off, so tables grow without end"), &advice);
+    }
+    // A server whose disk the worker cannot see is probably on another machine, whose memory is unknown.
+    let memory = memory.filter(|_| found.disk.is_some());
+    let lacking = PostgresSettings::for_memory(memory).lacking(&found.settings);
+    if !lacking.is_empty() {
+        let finding = format!("long loads are slower without {}", lacking.join(", "));
+        report.warning(
+            subject,
+            finding,
+            "set these, and restart PostgreSQL; `tercet postgres-settings` explains them",
+        );
     }
     if setting("data_checksums") == "off" {
         let advice = "stop PostgreSQL and run `pg_checksums --enable`";
@@ -102,6 +115,7 @@ mod tests {
             ("max_connections", "5"),
             ("autovacuum", "off"),
             ("data_checksums", "off"),
+            ("shared_buffers", "16384"),
         ];
         let found = Inspection {
             refusal: Some("fsync is off".to_owned()),
@@ -114,7 +128,7 @@ mod tests {
             disk: Some(Disk { free_bytes: 1 << 20, total_bytes: 1 << 40 }),
         };
         let mut report = Report::default();
-        judge(&mut report, "w1-db", &found);
+        judge(&mut report, "w1-db", &found, Some(8 << 30));
         let text = report.to_string();
         for part in [
             "fsync",
@@ -122,6 +136,7 @@ mod tests {
             "max_connections = 14",
             "ALTER ROLE kv CONNECTION LIMIT 14",
             "autovacuum",
+            "shared_buffers = 2048MB",
             "pg_checksums",
             "7 checksum failures",
             "-2.5 s",
@@ -129,8 +144,8 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} is not in:\n{text}");
         }
-        assert!(text.ends_with("problems: 5, warnings: 4"), "{text}");
-        judge(&mut report, "w1-db", &Inspection { refusal: None, ..found });
+        assert!(text.ends_with("problems: 5, warnings: 5"), "{text}");
+        judge(&mut report, "w1-db", &Inspection { refusal: None, ..found }, None);
         assert!(report.to_string().contains("fsync_writethrough"));
     }
 }

@@ -11,9 +11,9 @@ use crate::settings::spelling::misspelt_variables;
 use crate::settings::{self, Problems, ProcessEnvironment};
 
 /// Reports on a role's settings, and returns its configuration if the role could start with them.
-fn checked<C>(report: &mut Report, read: Result<(C, Process), Problems>) -> Option<C> {
+fn checked<C>(report: &mut Report, read: Result<(C, Process), Problems>) -> Option<(C, Process)> {
     let (config, error) = match read {
-        Ok((config, _)) => (Some(config), None),
+        Ok(config) => (Some(config), None),
         Err(problems) => (None, Some(problems.into())),
     };
     report.settings(error, &misspelt_variables(&ProcessEnvironment));
@@ -21,7 +21,7 @@ fn checked<C>(report: &mut Report, read: Result<(C, Process), Problems>) -> Opti
 }
 
 pub(super) async fn frontend(report: &mut Report, args: FrontendArgs) {
-    let Some(config) = checked(report, settings::frontend::read(args.flags, &ProcessEnvironment)) else {
+    let Some((config, _)) = checked(report, settings::frontend::read(args.flags, &ProcessEnvironment)) else {
         return;
     };
     for (setting, address) in
@@ -61,7 +61,8 @@ pub(super) async fn frontend(report: &mut Report, args: FrontendArgs) {
 }
 
 pub(super) async fn worker(report: &mut Report, args: WorkerArgs) {
-    let Some(config) = checked(report, settings::worker::read(args.flags, &ProcessEnvironment)) else {
+    let Some((config, process)) = checked(report, settings::worker::read(args.flags, &ProcessEnvironment))
+    else {
         return;
     };
     machine::port(report, "listen", config.grpc_listen);
@@ -78,5 +79,7 @@ pub(super) async fn worker(report: &mut Report, args: WorkerArgs) {
     if let Some(tls) = &config.cluster_tls {
         machine::certificates(report, tls.files());
     }
-    postgres::check(report, &config).await;
+    // The memory of a worker's container says nothing about that of its PostgreSQL.
+    let memory = process.memory.filter(|_| !crate::memory::is_in_container());
+    postgres::check(report, &config, memory).await;
 }

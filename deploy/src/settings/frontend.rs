@@ -115,14 +115,19 @@ impl Role for FrontendRole {
             "16",
             "The number of databases that SELECT can choose from; at most 16384",
         ),
-        Setting::new("owner-cache-bytes", "SIZE", "128MiB", "Size of the cache for reads; 0 turns it off"),
+        Setting::new(
+            "owner-cache-bytes",
+            "SIZE",
+            "",
+            "Size of the cache for reads; 0 turns it off [default: chosen from `memory-bytes`]",
+        ),
         Setting::new("collection-len-max", "N", "1000000000", "Maximum elements in a collection"),
         Setting::new("collection-bytes-max", "SIZE", "64GiB", "Largest collection"),
         Setting::new(
             "collection-memory-bytes",
             "SIZE",
-            "512MiB",
-            "Memory for the collections and pages in use",
+            "",
+            "Memory for the collections and pages in use [default: chosen from `memory-bytes`]",
         ),
         Setting::new(
             "read-lease",
@@ -273,10 +278,8 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
     r.apply("pipeline-max", &mut c.pipeline_max, count);
     r.apply("value-bytes-max", &mut c.value_bytes_max, value_bytes);
     r.apply("databases", &mut c.databases, databases);
-    r.apply("owner-cache-bytes", &mut c.owner_cache_bytes, tercet_cli::units::bytes);
     r.apply("collection-len-max", &mut c.collection_len_max, count);
     r.apply("collection-bytes-max", &mut c.collection_bytes_max, tercet_cli::units::bytes);
-    r.apply("collection-memory-bytes", &mut c.collection_memory_bytes, tercet_cli::units::bytes);
     r.apply("read-lease", &mut c.read_lease, tercet_cli::units::duration);
     r.apply("search-memory-bytes", &mut c.search_memory_bytes, tercet_cli::units::bytes);
     r.apply("hedge-after", &mut c.hedge_after, timeout);
@@ -312,6 +315,7 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
     r.apply("read-only-role", &mut c.read_only_role, str::parse);
     c.shards = r.get("shards", super::shard_count);
     let process = Process::read(&mut r);
+    super::sizing::read_frontend(&mut r, &mut c, process.memory);
     c.trace_sample = r.get("trace-sample", share).or(process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE));
     relations(&mut r, &c);
     r.finish((!missing).then_some((c, process)))

@@ -84,6 +84,8 @@ pub(crate) struct LocalSettings {
     pub(crate) parts: PartSettings,
     /// The configuration that the frontends will have, except for the settings that `tercet up` gives them.
     pub(crate) frontend: Config,
+    /// The bytes of memory that all parts share, if they are known.
+    pub(crate) memory: Option<u64>,
     /// A sentence for each variable and each line of the file that is ignored.
     pub(crate) warnings: Vec<String>,
 }
@@ -150,7 +152,8 @@ pub(crate) fn read(
             own.problems.push(problem.clone());
         }
     }
+    let memory = super::process::read_memory(&mut part(&[]), environment.memory_limit());
     let mut parts = inherited;
     parts.0.extend(file.into_iter().map(|(key, value)| (variable(&key), value)));
-    own.finish(frontend.ok().map(|(frontend, _)| LocalSettings { parts, frontend, warnings }))
+    own.finish(frontend.ok().map(|(frontend, _)| LocalSettings { parts, frontend, memory, warnings }))
 }

@@ -14,6 +14,7 @@ pub(crate) mod process;
 #[cfg(test)]
 mod reference;
 mod secrets;
+pub(crate) mod sizing;
 pub(crate) mod spelling;
 mod tls;
 pub(crate) mod worker;
@@ -87,7 +88,7 @@ pub(crate) fn variable(key: &str) -> String {
     format!("TERCET_{}", key.to_ascii_uppercase().replace('-', "_"))
 }
 
-/// Where environment variables come from, so that tests need not touch the process's own.
+/// Where environment variables and the memory limit come from, so that tests need not touch the process's own.
 pub(crate) trait Environment {
     fn get(&self, name: &str) -> Option<String>;
 
@@ -98,6 +99,11 @@ pub(crate) trait Environment {
     /// unset variables as empty ones.
     fn set(&self, name: &str) -> Option<String> {
         self.get(name).filter(|value| !value.is_empty())
+    }
+
+    /// The bytes of memory that the process may use, if they are known.
+    fn memory_limit(&self) -> Option<u64> {
+        None
     }
 }
 
@@ -113,6 +119,10 @@ impl Environment for ProcessEnvironment {
 
     fn names(&self) -> Vec<String> {
         std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned()).collect()
+    }
+
+    fn memory_limit(&self) -> Option<u64> {
+        crate::memory::limit()
     }
 }
 

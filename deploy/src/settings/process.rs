@@ -1,5 +1,6 @@
 //! The process settings that all roles share.
 
+use super::sizing::MemoryShare;
 use super::{Reader, Setting, count};
 
 pub(crate) const SETTINGS: &[Setting] = &[
@@ -8,6 +9,12 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "N",
         "half of the cores",
         "Threads that serve requests. The default is at least 1 and at most 8",
+    ),
+    Setting::new(
+        "memory-bytes",
+        "SIZE|PERCENT",
+        "100%",
+        "The memory from which the caches are sized, as a size or as a share of the machine's or the container's memory",
     ),
     Setting::new(
         "log",
@@ -33,6 +40,8 @@ pub(crate) enum LogFormat {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) threads: usize,
+    /// The bytes of memory that the process may count on, if they are known.
+    pub(crate) memory: Option<u64>,
     pub(crate) log: String,
     pub(crate) log_format: LogFormat,
     pub(crate) otlp_endpoint: Option<String>,
@@ -40,8 +49,10 @@ pub(crate) struct Process {
 
 impl Process {
     pub(crate) fn read(reader: &mut Reader<'_>) -> Self {
+        let limit = reader.environment.memory_limit();
         let mut process = Self {
             threads: default_threads(),
+            memory: read_memory(reader, limit),
             log: "info".to_owned(),
             log_format: LogFormat::Text,
             otlp_endpoint: reader.get("otlp-endpoint", crate::traces::endpoint),
@@ -63,6 +74,11 @@ impl Process {
         }
         process
     }
+}
+
+/// Reads `memory-bytes`, and returns the bytes that it means under this limit.
+pub(super) fn read_memory(reader: &mut Reader<'_>, limit: Option<u64>) -> Option<u64> {
+    reader.get("memory-bytes", MemoryShare::parse).unwrap_or(MemoryShare::ALL).within(limit)
 }
 
 /// Threads that compete for a core make each command dearer, and the kernel, PostgreSQL and long scripts need cores too.

@@ -71,7 +71,12 @@ impl Role for WorkerRole {
             "Connections to PostgreSQL for commits; with several, commits overlap",
         ),
         Setting::new("readers", "N", "4", "Connections to PostgreSQL for reads and scans"),
-        Setting::new("cache-bytes", "SIZE", "256MiB", "Size of the row cache; 0 turns it off"),
+        Setting::new(
+            "cache-bytes",
+            "SIZE",
+            "",
+            "Size of the row cache; 0 turns it off [default: chosen from `memory-bytes`]",
+        ),
         Setting::new(
             "disk-reserve-bytes",
             "SIZE",
@@ -146,7 +151,6 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
     c.cluster_tls = tls::for_cluster(&mut r);
     r.apply("writers", &mut c.writers, connections);
     r.apply("readers", &mut c.readers, connections);
-    r.apply("cache-bytes", &mut c.cache_bytes, tercet_cli::units::bytes);
     r.apply("disk-reserve-bytes", &mut c.disk_reserve_bytes, tercet_cli::units::bytes);
     r.apply("prefix-index", &mut c.prefix_index, yes_no);
     r.apply("queue-bytes-max", &mut c.queue_bytes_max, size);
@@ -158,6 +162,7 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
     r.apply("virtual-nodes", &mut c.virtual_nodes, virtual_nodes);
     r.apply("zone", &mut c.zone, name);
     let process = Process::read(&mut r);
+    super::sizing::read_worker(&mut r, &mut c, process.memory);
     relations(&mut r, &c);
     r.finish((!missing).then_some((c, process)))
 }

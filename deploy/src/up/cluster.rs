@@ -33,6 +33,7 @@ use crate::http;
 use crate::progress::Progress;
 use crate::settings::Environment;
 use crate::settings::local::PartSettings;
+use crate::settings::sizing::LocalMemory;
 
 /// A database may have to replay much of its log after a crash.
 const DATABASE_START: Duration = Duration::from_secs(300);
@@ -66,6 +67,8 @@ pub(super) struct Plan {
     pub(super) frontends: Vec<Listeners>,
     pub(super) password: bool,
     pub(super) settings: PartSettings,
+    /// A worker that is added later gets as much as the others, which the unused part of their shares makes up for.
+    pub(super) memory: LocalMemory,
     pub(super) tls: Option<LocalTls>,
 }
 
@@ -101,7 +104,7 @@ impl PartFactory {
     /// A worker's database and the worker.
     fn node(&mut self, id: &str) -> anyhow::Result<(Handle, Handle)> {
         let server = Server::new(&self.plan.dir, &self.plan.run_dir, id);
-        server.configure(&self.plan.dir, &self.plan.account)?;
+        server.configure(&self.plan.dir, &self.plan.account, self.plan.memory.per_worker)?;
         let metrics = self.plan.ports.internal()?;
         let spec = worker(&self.plan, &self.exe, id, &server, &self.grpc, metrics, self.client.clone());
         let Plan { dir, installation, account, .. } = &self.plan;
@@ -484,6 +487,7 @@ fn worker(
         flag("metrics-listen", metrics),
         flag("frontends", frontends.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")),
     ];
+    args.extend(plan.memory.per_worker.map(|bytes| flag("memory-bytes", bytes)));
     // Where all workers share few cores, fewer and larger commits are worth more than commits that
     // overlap: on two cores one writer each was measured 15 to 25 % faster than two (SET, 50
     // clients, no pipeline).
@@ -508,6 +512,7 @@ fn frontend(factory: &PartFactory, index: usize) -> Spec {
         flag("listen", grpc[index]),
         flag("frontend-name", &id),
     ];
+    args.extend(plan.memory.per_frontend.map(|bytes| flag("memory-bytes", bytes)));
     args.extend(sentinel.map(|address| flag("sentinel", address)));
     args.extend(plan.archive.iter().map(|archive| flag("archive", archive)));
     if plan.password {

@@ -14,6 +14,7 @@ use super::postgres::create;
 use super::postgres::server::Server;
 use super::{NEWS, RunDir, cluster, installation};
 use crate::progress::Progress;
+use crate::settings::sizing::LocalMemory;
 
 /// Calls `work` with the name and connection string of each database that is there, while `tercet up` is locked
 /// out. Must run in a `LocalSet` on the main thread.
@@ -35,10 +36,12 @@ pub(crate) async fn with_databases(
     let installation = installation(postgres_bin, &dir.programs(), major, progress).await?;
     let run_dir = RunDir::choose(dir, &account, &workers)?;
 
+    let available = crate::memory::limit();
+    let memory = LocalMemory::divide(available, 1, workers.len()).per_worker;
     let (mut parts, mut connections) = (Vec::new(), Vec::new());
     for id in workers {
         let server = Server::new(dir, &run_dir.path, &id);
-        server.configure(dir, &account)?;
+        server.configure(dir, &account, memory)?;
         connections.push((server.data.display().to_string(), server.connection()));
         let spec = cluster::database(dir, &installation, &account, &id, server);
         parts.push(Handle::new(spec, CancellationToken::new(), mpsc::channel(NEWS).0));

@@ -36,6 +36,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use indicatif::HumanBytes;
 use nix::sys::signal::Signal;
 use tercet_cli::datadir::{DataDir, Manifest, Running};
 use tercet_coordinator::status::ChangeStatus;
@@ -57,6 +58,7 @@ use self::welcome::Call;
 use crate::frontend::Frontend;
 use crate::progress::Progress;
 use crate::settings::ProcessEnvironment;
+use crate::settings::sizing::LocalMemory;
 use crate::up::args::UpArgs;
 use crate::{shards, signals};
 
@@ -161,6 +163,15 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         }
     }
 
+    let memory = LocalMemory::divide(settings.memory, frontends.len(), manifest.workers.len());
+    if let (Some(frontend), Some(worker)) = (memory.per_frontend, memory.per_worker) {
+        progress.say(&format!(
+            "sizing the caches for {} of memory per frontend, and {} per worker with its PostgreSQL",
+            HumanBytes(frontend),
+            HumanBytes(worker)
+        ));
+    }
+
     let (news, mut told) = mpsc::channel(NEWS);
     let plan = Plan {
         archive,
@@ -173,6 +184,7 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         frontends: frontends.clone(),
         password: password.is_some(),
         settings: settings.parts,
+        memory,
         tls: tls.clone(),
     };
     let cluster = Rc::new(Cluster::new(plan, &interrupt.hurry, news)?);

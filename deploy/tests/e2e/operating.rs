@@ -120,13 +120,17 @@ async fn a_value_that_was_saved_from_rest_is_imported() {
 async fn up_reads_its_file_and_a_misspelt_variable_is_named() {
     let (_turn, dir) = (turn().await, directory());
     let file = dir.path().join("tercet.toml");
-    std::fs::write(&file, "workers = 3\ndatabases = 2").unwrap();
+    std::fs::write(&file, "workers = 3\ndatabases = 2\nmemory-bytes = '1536MiB'").unwrap();
     let config = format!("--config={}", file.display());
     let cluster = Cluster::start_with_env(&[&config], &[("TERCET_PASWORD", "secret")]).await;
     assert_eq!(cluster.status().await.unwrap().workers.len(), 3);
     assert!(cluster.client().await.command("SELECT 2").await.expect_error().contains("out of range"));
 
     let log = std::fs::read_to_string(cluster.part("frontend").await.log).unwrap();
+    // The frontend gets half of the memory, and each worker and its database share a sixth.
+    assert!(log.contains("768.00 MiB of memory: owner-cache-bytes is 64.00 MiB"), "{log}");
+    let buffers = cluster.sql("w1").await.query_one("SHOW shared_buffers", &[]).await.unwrap();
+    assert_eq!(buffers.get::<_, &str>(0), "64MB");
     let doctor = String::from_utf8(cluster.tercet(&["doctor"]).await.stdout).unwrap();
     for text in [log, doctor] {
         assert!(

@@ -185,7 +185,7 @@ impl Config {
     /// Redis's own ceiling for `value_bytes_max`.
     pub const VALUE_BYTES_CEILING: usize = 512 * 1024 * 1024;
 
-    /// The documented defaults.
+    /// The documented defaults. They do not depend on the machine: the binary sizes the caches from its memory.
     pub fn new(workers: Vec<RingWorker>) -> Self {
         Self {
             version: env!("CARGO_PKG_VERSION"),

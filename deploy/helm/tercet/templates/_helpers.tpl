@@ -104,6 +104,11 @@ volumeMounts:
 - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
 - {name: TERCET_CLUSTER_ID, value: {{ include "tercet.name" (first .) }}}
 - {name: TERCET_CLUSTER_SECRET_FILE, value: /etc/tercet/secrets/cluster-secret}
+{{- $resources := (get (first .).Values (last .)).resources | default dict }}
+{{- if and ($resources.requests | default dict).memory (not ($resources.limits | default dict).memory) }}
+# Without a limit, the process would size its caches for the whole node.
+- {name: TERCET_MEMORY_BYTES, valueFrom: {resourceFieldRef: {resource: requests.memory}}}
+{{- end }}
 {{- if (first .).Values.tls.clusterSecret }}
 - {name: TERCET_CLUSTER_TLS_CERT, value: /etc/tercet/cluster-tls/tls.crt}
 - {name: TERCET_CLUSTER_TLS_KEY, value: /etc/tercet/cluster-tls/tls.key}

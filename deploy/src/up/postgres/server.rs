@@ -18,6 +18,7 @@ use tokio::process::Command;
 use super::create::scrub;
 use super::find::Installation;
 use super::postmaster::Place;
+use crate::postgres_settings::PostgresSettings;
 use crate::up::account::Account;
 use crate::up::{death, welcome};
 
@@ -79,15 +80,20 @@ impl Server {
         format!("psql -h {socket_dir} -U {SUPERUSER} {DATABASE}")
     }
 
-    /// Writes the configuration. Called at every start.
-    pub(in crate::up) fn configure(&self, dir: &DataDir, account: &Account) -> anyhow::Result<()> {
+    /// Writes the configuration. Called at every start. `memory` is for the server and its worker together.
+    pub(in crate::up) fn configure(
+        &self,
+        dir: &DataDir,
+        account: &Account,
+        memory: Option<u64>,
+    ) -> anyhow::Result<()> {
         account.create_private_dir(&self.socket_dir)?;
         let relative = |path: &Path| {
             path.strip_prefix(dir.root())
                 .map_or_else(|_| path.display().to_string(), |p| p.display().to_string())
         };
         let settings =
-            settings(&self.socket_dir, shared_buffers_mib(memory_bytes()), cfg!(target_os = "macos"));
+            settings(&self.socket_dir, PostgresSettings::for_memory(memory), cfg!(target_os = "macos"));
         dir.write(&relative(&self.config), settings.as_bytes(), 0o644)?;
         dir.write(
             &relative(&self.hba),
@@ -130,29 +136,8 @@ fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-/// `shared_buffers` in MiB, given the memory in bytes. Four servers together get an eighth, and use
-/// it only as the data grows. New keys land all over the index, so if the index does not fit, each
-/// one reads a page and writes another.
-fn shared_buffers_mib(memory: Option<u64>) -> u64 {
-    const SHARE: u64 = 32;
-    const MIB: u64 = 1 << 20;
-    (memory.unwrap_or_default() / SHARE / MIB).clamp(128, 1024)
-}
-
-/// The machine's memory or the container's limit, if known.
-fn memory_bytes() -> Option<u64> {
-    let read = |path| std::fs::read_to_string(path).ok();
-    let info = read("/proc/meminfo")?;
-    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"))?;
-    let total = total.trim().parse::<u64>().ok()? << 10;
-    // "max" where there is no limit.
-    let limit = read("/sys/fs/cgroup/memory.max").and_then(|limit| limit.trim().parse().ok());
-    Some(limit.map_or(total, |limit: u64| limit.min(total)))
-}
-
-/// The server's settings. What makes a commit durable (fsync, synchronous_commit, full_page_writes)
-/// is not touched: the worker refuses a server without it.
-fn settings(socket_dir: &Path, shared_buffers_mib: u64, macos: bool) -> String {
+/// The server's configuration file: where it listens and logs, and its tuning.
+fn settings(socket_dir: &Path, tuning: PostgresSettings, macos: bool) -> String {
     // On macOS, every other method leaves commits in the drive's cache.
     let sync_method = if macos { "wal_sync_method = fsync_writethrough\n" } else { "" };
     let socket_dir = listed(socket_dir);
@@ -165,42 +150,9 @@ port = {PORT}
 unix_socket_directories = {socket_dir}
 unix_socket_permissions = 0700
 
-# One worker's few connections, and a person's psql.
-max_connections = 24
+{tuning}
 
-# Memory. Rows that are read often are in the worker's cache; this is for the index, where new keys fall everywhere.
-shared_buffers = {shared_buffers_mib}MB
-huge_pages = try
-work_mem = 8MB
-maintenance_work_mem = 64MB
-effective_cache_size = 1GB
-
-# The log. Tercet replicates by itself: nothing is shipped, nothing is archived.
-{sync_method}wal_level = minimal
-max_wal_senders = 0
-wal_buffers = 16MB
-min_wal_size = 64MB
-max_wal_size = 2GB
-# Each page's first change after a checkpoint is logged whole, so rare checkpoints save most of the log's volume.
-checkpoint_timeout = 15min
-checkpoint_completion_target = 0.9
-
-# Every key is one row that is updated over and over: vacuum early and without dawdling. The worker vacuums
-# what cannot wait a minute.
-autovacuum_vacuum_scale_factor = 0.05
-autovacuum_vacuum_cost_delay = 1ms
-autovacuum_max_workers = 2
-
-# Short statements on few rows: planning for more would only cost.
-jit = off
-# No plan depends on fine statistics, and gathering them is expensive.
-default_statistics_target = 10
-max_parallel_workers_per_gather = 0
-random_page_cost = 1.1
-# Would cost a system call per statement.
-update_process_title = off
-
-timezone = 'UTC'
+{sync_method}timezone = 'UTC'
 lc_messages = 'C'
 log_destination = 'stderr'
 logging_collector = off
@@ -218,18 +170,11 @@ mod tests {
 
     #[test]
     fn durable_settings_stay_untouched() {
-        let text = settings(Path::new("/run/it's"), 128, false);
+        let text = settings(Path::new("/run/it's"), PostgresSettings::for_memory(None), false);
         assert!(text.contains("unix_socket_directories = '\"/run/it''s\"'\n"));
         for name in ["fsync", "synchronous_commit", "full_page_writes", "commit_delay", "wal_sync_method"] {
             assert!(!text.lines().any(|line| line.starts_with(name)), "{name}");
         }
-    }
-
-    #[test]
-    fn buffers_grow_with_the_memory_within_bounds() {
-        let gib = |n: u64| Some(n << 30);
-        let buffers = [None, gib(1), gib(8), gib(24), gib(500)].map(shared_buffers_mib);
-        assert_eq!(buffers, [128, 128, 256, 768, 1024]);
     }
 
     #[test]
@@ -242,6 +187,7 @@ mod tests {
 
     #[test]
     fn commits_flush_the_drive_s_cache_on_macos() {
-        assert!(settings(Path::new("/run"), 128, true).contains("\nwal_sync_method = fsync_writethrough\n"));
+        let text = settings(Path::new("/run"), PostgresSettings::for_memory(None), true);
+        assert!(text.contains("\nwal_sync_method = fsync_writethrough\n"));
     }
 }

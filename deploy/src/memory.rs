@@ -1,0 +1,96 @@
+//! Finds out how much memory this process may use: that of the machine, and the limits of its cgroups.
+
+use std::path::Path;
+
+/// Where systemd and container runtimes mount the unified hierarchy of cgroup v2.
+const CGROUP_V2: &str = "/sys/fs/cgroup";
+/// Where they mount the memory controller of cgroup v1.
+const CGROUP_V1: &str = "/sys/fs/cgroup/memory";
+
+/// The bytes of memory that this process may use. Returns `None` on systems other than Linux.
+pub(crate) fn limit() -> Option<u64> {
+    limit_from_files(|path| std::fs::read_to_string(path).ok())
+}
+
+/// Whether this process runs in a container of Docker, Podman or Kubernetes.
+pub(crate) fn is_in_container() -> bool {
+    std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
+        || ["/.dockerenv", "/run/.containerenv"].iter().any(|marker| Path::new(marker).exists())
+}
+
+fn limit_from_files(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let mut lowest = number_after("MemTotal:", &read(Path::new("/proc/meminfo"))?)?.checked_mul(1024)?;
+    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
+        // A line reads ID:CONTROLLERS:PATH, and names no controllers for cgroup v2.
+        let (mount, path, files) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", path] => (CGROUP_V2, path, [("memory.max", ""), ("memory.high", "")]),
+            [_, controllers, path] if controllers.split(',').any(|name| name == "memory") => (
+                CGROUP_V1,
+                path,
+                [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit")],
+            ),
+            _ => continue,
+        };
+        // The limit of each ancestor binds too. In a container the path may not exist, because the container's
+        // own cgroup is mounted as the root.
+        for cgroup in Path::new(path.trim_start_matches('/')).ancestors() {
+            for (file, label) in files {
+                let text = read(&Path::new(mount).join(cgroup).join(file)).unwrap_or_default();
+                lowest = lowest.min(number_after(label, &text).unwrap_or(u64::MAX));
+            }
+        }
+    }
+    Some(lowest)
+}
+
+/// The number that follows `label` at the start of a line. The word `max`, which means no limit, gives `None`.
+fn number_after(label: &str, text: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(label))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACHINE: u64 = 8 << 30;
+
+    /// The limit of a process with this /proc/self/cgroup, given the files below /sys/fs/cgroup.
+    fn limit(cgroups: &str, files: &[(&str, &str)]) -> u64 {
+        let read = |path: &Path| match path.to_str()? {
+            "/proc/meminfo" => Some("MemTotal:        8388608 kB\nMemFree: 1 kB\n".to_owned()),
+            "/proc/self/cgroup" => Some(cgroups.to_owned()),
+            _ => files
+                .iter()
+                .find(|file| Path::new(CGROUP_V2).join(file.0) == path)
+                .map(|file| file.1.to_owned()),
+        };
+        limit_from_files(read).unwrap()
+    }
+
+    #[test]
+    fn the_lowest_limit_of_cgroup_v2_counts() {
+        assert_eq!(limit("0::/\n", &[("memory.max", "4096\n"), ("memory.high", "max\n")]), 4096);
+        let unit = "0::/kv.slice/a:b.service\n";
+        let files = [("kv.slice/a:b.service/memory.max", "9000\n"), ("kv.slice/memory.high", "7000\n")];
+        assert_eq!((limit(unit, &files[..1]), limit(unit, &files)), (9000, 7000));
+        assert_eq!(limit("0::/other\n", &files), MACHINE);
+    }
+
+    #[test]
+    fn the_lowest_limit_of_cgroup_v1_counts() {
+        let cgroups = "5:pids:/other\n4:cpu,memory:/docker/1f\n0::/\n";
+        let unlimited = ("memory/memory.limit_in_bytes", "9223372036854771712\n");
+        assert_eq!(limit(cgroups, &[unlimited]), MACHINE);
+        assert_eq!(limit(cgroups, &[unlimited, ("memory/docker/1f/memory.limit_in_bytes", "4096\n")]), 4096);
+        // A container sees its own cgroup as the root, and the limits above it only in the statistics.
+        assert_eq!(limit(cgroups, &[("memory/memory.limit_in_bytes", "4096\n")]), 4096);
+        let statistics = ("memory/memory.stat", "cache 1\nhierarchical_memory_limit 8192\n");
+        assert_eq!(limit(cgroups, &[unlimited, statistics]), 8192);
+    }
+
+    #[test]
+    fn missing_or_strange_files_give_no_limit() {
+        assert_eq!(limit_from_files(|_| None), None);
+        assert_eq!(limit("\n:\n0::/\n", &[("memory.max", ""), ("memory.high", "-1")]), MACHINE);
+    }
+}
