@@ -6,9 +6,18 @@ use std::time::Duration;
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
 
-use crate::load::work::KEYS;
-use crate::rows::{ROWS, Row, Settings, Size};
+use crate::rows::{ROWS, Row, Settings};
 use crate::sample::Span;
+use crate::systems::Kind;
+
+/// A way to set Tercet up for the lasting rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Setup {
+    /// `tercet up` with its defaults
+    Defaults,
+    /// Three workers, three frontends, an archive, and TLS between the parts
+    Production,
+}
 
 #[derive(Debug, Parser)]
 #[command(
@@ -22,29 +31,29 @@ use crate::sample::Span;
     after_long_help = "\
 Examples:
   cargo run --release -p tercet-bench
-  cargo run --release -p tercet-bench -- --only set,get --rounds 7 --json bench.json
-  cargo run --release -p tercet-bench -- --only half-peak --svg latency.svg
-  cargo run --release -p tercet-bench -- --only growth-workers,growth-values,growth-clients
-  cargo run --release -p tercet-bench -- --only applications --rounds 1 --seconds 60 --delay-ms 1
-  cargo run --release -p tercet-bench -- --only large --workloads setbit,append --scale 10
-  cargo run --release -p tercet-bench -- --only cost --baseline /usr/bin/tercet --read-lease 100ms
+  cargo run --release -p tercet-bench -- --only sessions,cache --seconds 600 --timeline timeline.csv
+  cargo run --release -p tercet-bench -- --only load,ycsb-b --setups production --keys 10000000
+  cargo run --release -p tercet-bench -- --only applications --delay-ms 1 --json bench.json
+  cargo run --release -p tercet-bench -- --only cost --rounds 3 --seconds 2 --keys 20000 --baseline /usr/bin/tercet
   cargo run --release -p tercet-bench -- --list"
 )]
 pub(crate) struct Args {
-    /// Only these rows [default: all]
+    /// Only these rows [default: the lasting rows, from load to cache]
     #[arg(long, value_name = "ROW,…", value_delimiter = ',', hide_possible_values = true,
           value_parser = PossibleValuesParser::new(ROWS.iter().map(|row| row.name)))]
     pub(crate) only: Vec<String>,
     /// How often each system takes its turn
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub(crate) rounds: u16,
-    /// How long each measurement lasts; it is preceded by a warm-up of a quarter of that
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    /// How long each measurement lasts. Most rows, but not the lasting ones, warm up for a quarter of that first
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub(crate) seconds: u32,
-    /// Keys that are stored and worked on; fewer if their values are large. Beyond a million,
-    /// growth-keys tries them too
-    #[arg(long, value_name = "N", default_value_t = KEYS, value_parser = clap::value_parser!(u64).range(1..))]
+    /// Keys that are stored and worked on
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
+    /// The setups of Tercet that the lasting rows measure
+    #[arg(long, value_name = "SETUP,…", value_delimiter = ',', default_value = "defaults,production")]
+    setups: Vec<Setup>,
     /// Only these workloads, in rows that have several [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     workloads: Vec<String>,
@@ -60,33 +69,22 @@ pub(crate) struct Args {
     /// Give Tercet deadlines of 10 to 30 s, for a disk that pauses. The pauses then show as latency
     #[arg(long)]
     pub(crate) patient: bool,
-    /// Size of large data and number of library jobs; at 100, the row `oversize` needs 30 GB of disk
+    /// Scales the data of the row many and of the search rows, and the number of library jobs
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     scale: u16,
-    /// Commands per second that the open loop offers in each round [default: half of the peak]
+    /// Commands per second in the rows paced and followers [default: 2000, and half of the peak]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
-    /// The share of a core for each limited part in scale-shards and scale-workers
+    /// The share of a core for each frontend in scale-shards
     #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(3..=100))]
     pub(crate) quota: u16,
-    /// The clusters of scale-idle, the smallest first. They run at the same time
-    #[arg(
-        long,
-        value_name = "SHARDSxWORKERS,…",
-        value_delimiter = ',',
-        default_value = "2x8,4x16,8x32,16x64"
-    )]
-    pub(crate) sizes: Vec<Size>,
-    /// How long the scale rows wait at most for a new cluster to compare its partitions
-    #[arg(long, value_name = "SECONDS", default_value_t = 400)]
-    pub(crate) settle: u64,
     /// Also write the results to this file
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
-    /// Draw throughput and latency against load there; needs the row half-peak
+    /// Write the rate and latency of the lasting rows to this CSV file, for every five seconds
     #[arg(long, value_name = "FILE")]
-    pub(crate) svg: Option<PathBuf>,
-    /// Where servers keep their data, which must be a disk except for scale-idle [default: the temporary directory]
+    pub(crate) timeline: Option<PathBuf>,
+    /// Where servers keep their data, which must be a disk [default: the temporary directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Where the vector rows keep embeddings and Python libraries [default: testing/bench/search/data]
@@ -95,20 +93,20 @@ pub(crate) struct Args {
     /// The program under test [default: the one of this workspace, built first if cargo runs this]
     #[arg(long, value_name = "FILE", env = "TERCET_BIN")]
     pub(crate) tercet: Option<PathBuf>,
-    /// Another build, which the rows applications, cost, loops and counts measure too
+    /// Another build, which the rows applications, cost and counts measure too
     #[arg(long, value_name = "FILE")]
     pub(crate) baseline: Option<PathBuf>,
-    /// A third build, for the rows applications, cost and loops
+    /// A third build, for the rows applications and cost
     #[arg(long, value_name = "FILE")]
     pub(crate) variant: Option<PathBuf>,
-    /// In the rows cost and loops, a cluster counts as idle once it has been quiet for this long. Less than
+    /// In the row cost, a cluster counts as idle once it has been quiet for this long. Less than
     /// the default, a worker's maintenance interval, may miss some of the work that trails a load
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=60))]
     pub(crate) quiet_for: u16,
     /// Keep the callgrind files of the row counts there
     #[arg(long, value_name = "DIR")]
     pub(crate) profiles: Option<PathBuf>,
-    /// The rows applications, cost and loops also measure the program with this setting, such as 100ms
+    /// The rows applications and cost also measure the program with this setting, such as 100ms
     #[arg(long, value_name = "DURATION")]
     pub(crate) read_lease: Option<String>,
     /// Directory with PostgreSQL's programs [default: the newest of /usr/lib/postgresql, else the
@@ -123,8 +121,18 @@ pub(crate) struct Args {
 impl Args {
     /// The rows that are wanted, in the order of the table.
     pub(crate) fn rows(&self) -> Vec<&'static Row> {
-        let wanted = |row: &&Row| self.only.is_empty() || self.only.iter().any(|name| name == row.name);
+        let wanted = |row: &&Row| match self.only.is_empty() {
+            true => row.is_lasting(),
+            false => self.only.iter().any(|name| name == row.name),
+        };
         ROWS.iter().filter(wanted).collect()
+    }
+
+    /// The systems that take turns in the lasting rows.
+    pub(crate) fn lasting_systems(&self) -> Vec<Kind> {
+        let all = [(Setup::Defaults, Kind::Tercet4), (Setup::Production, Kind::Production)];
+        let wanted = all.into_iter().filter(|(setup, _)| self.setups.contains(setup));
+        wanted.map(|(_, kind)| kind).chain([Kind::Redis]).collect()
     }
 
     pub(crate) fn wants(&self, workload: &str) -> bool {
@@ -162,11 +170,20 @@ mod tests {
     }
 
     #[test]
+    fn the_default_is_a_minute_on_a_million_keys_for_each_lasting_row() {
+        let args = parse("").unwrap();
+        let names = Vec::from_iter(args.rows().iter().map(|row| row.name)).join(" ");
+        assert_eq!(names, "load ycsb-a ycsb-b ycsb-c even paced counters queues sessions cache");
+        assert_eq!((args.settings().keys, args.settings().span.lasting.as_secs()), (1_000_000, 60));
+        assert_eq!(args.lasting_systems(), [Kind::Tercet4, Kind::Production, Kind::Redis]);
+        assert_eq!(parse("--setups production").unwrap().lasting_systems(), [Kind::Production, Kind::Redis]);
+    }
+
+    #[test]
     fn rows_are_chosen_by_name() {
-        assert_eq!(parse("").unwrap().rows().len(), ROWS.len());
-        let args = parse("--only set,add --seconds 2 --rounds 3 --rate 500").unwrap();
+        let args = parse("--only cost,load --seconds 2 --rounds 3 --rate 500").unwrap();
         let names: Vec<_> = args.rows().iter().map(|row| row.name).collect();
-        assert_eq!(names, ["add", "set"]);
+        assert_eq!(names, ["load", "cost"]);
         let settings = args.settings();
         let span = Span { warm_up: Duration::from_secs(1), lasting: Duration::from_secs(2) };
         assert_eq!(settings.span, span);
@@ -182,8 +199,7 @@ mod tests {
             "--keys 0",
             "--rate 0",
             "--rate x",
-            "--sizes 4",
-            "--sizes 17x4",
+            "--setups large",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::Serialize;
 
@@ -14,8 +13,6 @@ use crate::figure::Spread;
 const SYNCS: usize = 200;
 /// PostgreSQL's page.
 const SYNC_BYTES: usize = 8192;
-/// The file descriptors that a process needs besides its connections.
-const OTHER_FILES: u64 = 1_000;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Machine {
@@ -81,20 +78,6 @@ pub(crate) fn check_is_disk(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Raises the open file limit of this process and its children to fit `connections`.
-pub(crate) fn allow_files(connections: usize) -> anyhow::Result<()> {
-    let needed = connections as u64 + OTHER_FILES;
-    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    ensure!(
-        hard >= needed,
-        "{needed} open files are needed, and no more than {hard} are allowed: raise the hard limit (ulimit -Hn)"
-    );
-    if soft < needed {
-        setrlimit(Resource::RLIMIT_NOFILE, needed, hard).context("raising the limit of open files")?;
-    }
-    Ok(())
-}
-
 fn time_syncs(dir: &Path) -> anyhow::Result<Option<Spread>> {
     let mut file = tempfile::tempfile_in(dir)?;
     let mut times = Vec::with_capacity(SYNCS);
@@ -133,15 +116,5 @@ mod tests {
         assert_eq!(field(text, "model name"), Some("A CPU @ 2 GHz"));
         assert_eq!(kibibytes("MemTotal:       16384 kB\nMemFree: 1 kB\n", "MemTotal"), Some(16384.0));
         assert_eq!(kibibytes("MemTotal:       16384 kB\n", "MemFree"), None);
-    }
-
-    #[test]
-    fn more_open_files_than_are_allowed_are_refused() {
-        let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-        if let Ok(all) = usize::try_from(hard) {
-            assert!(allow_files(all).unwrap_err().to_string().contains(&hard.to_string()));
-        }
-        allow_files(1).unwrap();
-        assert!(getrlimit(Resource::RLIMIT_NOFILE).unwrap().0 >= soft);
     }
 }

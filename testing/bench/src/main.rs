@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!            ┌─ Tercet (tercet up) ─┐
-//!   rows ──▶ │  PostgreSQL, trio    │ A B C A B C … ──▶ figures ──▶ medians, ratios ──▶ table, JSON, SVG
-//!            └─ Redis, etcd ────────┘
+//!   rows ──▶ │                      │ A B A B … ──▶ figures ──▶ medians, ratios ──▶ table, JSON, CSV
+//!            └─ Redis, PostgreSQL ──┘
 //! ```
 //!
 //! A figure alone says more about the machine than about the program. So everything is measured in
@@ -14,7 +14,6 @@ mod cli;
 mod figure;
 mod load;
 mod machine;
-mod plot;
 mod report;
 mod rows;
 mod sample;
@@ -34,8 +33,8 @@ use tercet_harness::progress::Progress;
 
 use self::cli::Args;
 use self::machine::Machine;
-use self::rows::{Bench, Does, ROWS, Report};
-use self::systems::{Kind, Place};
+use self::rows::{Bench, ROWS, Report};
+use self::systems::Place;
 
 /// Vectors are searched in this process, and their speed depends on where the allocator puts them.
 #[global_allocator]
@@ -68,12 +67,8 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         variant: variant.map(Binary::new),
         read_lease: args.read_lease.clone(),
     };
-    // Nothing is written to an idle cluster, and its many databases start much sooner in memory.
-    if !rows.iter().all(|row| matches!(row.does, Does::Upkeep(_))) {
-        machine::check_is_disk(&place.dir)?;
-    }
-    let programs =
-        [place.tercet.path(), &place.postgres.join("postgres"), Path::new("redis-server"), Path::new("etcd")];
+    machine::check_is_disk(&place.dir)?;
+    let programs = [place.tercet.path(), &place.postgres.join("postgres"), Path::new("redis-server")];
     let machine = Machine::look(&place.dir, &programs)?;
     let estimate: Duration = rows.iter().map(|row| row.estimate(&settings)).sum();
     let progress = Progress::new(estimate.as_secs());
@@ -91,7 +86,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
     let begun = Instant::now();
     let mut tick = tokio::time::interval(TICK);
     for (n, row) in rows.iter().enumerate() {
-        let needed: Vec<Kind> = rows[n..].iter().flat_map(|row| row.systems()).collect();
+        let needed = if row.is_lasting() { args.lasting_systems() } else { Vec::new() };
         progress.say(&format!("{}: {}", row.name, row.says));
         let mut run = Box::pin(async {
             let ended = bench.end_all_but(&needed).await;
@@ -125,8 +120,9 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         let written = std::fs::write(path, serde_json::to_vec_pretty(&document)?);
         written.with_context(|| format!("--json {}", path.display()))?;
     }
-    if let Some(path) = &args.svg {
-        draw(path, &machine, &reports).with_context(|| format!("--svg {}", path.display()))?;
+    if let Some(path) = &args.timeline {
+        let written = std::fs::write(path, report::timelines(&reports));
+        written.with_context(|| format!("--timeline {}", path.display()))?;
     }
     ended?;
     Ok(match whole && reports.iter().all(|report| report.failed.is_empty()) {
@@ -142,17 +138,9 @@ fn show(machine: &Machine, reports: &[Report]) {
     machine.lines().iter().chain(&report::remarks(reports)).for_each(|line| println!("{line}"));
 }
 
-fn draw(path: &Path, machine: &Machine, reports: &[Report]) -> anyhow::Result<()> {
-    let report = reports.iter().find(|report| !report.curve.is_empty());
-    let report = report.context("nothing was measured that could be drawn: choose the row half-peak")?;
-    let caption =
-        format!("Tercet, 4 workers, SET in an open loop, {} cores, clients included", machine.cores);
-    Ok(std::fs::write(path, plot::svg(&caption, &report.curve))?)
-}
-
-/// Where initdb, postgres, pg_basebackup and pgbench are.
+/// Where initdb, postgres and pgbench are.
 fn postgres_programs(explicit: Option<&Path>) -> anyhow::Result<PathBuf> {
-    const ALL: &[&str] = &["initdb", "postgres", "pg_basebackup", "pgbench"];
+    const ALL: &[&str] = &["initdb", "postgres", "pgbench"];
     let whole = |dir: &PathBuf| ALL.iter().all(|program| dir.join(program).is_file());
     if let Some(dir) = explicit {
         let dir = dir.to_owned();
@@ -177,11 +165,9 @@ fn postgres_programs(explicit: Option<&Path>) -> anyhow::Result<PathBuf> {
 
 fn list() -> Table {
     let mut table = Table::new();
-    table.load_style(presets::UTF8_FULL_CONDENSED).set_header(["row", "what it measures", "systems"]);
+    table.load_style(presets::UTF8_FULL_CONDENSED).set_header(["row", "what it measures", "by default"]);
     for row in ROWS {
-        let systems: Vec<&str> = row.systems().iter().map(|kind| kind.name()).collect();
-        let systems = if systems.is_empty() { "Tercet, of its own".to_owned() } else { systems.join("; ") };
-        table.add_row([row.name, row.says, &systems]);
+        table.add_row([row.name, row.says, if row.is_lasting() { "yes" } else { "" }]);
     }
     table
 }

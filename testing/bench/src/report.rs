@@ -1,9 +1,10 @@
-//! The results of a run: tables for people, JSON for programs.
+//! The results of a run: tables for people, and CSV for plots.
 
 use comfy_table::{CellAlignment, Table, presets};
 
 use crate::figure::{Figure, Ratio, short};
-use crate::rows::Report;
+use crate::rows::{Report, Timeline};
+use crate::sample::Latency;
 
 /// Every figure of rows that are not wide: its median, and how far it spreads.
 pub(crate) fn figures(reports: &[Report]) -> Table {
@@ -83,6 +84,24 @@ fn align(table: &mut Table, numbers: &[usize]) {
     }
 }
 
+/// A CSV file with a line for each interval of each timeline. `second` is the end of the interval.
+pub(crate) fn timelines(reports: &[Report]) -> String {
+    let mut text = "row,system,round,second,per_second,p50_ms,p99_ms,longest_ms\n".to_owned();
+    for Report { row, timelines, .. } in reports {
+        for Timeline { system, round, intervals } in timelines {
+            let mut second = 0.0;
+            for sample in intervals {
+                second += sample.seconds;
+                let Latency { p50_us, p99_us, max_us, .. } = sample.latency.unwrap_or_default();
+                let [p50, p99, longest] = [p50_us, p99_us, max_us].map(|us| us as f64 / 1e3);
+                let rate = sample.per_second;
+                text += &format!("{row},\"{system}\",{round},{second:.1},{rate:.0},{p50},{p99},{longest}\n");
+            }
+        }
+    }
+    text
+}
+
 /// Omissions and failures, a line each.
 pub(crate) fn remarks(reports: &[Report]) -> Vec<String> {
     let lines = reports.iter().flat_map(|Report { row, skipped, failed, .. }| {
@@ -96,17 +115,18 @@ pub(crate) fn remarks(reports: &[Report]) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::figure::Target;
+    use crate::sample::Sample;
 
     fn report() -> Report {
         let ours = Figure::new("Tercet", "1/s", vec![30_000.0, 40_000.0]);
-        let theirs = Figure::new("trio", "1/s", vec![10_000.0, 10_000.0]);
+        let theirs = Figure::new("Redis", "1/s", vec![10_000.0, 10_000.0]);
         let ratio = Ratio::of_pairs(&ours, &theirs, Some(Target::AtLeast(4.0))).unwrap();
         Report {
             row: "set",
             says: "SET, 50 clients",
             figures: vec![ours, theirs],
             ratios: vec![ratio],
-            skipped: vec!["etcd is not installed".to_owned()],
+            skipped: vec!["Redis is not installed".to_owned()],
             failed: vec!["it broke".to_owned()],
             ..Report::default()
         }
@@ -125,14 +145,25 @@ mod tests {
         let figures = cells(&figures(&reports), "Tercet");
         assert_eq!(figures, ["set", "SET, 50 clients", "Tercet", "35.0k", "30.0k..40.0k", "1/s"]);
         let ratios = cells(&ratios(&reports), "Tercet");
-        let expected = ["set", "SET, 50 clients", "Tercet", "trio", "3.50", "3.00..4.00", "≥ 4", "MISSED"];
+        let expected = ["set", "SET, 50 clients", "Tercet", "Redis", "3.50", "3.00..4.00", "≥ 4", "MISSED"];
         assert_eq!(ratios, expected);
     }
 
     #[test]
     fn what_was_left_out_and_what_failed_is_said() {
-        let expected = ["set: skipped: etcd is not installed", "set: FAILED: it broke"];
+        let expected = ["set: skipped: Redis is not installed", "set: FAILED: it broke"];
         assert_eq!(remarks(&[report()]), expected);
+    }
+
+    #[test]
+    fn a_timeline_has_a_line_for_each_interval() {
+        let latency = Some(Latency { p50_us: 500, p99_us: 9_000, p999_us: 0, max_us: 20_250 });
+        let sample = |seconds, per_second| Sample { seconds, per_second, latency, ..Sample::default() };
+        let timeline =
+            Timeline { system: "a, b", round: 1, intervals: vec![sample(5.0, 70.0), sample(2.5, 9.0)] };
+        let text = timelines(&[Report { timelines: vec![timeline], ..report() }]);
+        let expected = ["set,\"a, b\",1,5.0,70,0.5,9,20.25", "set,\"a, b\",1,7.5,9,0.5,9,20.25"];
+        assert_eq!(Vec::from_iter(text.lines().skip(1)), expected);
     }
 
     #[test]

@@ -35,6 +35,13 @@ impl Sample {
     }
 }
 
+/// A long measurement, as a whole and in consecutive intervals.
+#[derive(Clone, Debug)]
+pub(crate) struct Series {
+    pub(crate) whole: Sample,
+    pub(crate) intervals: Vec<Sample>,
+}
+
 /// A minute, in microseconds.
 const LATENCY_MAX_US: u64 = 60_000_000;
 

@@ -10,19 +10,18 @@ use bytes::{Buf, BytesMut};
 use tercet_harness::client::socket;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::wire::{Reply, Scan};
-use super::{OVER, Sections, Shared};
+use super::wire::{Reply, Scan, scan};
+use super::{OVER, Shared};
 
 pub(super) const READ_BYTES: usize = 16 << 10;
 
 /// Runs until there is nothing more to send and every reply has arrived.
-pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<Sections> {
+pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<()> {
     let mut stream = socket(shared.at).await?;
     let mut rng = rand::make_rng();
     let (mut out, mut key) = (Vec::new(), Vec::new());
     let mut input = BytesMut::with_capacity(READ_BYTES);
     let mut sent = VecDeque::with_capacity(shared.pipeline);
-    let mut sections = Sections::default();
     let (mut more, mut lacks) = (true, 0);
     loop {
         let now = Instant::now();
@@ -34,7 +33,7 @@ pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<Sections> {
             }
         }
         if sent.is_empty() {
-            return Ok(sections);
+            return Ok(());
         }
         if !out.is_empty() {
             stream.write_all(&out).await.context("sending")?;
@@ -44,23 +43,19 @@ pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<Sections> {
         if stream.read_buf(&mut input).await.context("receiving")? == 0 {
             bail!("the server closed the connection");
         }
-        lacks = answers(&shared, &mut input, &mut sent, &mut sections)?;
+        lacks = answers(&shared, &mut input, &mut sent)?;
     }
 }
 
 /// Consumes the complete replies in `input`. Returns how much room to make for the next one.
-fn answers(
-    shared: &Shared,
-    input: &mut BytesMut,
-    sent: &mut VecDeque<Instant>,
-    sections: &mut Sections,
-) -> anyhow::Result<usize> {
+fn answers(shared: &Shared, input: &mut BytesMut, sent: &mut VecDeque<Instant>) -> anyhow::Result<usize> {
     let now = Instant::now();
     let section = shared.section.load(Ordering::Relaxed);
+    let mut sections = shared.sections();
     let mut done = 0;
     let mut lacks = 0;
     while !input.is_empty() {
-        let (reply, length) = match shared.source.scan(input)? {
+        let (reply, length) = match scan(input)? {
             Scan::Whole(reply, length) => (reply, length),
             Scan::Incomplete(length) => {
                 lacks = length - input.len();

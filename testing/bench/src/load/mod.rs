@@ -6,15 +6,14 @@
 
 mod client;
 pub(crate) mod documents;
-pub(crate) mod http;
 pub(crate) mod open;
 pub(crate) mod template;
 pub(crate) mod wire;
 pub(crate) mod work;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -23,12 +22,14 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use self::work::{Command, Source, Work};
-use crate::sample::{self, Latency, Sample, Span};
+use crate::sample::{self, Latency, Sample, Series, Span};
 
 /// How long to wait for the last replies.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(60);
 /// The time allowed for storing every key once.
-const FILL_DEADLINE: Duration = Duration::from_secs(1800);
+pub(crate) const FILL_DEADLINE: Duration = Duration::from_secs(3 * 3_600);
+/// The length of the intervals of a [`Series`].
+const INTERVAL: Duration = Duration::from_secs(5);
 /// Keeps the bystander from being a load itself.
 const BYSTANDER_PAUSE: Duration = Duration::from_millis(5);
 const FILLING_CLIENTS: usize = 32;
@@ -47,6 +48,14 @@ struct Shared {
     source: Source,
     section: AtomicUsize,
     done: AtomicU64,
+    /// All clients record here, because a histogram for each client and section would take gigabytes in a long load.
+    sections: Mutex<Sections>,
+}
+
+impl Shared {
+    fn sections(&self) -> MutexGuard<'_, Sections> {
+        self.sections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Client observations in one section.
@@ -73,11 +82,13 @@ impl Seen {
         self.failure.get_or_insert_with(words);
     }
 
-    fn merge(&mut self, other: Self) {
-        // Both have the same bounds.
-        let _ = self.latency.add(other.latency);
-        self.failures += other.failures;
-        self.failure = self.failure.take().or(other.failure);
+    fn sample(&self, operations: u64, took: Duration) -> Sample {
+        Sample {
+            latency: Some(Latency::of(&self.latency)),
+            failures: self.failures,
+            failure: self.failure.clone(),
+            ..Sample::of(operations, took)
+        }
     }
 }
 
@@ -99,17 +110,23 @@ impl Sections {
         self.of(if section == OVER { last } else { section })
     }
 
-    fn merge(&mut self, other: Self) {
-        for (section, seen) in other.0.into_iter().enumerate() {
-            self.of(section).merge(seen);
+    /// The observations of all sections together.
+    fn total(&self) -> Seen {
+        let mut total = Seen::new();
+        for seen in &self.0 {
+            // All histograms have the same bounds.
+            let _ = total.latency.add(&seen.latency);
+            total.failures += seen.failures;
+            total.failure = total.failure.take().or_else(|| seen.failure.clone());
         }
+        total
     }
 }
 
 /// Clients that run until [`Load::finish`]. Dropping it stops them without waiting.
 pub(crate) struct Load {
     shared: Arc<Shared>,
-    ended: oneshot::Receiver<anyhow::Result<Sections>>,
+    ended: oneshot::Receiver<anyhow::Result<()>>,
     begun: Vec<(Instant, u64)>,
 }
 
@@ -131,7 +148,7 @@ impl Load {
 
     fn spawn(at: SocketAddr, clients: usize, pipeline: usize, source: Source) -> anyhow::Result<Self> {
         let (section, done) = (AtomicUsize::new(WARM_UP), AtomicU64::new(0));
-        let shared = Arc::new(Shared { at, pipeline, source, section, done });
+        let shared = Arc::new(Shared { at, pipeline, source, section, done, sections: Mutex::default() });
         let (tell, ended) = oneshot::channel();
         let of_thread = shared.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -153,34 +170,54 @@ impl Load {
     /// Ends the last section and the clients; the samples of all sections, the first being
     /// section 1.
     pub(crate) async fn finish(mut self) -> anyhow::Result<Vec<Sample>> {
+        self.stop();
+        self.clients_ended(DRAIN_DEADLINE).await.context("the last answers did not come")??;
+        Ok(self.samples())
+    }
+
+    /// Runs in sections of [`INTERVAL`] until `lasting` has passed, or until the clients have nothing left to send.
+    pub(crate) async fn record(mut self, lasting: Duration) -> anyhow::Result<Series> {
+        let (begun, mut planned, mut ended) = (Instant::now(), Duration::ZERO, None);
+        while ended.is_none() && planned < lasting {
+            self.section();
+            planned = lasting.min(planned + INTERVAL);
+            ended = self.clients_ended(planned.saturating_sub(begun.elapsed())).await;
+        }
+        self.stop();
+        let (took, done) = (begun.elapsed(), self.shared.done.load(Ordering::Relaxed));
+        match ended {
+            Some(ended) => ended?,
+            None => self.clients_ended(DRAIN_DEADLINE).await.context("the last answers did not come")??,
+        }
+        let whole = self.shared.sections().total().sample(done, took);
+        Ok(Series { whole, intervals: self.samples() })
+    }
+
+    /// Ends the last section, and tells the clients to send nothing more.
+    fn stop(&mut self) {
         self.begun.push((Instant::now(), self.shared.done.load(Ordering::Relaxed)));
         self.shared.section.store(OVER, Ordering::Relaxed);
-        let ended = tokio::time::timeout(DRAIN_DEADLINE, &mut self.ended).await;
-        let mut sections = ended.context("the last answers did not come")?.context("the load failed")??;
-        let mut samples: Vec<Sample> = self
-            .begun
-            .windows(2)
-            .enumerate()
-            .map(|(n, bounds)| {
-                let [(from, before), (until, after)] = bounds else { unreachable!("windows of two") };
-                let seconds = until.duration_since(*from).as_secs_f64();
-                let seen = sections.of(n + 1);
-                Sample {
-                    seconds,
-                    per_second: (after - before) as f64 / seconds,
-                    latency: Some(Latency::of(&seen.latency)),
-                    failures: seen.failures,
-                    failure: seen.failure.clone(),
-                }
-            })
-            .collect();
+    }
+
+    /// Waits for all clients to end. Returns `None` after `timeout`, and only then may it be called again.
+    async fn clients_ended(&mut self, timeout: Duration) -> Option<anyhow::Result<()>> {
+        let ended = tokio::time::timeout(timeout, &mut self.ended).await.ok()?;
+        Some(ended.context("the load failed").and_then(|ended| ended))
+    }
+
+    fn samples(&self) -> Vec<Sample> {
+        let mut sections = self.shared.sections();
+        let mut samples = Vec::new();
+        for (n, ((from, before), (until, after))) in self.begun.iter().zip(&self.begun[1..]).enumerate() {
+            samples.push(sections.of(n + 1).sample(after - before, until.duration_since(*from)));
+        }
         if let Some(first) = samples.first_mut() {
             // Failures during the warm-up count too.
             let warm_up = sections.of(WARM_UP);
             first.failures += warm_up.failures;
             first.failure = first.failure.take().or_else(|| warm_up.failure.clone());
         }
-        Ok(samples)
+        samples
     }
 }
 
@@ -190,7 +227,7 @@ impl Drop for Load {
     }
 }
 
-async fn run(shared: Arc<Shared>, clients: usize) -> anyhow::Result<Sections> {
+async fn run(shared: Arc<Shared>, clients: usize) -> anyhow::Result<()> {
     let mut all = JoinSet::new();
     for _ in 0..clients {
         match shared.source.work.command {
@@ -198,11 +235,10 @@ async fn run(shared: Arc<Shared>, clients: usize) -> anyhow::Result<Sections> {
             _ => all.spawn(client::run(shared.clone())),
         };
     }
-    let mut sections = Sections::default();
     while let Some(ended) = all.join_next().await {
-        sections.merge(ended.context("a client failed")??);
+        ended.context("a client failed")??;
     }
-    Ok(sections)
+    Ok(())
 }
 
 /// One closed loop, from its warm-up to its end.
@@ -271,11 +307,39 @@ pub(crate) async fn fill(at: SocketAddr, work: Work) -> anyhow::Result<()> {
     let is_template = matches!(work.command, Command::Template(_));
     let clients = under_way.min(if is_template { work.clients } else { FILLING_CLIENTS });
     let mut load = Load::spawn(at, clients, under_way / clients, Source::filling(work))?;
-    let ended = tokio::time::timeout(FILL_DEADLINE, &mut load.ended).await;
-    let mut sections = ended.context("filling took too long")?.context("the load failed")??;
-    let seen = sections.of(WARM_UP);
+    load.clients_ended(FILL_DEADLINE).await.context("filling took too long")??;
+    let seen = load.shared.sections().total();
     ensure!(seen.failures == 0, "filling failed: {}", seen.failure.as_deref().unwrap_or_default());
     let done = load.shared.done.load(Ordering::Relaxed);
     ensure!(done == work.keys, "{done} of {} keys were stored", work.keys);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_recorded_load_ends_with_its_keys_and_counts_every_reply() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
+            let mut lines = BufReader::new(reader).lines();
+            while let Some(line) = lines.next_line().await.unwrap() {
+                match line.strip_prefix("v8:") {
+                    Some("7") => writer.write_all(b"-OOM\r\n").await.unwrap(),
+                    Some(_) => writer.write_all(b"+OK\r\n").await.unwrap(),
+                    None => {}
+                }
+            }
+        });
+        let load = Load::start_in_order(at, Work::new(Command::Set, 1, 4, 8).among(100)).unwrap();
+        let Series { whole, intervals } = load.record(FILL_DEADLINE).await.unwrap();
+        assert_eq!((whole.per_second * whole.seconds).round(), 99.0);
+        assert_eq!((whole.failures, whole.failure.as_deref()), (1, Some("OOM")));
+        assert_eq!(intervals.iter().map(|sample| sample.failures).sum::<u64>(), 1);
+    }
 }

@@ -14,13 +14,12 @@
 
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, BytesMut};
-use serde::Serialize;
 use tercet_harness::client::socket;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -29,8 +28,8 @@ use tokio::task::JoinSet;
 use super::client::READ_BYTES;
 use super::wire::{Reply, Scan, scan};
 use super::work::{Source, Work};
-use super::{DRAIN_DEADLINE, Seen};
-use crate::sample::{Latency, Sample, Span};
+use super::{DRAIN_DEADLINE, INTERVAL, Sections};
+use crate::sample::{Series, Span};
 
 /// The size of one write to a connection.
 const SEND_BYTES: usize = 16 << 10;
@@ -48,28 +47,6 @@ pub(crate) struct Offer {
     /// Commands per second.
     pub(crate) rate: f64,
     pub(crate) span: Span,
-    /// How long clients wait for replies after the last command was due, before they disconnect.
-    pub(crate) timeout: Duration,
-}
-
-impl Offer {
-    /// An offer that leaves time for every reply.
-    pub(crate) fn new(rate: f64, span: Span) -> Self {
-        Self { rate, span, timeout: DRAIN_DEADLINE }
-    }
-}
-
-/// The result of an open loop.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Outcome {
-    /// The intended commands per second.
-    pub(crate) offered: f64,
-    /// The answered commands; their latencies count from when they were due.
-    pub(crate) sample: Sample,
-    /// Refused as BUSY.
-    pub(crate) refused: u64,
-    /// Without an answer when the clients hung up.
-    pub(crate) unanswered: u64,
 }
 
 /// When which command is due.
@@ -85,7 +62,7 @@ struct Schedule {
 }
 
 impl Schedule {
-    fn new(start: Instant, Offer { rate, span, .. }: Offer, connections: usize) -> Self {
+    fn new(start: Instant, Offer { rate, span }: Offer, connections: usize) -> Self {
         let count = |time: Duration| (time.as_secs_f64() * rate) as u64;
         Self {
             start,
@@ -117,8 +94,9 @@ impl Schedule {
     }
 }
 
-/// Over `work.clients` connections.
-pub(crate) async fn measure(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Outcome> {
+/// Offers the load over `work.clients` connections. It fails if a command is never answered.
+/// A reply counts in the interval in which it arrives, so a server that falls behind shows a lower rate.
+pub(crate) async fn measure(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Series> {
     ensure!(offer.rate >= 1.0, "a rate below 1 per second");
     let task = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -127,7 +105,7 @@ pub(crate) async fn measure(at: SocketAddr, work: Work, offer: Offer) -> anyhow:
     tokio::task::spawn_blocking(task).await.context("the open loop failed")?
 }
 
-async fn run(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Outcome> {
+async fn run(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Series> {
     let (mut readers, mut writers) = (Vec::new(), Vec::new());
     for _ in 0..work.clients {
         let stream = socket(at).await?.into_std()?;
@@ -141,38 +119,27 @@ async fn run(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Outcome
         let over = over.clone();
         std::thread::spawn(move || send(&schedule, work, writers, &over))
     };
-    let mut all = JoinSet::new();
-    let deadline = tokio::time::Instant::from_std(schedule.due(schedule.total) + offer.timeout);
+    let (mut all, sections) = (JoinSet::new(), Arc::new(Mutex::new(Sections::default())));
+    let deadline = tokio::time::Instant::from_std(schedule.due(schedule.total) + DRAIN_DEADLINE);
     for (connection, stream) in readers.into_iter().enumerate() {
-        all.spawn(read(schedule, connection as u64, stream, deadline));
+        all.spawn(read(schedule, connection as u64, stream, deadline, sections.clone()));
     }
-    let mut sum = Answers::new();
     let mut lost = None;
     while let Some(ended) = all.join_next().await {
-        match ended.context("a reader failed")? {
-            Ok(answers) => sum.merge(answers),
-            Err(error) => lost = Some(error),
-        }
+        lost = ended.context("a reader failed")?.err().or(lost);
     }
     over.store(true, Ordering::Relaxed);
     sender.join().map_err(|_| anyhow::anyhow!("the sender failed"))??;
     if let Some(error) = lost {
         return Err(error);
     }
-    let counted = (schedule.total - schedule.first) as f64;
-    let seconds = offer.span.lasting.as_secs_f64();
-    Ok(Outcome {
-        offered: counted / seconds,
-        sample: Sample {
-            seconds,
-            per_second: sum.in_time as f64 / seconds,
-            latency: Some(Latency::of(&sum.seen.latency)),
-            failures: sum.seen.failures,
-            failure: sum.seen.failure,
-        },
-        refused: sum.refused,
-        unanswered: sum.unanswered,
-    })
+    let sections = sections.lock().unwrap_or_else(PoisonError::into_inner);
+    let lasting = schedule.due(schedule.first).elapsed().max(offer.span.lasting);
+    let length = |nth: u32| lasting.saturating_sub(INTERVAL * nth).min(INTERVAL);
+    let intervals =
+        (0..).zip(&sections.0).map(|(nth, seen)| seen.sample(seen.latency.len(), length(nth))).collect();
+    let total = sections.total();
+    Ok(Series { whole: total.sample(total.latency.len(), lasting), intervals })
 }
 
 /// Sends what is due, until all is sent or nobody waits for answers any more.
@@ -259,70 +226,38 @@ impl Sender {
     }
 }
 
-struct Answers {
-    seen: Seen,
-    /// Successful replies that arrived within the measured time.
-    in_time: u64,
-    refused: u64,
-    unanswered: u64,
-}
-
-impl Answers {
-    fn new() -> Self {
-        Self { seen: Seen::new(), in_time: 0, refused: 0, unanswered: 0 }
-    }
-
-    fn merge(&mut self, other: Self) {
-        self.seen.merge(other.seen);
-        self.in_time += other.in_time;
-        self.refused += other.refused;
-        self.unanswered += other.unanswered;
-    }
-}
-
-/// The answers of one connection, in the order of its commands.
+/// Reads the answers of one connection, in the order of its commands. Each interval is a section.
 async fn read(
     schedule: Schedule,
     connection: u64,
     mut stream: TcpStream,
     deadline: tokio::time::Instant,
-) -> anyhow::Result<Answers> {
-    let mut answers = Answers::new();
+    sections: Arc<Mutex<Sections>>,
+) -> anyhow::Result<()> {
     let mut input = BytesMut::with_capacity(READ_BYTES);
-    let (from, until) = (schedule.due(schedule.first), schedule.due(schedule.total));
     let mut k = 0;
     while schedule.number(connection, k).is_some() {
         input.reserve(READ_BYTES);
-        match tokio::time::timeout_at(deadline, stream.read_buf(&mut input)).await {
-            Ok(received) => ensure!(received.context("receiving")? > 0, "the server closed the connection"),
-            Err(_) => break,
-        }
-        let now = Instant::now();
+        let received = tokio::time::timeout_at(deadline, stream.read_buf(&mut input)).await;
+        let received = received.context("the last answers did not come")?.context("receiving")?;
+        ensure!(received > 0, "the server closed the connection");
+        let (now, mut sections) = (Instant::now(), sections.lock().unwrap_or_else(PoisonError::into_inner));
         while let Scan::Whole(reply, length) = scan(&input)? {
             let number = schedule.number(connection, k).context("an answer to nothing")?;
-            let counts = number >= schedule.first;
+            let due = schedule.due(number);
+            let since_warm_up = now.saturating_duration_since(schedule.due(schedule.first));
+            let seen = sections.of((since_warm_up.as_secs() / INTERVAL.as_secs()) as usize);
             match reply {
-                Reply::Done | Reply::Value(_) => {
-                    answers.in_time += u64::from(now >= from && now < until);
-                    if counts {
-                        answers.seen.took(now.saturating_duration_since(schedule.due(number)));
-                    }
-                }
-                Reply::Error(text) if text.starts_with(b"BUSY") => answers.refused += u64::from(counts),
-                Reply::Absent => answers.seen.failed(|| "a key was absent".to_owned()),
-                Reply::Error(text) => {
-                    answers.seen.failed(|| String::from_utf8_lossy(text).into_owned());
-                }
+                Reply::Done | Reply::Value(_) if number < schedule.first => {}
+                Reply::Done | Reply::Value(_) => seen.took(now.saturating_duration_since(due)),
+                Reply::Absent => seen.failed(|| "a key was absent".to_owned()),
+                Reply::Error(text) => seen.failed(|| String::from_utf8_lossy(text).into_owned()),
             }
             k += 1;
             input.advance(length);
         }
     }
-    while schedule.number(connection, k).is_some() {
-        answers.unanswered += 1;
-        k += 1;
-    }
-    Ok(answers)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -334,8 +269,11 @@ mod tests {
     #[test]
     fn every_command_is_due_once_and_its_reader_knows_when() {
         let start = Instant::now();
-        let schedule =
-            Schedule::new(start, Offer::new(10.0, Span { warm_up: SECOND, lasting: 2 * SECOND }), 3);
+        let schedule = Schedule::new(
+            start,
+            Offer { rate: 10.0, span: Span { warm_up: SECOND, lasting: 2 * SECOND } },
+            3,
+        );
         assert_eq!((schedule.total, schedule.first), (30, 10));
         let mut numbers: Vec<u64> =
             (0..3).flat_map(|connection| (0..).map_while(move |k| schedule.number(connection, k))).collect();
@@ -347,7 +285,8 @@ mod tests {
     #[test]
     fn as_many_are_due_as_time_has_passed() {
         let start = Instant::now() + SECOND;
-        let schedule = Schedule::new(start, Offer::new(10.0, Span { warm_up: SECOND, lasting: SECOND }), 3);
+        let schedule =
+            Schedule::new(start, Offer { rate: 10.0, span: Span { warm_up: SECOND, lasting: SECOND } }, 3);
         let due = |ms| schedule.until(start + Duration::from_millis(ms));
         assert_eq!(schedule.until(start - SECOND / 2), 0);
         assert_eq!([due(0), due(99), due(100), due(60_000)], [1, 1, 2, 20]);
@@ -377,12 +316,14 @@ mod tests {
         });
         let work = Work { keys: 1, ..Work::new(super::super::work::Command::Get, 1, 1, 8) };
         let span = Span { warm_up: Duration::ZERO, lasting: SECOND };
-        let outcome = measure(at, work, Offer::new(PER_SECOND as f64, span)).await.unwrap();
+        let series = measure(at, work, Offer { rate: PER_SECOND as f64, span }).await.unwrap();
         server.abort();
-        let seen = outcome.sample.latency.unwrap();
+        let seen = series.whole.latency.unwrap();
         // The first waited until the last of the stalled was due; half of all were due meanwhile.
         assert!(seen.max_us >= 490_000 && seen.p99_us >= 480_000, "{seen:?}");
-        assert_eq!((outcome.sample.failures, outcome.unanswered), (0, 0));
+        assert_eq!(series.whole.failures, 0);
+        let answered: f64 = series.intervals.iter().map(|sample| sample.per_second * sample.seconds).sum();
+        assert_eq!(answered.round(), PER_SECOND as f64);
     }
 
     /// The server never reads. The clients must disconnect on time and buffer little.
@@ -394,7 +335,7 @@ mod tests {
         to.set_nonblocking(true).unwrap();
         let schedule = Schedule::new(
             Instant::now(),
-            Offer::new(1e9, Span { warm_up: Duration::ZERO, lasting: SECOND }),
+            Offer { rate: 1e9, span: Span { warm_up: Duration::ZERO, lasting: SECOND } },
             1,
         );
         let mut sender = Sender::new(0, to);

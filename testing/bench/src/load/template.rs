@@ -31,7 +31,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use super::work::{Source, Work};
-use super::{OVER, Sections, Shared};
+use super::{OVER, Shared};
 
 /// Commands that need no WAITAOF.
 const READS: [&str; 3] = ["GET", "MGET", "WATCH"];
@@ -192,9 +192,9 @@ impl Connection {
 }
 
 /// One client of a closed loop.
-pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<Sections> {
+pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<()> {
     let (mut connection, round_trips) = Connection::open(shared.at, shared.source.work).await?;
-    let (mut sections, mut rng) = (Sections::default(), rand::make_rng());
+    let mut rng = rand::make_rng();
     let section = || shared.section.load(Ordering::Relaxed);
     'operations: while section() != OVER
         && let Some(number) = shared.source.number(&mut rng)
@@ -205,17 +205,17 @@ pub(super) async fn run(shared: Arc<Shared>) -> anyhow::Result<Sections> {
             let waits =
                 commands.last().and_then(|last| last.head.first()).is_some_and(|name| name == &["WAITAOF"]);
             operation.previous = connection.exchange(count, waits).await?.unwrap_or_else(|error| {
-                sections.last(section()).failed(|| error);
+                shared.sections().last(section()).failed(|| error);
                 Reply::Null
             });
             if matches!(operation.previous, Reply::Null | Reply::NullArray) {
                 continue 'operations;
             }
         }
-        sections.last(section()).took(begun.elapsed());
+        shared.sections().last(section()).took(begun.elapsed());
         shared.done.fetch_add(1, Ordering::Relaxed);
     }
-    Ok(sections)
+    Ok(())
 }
 
 /// Runs one operation, with `{k}` at zero, and returns the time spent waiting for the server.

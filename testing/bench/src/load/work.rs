@@ -9,16 +9,15 @@ use serde::Serialize;
 use tercet_harness::resp::{append, decimal};
 
 use super::documents::Operation;
-use super::http::Request;
-use super::wire::{Malformed, Scan, scan};
 
-/// The default number of keys. Fewer are used if their values would exceed [`DATA_BYTES_MAX`].
-pub(crate) const KEYS: u64 = 100_000;
+/// The number of keys of a workload that names none. Fewer are used if their values would exceed [`DATA_BYTES_MAX`].
+const KEYS: u64 = 100_000;
 /// The limit on all values of one size together, before replication.
 const DATA_BYTES_MAX: u64 = 128 << 20;
 pub(crate) const VALUE_BYTES: usize = 64;
+const ZIPF_EXPONENT: f64 = 0.99;
 /// The key that all clients increment.
-pub(crate) const HOT_KEY: &str = "hot";
+const HOT_KEY: &str = "hot";
 /// Values are slices, at random offsets, of a random text that is this much longer than a value.
 /// It is long enough that neighbouring values rarely overlap, which would let them compress.
 const SLACK_BYTES: usize = 1 << 20;
@@ -30,12 +29,32 @@ pub(crate) enum Command {
     Get,
     /// Increments [`HOT_KEY`].
     Incr,
-    /// Half SET, half GET.
-    Mixed,
+    /// GET or SET, chosen at random.
+    Mix {
+        reads_percent: u8,
+        popularity: Popularity,
+    },
     /// See [`super::template`].
     Template(&'static str),
-    Rest(Request),
     Documents(Operation),
+}
+
+/// How often each key is drawn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Popularity {
+    Even,
+    /// Zipf's law with YCSB's exponent, [`ZIPF_EXPONENT`].
+    Zipfian,
+}
+
+/// Draws a key number below `keys`, where number `n` has a weight of about `(n + 1)^-ZIPF_EXPONENT`. It inverts the
+/// integral of that weight. Keys are placed by their hashes, so the popular numbers need no scattering.
+fn zipfian(keys: u64, rng: &mut SmallRng) -> u64 {
+    let power = 1.0 - ZIPF_EXPONENT;
+    let [from, to] = [0.5, keys as f64 + 0.5].map(|rank: f64| rank.powf(power));
+    let rank = rng.random_range(from..to).powf(power.recip());
+    ((rank - 0.5) as u64).min(keys - 1)
 }
 
 impl Command {
@@ -43,10 +62,9 @@ impl Command {
         match self {
             Self::Set => "SET",
             Self::Get => "GET",
-            Self::Rest(request) => request.name(),
             Self::Documents(operation) => operation.name(),
             Self::Incr => "INCR",
-            Self::Mixed => "SET and GET",
+            Self::Mix { .. } => "SET and GET",
             Self::Template(text) => text,
         }
     }
@@ -61,7 +79,7 @@ pub(crate) struct Work {
     /// Commands that each of them keeps under way.
     pub(crate) pipeline: usize,
     pub(crate) value_bytes: usize,
-    /// Keys are drawn uniformly from so many.
+    /// Keys are drawn from so many, evenly unless the command says otherwise.
     pub(crate) keys: u64,
     /// Whether a template's writes are followed by WAITAOF for two copies.
     pub(crate) waits_for_replica: bool,
@@ -76,10 +94,6 @@ impl Work {
     /// A template with 32 clients and values of 100 bytes.
     pub(crate) const fn template(text: &'static str, keys: u64) -> Self {
         Self { keys, ..Self::new(Command::Template(text), 32, 1, 100) }
-    }
-
-    pub(crate) const fn values(self, value_bytes: usize) -> Self {
-        Self { value_bytes, ..self }
     }
 
     pub(crate) const fn alone(self) -> Self {
@@ -133,17 +147,12 @@ impl Source {
         Self { fill: Some(AtomicU64::new(0)), ..Self::endless(work) }
     }
 
-    /// Finds the answer to one request at the start of `bytes`.
-    pub(crate) fn scan<'a>(&self, bytes: &'a [u8]) -> Result<Scan<'a>, Malformed> {
-        match self.work.command {
-            Command::Rest(_) => super::http::scan(bytes),
-            _ => scan(bytes),
-        }
-    }
-
     /// The key number of the next operation, or `None` when filling is complete.
     pub(super) fn number(&self, rng: &mut SmallRng) -> Option<u64> {
         match &self.fill {
+            None if matches!(self.work.command, Command::Mix { popularity: Popularity::Zipfian, .. }) => {
+                Some(zipfian(self.work.keys, rng))
+            }
             None => self.chosen.choose(rng).copied().or_else(|| Some(rng.random_range(0..self.work.keys))),
             Some(next) => {
                 Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < self.work.keys)
@@ -160,19 +169,18 @@ impl Source {
         let Some(number) = self.number(rng) else { return false };
         let fills_strings = self.fill.is_some() && !matches!(self.work.command, Command::Documents(_));
         let mut command = if fills_strings { Command::Set } else { self.work.command };
-        if command == Command::Mixed {
-            command = if rng.next_u32() & 1 == 0 { Command::Set } else { Command::Get };
+        if let Command::Mix { reads_percent, .. } = command {
+            command = if rng.random_range(0..100) < reads_percent { Command::Get } else { Command::Set };
         }
         key.clear();
         key.extend_from_slice(&self.prefix);
         decimal(key, number);
         match command {
             Command::Template(_) => unreachable!("templates have their own client"),
-            Command::Rest(request) => request.encode(out, key, self.value(rng)),
             Command::Documents(operation) => operation.encode(out, number, self.work.keys, rng),
             Command::Get => append::<&[u8]>(out, &[b"GET", key]),
             Command::Incr => append::<&[u8]>(out, &[b"INCR", HOT_KEY.as_bytes()]),
-            Command::Set | Command::Mixed => append::<&[u8]>(out, &[b"SET", key, self.value(rng)]),
+            Command::Set | Command::Mix { .. } => append::<&[u8]>(out, &[b"SET", key, self.value(rng)]),
         }
         true
     }
@@ -213,6 +221,26 @@ mod tests {
         assert_eq!(of(Command::Incr), "*2\r\n$4\r\nINCR\r\n$3\r\nhot\r\n");
         let set = of(Command::Set);
         assert!(set.starts_with("*3\r\n$3\r\nSET\r\n$4\r\nv8:0\r\n$8\r\n") && set.len() == 37, "{set}");
+    }
+
+    #[test]
+    fn a_mix_has_its_share_of_reads_and_its_popular_keys() {
+        // Returns how many of 20,000 commands are GETs, and how many name the first key.
+        let counts = |reads_percent, popularity| {
+            let work = Work::new(Command::Mix { reads_percent, popularity }, 1, 1, 8).among(1_000);
+            let (source, mut rng) =
+                (Source::endless(work), <SmallRng as rand::SeedableRng>::seed_from_u64(1));
+            let mut out = Vec::new();
+            assert!((0..20_000).all(|_| source.next(&mut out, &mut Vec::new(), &mut rng)));
+            let text = String::from_utf8(out).unwrap();
+            assert!(!text.contains("\nv8:1000\r"));
+            ["\nGET\r", "\nv8:0\r"].map(|word| text.matches(word).count())
+        };
+        let [reads, first] = counts(95, Popularity::Even);
+        assert!((18_800..19_200).contains(&reads) && first < 50, "{reads} {first}");
+        // By Zipf's law, the first of 1,000 keys gets 13 % of the commands.
+        let [reads, first] = counts(100, Popularity::Zipfian);
+        assert!(reads == 20_000 && (2_400..3_100).contains(&first), "{reads} {first}");
     }
 
     #[test]

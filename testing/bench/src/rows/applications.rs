@@ -60,7 +60,7 @@ impl Bench<'_> {
             };
             if is_wanted && self.have(kind, report).await? {
                 template::once(
-                    self.running[&kind].resp()?,
+                    self.running[&kind].resp(),
                     Work::template(SETUP, KEYS.min(self.settings.keys)),
                 )
                 .await?;
@@ -76,7 +76,7 @@ impl Bench<'_> {
                 let system = self.idle_system(*kind).await?;
                 let pids = system.pids().await?;
                 let (sample, [before, after]) =
-                    load::watch(system.resp()?, work, self.settings.span, async || pids.cpu()).await?;
+                    load::watch(system.resp(), work, self.settings.span, async || pids.cpu()).await?;
                 self.progress.say(&format!("{}: {:.0}/s", label(name, *kind), sample.per_second));
                 report.costs(&label(name, *kind), sample, after.since(before));
             }
@@ -119,7 +119,7 @@ impl Bench<'_> {
             let (system, name) = (self.idle_system(kind).await?, label(&format!("{library} {phase}"), kind));
             let pids = system.pids().await?;
             let before = pids.cpu()?;
-            let sample = Sample::of(jobs, run_library(library, phase, jobs, system.resp()?).await?);
+            let sample = Sample::of(jobs, run_library(library, phase, jobs, system.resp()).await?);
             self.progress.say(&format!("{name}: {:.0}/s", sample.per_second));
             report.costs(&name, sample, pids.cpu()?.since(before));
         }

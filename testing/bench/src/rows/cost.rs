@@ -1,4 +1,4 @@
-//! Processor time: of an idle cluster, and per operation, including the work that trails a load.
+//! Short rounds of plain commands: their rate, and their processor time including the work that trails a load.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -8,13 +8,12 @@ use anyhow::Context;
 use futures_util::future::try_join_all;
 
 use super::applications::{add_ratios, label};
-use super::{Bench, CLIENTS, Report, WORKERS};
-use crate::figure::{Figure, Target};
+use super::{Bench, CLIENTS, Report};
+use crate::figure::Target;
 use crate::load::work::Command::{self, Get, Set};
 use crate::load::work::Work;
 use crate::load::{self, Load};
 use crate::sample::{Sample, Span};
-use crate::systems::tercet::Tercet;
 use crate::systems::usage::{Cpu, Pids};
 use crate::systems::{Kind, System};
 
@@ -52,25 +51,11 @@ pub(super) const COMMANDS: &[(&str, Workload)] = &[
     ("load-counters", Bulk("*200 INCR counter:{r1000}")),
 ];
 
-#[rustfmt::skip] // A table.
-pub(super) const LOOPS: &[(&str, Workload)] = &[
-    ("incr-dbsize", Timed(Work::template("INCR counter | DBSIZE", 1).alone())),
-    ("incr-scan", Timed(Work::template("INCR counter | SCAN 0", 1).alone())),
-    ("incr-info", Timed(Work::template("INCR counter | INFO", 1).alone())),
-    ("flush-keys", Timed(Work::template("FLUSHDB | SET a {v} | HSET b f {v} | RPUSH c {v} | KEYS *", 1).alone())),
-    ("create-dbsize", Timed(Work::template("HSET new:{u} f {v} | DBSIZE", 1).alone())),
-];
-
 impl Bench<'_> {
     /// `mean` is the target for the geometric mean.
-    pub(super) async fn cost(
-        &self,
-        workloads: &[(&str, Workload)],
-        mean: Target,
-        report: &mut Report,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn cost(&self, mean: Target, report: &mut Report) -> anyhow::Result<()> {
         report.wide = true;
-        let wanted: Vec<_> = workloads.iter().filter(|(name, _)| self.args.wants(name)).collect();
+        let wanted: Vec<_> = COMMANDS.iter().filter(|(name, _)| self.args.wants(name)).collect();
         let variant = self.place.variant.as_ref().map(|_| Kind::Variant);
         let ours = [Some(Kind::Tercet4), self.place.read_lease.as_ref().map(|_| Kind::Leasing), variant]
             .into_iter()
@@ -94,7 +79,7 @@ impl Bench<'_> {
                         metered.fill(work.among(self.settings.keys)).await?;
                     }
                     let (name, before) = (label(name, *kind), metered.pids.cpu()?);
-                    let sample = self.apply(*workload, metered.system.resp()?, &mut pipelines).await?;
+                    let sample = self.apply(*workload, metered.system.resp(), &mut pipelines).await?;
                     let (after, trail) = metered.settle().await?;
                     self.progress.say(&format!("{name}: {:.0}/s", sample.per_second));
                     report.costs(&name, sample, after.since(before).since(metered.idle.times(trail)));
@@ -146,29 +131,6 @@ impl Bench<'_> {
             }
         }
     }
-
-    /// `goal` is in percent of one core.
-    pub(super) async fn idle(&self, goal: f64, report: &mut Report) -> anyhow::Result<()> {
-        const UNIT: &str = "% of a core";
-        let mut metered =
-            Metered::new(System::Tercet(Tercet::start(self.place, WORKERS).await?), self.args.quiet_for)
-                .await?;
-        metered.fill(Work::new(Set, CLIENTS, 1, BYTES).among(self.settings.keys)).await?;
-        for _ in 0..self.settings.rounds {
-            let used = per_second(&metered.pids, self.settings.span.lasting).await?;
-            for (name, time) in [
-                ("frontend", used.frontend),
-                ("workers", used.workers),
-                ("PostgreSQL", used.databases),
-                ("all", used.total()),
-            ] {
-                report.add(name, UNIT, time.as_secs_f64() * 100.0);
-            }
-        }
-        report.figures.push(Figure::new("the goal", UNIT, vec![goal; self.settings.rounds]));
-        report.compare("all", "the goal", UNIT, Some(Target::AtMost(1.0)));
-        metered.system.end().await
-    }
 }
 
 /// A system whose processor time is watched.
@@ -186,7 +148,7 @@ impl Metered {
         system.check_durable().await?;
         let pids = system.pids().await?;
         let quiet_seconds = if matches!(system, System::Tercet(_)) { quiet_for.into() } else { 1 };
-        let idle = per_second(&pids, Duration::from_secs(quiet_seconds as u64)).await?;
+        let idle = pids.per_second(Duration::from_secs(quiet_seconds as u64)).await?;
         Ok(Self { system, pids, idle, quiet_seconds, is_filled: false })
     }
 
@@ -220,10 +182,4 @@ impl Metered {
             }
         }
     }
-}
-
-async fn per_second(pids: &Pids, span: Duration) -> anyhow::Result<Cpu> {
-    let (before, begun) = (pids.cpu()?, Instant::now());
-    tokio::time::sleep(span).await;
-    Ok(pids.cpu()?.since(before).times(begun.elapsed().as_secs_f64().recip()))
 }

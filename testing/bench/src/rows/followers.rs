@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 
 use super::{Bench, CLIENTS, Report, WORKERS};
 use crate::figure::{Spread, Target};
@@ -49,17 +49,15 @@ impl Bench<'_> {
             })
             .await?;
             let mut lags = Vec::new();
-            let outcome = tokio::select! {
-                outcome = open::measure(source.resp(), work, Offer::new(rate, self.settings.span)) => outcome?,
+            let series = tokio::select! {
+                series = open::measure(source.resp(), work, Offer { rate, span: self.settings.span }) => series?,
                 Err(error) = record_lags(at, &mut lags) => return Err(error),
             };
-            let lost = outcome.refused + outcome.unanswered;
-            ensure!(lost == 0, "at {rate:.0}/s {lost} commands were refused or not answered");
             let lag = Spread::of(&lags).context("the second cluster did not answer")?;
-            report.add(NAME, "1/s", outcome.sample.per_second);
+            report.add(NAME, "1/s", series.whole.per_second);
             report.add(NAME, "lag ms (median)", lag.median);
             report.add(NAME, "lag ms (longest)", lag.max);
-            report.sample(NAME, outcome.sample);
+            report.sample(NAME, series.whole);
         }
         import.kill().await?;
         second.end().await?;

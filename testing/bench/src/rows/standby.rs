@@ -31,7 +31,6 @@ pub(crate) enum Failover {
     Kill,
     /// Like a machine that is switched off: nothing tells the standby.
     Silence,
-    Planned,
 }
 
 impl Bench<'_> {
@@ -78,13 +77,11 @@ async fn longest_pause(tercet: &Tercet, failover: Failover) -> anyhow::Result<Du
     let [active, standby] = tercet.up.active_and_standby().await?;
     let pids = Vec::from_iter(tercet.up.part(&active.name).await?.pid);
     let stop = Arc::new(AtomicBool::new(false));
-    let clients: JoinSet<_> =
-        (0..CLIENTS).map(|id| write(standby.address, id, failover, stop.clone())).collect();
+    let clients: JoinSet<_> = (0..CLIENTS).map(|id| write(standby.address, id, stop.clone())).collect();
     tokio::time::sleep(BEFORE).await;
     match failover {
         Failover::Kill => tercet.up.node("kill", &active.name).await?,
         Failover::Silence => processes::signal(&pids, Signal::SIGSTOP),
-        Failover::Planned => drop(tercet.up.tercet(&["failover"]).await?),
     }
     tokio::time::sleep(AFTER).await;
     stop.store(true, Ordering::Relaxed);
@@ -92,20 +89,14 @@ async fn longest_pause(tercet: &Tercet, failover: Failover) -> anyhow::Result<Du
     match failover {
         Failover::Kill => tercet.up.node("start", &active.name).await?,
         Failover::Silence => processes::signal(&pids, Signal::SIGCONT),
-        Failover::Planned => {}
     }
     pauses.into_iter().try_fold(Duration::ZERO, |longest, pause| Ok(longest.max(pause?)))
 }
 
 /// Returns the longest time between two acknowledged writes.
-async fn write(
-    address: SocketAddr,
-    id: usize,
-    failover: Failover,
-    stop: Arc<AtomicBool>,
-) -> anyhow::Result<Duration> {
+async fn write(address: SocketAddr, id: usize, stop: Arc<AtomicBool>) -> anyhow::Result<Duration> {
     let mut connection = load::connect(address).await?;
-    let (mut longest, mut may_be_uncertain) = (Duration::ZERO, failover != Failover::Planned);
+    let (mut longest, mut may_be_uncertain) = (Duration::ZERO, true);
     while !stop.load(Ordering::Relaxed) {
         let begun = Instant::now();
         while let Err(error) = redis::cmd("SET").arg(id).arg("x").exec_async(&mut connection).await {

@@ -5,25 +5,12 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 
 use super::{Bench, CLIENTS, Report, WORKERS};
-use crate::figure::{Figure, Target};
+use crate::figure::Target;
 use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::sample::Sample;
 use crate::systems::tercet::Tercet;
 
-const WANTED_PER_SECOND: f64 = 50_000.0;
-
 impl Bench<'_> {
-    pub(super) async fn transfer(&self, target: Target, report: &mut Report) -> anyhow::Result<()> {
-        let mut source = Tercet::start(self.place, WORKERS).await?;
-        let file = self.export(&mut source, report).await?;
-        for _ in 0..self.settings.rounds {
-            self.load("import", &file, report).await?;
-        }
-        report.figures.push(Figure::new("wanted", "1/s", vec![WANTED_PER_SECOND; self.settings.rounds]));
-        report.compare("import", "wanted", "1/s", Some(target));
-        Ok(())
-    }
-
     pub(super) async fn restore(&self, target: Target, report: &mut Report) -> anyhow::Result<()> {
         let mut source = Tercet::archiving(self.place, WORKERS).await?;
         let file = self.export(&mut source, report).await?;

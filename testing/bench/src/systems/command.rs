@@ -17,7 +17,7 @@ pub(crate) fn command(program: impl AsRef<Path>) -> Command {
     let mut command = Command::new(program.as_ref());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
-        if ["PG", "LC_", "ETCD_", "TERCET_"].iter().any(|prefix| text.starts_with(prefix)) {
+        if ["PG", "LC_", "TERCET_"].iter().any(|prefix| text.starts_with(prefix)) {
             command.env_remove(&name);
         }
     }

@@ -57,6 +57,15 @@ impl Metrics {
         self.sum("tercet_postgres_commits_total{")
     }
 
+    /// A worker's committed rows that have yet to reach its table.
+    pub(crate) fn redo_rows(&self) -> f64 {
+        self.sum("tercet_postgres_redo_rows ")
+    }
+
+    pub(crate) fn archive_backlog_bytes(&self) -> f64 {
+        self.sum("tercet_archive_backlog_bytes ")
+    }
+
     pub(crate) fn archive_gaps(&self) -> f64 {
         self.sum("tercet_archive_gaps_total ")
     }
@@ -67,50 +76,9 @@ impl Metrics {
     }
 }
 
-/// The data sent to out-of-date replicas since the frontend started.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Moved {
-    /// By ring changes, comparisons and delta syncs.
-    pub(crate) rows: f64,
-    pub(crate) bytes: f64,
-    /// Rows that reads have found to be lacking, those for the repair queue included.
-    pub(crate) by_reads: f64,
-}
-
-impl Moved {
-    pub(crate) fn of(metrics: &Metrics) -> Self {
-        Self {
-            rows: metrics.sum("tercet_copied_rows_total{result=\"sent\"}")
-                + metrics.sum("tercet_repaired_rows_total{"),
-            bytes: metrics.sum("tercet_copied_bytes_total ") + metrics.sum("tercet_repaired_bytes_total "),
-            by_reads: metrics.sum("tercet_read_repairs_total{"),
-        }
-    }
-
-    pub(crate) fn since(self, before: Self) -> Self {
-        Self {
-            rows: self.rows - before.rows,
-            bytes: self.bytes - before.bytes,
-            by_reads: self.by_reads - before.by_reads,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn what_was_moved_is_read_from_the_metrics() {
-        let text = "# HELP tercet_copied_rows_total Rows\ntercet_copied_rows_total{result=\"kept\"} 5\n\
-                    tercet_copied_rows_total{result=\"sent\"} 120\ntercet_copied_bytes_total 9000\n\
-                    tercet_repaired_rows_total{result=\"replicated\"} 7\n\
-                    tercet_repaired_rows_total{result=\"rewritten\"} 1\ntercet_repaired_bytes_total 800\n\
-                    tercet_read_repairs_total{result=\"replicated\"} 3\n";
-        let moved = Moved::of(&Metrics(text.to_owned()));
-        assert_eq!(moved, Moved { rows: 128.0, bytes: 9800.0, by_reads: 3.0 });
-        assert_eq!(moved.since(Moved::of(&Metrics(String::new()))), moved);
-    }
 
     #[test]
     fn what_is_to_be_waited_for_is_read_from_the_metrics() {

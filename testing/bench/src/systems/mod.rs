@@ -10,13 +10,11 @@ pub(crate) mod callgrind;
 pub(crate) mod command;
 mod delay;
 mod durable;
-mod etcd;
 pub(crate) mod metrics;
 mod pgbench;
 pub(crate) mod postgres;
 pub(crate) mod redis;
 pub(crate) mod tercet;
-pub(crate) mod traffic;
 pub(crate) mod usage;
 
 use std::net::SocketAddr;
@@ -26,22 +24,19 @@ use std::time::Duration;
 use serde::Serialize;
 use tercet_harness::binary::Binary;
 
-use self::etcd::Etcd;
-use self::postgres::Postgres;
 use self::redis::Redis;
 use self::tercet::Tercet;
 use self::usage::Pids;
 use crate::load;
 use crate::load::work::Work;
-use crate::sample::{Sample, Span};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
     /// Four workers, three copies.
     Tercet4,
-    /// Three workers, three copies.
-    Tercet3,
+    /// The setup of docs/production.md, as far as one machine allows: see [`Tercet::production`].
+    Production,
     /// Four workers, and an archive on the same disk.
     Archiving,
     /// Four workers, and a Redis replica that saves nothing.
@@ -52,34 +47,24 @@ pub(crate) enum Kind {
     Baseline,
     /// Four workers of [`Place::variant`].
     Variant,
-    /// A primary and two standbys, one of which must have the commit on its disk before it is
-    /// acknowledged.
-    Trio,
-    /// One PostgreSQL.
-    Postgres,
     /// One redis-server that syncs before it answers.
     Redis,
     /// The same with two replicas. Clients wait for one of them with WAITAOF.
     RedisTrio,
-    /// Three members.
-    Etcd,
 }
 
 impl Kind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Tercet4 => "Tercet, 4 workers",
-            Self::Tercet3 => "Tercet, 3 workers",
+            Self::Production => "Tercet, production",
             Self::Archiving => "Tercet, archive on",
             Self::Followed => "Tercet, Redis follows",
             Self::Leasing => "Tercet, read leases",
             Self::Baseline => "Tercet, baseline",
             Self::Variant => "Tercet, variant",
-            Self::Trio => "synchronous PostgreSQL trio",
-            Self::Postgres => "one PostgreSQL",
             Self::Redis => "one Redis, appendfsync always",
             Self::RedisTrio => "Redis 7.2 trio, WAITAOF",
-            Self::Etcd => "etcd, 3 members",
         }
     }
 }
@@ -107,9 +92,7 @@ pub(crate) struct Place {
 #[derive(Debug)]
 pub(crate) enum System {
     Tercet(Tercet),
-    Postgres(Postgres),
     Redis(Redis),
-    Etcd(Etcd),
 }
 
 impl System {
@@ -117,7 +100,7 @@ impl System {
     pub(crate) async fn start(kind: Kind, place: &Place) -> anyhow::Result<Option<Self>> {
         Ok(match kind {
             Kind::Tercet4 => Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?)),
-            Kind::Tercet3 => Some(Self::Tercet(Tercet::start(place, 3).await?.delayed(place).await?)),
+            Kind::Production => Some(Self::Tercet(Tercet::production(place).await?.delayed(place).await?)),
             Kind::Archiving => Some(Self::Tercet(Tercet::archiving(place, 4).await?.delayed(place).await?)),
             Kind::Followed => Box::pin(Tercet::followed(place, 4)).await?.map(Self::Tercet),
             Kind::Leasing => {
@@ -131,19 +114,15 @@ impl System {
                 let place = &Place { tercet, ..place.clone() };
                 Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?))
             }
-            Kind::Trio => Some(Self::Postgres(Postgres::start(place, 2).await?)),
-            Kind::Postgres => Some(Self::Postgres(Postgres::start(place, 0).await?)),
             Kind::Redis => Redis::start(place, 0)?.map(Self::Redis),
             Kind::RedisTrio => Redis::start(place, 2)?.map(Self::Redis),
-            Kind::Etcd => Etcd::start(place).await?.map(Self::Etcd),
         })
     }
 
-    pub(crate) fn resp(&self) -> anyhow::Result<SocketAddr> {
+    pub(crate) fn resp(&self) -> SocketAddr {
         match self {
-            Self::Tercet(tercet) => Ok(tercet.resp()),
-            Self::Redis(redis) => Ok(redis.resp()),
-            Self::Postgres(_) | Self::Etcd(_) => anyhow::bail!("it does not speak RESP"),
+            Self::Tercet(tercet) => tercet.resp(),
+            Self::Redis(redis) => redis.resp(),
         }
     }
 
@@ -154,29 +133,29 @@ impl System {
                 let mut frontend: Vec<i32> = redis.servers.iter().map(|server| server.pid()).collect();
                 Ok(Pids { workers: frontend.split_off(1), frontend, databases: Vec::new() })
             }
-            Self::Postgres(_) | Self::Etcd(_) => anyhow::bail!("it does not speak RESP"),
         }
     }
 
-    /// Stores all keys of the work, once per size of values.
+    /// Stores all keys of the work, unless an earlier call or row has stored keys.
     pub(crate) async fn fill(&mut self, work: Work) -> anyhow::Result<()> {
+        if !std::mem::replace(self.is_filled(), true) {
+            load::fill(self.resp(), work).await?;
+        }
         match self {
-            Self::Tercet(tercet) => {
-                fill(tercet.resp(), &mut tercet.filled, work).await?;
-                tercet.rest().await
-            }
-            Self::Redis(redis) => fill(redis.resp(), &mut redis.filled, work).await,
-            Self::Postgres(postgres) => postgres.fill(work).await,
-            Self::Etcd(etcd) => etcd.fill(work).await,
+            Self::Tercet(tercet) => tercet.rest().await,
+            Self::Redis(_) => Ok(()),
         }
     }
 
-    pub(crate) async fn measure(&self, work: Work, span: Span) -> anyhow::Result<Sample> {
+    /// Records that a load has stored all keys, so that [`Self::fill`] need not.
+    pub(crate) fn note_filled(&mut self) {
+        *self.is_filled() = true;
+    }
+
+    fn is_filled(&mut self) -> &mut bool {
         match self {
-            Self::Tercet(tercet) => tercet.measure(work, span).await,
-            Self::Redis(redis) => load::measure(redis.resp(), work, span).await,
-            Self::Postgres(postgres) => postgres.measure(work, span).await,
-            Self::Etcd(etcd) => etcd.measure(work, span).await,
+            Self::Tercet(tercet) => &mut tercet.is_filled,
+            Self::Redis(redis) => &mut redis.is_filled,
         }
     }
 
@@ -185,8 +164,6 @@ impl System {
         match self {
             Self::Tercet(tercet) => tercet.check_durable().await,
             Self::Redis(redis) => redis.check_durable(),
-            Self::Postgres(postgres) => postgres.check_durable().await,
-            Self::Etcd(etcd) => etcd.check_durable().await,
         }
     }
 
@@ -194,15 +171,7 @@ impl System {
     pub(crate) async fn end(self) -> anyhow::Result<()> {
         match self {
             Self::Tercet(mut tercet) => tercet.end().await,
-            Self::Redis(_) | Self::Postgres(_) | Self::Etcd(_) => Ok(()),
+            Self::Redis(_) => Ok(()),
         }
     }
-}
-
-async fn fill(at: SocketAddr, filled: &mut Vec<usize>, work: Work) -> anyhow::Result<()> {
-    if !filled.contains(&work.value_bytes) {
-        load::fill(at, work).await?;
-        filled.push(work.value_bytes);
-    }
-    Ok(())
 }

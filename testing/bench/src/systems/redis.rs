@@ -17,8 +17,8 @@ const DURABLE: [[&str; 2]; 3] =
 pub(crate) struct Redis {
     /// The primary comes first.
     pub(super) servers: Vec<Server>,
-    /// The value sizes for which all keys are stored.
-    pub(super) filled: Vec<usize>,
+    /// Whether the keys that rows share are stored.
+    pub(super) is_filled: bool,
 }
 
 impl Redis {
@@ -38,7 +38,7 @@ impl Redis {
                 return Ok(None);
             }
         }
-        Ok(Some(Self { servers, filled: Vec::new() }))
+        Ok(Some(Self { servers, is_filled: false }))
     }
 
     pub(crate) fn resp(&self) -> SocketAddr {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use futures_util::future::try_join_all;
 use tercet_harness::guest::{Guest, replaced};
 use tercet_harness::ports::free_port;
 use tercet_harness::redis::{PROGRAM as REDIS, Redis};
@@ -13,25 +14,29 @@ use tercet_harness::up::{Part, Up};
 use tercet_harness::{http, processes, sql, wait};
 use tokio::time::Instant;
 
-use super::durable::{self, Promise};
+use super::durable;
 use super::metrics::Metrics;
 use super::usage::Pids;
 use super::{Place, delay};
 use crate::load;
-use crate::load::work::{Command, Work};
+use crate::load::work::Work;
 use crate::sample::{Sample, Span};
 
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 const LONG_HTTP_TIMEOUT: Duration = Duration::from_secs(30);
-/// For [`Tercet::rest`].
-const REST_DEADLINE: Duration = Duration::from_secs(120);
-/// With `--patient`, a delta sync waits 96 s for earlier puts before it begins.
-const LONG_REST_DEADLINE: Duration = Duration::from_secs(600);
+/// How long [`Tercet::rest`] waits for each kind of background work. A million new keys leave minutes of it.
+const REST_DEADLINE: Duration = Duration::from_secs(600);
 /// For `--patient`.
 const LONG_DEADLINES: &[(&str, &str)] = &[
     ("TERCET_REPLICA_TIMEOUT", "10s"),
     ("TERCET_REQUEST_TIMEOUT", "20s"),
     ("TERCET_HEARTBEAT_TIMEOUT", "30s"),
+];
+/// The variables and the flags that name the certificate, the key and the authority for TLS between the parts.
+const CLUSTER_TLS: [(&str, &str); 3] = [
+    ("TERCET_CLUSTER_TLS_CERT", "--cluster-tls-cert"),
+    ("TERCET_CLUSTER_TLS_KEY", "--cluster-tls-key"),
+    ("TERCET_CLUSTER_TLS_CA", "--cluster-tls-ca"),
 ];
 /// The poll interval, which limits how precisely ring changes are timed.
 const POLL: Duration = Duration::from_millis(25);
@@ -42,14 +47,13 @@ const WHOLE_DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) struct Tercet {
     pub(crate) up: Up,
     http: reqwest::Client,
-    rest_deadline: Duration,
     /// Workers behind a proxy.
     guests: Vec<Guest>,
     follower: Option<Box<Redis>>,
     /// Declared after `up`, so that it is removed after the cluster has ended.
     pub(crate) archive: Option<tempfile::TempDir>,
-    /// The value sizes for which all keys are stored.
-    pub(super) filled: Vec<usize>,
+    /// Whether the keys that rows share are stored.
+    pub(super) is_filled: bool,
 }
 
 impl Tercet {
@@ -76,6 +80,19 @@ impl Tercet {
         Ok(Self { archive: Some(archive), ..tercet })
     }
 
+    /// Three workers, three frontends, an archive, and TLS between the parts. Clients use neither TLS nor a password.
+    pub(super) async fn production(place: &Place) -> anyhow::Result<Self> {
+        let dir = tempfile::tempdir_in(&place.dir)?;
+        let path = |name: &str| dir.path().join(name).display().to_string();
+        place.tercet.call(&["certs", &path("tls"), "--host=localhost,127.0.0.1"]).await?;
+        let files = ["tls/localhost.crt", "tls/localhost.key", "tls/ca.crt"].map(path);
+        let env =
+            Vec::from_iter(CLUSTER_TLS.iter().zip(&files).map(|((name, _), file)| (*name, file.as_str())));
+        let archive = format!("--archive={}", path("archive"));
+        let tercet = Self::start_with(place, 3, &["--frontends=3", &archive], &env).await?;
+        Ok(Self { archive: Some(dir), ..tercet })
+    }
+
     /// With a Redis replica. `None`: Redis is not installed.
     pub(super) async fn followed(place: &Place, workers: u16) -> anyhow::Result<Option<Self>> {
         if !is_installed(REDIS) {
@@ -91,7 +108,7 @@ impl Tercet {
     /// Waits until the follower, if there is one, receives the stream of writes.
     async fn follower_attached(&self) -> anyhow::Result<()> {
         let Some(follower) = &self.follower else { return Ok(()) };
-        until(self.rest_deadline, "Redis follows", async || {
+        until(REST_DEADLINE, "Redis follows", async || {
             let link = load::info(follower.address, "replication", "master_link_status").await?;
             Ok(if link.as_deref() == Some("up") { Ok(()) } else { Err("its link is down".to_owned()) })
         })
@@ -104,7 +121,7 @@ impl Tercet {
         if self.archive.is_none() {
             return Ok(());
         }
-        until(self.rest_deadline, "the archive catches up", async || {
+        until(REST_DEADLINE, "the archive catches up", async || {
             let waited_ms = begun.elapsed().as_millis() as u64;
             let archive =
                 &serde_json::from_str::<serde_json::Value>(&self.get("/admin/status").await?)?["archive"];
@@ -128,7 +145,7 @@ impl Tercet {
         // A new frontend does not know what the workers have missed, so it checks all their data.
         // It would check concurrent writes too, and that cost would be charged to the clients.
         let rests = |metrics: &Metrics| metrics.delta_syncs() >= 1.0 && metrics.is_at_rest();
-        tercet.wait_for_metrics(tercet.rest_deadline, "it has looked at all replicas", rests).await?;
+        tercet.wait_for_metrics(REST_DEADLINE, "it has looked at all replicas", rests).await?;
         Ok(tercet)
     }
 
@@ -148,16 +165,7 @@ impl Tercet {
     pub(super) async fn of(up: Up, place: &Place) -> anyhow::Result<Self> {
         let timeout = if place.has_long_deadlines { LONG_HTTP_TIMEOUT } else { HTTP_TIMEOUT };
         let http = http::builder().timeout(timeout).build()?;
-        let rest_deadline = if place.has_long_deadlines { LONG_REST_DEADLINE } else { REST_DEADLINE };
-        let tercet = Self {
-            up,
-            http,
-            rest_deadline,
-            guests: Vec::new(),
-            follower: None,
-            archive: None,
-            filled: Vec::new(),
-        };
+        let tercet = Self { up, http, guests: Vec::new(), follower: None, archive: None, is_filled: false };
         tercet.wait(WHOLE_DEADLINE, "it is whole", Status::is_replicated).await?;
         tercet.check_durable().await?;
         Ok(tercet)
@@ -178,10 +186,15 @@ impl Tercet {
         for part in parts.iter().filter(|part| part.kind == "worker" && !place.delay.is_zero()) {
             let (args, listen) =
                 (processes::arguments(part.pid.context("a worker has ended")?), free_port()?);
-            let flags = [
+            let mut flags = vec![
                 ("--listen", listen.to_string()),
                 ("--advertise", delay::proxy(listen, place.delay)?.to_string()),
             ];
+            // A guest does not inherit the variables of `tercet up`.
+            for (variable, flag) in CLUSTER_TLS {
+                let set = self.up.env.iter().find(|(name, _)| name == variable);
+                flags.extend(set.map(|(_, path)| (flag, path.clone())));
+            }
             self.up.node("stop", &part.id).await?;
             let mut guest = Guest::new(&place.tercet, replaced(&args[1..], &flags), part.log.clone());
             guest.start()?;
@@ -193,28 +206,33 @@ impl Tercet {
         Ok(self)
     }
 
-    /// Runs a checkpoint, and returns the bytes written so far and the bytes of tables and indexes.
-    /// Both come from PostgreSQL's statistics, and are sums over all workers.
-    pub(crate) async fn written_and_stored(&self) -> anyhow::Result<[f64; 2]> {
-        self.rest().await?;
-        let mut sums = [0.0; 2];
-        for (_, config) in self.databases().await? {
-            let client = sql::connect(&config).await?;
-            // The checkpointer publishes its counters only after it has answered.
-            client.batch_execute("CHECKPOINT; CHECKPOINT").await?;
-            let blocks = match client.query_one("SELECT to_regclass('pg_stat_io') IS NULL", &[]).await?.get(0)
-            {
-                true => "buffers_checkpoint + buffers_clean + buffers_backend FROM pg_stat_bgwriter",
-                false => "sum(writes) + sum(extends) FROM pg_stat_io WHERE object = 'relation'",
-            };
-            let query = format!(
-                "SELECT (wal_bytes + 8192 * (SELECT {blocks}))::float8,
-                        pg_database_size(current_database())::float8 FROM pg_stat_wal"
-            );
-            let row = client.query_one(&query, &[]).await?;
-            sums = [0, 1].map(|column| sums[column] + row.get::<_, f64>(column));
-        }
-        Ok(sums)
+    /// The size of all workers' databases together, without their write-ahead logs.
+    pub(crate) async fn stored_bytes(&self) -> anyhow::Result<f64> {
+        self.sum_in_databases("SELECT pg_database_size(current_database())").await
+    }
+
+    /// The background work that is left to do, as pairs of a unit and an amount. Rows count once for each copy.
+    pub(crate) async fn backlog(&self) -> anyhow::Result<Vec<(&'static str, f64)>> {
+        const EXPIRED: &str = "SELECT count(*) FROM tercet.entry \
+            WHERE kind <> 0 AND expires_at <= (extract(epoch FROM now()) * 1000)::bigint";
+        const TOMBSTONES: &str = "SELECT count(*) FROM tercet.entry WHERE kind = 0";
+        let (parts, metrics) = (self.up.parts().await?, self.metrics().await?);
+        Ok(vec![
+            ("redo rows", self.sum_over("worker", &parts, Metrics::redo_rows).await?),
+            ("expired rows", self.sum_in_databases(EXPIRED).await?),
+            ("tombstones", self.sum_in_databases(TOMBSTONES).await?),
+            ("missed copies", metrics.missed()),
+            ("MiB to archive", metrics.archive_backlog_bytes() / f64::from(1 << 20)),
+        ])
+    }
+
+    /// The sum over all workers' databases of a query that gives one bigint.
+    async fn sum_in_databases(&self, query: &str) -> anyhow::Result<f64> {
+        let ask = async |(id, config): (String, tokio_postgres::Config)| {
+            let client = sql::connect(&config).await.with_context(|| format!("asking {id}"))?;
+            anyhow::Ok(client.query_one(query, &[]).await?.get::<_, i64>(0) as f64)
+        };
+        Ok(try_join_all(self.databases().await?.into_iter().map(ask)).await?.into_iter().sum())
     }
 
     pub(crate) async fn status(&self) -> anyhow::Result<Status> {
@@ -300,7 +318,7 @@ impl Tercet {
 
     pub(crate) async fn check_durable(&self) -> anyhow::Result<()> {
         for (id, config) in self.databases().await? {
-            durable::check_postgres(&id, &config, Promise::OwnDisk).await?;
+            durable::check_postgres(&id, &config).await?;
         }
         Ok(())
     }
@@ -310,26 +328,16 @@ impl Tercet {
     pub(crate) async fn rest(&self) -> anyhow::Result<()> {
         self.archived().await?;
         Box::pin(self.follower_attached()).await?;
-        self.wait_for_metrics(self.rest_deadline, "nothing left to compare", Metrics::is_at_rest).await?;
+        self.wait_for_metrics(REST_DEADLINE, "nothing left to compare", Metrics::is_at_rest).await?;
         self.in_tables().await
     }
 
     /// Waits until all writes have reached the tables.
     pub(crate) async fn in_tables(&self) -> anyhow::Result<()> {
-        self.none_left("commits in the redo log", "tercet.redo").await
-    }
-
-    /// Waits until no worker has a page of a large value.
-    pub(crate) async fn pages_deleted(&self) -> anyhow::Result<()> {
-        self.none_left("pages", "tercet.entry WHERE database = 16388 AND kind <> 0").await
-    }
-
-    /// Waits until `rows`, the end of a query, finds nothing in any database.
-    async fn none_left(&self, what: &str, rows: &str) -> anyhow::Result<()> {
         for (id, config) in self.databases().await? {
             let client = sql::connect(&config).await.with_context(|| format!("asking {id}"))?;
-            until(self.rest_deadline, &format!("no {what}"), async || {
-                let left: i64 = client.query_one(&format!("SELECT count(*) FROM {rows}"), &[]).await?.get(0);
+            until(REST_DEADLINE, "no commits in the redo log", async || {
+                let left: i64 = client.query_one("SELECT count(*) FROM tercet.redo", &[]).await?.get(0);
                 Ok(if left == 0 { Ok(()) } else { Err(format!("{id} has {left}")) })
             })
             .await?;
@@ -355,8 +363,7 @@ impl Tercet {
         span: Span,
         look: impl AsyncFn() -> anyhow::Result<T>,
     ) -> anyhow::Result<(Sample, [T; 2])> {
-        let at = if let Command::Rest(_) = work.command { self.up.rest() } else { self.resp() };
-        let seen = load::watch(at, work, span, look).await?;
+        let seen = load::watch(self.resp(), work, span, look).await?;
         self.rest().await?;
         Ok(seen)
     }

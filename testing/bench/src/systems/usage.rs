@@ -1,6 +1,6 @@
-//! Processor time and memory of a cluster, by part.
+//! Processor time of a cluster, by part.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use tercet_harness::up::Part;
@@ -50,15 +50,11 @@ impl Pids {
         })
     }
 
-    /// Bytes in memory.
-    pub(crate) fn frontend_memory(&self) -> anyhow::Result<u64> {
-        resident(*self.frontend.first().context("there is no frontend")?)
-    }
-
-    /// The memory of the largest worker.
-    pub(crate) fn worker_memory(&self) -> anyhow::Result<u64> {
-        let all = self.workers.iter().map(|pid| resident(*pid)).collect::<anyhow::Result<Vec<_>>>()?;
-        all.into_iter().max().context("there are no workers")
+    /// Watches them for `span`, and returns their processor time per second.
+    pub(crate) async fn per_second(&self, span: Duration) -> anyhow::Result<Cpu> {
+        let (before, begun) = (self.cpu()?, Instant::now());
+        tokio::time::sleep(span).await;
+        Ok(self.cpu()?.since(before).times(begun.elapsed().as_secs_f64().recip()))
     }
 }
 
@@ -119,10 +115,6 @@ impl Stat {
     }
 }
 
-fn resident(pid: i32) -> anyhow::Result<u64> {
-    tercet_harness::processes::resident_bytes(pid).context("a server has ended")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,9 +128,8 @@ mod tests {
     }
 
     #[test]
-    fn this_process_has_memory_and_a_parent() {
+    fn this_process_has_a_parent() {
         let own = i32::try_from(std::process::id()).unwrap();
-        assert!(resident(own).unwrap() > 1 << 16);
         assert_eq!(Stat::of(own).unwrap().parent, nix::unistd::getppid().as_raw());
     }
 }

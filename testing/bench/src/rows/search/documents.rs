@@ -32,7 +32,7 @@ impl Bench<'_> {
         let mut tercet = self.with_documents(count, &[]).await?;
         tercet.fill(work(Operation::Set, count)).await?;
         create_index(&tercet, count).await?;
-        let postgres = Postgres::start(self.place, 0).await?;
+        let postgres = Postgres::start(self.place).await?;
         create_table(&postgres, count).await?;
         let queries = Vec::from_iter(QUERIES.into_iter().filter(|query| self.args.wants(query.name())));
         let rival = |query: Operation| format!("{}: one PostgreSQL", query.name());

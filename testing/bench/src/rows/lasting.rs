@@ -1,0 +1,192 @@
+//! Long loads on a large data set. They show what short rounds hide: rows that must reach their tables, keys that
+//! expire, and caches that overflow.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+
+use super::{Bench, CLIENTS, Report, Timeline};
+use crate::figure::Target;
+use crate::load::open::{self, Offer};
+use crate::load::work::{Command, Popularity, Work};
+use crate::load::{self, FILL_DEADLINE, Load};
+use crate::sample::{Series, Span};
+use crate::systems::usage::Pids;
+use crate::systems::{Kind, System};
+
+const VALUE_BYTES: usize = 100;
+const QUEUES: u64 = 1_000;
+/// The commands per second of [`Lasting::Paced`], unless `--rate` says otherwise.
+const PACED_RATE: f64 = 2_000.0;
+/// A system counts as idle once it uses fewer cores than this for [`IDLE_SPAN`].
+const IDLE_CORES: f64 = 0.15;
+const IDLE_SPAN: Duration = Duration::from_secs(3);
+const IDLE_DEADLINE: Duration = Duration::from_secs(120);
+const RATE: &str = "1/s";
+const P99: &str = "ms (p99)";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lasting {
+    /// Stores every key once in an empty system, however long that takes.
+    Load,
+    /// GET and SET of the stored keys, with this percentage of GETs.
+    Mix(u8, Popularity),
+    /// Half GET and half SET, sent on a schedule.
+    Paced,
+    Counters,
+    /// One operation pushes a job and pops the oldest.
+    Queues,
+    Sessions,
+    /// SET of new keys, after `maxmemory` has been set to the size of the stored keys.
+    Cache,
+}
+
+impl Lasting {
+    fn work(self, keys: u64) -> Work {
+        let mix = |reads_percent, popularity| Command::Mix { reads_percent, popularity };
+        let (command, keys) = match self {
+            Self::Load => return Work { keys, ..Work::new(Command::Set, 4, 200, VALUE_BYTES) },
+            Self::Mix(reads_percent, popularity) => (mix(reads_percent, popularity), keys),
+            Self::Paced => (mix(50, Popularity::Even), keys),
+            Self::Counters => (Command::Template("HINCRBY counter:{k} n 1"), keys),
+            Self::Queues => (Command::Template("RPUSH queue:{k} {v} | LPOP queue:{k}"), QUEUES),
+            Self::Sessions => (Command::Template("SETEX session:{u} 10 {v}"), keys),
+            Self::Cache => (Command::Template("SET cache:{u} {v}"), keys),
+        };
+        Work { keys, ..Work::new(command, CLIENTS, 1, VALUE_BYTES) }
+    }
+
+    /// Whether the workload leaves a system with work or settings that would distort later measurements.
+    fn spoils_system(self) -> bool {
+        matches!(self, Self::Sessions | Self::Cache)
+    }
+}
+
+impl Bench<'_> {
+    /// `target` is for the ratio to Redis: that of the p99 for [`Lasting::Paced`], and otherwise that of the rate.
+    pub(super) async fn lasting(
+        &mut self,
+        row: Lasting,
+        target: Option<Target>,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        report.wide = true;
+        let kinds = self.args.lasting_systems();
+        for round in 1..=self.settings.rounds {
+            if row == Lasting::Load {
+                self.end_all_but(&[]).await?;
+            }
+            for &kind in &kinds {
+                if self.have(kind, report).await? {
+                    // A system that fails is dropped, so that the next row starts a new one.
+                    let system = self.running.remove(&kind).context("it was just started")?;
+                    match Box::pin(self.take_turn(row, kind, round, system, report)).await {
+                        Ok(system) => self.running.extend(system.map(|system| (kind, system))),
+                        Err(error) => report.failed.push(format!("{}: {error:#}", kind.name())),
+                    }
+                }
+            }
+        }
+        let unit = if row == Lasting::Paced { P99 } else { RATE };
+        for kind in kinds.into_iter().filter(|kind| *kind != Kind::Redis) {
+            report.compare(kind.name(), Kind::Redis.name(), unit, target);
+        }
+        Ok(())
+    }
+
+    /// Measures one system, and returns it if later rows can use it.
+    async fn take_turn(
+        &self,
+        row: Lasting,
+        kind: Kind,
+        round: usize,
+        mut system: System,
+        report: &mut Report,
+    ) -> anyhow::Result<Option<System>> {
+        let (name, at, pids) = (kind.name(), system.resp(), system.pids().await?);
+        if row != Lasting::Load {
+            system.fill(Lasting::Load.work(self.settings.keys)).await?;
+        }
+        match row {
+            Lasting::Counters => {
+                let batches = self.settings.keys.div_ceil(100);
+                load::fill(at, Work::template("*100 HSET counter:{i} n 0", batches)).await?;
+            }
+            Lasting::Queues => load::fill(at, Work::template("RPUSH queue:{k} *10 {v}", QUEUES)).await?,
+            Lasting::Cache => limit_to_present_size(&system).await?,
+            _ => {}
+        }
+        until_idle(&pids).await?;
+        system.check_durable().await?;
+
+        let (work, lasting, before) = (row.work(self.settings.keys), self.settings.span.lasting, pids.cpu()?);
+        let series = match row {
+            Lasting::Load => Load::start_in_order(at, work)?.record(FILL_DEADLINE).await?,
+            Lasting::Paced => {
+                let span = Span { warm_up: Duration::ZERO, lasting };
+                open::measure(at, work, Offer { rate: self.settings.rate.unwrap_or(PACED_RATE), span })
+                    .await?
+            }
+            _ => Load::start(at, work)?.record(lasting).await?,
+        };
+        let (used, ended) = (pids.cpu()?.since(before), Instant::now());
+        self.progress.say(&format!("{}: {name}: {:.0}/s", report.row, series.whole.per_second));
+        let Series { whole, intervals } = series;
+        let longest_us = whole.latency.map_or(0, |latency| latency.max_us);
+        report.costs(name, whole, used);
+        report.add(name, "ms (longest)", longest_us as f64 / 1e3);
+        let timeline = Timeline { system: name, round, intervals };
+        if let Some(trend) = timeline.trend() {
+            report.add(name, "last tenth / second", trend);
+        }
+        report.timelines.push(timeline);
+        if let System::Tercet(tercet) = &system {
+            for (unit, left) in tercet.backlog().await? {
+                report.add(name, unit, left);
+            }
+        }
+        if row == Lasting::Cache {
+            let [size, limit] = [memory(&system, "used_memory").await?, memory(&system, "maxmemory").await?];
+            report.add(name, "% of maxmemory", 100.0 * size as f64 / limit as f64);
+        }
+        let is_idle = until_idle(&pids).await?;
+        report.add(name, "s until idle", ended.elapsed().saturating_sub(IDLE_SPAN).as_secs_f64());
+        if !is_idle {
+            report.failed.push(format!("{name} is still busy {IDLE_DEADLINE:?} after the load"));
+        }
+        system.check_durable().await?;
+        if row.spoils_system() || !is_idle {
+            system.end().await?;
+            return Ok(None);
+        }
+        system.note_filled();
+        Ok(Some(system))
+    }
+}
+
+/// A number from `INFO memory`.
+async fn memory(system: &System, field: &str) -> anyhow::Result<u64> {
+    let text = load::info(system.resp(), "memory", field).await?;
+    text.and_then(|text| text.parse().ok()).with_context(|| format!("INFO has no {field}"))
+}
+
+/// Makes the system a full cache, in which every new key evicts an old one.
+async fn limit_to_present_size(system: &System) -> anyhow::Result<()> {
+    // Tercet's limit is on the stored data, and Redis's is on its memory.
+    let field = if matches!(system, System::Tercet(_)) { "used_memory_dataset" } else { "used_memory" };
+    let bytes = memory(system, field).await?;
+    let mut set = redis::cmd("CONFIG");
+    set.arg(&["SET", "maxmemory-policy", "allkeys-lru", "maxmemory"]).arg(bytes);
+    Ok(set.exec_async(&mut load::connect(system.resp()).await?).await?)
+}
+
+/// Waits for the background work of a system to end. Returns false if it has not within [`IDLE_DEADLINE`].
+async fn until_idle(pids: &Pids) -> anyhow::Result<bool> {
+    let begun = Instant::now();
+    while begun.elapsed() < IDLE_DEADLINE {
+        if pids.per_second(IDLE_SPAN).await?.total().as_secs_f64() < IDLE_CORES {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
