@@ -1,5 +1,7 @@
-//! A validated heartbeat. Its fields end up in logs, metrics and dial attempts, so each is checked
-//! against a limit.
+//! Validation of workers' heartbeats.
+//!
+//! [`Beat::from_wire`] turns the gRPC message into a [`Beat`]. A heartbeat's fields end up in logs, metrics and
+//! connection attempts, so each is checked against a limit here, and the rest of the crate can trust them.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,22 +16,24 @@ use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{Epoch, PARTITIONS, PartitionId, RingConfig, WorkerId};
 use tercet_proto::{symptom, v1};
 
-/// The longest uuid and version text.
+/// The maximum length of a worker's uuid or version string in a heartbeat, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64;
 
-/// The contents of a heartbeat.
+/// One validated heartbeat of a worker: its identity, its address, how far its journal has come, and its health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beat {
     pub worker: WorkerId,
     pub identity: Identity,
-    /// Where its Replica service is, `host:port`.
+    /// The address of the worker's Replica service, as `host:port`.
     pub address: String,
-    /// Where its heartbeats come from, which tells two machines with the same `address` apart.
+    /// The IP address that the worker's heartbeats come from. It distinguishes two machines that advertise the same
+    /// `address`.
     pub source: Option<IpAddr>,
-    /// They come from this frontend's own machine.
+    /// Whether the heartbeats come from this frontend's own machine.
     pub is_local: bool,
-    /// The last durable journal seq: now, and when the worker started.
+    /// The sequence number of the last durable commit in the worker's journal when it sent the heartbeat.
     pub journal_seq: u64,
+    /// The sequence number of the last durable commit in the worker's journal when its current boot began.
     pub opened_journal_seq: u64,
     /// How many frontends the worker sends heartbeats to; 0 if it does not say.
     pub frontends: u32,
@@ -40,22 +44,22 @@ pub struct Beat {
     pub symptoms: Vec<Symptom>,
 }
 
-/// Identifies a worker's data, and one boot over that data.
+/// Identifies a worker's data (the uuid), and one start of a worker process over that data (the boot generation).
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Identity {
-    /// Chosen at random when the database was first used.
+    /// The id of the worker's data, chosen at random when its database was first used.
     pub uuid: String,
-    /// Grows with every start over the same data.
+    /// A counter that grows with every start of a worker over the same data.
     pub boot_generation: u64,
 }
 
 /// A worker's report of its own health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Report {
-    /// The test commit for this heartbeat succeeded.
+    /// Whether the test commit that the worker made on its database for this heartbeat succeeded.
     pub database_commits: bool,
     pub commit_micros: u64,
-    /// How long the probe has been running, if it has neither succeeded nor failed yet.
+    /// How long the worker's test commit has been running, if it has neither succeeded nor failed yet.
     pub commit_running: Option<Duration>,
     pub write_backlog: u64,
     pub disk_free_bytes: u64,
@@ -63,40 +67,45 @@ pub struct Report {
     pub pool_in_use: u32,
     pub pool_size: u32,
     pub read_only: bool,
-    /// Real writes or reads fail or hang, whatever the test commit does.
+    /// Whether the worker's real writes or reads fail or hang, regardless of the result of its test commit.
     pub work_fails: bool,
     pub is_short_of_disk: bool,
-    /// The room for copies, and the size of the data. `None` if the worker cannot see its disk.
+    /// The disk space that the worker has for copies of partitions, and the size of its data. `None` if the worker
+    /// cannot see its disk.
     pub space: Option<Space>,
     pub keys: u64,
     /// The highest epoch of any row or promise when the worker started, or 0 if its database was unused.
     pub data_epoch: Epoch,
-    /// The protocol features that it supports: see `HeartbeatRequest.features`.
+    /// The worker's feature level, to be compared with the `KNOWS_…` constants in `common/src/message.rs`.
     pub features: u32,
-    /// Some frontend has just told it that it is active.
+    /// Whether any frontend has told the worker, since its previous heartbeat, that it is the active frontend.
     pub hears_active: bool,
-    /// It sends heartbeats to no other frontend.
+    /// Whether the worker sends heartbeats to this frontend only.
     pub has_one_frontend: bool,
-    /// `None` before release 0.4.
+    /// The damage that the worker has found in its storage. `None` from a worker of a release before 0.4.
     pub damage: Option<Damage>,
-    /// No frontend has accepted this process yet.
+    /// Whether the worker process has not been accepted by any frontend since it started.
     pub is_newcomer: bool,
-    /// Some frontend has refused this process for good.
+    /// Whether a frontend has told the worker process that it runs on a clone of a disk. Such a process is refused
+    /// until it is restarted.
     pub is_clone: bool,
-    /// The boot generation of a rival, after whose start this worker's database has still committed.
+    /// The boot generation of a rival process that claimed this worker's id, if this worker's database has committed
+    /// since the rival started. Two processes cannot both commit on one database, so that rival is a clone.
     pub outlived_generation: Option<u64>,
 }
 
 impl Report {
+    /// Whether the worker's release can store a cluster identity, and answers at once when a second process claims its
+    /// id.
     pub fn knows_identity(&self) -> bool {
         self.features >= KNOWS_IDENTITY
     }
 }
 
-/// What a worker knows of damage to its storage: see `WorkerDamage` in `tercet.proto`.
+/// A worker's report of damage to its storage. The counts begin with its process: see `WorkerDamage` in `tercet.proto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Damage {
-    /// One bit for each partition.
+    /// One bit for each partition, set if the worker has damaged copies or holes in that partition.
     bitmap: [u64; PARTITIONS.div_ceil(64) as usize],
     pub copies: u64,
     pub found: u64,
@@ -119,7 +128,7 @@ impl Damage {
         self.bitmap[partition.index() / 64] & (1 << (partition.index() % 64)) != 0
     }
 
-    /// How many partitions have.
+    /// Returns the number of partitions in which the worker has damaged copies or holes.
     pub fn partitions(&self) -> usize {
         self.bitmap.iter().map(|word| word.count_ones() as usize).sum()
     }
@@ -143,7 +152,8 @@ pub enum BeatError {
 }
 
 impl Beat {
-    /// Checks a message from outside.
+    /// Validates a heartbeat message for a frontend of the cluster named `cluster_id`. The caller fills in `source` and
+    /// `is_local`, which come from the connection.
     pub fn from_wire(message: v1::HeartbeatRequest, cluster_id: &str) -> Result<Self, BeatError> {
         if message.cluster_id != cluster_id {
             let theirs = shown(&message.cluster_id);
@@ -207,7 +217,8 @@ impl Beat {
         })
     }
 
-    /// Where the process is, for people: `kv1:7380 (from 10.0.0.7)`.
+    /// Describes the worker's location for logs and errors, such as `kv1:7380 (from 10.0.0.7)`. The source address is
+    /// left out if it is the advertised one.
     pub(super) fn whereabouts(&self) -> String {
         let advertised = self.address.parse::<std::net::SocketAddr>().ok().map(|address| address.ip());
         match self.source.filter(|source| Some(*source) != advertised) {
@@ -219,7 +230,7 @@ impl Beat {
 
 #[cfg(test)]
 impl Beat {
-    /// Like [`Self::plain`], from a worker of this release.
+    /// The heartbeat of a healthy worker with an empty journal, whose release can store a cluster identity.
     pub(super) fn upgraded(worker: &str, uuid: &str, boot_generation: u64) -> Self {
         let mut beat = Self::plain(worker, uuid, boot_generation);
         beat.report.features = KNOWS_IDENTITY;
@@ -256,7 +267,7 @@ fn check_text(what: &'static str, text: &str, min: usize, max: usize) -> Result<
     if ok { Ok(()) } else { Err(BeatError::Text { what, min, max }) }
 }
 
-/// Whether this is `host:port` with a real host, rather than `0.0.0.0` or the like.
+/// Whether `address` is `host:port` with a host and port that can be connected to, unlike `0.0.0.0` or port 0.
 fn can_be_dialled(address: &str) -> bool {
     if address.len() > ADDRESS_BYTES_MAX || address.contains('@') {
         return false;
@@ -306,14 +317,14 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_beat_is_taken() {
+    fn a_valid_heartbeat_is_accepted() {
         let beat = Beat::from_wire(message(), "tercet").unwrap();
         assert_eq!((beat.worker.as_str(), beat.address.as_str()), ("w1", "db-1.example:7380"));
         assert!(!beat.report.database_commits, "no health report is no proof of a commit");
     }
 
     #[test]
-    fn an_earlier_release_shows_its_rows_by_their_count() {
+    fn the_data_epoch_of_an_earlier_release_is_derived_from_its_row_count() {
         for (data_epoch, keys, expected) in [(None, 0, 0), (None, 300, 1), (Some(0), 300, 0), (Some(7), 0, 7)]
         {
             let health = Some(v1::WorkerHealth { keys, ..Default::default() });

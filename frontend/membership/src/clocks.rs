@@ -1,5 +1,6 @@
-//! What time it is, according to the workers' majority. Pure: readings of clocks go in, a time comes out. See
-//! `docs/protocol/machines.md#clocks`.
+//! Computes the reference time, which is the median of the voting workers' clocks. A frontend uses it instead of its
+//! machine's clock when the two are far apart, so that one wrong clock cannot expire keys. The module is pure: the
+//! caller passes in all readings of clocks. See `docs/protocol/machines.md#clocks`.
 //!
 //! Each clock is kept as its *offset*: the milliseconds that it shows, less this frontend's monotonic time.
 //! An offset stays the same until the clock is stepped, so old readings can be compared with new ones.
@@ -12,12 +13,14 @@ use tercet_common::sync::HighWaterMark;
 use tercet_common::time::SKEW_MAX_MS;
 use tercet_common::{Member, RingConfig, UnixMillis, WorkerId};
 
-/// The reference is not moved by less than this. It would go back and forth with the network's delay.
+/// The smallest change of the median, in milliseconds, that moves the reference time. With smaller steps the reference
+/// would go back and forth with the network's delay.
 const JITTER_MS: u64 = 500;
-/// How long a frontend that starts waits for a further worker, if those that it has read are evenly divided.
+/// How long a starting frontend waits for another worker's clock when the clocks that it has read so far disagree and
+/// none has a majority.
 const TIE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// This frontend's clocks at one moment.
+/// A simultaneous reading of this frontend's monotonic clock (`now`) and its machine's wall clock (`machine`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) now: Duration,
@@ -34,7 +37,7 @@ impl Moment {
     }
 }
 
-/// A worker's clocks, as it has just reported them.
+/// A worker's wall clock and monotonic uptime, as it has just reported them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reading {
     pub(crate) time: UnixMillis,
@@ -43,24 +46,31 @@ pub(crate) struct Reading {
     pub(crate) is_local: bool,
 }
 
+/// The tracked state of one worker's clock.
 #[derive(Debug)]
 struct Clock {
+    /// The high-water mark whose uuid and boot generation identify the worker process that was read.
     start: HighWaterMark,
-    /// The last reading that was believed.
+    /// The worker's last reading that was accepted. A reading after a jump of its clock is not accepted unless it is
+    /// near this frontend's clock.
     believed: Reading,
-    /// The offset of what it shows, and of what it would show without the steps that were not believed.
+    /// The offset of the time that the worker's clock shows from this frontend's monotonic time, in milliseconds.
     shown: i64,
+    /// The offset that the worker's clock would have without the jumps that were not accepted, in milliseconds.
     steady: i64,
 }
 
-/// The clocks of the workers.
+/// The latest readings of the workers' clocks, and the reference time that is derived from them.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
     workers: BTreeMap<WorkerId, Clock>,
-    /// The medians of [`Clock::shown`] and [`Clock::steady`] among the voters. `None` until a majority was read.
+    /// The median of [`Clock::shown`] among the voters, against which skew is reported. `None` until a majority was
+    /// read.
     shown: Option<i64>,
+    /// The offset of the reference time: the median of [`Clock::steady`] among the voters. `None` until it is first
+    /// set.
     reference: Option<i64>,
-    /// When a tie first kept the reference from being set.
+    /// The monotonic time at which a tie between the workers' clocks first kept the reference time from being set.
     tied_since: Option<Duration>,
 }
 
@@ -69,8 +79,8 @@ fn is_near(one: i64, other: i64) -> bool {
 }
 
 impl Clocks {
-    /// Records a reading. A step is believed only if it ends near this frontend's clock, because several workers may
-    /// share one machine or one bad source of time.
+    /// Records a reading of the clock of the worker process `start`. A jump of that clock is accepted only if it ends
+    /// near this frontend's clock, because several workers may share one machine or one bad source of time.
     pub(crate) fn read(&mut self, start: &HighWaterMark, reading: Reading, at: Moment) {
         let is_same_process =
             |it: &&Clock| it.start.uuid == start.uuid && it.start.boot_generation == start.boot_generation;
@@ -90,7 +100,8 @@ impl Clocks {
         self.workers.retain(|id, _| is_registered(id));
     }
 
-    /// Takes the medians of the voters' clocks. Returns the time of the reference, if that has moved.
+    /// Recomputes the medians of the voters' clocks. Returns the new reference time if it was set or has moved, and
+    /// `None` if it is unchanged or too few voters have been read.
     pub(crate) fn settle(&mut self, ring: &RingConfig, at: Moment) -> Option<UnixMillis> {
         let clock = |member: &Member| {
             self.workers.get(&member.id).filter(|it| member.is(&it.start.worker, &it.start.uuid))
@@ -107,8 +118,8 @@ impl Clocks {
         {
             return None;
         }
-        // A tie goes to the time that has held so far, then to this machine unless it has voted already, and then to
-        // the earlier time, which deletes less.
+        // A tie is broken by the existing reference, else by this machine's clock unless a local worker already
+        // represents it, and else in favour of the earlier time, which expires fewer keys.
         let own = clocks.iter().all(|clock| !clock.believed.is_local).then(|| at.own_offset());
         let casting_vote = self.reference.or(own).filter(|_| clocks.len().is_multiple_of(2));
         let median = |offset: fn(&Clock) -> i64| {
@@ -125,17 +136,20 @@ impl Clocks {
         Some(UnixMillis(steady.saturating_add(at.now.as_millis() as i64)))
     }
 
-    /// Whether the frontend has to wait before it serves.
+    /// Whether a tie between the workers' clocks still keeps the reference time from being set. The frontend must not
+    /// begin to serve until that is resolved.
     pub(crate) fn is_undecided(&self) -> bool {
         self.reference.is_none() && self.tied_since.is_some()
     }
 
-    /// How many seconds this frontend's clock is ahead of the majority; 0 unless it is far from it.
+    /// Returns how many seconds this frontend's clock is ahead of the workers' median (negative if behind), or 0 if the
+    /// two are within `SKEW_MAX_MS`.
     pub(crate) fn own_skew(&self, at: Moment) -> i64 {
         self.skew(at.own_offset())
     }
 
-    /// The same for a worker.
+    /// Returns how many seconds a worker's clock is ahead of the workers' median (negative if behind), or 0 if the two
+    /// are within `SKEW_MAX_MS` or the clock has not been read.
     pub(crate) fn skew_of(&self, worker: &WorkerId) -> i64 {
         self.workers.get(worker).map_or(0, |clock| self.skew(clock.shown))
     }
@@ -160,14 +174,15 @@ mod tests {
     struct Rig {
         clocks: Clocks,
         seconds: i64,
-        /// For how long the frontend's monotonic clock has stood still.
+        /// The number of seconds for which the frontend's monotonic clock has stood still.
         frozen: i64,
         shares_first_machine: bool,
         reference: Option<i64>,
     }
 
     impl Rig {
-        /// Reads the first workers a second later. Returns the error of the reference, and the frontend's skew.
+        /// Advances time by a second, and reads the clocks of the first `workers.len()` workers. Returns the error of
+        /// the reference time and the frontend's skew, both in seconds.
         fn read(&mut self, own: i64, workers: &[i64]) -> (Option<i64>, i64) {
             self.seconds += 1;
             let time = |ahead| UnixMillis(NOON + (self.seconds + ahead) * 1_000);

@@ -1,6 +1,9 @@
-//! The shell around [`RingManager`]: one task feeds it registrations, makes its calls and publishes its
-//! results. "Embedded" means that the workers store the ring configuration, without an outside
-//! service.
+//! The asynchronous shell around the pure [`RingManager`].
+//!
+//! One task passes the registered workers to the ring manager, makes the gRPC calls that it asks for, and feeds the
+//! replies back. After each step the task publishes the findings about workers, the reference time and the
+//! configuration in force. "Embedded" means that the workers themselves store the ring configuration, without an
+//! outside service.
 
 use std::sync::Arc;
 
@@ -24,14 +27,16 @@ use super::{Formation, MembershipError, Timing};
 /// Runs the ring manager and accepts proposals for new configurations.
 pub struct Embedded {
     shared: Arc<Shared>,
-    /// The configuration from the settings, kept to log how the workers' one differs.
+    /// The first ring configuration, as built from the settings. It is kept only to log how the workers' stored
+    /// configuration differs from it.
     bootstrap: Arc<RingConfig>,
     ring_manager: Mutex<RingManager>,
     proposed: Notify,
     formation: watch::Sender<Formation>,
 }
 
-/// Withdraws a proposal when its caller stops waiting, unless a worker may have voted for it.
+/// A guard that withdraws a proposed ring configuration when its proposer stops waiting, unless a worker may already
+/// have voted for it.
 struct Withdrawal<'a> {
     ring_manager: &'a Mutex<RingManager>,
     config: &'a Arc<RingConfig>,
@@ -61,23 +66,27 @@ impl Embedded {
         self.ring_manager.lock().is_idle()
     }
 
-    /// Asks the workers for the newest configuration now, rather than at the next reminder.
+    /// Asks the workers for the newest ring configuration at once, rather than at the next periodic reminder. The
+    /// result can be passed to [`Self::refutes`].
     pub fn reread(&self) -> Reread {
         let reread = self.ring_manager.lock().reread();
         self.proposed.notify_one();
         reread
     }
 
-    /// See [`RingManager::refutes`].
+    /// Whether the voters' answers since `reread` prove that configuration `number` was not in force at that time. See
+    /// [`RingManager::refutes`].
     pub fn refutes(&self, number: Epoch, reread: Reread) -> bool {
         self.ring_manager.lock().refutes(number, reread)
     }
 
-    /// See [`RingManager::allow_identity`].
+    /// Sets whether this frontend may propose an identity for a cluster that has none. See
+    /// [`RingManager::allow_identity`].
     pub fn allow_identity(&self, is_allowed: bool) {
         self.ring_manager.lock().allow_identity(is_allowed);
     }
 
+    /// Returns a message for the operator if the registered workers cannot serve without missing workers or a recovery.
     /// See [`RingManager::obstacle`].
     pub fn obstacle(&self) -> Option<String> {
         self.ring_manager.lock().obstacle()
@@ -116,7 +125,8 @@ impl Embedded {
         }
     }
 
-    /// Runs until the frontend stops.
+    /// Drives the ring manager until the frontend stops. It takes a step whenever a reply arrives, the registry
+    /// changes, a configuration is proposed or a timer is due.
     pub(super) async fn tend(self: Arc<Self>) {
         let mut members = self.shared.view.subscribe();
         let mut calls = FuturesUnordered::new();
@@ -140,7 +150,7 @@ impl Embedded {
         }
     }
 
-    /// Steps the ring manager and publishes its findings. Returns up to `room` calls to make.
+    /// Steps the ring manager and publishes its findings. Returns up to `capacity` calls to make to workers.
     fn step(&self, capacity: usize) -> Vec<WorkerCall> {
         let workers = self.shared.read(|members, _| members.registered());
         self.shared.peers.keep(workers.iter().map(|worker| worker.address.as_str()));
@@ -169,7 +179,7 @@ impl Embedded {
         self.ring_manager.lock().due(&workers, capacity, self.shared.now())
     }
 
-    /// Gives the process the time of the workers' majority.
+    /// Recomputes the median of the voters' clocks, and installs it as this process's reference time if it has moved.
     fn settle_time(&self, workers: &[Registered]) {
         let ring = self.ring_manager.lock().in_force().cloned();
         let mut clocks = self.shared.clocks.lock();
@@ -181,7 +191,8 @@ impl Embedded {
 
     fn remind(&self) {
         self.ring_manager.lock().remind();
-        // The workers' clocks may have made the same step, as when they all run on this machine.
+        // This machine's clock is far from the reference. Read the workers' clocks again, because they may have made
+        // the same jump, as when they all run on this machine.
         if time::is_disputed() {
             self.reread();
         }
@@ -211,6 +222,8 @@ impl Embedded {
         }
     }
 
+    /// Passes the result of a call to the ring manager and logs failures. Tells the registry if the worker has taken a
+    /// new uuid.
     fn take(&self, worker_call: &WorkerCall, reply: Result<Reply, Status>) {
         let (reply, error) = match reply {
             Ok(reply) => (Some(reply), None),
@@ -245,7 +258,7 @@ impl Embedded {
         }
     }
 
-    /// Publishes the configuration in force and the progress of forming.
+    /// Publishes the ring configuration in force, if it is new, and the progress of forming the cluster.
     fn publish(&self) {
         let (in_force, progress) = {
             let ring_manager = self.ring_manager.lock();
@@ -302,7 +315,8 @@ impl Embedded {
     }
 }
 
-/// Updates the gauges for the ring's epoch and each worker's share. A worker that the ring has dropped has none.
+/// Updates the gauges for the ring's epoch and each worker's share of the replicas. The share of a worker that was in
+/// `previous` but is not in `config` is set to 0.
 fn report_ring(previous: Option<&RingConfig>, config: &RingConfig) {
     for dropped in
         previous.iter().flat_map(|ring| &ring.members).filter(|it| config.index_of(&it.id).is_none())

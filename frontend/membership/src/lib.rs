@@ -64,36 +64,42 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 pub use witnesses::Soundness;
 
-/// The largest heartbeat, in bytes. A real one has about 200.
+/// The maximum size of a heartbeat message, in bytes. A real one has about 200.
 const HEARTBEAT_BYTES_MAX: usize = 4 * 1024;
-/// The limit on a call's headers, which carry little besides the secret.
+/// The maximum size of a gRPC call's headers, in bytes. They carry little besides the cluster secret.
 const HEADER_BYTES_MAX: u32 = 8 * 1024;
-/// Calls at a time on one connection. A worker makes one, and a standby one per HTTP request.
+/// The maximum number of concurrent gRPC calls on one connection. A worker makes one call, and a standby one for each
+/// HTTP request that it forwards.
 const CALLS_PER_CONNECTION_MAX: u32 = 16 * 1024;
-/// HTTP/2 windows between frontends. Many streams may stall without stalling their connection.
+/// The HTTP/2 flow-control window of one stream between frontends, in bytes.
 pub const STREAM_WINDOW: u32 = 512 * 1024;
+/// The HTTP/2 flow-control window of a connection between frontends, in bytes. It is so large that many streams may
+/// stall without stalling their connection.
 pub const CONNECTION_WINDOW: u32 = i32::MAX as u32;
 /// How long [`MembershipHandle::shutdown`] waits for streams to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Why a proposed ring configuration was not put in force.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Also when someone else's configuration was decided instead.
+    /// The configuration that the proposal was to follow is not the current one, or another frontend's proposal was
+    /// decided instead.
     #[error("configuration {} is in force or decided, {} was expected", current.0, expected.0)]
     Stale { expected: Epoch, current: Epoch },
     #[error("configuration {} cannot follow {}", next.0, expected.0)]
     NotNext { expected: Epoch, next: Epoch },
-    /// The first configuration comes from the settings.
+    /// No configuration is in force yet. The first one cannot be proposed, because it comes from the settings.
     #[error("the cluster has not formed yet")]
     NotFormed,
     #[error("membership has stopped")]
     Stopped,
 }
 
-/// Whether the cluster can be used.
+/// Whether the cluster has a ring configuration in force, and so can be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Formation {
-    /// Too few members are present or know the configuration.
+    /// Too few members are present or know the configuration: `confirmed` workers have completed the current step, and
+    /// `needed` must.
     Forming {
         confirmed: usize,
         needed: usize,
@@ -119,12 +125,13 @@ pub enum StartError {
 pub struct Timing {
     /// A worker is dead, and its stream is cut, after this long without a heartbeat.
     pub heartbeat_timeout: Duration,
-    /// A stream that does not register is cut after this long.
+    /// A heartbeat stream is closed if its first heartbeat has not arrived after this long.
     pub first_beat: Duration,
-    /// How long a majority of members waits for the others before the cluster forms. One of
-    /// those may have the last disk of an earlier cluster.
+    /// How long a majority of the first members waits for the others before the cluster forms. A missing member may
+    /// have the last disk of an earlier cluster.
     pub form_grace: Duration,
-    /// How long a worker that is likely sound waits for a missing witness.
+    /// How long a worker that is [likely sound](Soundness::Likely) waits for a missing witness before it may vote
+    /// anyway.
     pub witness_grace: Duration,
     /// The deadline of one call to a worker, connection included.
     pub call_timeout: Duration,
@@ -135,7 +142,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// The documented defaults.
+    /// Returns the default timing for the given heartbeat timeout.
     pub const fn new(heartbeat_timeout: Duration) -> Self {
         Self {
             heartbeat_timeout,
@@ -149,7 +156,8 @@ impl Timing {
     }
 }
 
-/// The running membership tasks. They stop when this is dropped.
+/// A handle to the running membership tasks, which gives access to the ring and the workers' state. The tasks stop when
+/// it is dropped.
 pub struct MembershipHandle {
     shared: Arc<Shared>,
     embedded: Arc<Embedded>,
@@ -177,7 +185,8 @@ pub(crate) async fn start_with(
     let member = |w: &tercet_config::RingWorker| Member::named(w.id.clone(), w.virtual_nodes, w.zone.clone());
     let members = config.workers.iter().map(member).collect();
     let bootstrap = RingConfig::new(config.cluster_id.clone(), Epoch(1), REPLICAS, members)?;
-    // The incarnation is random, and a frontend founds or upgrades one cluster at most.
+    // The incarnation can serve as the cluster's identity: it is random, and a frontend founds or upgrades at most one
+    // cluster.
     let bootstrap = Arc::new(RingConfig { identity: Some(ClusterIdentity(incarnation.0)), ..bootstrap });
     // Three beats fit the timeout, as with the defaults of 2 s and 6 s.
     let detector = DetectorConfig::new(timing.heartbeat_timeout / 3, timing.heartbeat_timeout)?;
@@ -224,7 +233,7 @@ async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>, rou
 }
 
 impl MembershipHandle {
-    /// Decides ring changes.
+    /// Returns the object through which new ring configurations are proposed to the workers.
     pub fn membership(&self) -> Arc<Embedded> {
         self.embedded.clone()
     }
@@ -234,39 +243,42 @@ impl MembershipHandle {
         self.shared.ring.subscribe()
     }
 
-    /// Whether the cluster has formed, and if not, why.
+    /// Subscribes to whether the cluster has formed, and if not, how many workers are still needed.
     pub fn formation(&self) -> watch::Receiver<Formation> {
         self.embedded.formation()
     }
 
-    /// All workers, with a new view after every beat, registration and change of a verdict. Ages
-    /// are those of the moment the view was taken; for current ones see
+    /// Subscribes to the state of all workers. A new view is published after every heartbeat, registration and change
+    /// of a worker's health. The ages in a view are as of the moment it was taken; for current ones see
     /// [`MembershipHandle::members_now`].
     pub fn subscribe(&self) -> watch::Receiver<Arc<MembersView>> {
         self.shared.view.subscribe()
     }
 
-    /// All workers as of now.
+    /// Takes a fresh view of all workers, with up-to-date heartbeat ages and health.
     pub fn members_now(&self) -> MembersView {
         self.shared.read(|members, now| members.view(now))
     }
 
-    /// How many seconds this frontend's clock is ahead of the workers' majority; 0 unless it is far from it.
+    /// Returns how many seconds this frontend's clock is ahead of the workers' median (negative if behind), or 0 if the
+    /// two are within 5 s.
     pub fn clock_skew(&self) -> i64 {
         self.shared.clock_skew()
     }
 
-    /// Like [`Self::clock_skew`], for a worker.
+    /// Returns how many seconds a worker's clock is ahead of the workers' median (negative if behind), or 0 if the two
+    /// are within 5 s.
     pub fn clock_skew_of(&self, worker: &WorkerId) -> i64 {
         self.shared.clocks.lock().skew_of(worker)
     }
 
-    /// The workers that keep calling, and are kept out.
+    /// Returns the worker processes whose heartbeats have recently been refused, each with the reason.
     pub fn refused_workers(&self) -> Vec<RefusedWorker> {
         self.shared.read(|members, now| members.refused(now))
     }
 
-    /// A link to a worker has ended: see [`Members::answered`].
+    /// Records the high-water mark in a worker's last reply when the link to it ends, so that a restart with less data
+    /// is detected. See [`Members::answered`].
     pub fn answered(&self, last: HighWaterMark) {
         self.shared.change(|members, _, _| members.answered(last));
     }
@@ -287,17 +299,19 @@ impl MembershipHandle {
         }
     }
 
-    /// Sets what heartbeat replies say. The workers pass it on to the other frontends.
+    /// Sets whether heartbeat replies say that this frontend is active. The workers pass that on to the other
+    /// frontends.
     pub fn set_active(&self, is_active: bool) {
         self.shared.is_active.store(is_active, Ordering::Relaxed);
     }
 
-    /// Sets which workers are told that they have caught up.
+    /// Sets the workers that vote and hold all their rows. Heartbeat replies tell every other worker that it is behind.
     pub fn set_caught_up(&self, workers: Vec<beat::Identity>) {
         *self.shared.caught_up.lock() = workers;
     }
 
-    /// A frontend that is stuck does not tell the workers that it is active.
+    /// Sets whether this frontend's command threads are stuck. While they are, heartbeat replies do not say that it is
+    /// active.
     pub fn set_stuck(&self, is_stuck: bool) {
         self.shared.is_stuck.store(is_stuck, Ordering::Relaxed);
     }

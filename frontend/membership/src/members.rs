@@ -5,9 +5,9 @@
 //! from an older session are refused, so that a half-dead connection cannot overwrite newer
 //! information.
 //!
-//! A registered worker may not necessarily vote: see [`Standing`]. It must have the data that the
-//! configuration names, be known to have lost none of it, and know the configuration. A replica
-//! that forgot its promises would break the register protocol.
+//! A registered worker is not automatically allowed to vote: see [`Standing`]. It must have the data that the
+//! configuration names, be known to have lost none of it, and know the configuration. A replica that forgot its
+//! promises would break the register protocol.
 
 mod rivals;
 
@@ -31,21 +31,21 @@ use super::witnesses::{Claim, Soundness};
 /// The most workers that a frontend tracks: the largest ring, plus three times as many spares.
 pub const WORKERS_MAX: usize = 1_024;
 
-/// A worker's relation to the ring.
+/// A worker's relation to the ring configuration, which decides whether it counts as a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Standing {
-    /// Not in the configuration: alive, and waiting for a ring change to use it.
+    /// The worker is not in the configuration, and waits for a ring change to add it.
     Spare,
-    /// In the configuration; not known to be sound yet, or does not know the configuration yet.
+    /// The worker is in the configuration, but is not yet known to have kept all its data, or has not stored the
+    /// configuration yet.
     Joining,
-    /// In the configuration, sound, and has stored the configuration. Only then does it count as a
-    /// replica.
+    /// The worker is in the configuration, is known to have lost no data, and has stored the configuration. Only then
+    /// does it count as a replica.
     Member,
-    /// The configuration lists its id with a different uuid. It must not vote until a ring change
-    /// adds it.
+    /// The configuration or the witnesses know the worker's id with a different uuid, so it has other data. It must not
+    /// vote until a ring change adds it.
     Replaced,
-    /// It has lost data that it once reported. It must not vote, and is told to take a new
-    /// identity.
+    /// The worker has lost data that it once reported. It must not vote, and is told to take a new uuid.
     Lost,
 }
 
@@ -62,33 +62,35 @@ impl MembersView {
     }
 }
 
+/// The state of one worker in a [`MembersView`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerView {
     pub id: WorkerId,
     pub standing: Standing,
     pub health: Health,
-    /// The number of the newest configuration that it holds, or 0 for none. `None` until it is
-    /// vetted.
+    /// The number of the newest ring configuration that the worker has stored, or 0 for none. `None` until the worker
+    /// is vetted, that is, found to belong to this cluster.
     pub holds: Option<Epoch>,
-    /// How often it has returned after being declared dead.
+    /// How often the worker has returned after being declared dead.
     pub returns: u32,
-    /// An operator has drained the worker, and it holds nothing. Once the ring has dropped it, this
-    /// lasts until it registers again.
+    /// Whether an operator has drained the worker, and it holds no partition. Once the ring has dropped the worker,
+    /// this stays true until it registers again.
     pub was_drained: bool,
     /// The worker was drained and has stopped. It is no part of the cluster any more, so the status
     /// and the metrics leave it out.
     pub is_removed: bool,
-    /// Its last heartbeat; `None` until it registers.
+    /// The contents of the worker's last heartbeat; `None` until it registers.
     pub seen: Option<Seen>,
 }
 
 impl WorkerView {
-    /// Where to dial it, once it has registered.
+    /// Returns the address of the worker's Replica service, or `None` if the worker has not registered.
     pub fn address(&self) -> Option<&str> {
         self.seen.as_ref().map(|seen| seen.address.as_str())
     }
 }
 
+/// The contents and the age of a worker's last heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub address: String,
@@ -99,8 +101,9 @@ pub struct Seen {
     pub version: String,
     pub report: Report,
     pub symptoms: Vec<Symptom>,
-    /// Time since the last beat when the view was taken, and the beat's wall-clock time.
+    /// The time from the worker's last heartbeat to the moment at which the view was taken.
     pub age: Duration,
+    /// The time of the worker's last heartbeat, by this frontend's wall clock.
     pub last_beat: UnixMillis,
 }
 
@@ -142,30 +145,32 @@ pub enum RegisterError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Findings {
     pub soundness: Soundness,
-    /// It counts as sound although a missing witness could not be asked.
+    /// Whether the worker counts as sound only because the wait for a missing witness has run out.
     pub is_trusted_early: bool,
-    /// The number of the newest decided configuration that it knows, or 0 for none. `None` until it
-    /// is vetted.
+    /// The number of the newest decided ring configuration that the worker knows, or 0 for none. `None` until the
+    /// worker is vetted, that is, found to belong to this cluster.
     pub holds: Option<Epoch>,
-    /// It has to be refused.
+    /// The reason why the worker cannot be part of this cluster and has to be refused, if there is one.
     pub foreign: Option<Foreign>,
 }
 
+/// The registry's record of the process that currently holds a worker id.
 #[derive(Clone, Debug)]
 struct Entry {
     beat: Beat,
     session: Session,
-    /// Its stream has not ended.
+    /// Whether the worker's heartbeat stream is still open.
     is_connected: bool,
     challenge: Option<Challenge>,
     last_beat: UnixMillis,
     findings: Findings,
-    /// It is sound and has once known the newest configuration, so it is a member for as long as
+    /// Whether the worker is sound and has once known the newest configuration. It then stays a member for as long as
     /// the configuration lists it.
     admitted: bool,
-    /// It has taken a new identity as told, so another uuid may register under its id at once.
+    /// Whether the worker has taken a new uuid as it was told to, so that another uuid may register under its id at
+    /// once.
     renewed: bool,
-    /// The worker was leaving when the ring dropped it.
+    /// Whether the worker was being drained when the ring dropped it.
     was_drained: bool,
     /// How many heartbeats of this boot preceded the latest one.
     beats: u64,
@@ -176,7 +181,7 @@ impl Entry {
         Voter { id: self.beat.worker.clone(), uuid: self.beat.identity.uuid.clone() }
     }
 
-    /// Whether the mark comes from this boot of the worker.
+    /// Whether `mark` has the uuid and boot generation of this entry's worker process.
     fn is_start(&self, mark: &HighWaterMark) -> bool {
         let Identity { uuid, boot_generation } = &self.beat.identity;
         *uuid == mark.uuid && *boot_generation == mark.boot_generation
@@ -193,21 +198,21 @@ impl Entry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registered {
     pub mark: HighWaterMark,
-    /// The journal seq that it started with.
+    /// The worker's durable journal seq when its current boot began.
     pub opened_journal_seq: u64,
-    /// The highest journal seq in its replies to this frontend before this boot, or 0.
+    /// The highest journal seq in the worker's replies to this frontend during earlier boots, or 0 if none is known.
     pub answered_journal_seq: u64,
     /// How many heartbeats of this boot preceded the latest one.
     pub beats: u64,
-    /// It sends heartbeats to this frontend only.
+    /// Whether the worker sends heartbeats to this frontend only.
     pub is_ours_alone: bool,
-    /// It can store a cluster's identity.
+    /// Whether the worker's release can store a cluster identity.
     pub knows_identity: bool,
-    /// See [`Report::data_epoch`].
+    /// The highest epoch of any row or promise when the worker started, or 0 if its database was unused.
     pub data_epoch: Epoch,
-    /// It runs on this frontend's machine.
+    /// Whether the worker runs on this frontend's machine.
     pub is_local: bool,
-    /// Its heartbeat stream has not ended.
+    /// Whether the worker's heartbeat stream is still open.
     pub is_connected: bool,
     pub address: String,
     pub standing: Standing,
@@ -223,6 +228,7 @@ impl Registered {
         Voter { id: self.mark.worker.clone(), uuid: self.mark.uuid.clone() }
     }
 
+    /// Returns the facts about this worker that the witnesses' marks are compared with, to detect lost data.
     pub fn claim(&self) -> Claim<'_> {
         Claim {
             now: &self.mark,
@@ -234,13 +240,15 @@ impl Registered {
     }
 }
 
-/// The registry.
+/// The registry of workers. It accepts or refuses heartbeats, runs the failure detector, and keeps each worker's
+/// [`Standing`] in the ring.
 #[derive(Debug)]
 pub struct Members {
     detector: Detector,
-    /// The configuration whose members are expected.
+    /// The ring configuration in force, or the one from the settings until then. Its members appear in views even if
+    /// they have not registered.
     ring: Arc<RingConfig>,
-    /// The members of `ring` that hold a partition or are about to: see [`RingConfig::holders`].
+    /// One flag for each member of `ring`: whether it holds a partition or is about to. See [`RingConfig::holders`].
     holders: Vec<bool>,
     /// Whether `ring` is in force, rather than taken from the settings.
     in_force: bool,
@@ -252,7 +260,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// `ring` is the configuration whose members are expected until one is in force.
+    /// Creates an empty registry. `ring` is the configuration whose members are expected until one is in force.
     pub fn new(detector: DetectorConfig, ring: Arc<RingConfig>) -> Self {
         Self {
             detector: Detector::new(detector),
@@ -266,7 +274,9 @@ impl Members {
         }
     }
 
-    /// Handles the first heartbeat of a stream.
+    /// Registers a worker with the first heartbeat of a stream, and returns the session for its further heartbeats. Any
+    /// earlier session of that worker id becomes invalid. Fails if another live process holds the id, the process is a
+    /// clone or foreign, or the registry is full.
     pub fn register(
         &mut self,
         beat: Beat,
@@ -304,7 +314,8 @@ impl Members {
         Ok(session)
     }
 
-    /// Handles a later heartbeat of a stream.
+    /// Records a further heartbeat on the stream of `session`. Fails if a newer stream has replaced that session, if
+    /// the heartbeat is from another worker or boot, or if the worker has turned out to be a clone or foreign.
     pub fn beat(
         &mut self,
         session: Session,
@@ -338,8 +349,9 @@ impl Members {
         Ok(())
     }
 
-    /// If the databases of half the live workers are slow, they share a cause, and replacing the
-    /// last one to recover would only add load.
+    /// Keeps the failure detector from blaming workers for slow commits while at least two, and at least half, of the
+    /// live workers have one. The slowness then has a shared cause, and replacing the last worker to recover would only
+    /// add load.
     fn excuse_shared_slowness(&mut self, now: Duration) {
         let live = self.workers.iter().filter(|(id, _)| self.detector.verdict(id, now) != Verdict::Dead);
         let (slow, others): (Vec<_>, Vec<_>) =
@@ -349,7 +361,8 @@ impl Members {
         }
     }
 
-    /// Members always fit. To fit another spare, evicts the dead one that has been silent longest.
+    /// Makes room in the registry for the worker `joining`. Members of the ring always fit. For a spare in a full
+    /// registry, this evicts the dead spare that has been silent longest, and fails if none is dead.
     fn free_slot(&mut self, joining: &WorkerId, now: Duration) -> Result<(), RegisterError> {
         let spares = |id: &&WorkerId| self.ring.index_of(id).is_none();
         let capacity = WORKERS_MAX - self.ring.members.len();
@@ -390,8 +403,8 @@ impl Members {
         self.workers.values_mut().for_each(|entry| Self::admit(&self.ring, entry));
     }
 
-    /// Records findings about one boot of a worker. Returns `false` if they are not new, or if the
-    /// worker has restarted since.
+    /// Records the ring manager's findings about the worker boot `of`, and refuses the worker if it is foreign. Returns
+    /// `false` if the findings are not new, or if the worker has restarted since.
     pub fn found(&mut self, of: &HighWaterMark, findings: Findings, now: Duration) -> bool {
         let Some(entry) = self.workers.get_mut(&of.worker).filter(|entry| entry.is_start(of)) else {
             return false;
@@ -441,7 +454,8 @@ impl Members {
         before.map_or(0, |last| last.journal_seq)
     }
 
-    /// The workers that can be called, sorted by id.
+    /// Returns the registered workers, sorted by id. A worker that has given up its uuid is left out until it registers
+    /// again.
     pub fn registered(&self) -> Vec<Registered> {
         let registered = |entry: &Entry| Registered {
             opened_journal_seq: entry.beat.opened_journal_seq,
@@ -460,9 +474,9 @@ impl Members {
         self.workers.values().filter(|entry| !entry.renewed).map(registered).collect()
     }
 
-    /// The partitions whose rows `worker` may delete, and the number of the configuration that says so. Each
-    /// of their replicas has stored that configuration, commits, reports no damage in the partition, and is among
-    /// `caught_up`.
+    /// Returns the number of the current configuration, and the partitions whose leftover rows `worker` may delete
+    /// according to it. A partition qualifies if it is not joint, and each of its replicas is another worker that has
+    /// stored that configuration, is alive, reports no damage in the partition, and is among `caught_up`.
     pub fn confirmed_partitions(
         &self,
         worker: &WorkerId,
@@ -496,7 +510,7 @@ impl Members {
         }
     }
 
-    /// Verdicts that changed since the last call.
+    /// Returns the failure detector's verdicts on workers that have changed since the last call.
     pub fn changes(&mut self, now: Duration) -> Vec<Transition> {
         self.detector.changes(now)
     }

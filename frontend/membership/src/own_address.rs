@@ -1,12 +1,13 @@
-//! The address at which workers reach this frontend, which it announces unless the setting `advertise` names another.
+//! Tracks the IP address at which workers reach this frontend. The frontend announces that address to others, unless
+//! the setting `advertise` names another.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 
-/// The address to announce after a heartbeat has arrived at `local`.
+/// Returns the address that this frontend should announce after a heartbeat has arrived at its address `local`.
 ///
 /// A machine may have several addresses, and each change costs a hand-over. So the `known` address stays until the
-/// machine has lost it.
+/// machine has lost it. Loopback addresses are ignored.
 pub(super) fn after_heartbeat(
     known: Option<IpAddr>,
     local: IpAddr,

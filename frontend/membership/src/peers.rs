@@ -20,10 +20,11 @@ use tonic::{Request, Response, Status};
 use super::clocks::Reading;
 use super::members::Registered;
 
-/// The largest answer, in bytes: two configurations of [`tercet_common::ring::MEMBERS_MAX`]
-/// members, of up to 200 bytes each, and 1024 rows of up to 50.
+/// The maximum size of a worker's reply to a membership call, in bytes. It must fit two ring configurations, each with
+/// [`tercet_common::ring::MEMBERS_MAX`] members of up to 200 bytes, and 1024 rows of up to 50.
 const ANSWER_BYTES_MAX: usize = 512 * 1024;
 
+/// The gRPC client for membership calls to workers, with one cached connection for each address.
 pub(super) struct Peers {
     cluster_id: String,
     identity: Mutex<Option<ClusterIdentity>>,
@@ -31,7 +32,7 @@ pub(super) struct Peers {
     tls: Option<Tls>,
     /// The deadline of one call, including connecting.
     timeout: Duration,
-    /// Connections by address. One is dropped when a call on it fails, or by [`Peers::keep`].
+    /// The open connections, by worker address. One is dropped when a call on it fails, or by [`Peers::keep`].
     channels: Mutex<HashMap<String, Channel>>,
 }
 
@@ -52,18 +53,19 @@ impl Peers {
         }
     }
 
-    /// Sets the identity that every further call carries.
+    /// Sets the cluster identity that every further call to a worker carries.
     pub(super) fn set_identity(&self, identity: Option<ClusterIdentity>) {
         *self.identity.lock() = identity;
     }
 
-    /// Drops the connections to all other addresses.
+    /// Drops every connection whose address is not among `addresses`.
     pub(super) fn keep<'a>(&self, addresses: impl Iterator<Item = &'a str>) {
         let addresses: HashSet<&str> = addresses.collect();
         self.channels.lock().retain(|known, _| addresses.contains(known.as_str()));
     }
 
-    /// One step of the ring register. The worker's clock comes with it.
+    /// Sends one Paxos request to a worker's ring register. Returns the register's new state, and a reading of the
+    /// worker's clock if the reply has one.
     pub(super) async fn decide(
         &self,
         to: &Registered,

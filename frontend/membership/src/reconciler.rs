@@ -1,8 +1,9 @@
-//! What a frontend does about the shards, be there one or many. Pure: the configuration, the other
-//! frontends' reports and the time go in, actions come out.
+//! Decides which shards a frontend serves, whether the cluster has one shard or many. The module is pure: the life
+//! cycle's driver passes in a [`Situation`], with the ring configuration, the other frontends' reports and the time,
+//! and carries out the [`Action`]s that come back.
 //!
-//! The frontend of the first shard is the *leader*. It tells tenures when to end, and proposes where their
-//! shards go. The others do as it says, and claim the first shard when it fails.
+//! The frontend of the first shard is the *leader*. It tells tenures when to end, and proposes the configurations that
+//! move shards or change their number. The other frontends follow its orders, and claim the first shard when it fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,66 +13,74 @@ use tercet_common::shards::plan::{Host, Offer, Stage, Step, plan, stage_of};
 use tercet_common::shards::{Shard, Tenure};
 use tercet_common::{Database, Epoch, Incarnation, Partitions, RingConfig};
 
-/// Clients wait while the logs close, so a resharding is given up after this long.
+/// How long the shards' transaction logs may take to close before a resharding is given up. Clients wait during that
+/// time.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// When the leader fails, each frontend gives this long to each one that has fewer shards, so that they
-/// seldom outbid each other.
+/// When the leader fails, a frontend delays its claim by this long for each other frontend that ranks before it, by
+/// fewer shards and then by incarnation. That way their proposals seldom compete.
 const CLAIM_STAGGER: Duration = Duration::from_millis(100);
 const CLAIM_DELAY_MAX: Duration = Duration::from_millis(400);
-/// A frontend whose clock is far from the workers' waits this long, so that any other comes first.
+/// How long a frontend whose clock is far from the workers' delays its claim after the leader has failed, so that any
+/// other frontend claims first.
 const SKEWED_CLAIM_DELAY: Duration = Duration::from_secs(1);
 
+/// The way in which a tenure is told to end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
-    /// See [`Stage::Released`].
+    /// End the tenure, and leave its transaction log for the successor to recover. See [`Stage::Released`].
     Release,
-    /// See [`Stage::Closed`].
+    /// End the tenure with an empty transaction log, so that its keys may go to other shards. See [`Stage::Closed`].
     Close,
 }
 
-/// What a frontend says of itself.
+/// The part of a frontend's report about itself on which decisions about shards depend.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     pub name: String,
-    /// The newest configuration that it knows of.
+    /// The number of the newest ring configuration that the frontend knows of.
     pub epoch: u64,
+    /// Whether the frontend is in touch with a majority of the workers.
     pub has_workers: bool,
-    /// How many it would use.
+    /// The number of voting workers that the frontend hears from, and would send requests to.
     pub workers: u32,
     pub is_stopping: bool,
-    /// Its clock is far from the workers' majority.
+    /// Whether the frontend's clock is far from that of the workers' majority.
     pub is_skewed: bool,
     pub stages: BTreeMap<Tenure, Stage>,
-    /// From the leader: see [`Reconciler::endings`] and [`Reconciler::ordered_count`].
+    /// The tenures that are to end, if the report is the leader's. See [`Reconciler::endings`].
     pub endings: BTreeMap<Tenure, Ending>,
+    /// The number of shards that an operator has ordered, while that order is open.
     pub ordered_count: Option<usize>,
 }
 
 /// Another frontend, as this one sees it.
 pub struct Peer {
     pub active: Active,
-    /// The last one of this very incarnation.
+    /// The last report from this incarnation of the frontend; `None` if it has not answered yet.
     pub report: Option<Report>,
-    /// Why it counts as failed, and since when.
+    /// The reason why the frontend counts as failed, and since when; `None` if it does not.
     pub failure: Option<(&'static str, Duration)>,
-    /// It has not failed lately.
+    /// Whether the frontend may be given shards. That is false for a while after it has failed.
     pub is_trusted: bool,
 }
 
-/// A tenure that this frontend has begun and not dropped, even if it has ended: none may begin twice.
+/// A tenure that this frontend has begun and not dropped yet. It is listed even after it has ended, so that no tenure
+/// begins twice.
 pub struct Held {
     pub shard: Shard,
-    /// It serves nothing, although the workers are well.
+    /// Whether the tenure has served no command for a long time although the workers are healthy.
     pub is_stuck: bool,
-    /// The number under which it stores database 0.
+    /// The stored database number under which the shard keeps the clients' database 0.
     pub database: Database,
 }
 
+/// The input of one round of [`Reconciler::next`]: everything that this frontend knows about the shards and the
+/// frontends.
 pub struct Situation<'a> {
     pub now: Duration,
     pub ring: &'a RingConfig,
-    /// Another frontend may have told of a newer one than the ring's. Its word is enough to stop leading, but
-    /// not to begin serving.
+    /// The newest leader that this frontend knows of. Another frontend may have told of a newer one than the ring's.
+    /// Such a report is enough to stop leading, but not to begin serving.
     pub leader: Option<Active>,
     pub me: Active,
     pub own: Report,
@@ -80,25 +89,27 @@ pub struct Situation<'a> {
     /// The other ready frontends, as the leader of several shards has listed them last.
     pub listed: Vec<Active>,
     pub workers_hear_leader: bool,
-    /// The setting `shards`.
+    /// The number of shards that the setting `shards` asks for, if it is set.
     pub setting: Option<u16>,
 }
 
+/// An instruction from the [`Reconciler`] to the life cycle's driver.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Action {
+    /// Begin a tenure of this shard on this frontend.
     Begin(Shard),
-    /// End a tenure once its commands have. The last ending before then counts.
+    /// End a tenure once its running commands have finished. If several endings are ordered before then, the last one
+    /// counts.
     End(Tenure, Ending),
     /// End a tenure at once, and forget it.
     Drop(Tenure),
-    /// Go on as a new incarnation, because nothing else tells two tenures of the only shard apart. `successor`
-    /// is asked to claim that shard; this frontend's old incarnation stands for its new one.
-    Renew {
-        successor: Option<Incarnation>,
-    },
-    /// Poll these frontends.
+    /// Continue as a new incarnation of this frontend, because nothing else distinguishes two tenures of the only
+    /// shard. `successor` is asked to claim that shard. If it is this frontend's old incarnation, the new one is meant.
+    Renew { successor: Option<Incarnation> },
+    /// Poll these other frontends, to get their reports and to notice their failure.
     Watch(Vec<Active>),
-    /// Keep proposing this configuration, for as long as every round of actions has it.
+    /// Propose this ring configuration to the workers, and keep the proposal open for as long as every round of actions
+    /// repeats it. The text is the reason, for the log.
     Propose(Box<RingConfig>, &'static str),
     /// Ask the workers for a newer configuration.
     Reread,
@@ -107,7 +118,8 @@ pub enum Action {
 }
 
 impl Action {
-    /// Whether [`Reconciler::next`] has to be asked again at once.
+    /// Whether carrying out this action changes the [`Situation`], so that [`Reconciler::next`] has to be called again
+    /// at once.
     pub fn changes_situation(&self) -> bool {
         matches!(self, Self::Begin(_) | Self::Drop(_) | Self::Renew { .. })
     }
@@ -117,23 +129,28 @@ impl Action {
 #[derive(Debug)]
 struct Order {
     count: usize,
-    /// It ends with the next resharding after this one.
+    /// The configuration number of the last resharding when the order was taken. The order ends with the next
+    /// resharding.
     period: Epoch,
+    /// The time at which the order expires if the shards' logs have not all closed.
     until: Duration,
 }
 
-/// The little that is not in the [`Situation`].
+/// Decides what a frontend does about the shards. It stores only open orders, and gets all other state with each
+/// [`Situation`].
 #[derive(Default, Debug)]
 pub struct Reconciler {
-    /// Followers keep a copy of the leader's, to carry it out if that fails.
+    /// The open order for a number of shards. The other frontends keep a copy of the leader's, to carry it out if the
+    /// leader fails.
     order: Option<Order>,
-    /// The name of the frontend that an operator wants to lead. Only the leader has one.
+    /// The name of the frontend to which an operator wants the leadership handed over. Only the leader keeps one.
     successor: Option<String>,
-    /// The last ones of any leader of several shards, or this frontend's own.
+    /// The tenures that are to end, and how. The leader computes them, and the other frontends keep the last ones that
+    /// a leader of several shards has sent.
     endings: BTreeMap<Tenure, Ending>,
 }
 
-/// The configuration of the last resharding.
+/// Returns the number of the configuration that last changed the number of shards, or 0 if none has.
 pub fn period(ring: &RingConfig) -> Epoch {
     ring.resharding.map_or(Epoch(0), |last| last.epoch)
 }
@@ -153,7 +170,8 @@ impl Situation<'_> {
 }
 
 impl Reconciler {
-    /// Takes an order, unless one is open. Returns the number of the one that counts.
+    /// Records an order for `count` shards that expires at `until`, unless another order is open. Returns the number of
+    /// shards of the order that is open afterwards.
     pub fn order_shards(&mut self, count: usize, ring: &RingConfig, until: Duration) -> usize {
         self.order.get_or_insert(Order { count, period: period(ring), until }).count
     }
@@ -166,12 +184,13 @@ impl Reconciler {
         self.order.as_ref().map(|order| order.count)
     }
 
-    /// The tenures that are to end.
+    /// Returns the tenures that the leader has told to end, each with the way in which it is to end.
     pub fn endings(&self) -> &BTreeMap<Tenure, Ending> {
         &self.endings
     }
 
-    /// Call it whenever the situation has changed, and several times a second.
+    /// Returns the actions that this frontend should take in the given situation. Call it whenever the situation has
+    /// changed, and several times a second.
     pub fn next(&mut self, it: &Situation<'_>) -> Vec<Action> {
         let mut actions = follow_configuration(it);
         if !actions.is_empty() {
@@ -197,6 +216,8 @@ impl Reconciler {
         actions
     }
 
+    /// Adds the actions of a frontend that does not lead: it copies the leader's orders, polls the leader, and claims
+    /// the first shard if the leader has failed or there is none.
     fn follow(&mut self, it: &Situation<'_>, actions: &mut Vec<Action>) {
         let leader = it.leader.as_ref().and_then(|leader| it.peer(leader));
         self.successor = None;
@@ -228,7 +249,8 @@ impl Reconciler {
             false => CLAIM_DELAY_MAX.min(CLAIM_STAGGER * ahead),
         };
         let is_due = it.now >= since + delay;
-        // If none of the others answers either, the fault is probably here. As the leader it would take all their shards.
+        // If none of the other frontends answers either, the fault is probably this one's. It must not claim then,
+        // because as the leader it would take all their shards.
         let answers =
             |other| it.peer(other).is_some_and(|peer| peer.failure.is_none() && peer.report.is_some());
         let is_alone = it.workers_hear_leader && others.map(answers).max() == Some(false);
@@ -237,6 +259,8 @@ impl Reconciler {
         }
     }
 
+    /// Adds the actions of the leader: it plans where the shards should be, tells tenures to end, and proposes the next
+    /// configuration once they have.
     fn lead(&mut self, it: &Situation<'_>, actions: &mut Vec<Action>) {
         let (ring, hosts) = (it.ring, self.hosts(it));
         actions.push(Action::Watch(
@@ -249,7 +273,8 @@ impl Reconciler {
         if self.order.take_if(|order| it.now >= order.until + grace).is_some() {
             actions.push(Action::GiveUp);
         }
-        // Nobody closes a log only to wait for a shard that cannot recover.
+        // Begin to close the logs only when all shards serve. Otherwise clients would wait for a shard that may be
+        // unable to recover.
         let is_closing = stages().all(|stage| stage == Some(Stage::Serving))
             || stages().any(|stage| stage == Some(Stage::Closed))
             || ring.shards.iter().any(|shard| self.endings.get(&shard.tenure()) == Some(&Ending::Close));
@@ -270,7 +295,8 @@ impl Reconciler {
             Step::Move(moves) if ring.is_sharded() => {
                 actions.push(Action::Propose(ring.moved(moves).into(), "moving shards"))
             }
-            // The successor claims the only shard itself, once it has what this frontend leaves to it.
+            // With one shard, the successor makes the claim itself, once it has received this frontend's hand-over
+            // state.
             step if !ring.is_sharded() && stages().all(|stage| stage >= Some(Stage::Released)) => {
                 let successor = if let Step::Move(moves) = &step { &moves[0].1 } else { &it.me };
                 actions.extend([
@@ -283,14 +309,16 @@ impl Reconciler {
         }
     }
 
-    /// The frontends that have not failed: the chosen successor first, then this one, then the others by name.
+    /// Lists the frontends that have not failed, each with whether it takes, keeps or gives up shards. The chosen
+    /// successor comes first, then this frontend, then the others by name.
     fn hosts(&mut self, it: &Situation<'_>) -> Vec<Host> {
         let is_one_of_several = it.ring.is_sharded() || self.order.is_some();
         let can_take = |report: &Report| {
-            // One that has only just started knows a majority of the workers, but not a quorum of every partition.
+            // A frontend that has only just started may know a majority of the workers, but not a quorum of every
+            // partition.
             let knows_workers =
                 report.has_workers && (!is_one_of_several || report.workers >= it.own.workers);
-            // One that may still hold the only shard would take a merge for its old tenure.
+            // A frontend that may still hold the only shard would mistake a merge of the shards for its old tenure.
             let is_free = report.epoch >= period(it.ring).0 && !report.stages.contains_key(&Tenure::ONLY);
             knows_workers && is_free && !report.is_stopping
         };
@@ -306,7 +334,7 @@ impl Reconciler {
             .take_if(|name| !others.iter().any(|(_, report, _)| report.name == *name && can_take(report)));
         let successor = self.successor.as_ref();
         others.push((&it.me, &it.own, it.own.has_workers));
-        // One with a wrong clock gets a shard only if an operator has chosen it, or nobody else can take it.
+        // A frontend with a wrong clock gets a shard only if an operator has chosen it, or no other can take it.
         let stays = |active: &Active, report: &Report| {
             !(report.is_stopping || it.is_me(active) && successor.is_some())
         };
@@ -339,7 +367,8 @@ impl Reconciler {
     }
 }
 
-/// Drops the tenures that the configuration has ended, and then begins those that it gives to this frontend.
+/// Returns the actions that bring this frontend's tenures in line with the configuration. Tenures that it has ended are
+/// dropped first, and new ones begin only in a round that drops none.
 fn follow_configuration(it: &Situation<'_>) -> Vec<Action> {
     let held = || it.held.iter().map(|held| &held.shard);
     let is_deposed = !it.is_named()

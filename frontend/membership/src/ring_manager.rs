@@ -40,10 +40,10 @@ use self::vetting::Vetting;
 use super::members::{Findings, Registered, Standing};
 use super::witnesses::{Soundness, Witnesses};
 
-/// The most calls in flight. In a large cluster the rest wait.
+/// The maximum number of membership calls to workers in flight. In a large cluster, further calls wait.
 pub const CALLS_MAX: usize = 64;
-/// The most reminders in flight. Members that hang must not use up the calls needed to replace
-/// them.
+/// The maximum number of reminders ([`Call::Remember`]) in flight. Members that hang must not use up the calls that are
+/// needed to replace them.
 const REMINDERS_MAX: usize = CALLS_MAX / 2;
 
 /// The ring manager's timeouts.
@@ -51,16 +51,18 @@ const REMINDERS_MAX: usize = CALLS_MAX / 2;
 pub struct Waits {
     /// How long a majority of the first members waits for the rest before the cluster forms.
     pub form: Duration,
-    /// How long a worker that is likely sound waits for a missing witness.
+    /// How long a worker that is [likely sound](Soundness::Likely) waits for a missing witness before it may vote
+    /// anyway.
     pub witness: Duration,
     /// The backoff after a failed call.
     pub retry: BackoffPolicy,
 }
 
-/// A call that concerns a whole worker rather than a partition.
+/// A membership request to a worker. It concerns the whole worker rather than one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Call {
-    /// A step of the ring register.
+    /// A Paxos request to the worker's ring register, which stores the ring configuration. The default `Ask` only reads
+    /// the register.
     Decide(Ask),
     /// Asks for the high-water marks that the worker has stored about the others.
     Recall,
@@ -94,40 +96,42 @@ impl Call {
     }
 }
 
-/// A worker's reply.
+/// A worker's reply to a [`Call`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
     State(RegisterState),
     Marks(Vec<HighWaterMark>),
-    /// The worker has taken this new identity.
+    /// The worker has taken this new uuid, as [`Call::Renew`] told it to.
     NewUuid(String),
     /// The worker has stored the high-water marks.
     Remembered,
 }
 
-/// A call to be made.
+/// A call that the ring manager wants made to a worker. The result must be passed to [`RingManager::answered`].
 #[derive(Clone, Debug)]
 pub struct WorkerCall {
-    /// Unique among this ring manager's calls.
+    /// The sequence number of the call. It grows with each call of this ring manager.
     pub nr: u64,
-    /// The worker to call. Its reply is ignored if it has registered again in the meantime.
+    /// The worker to call. Its reply is ignored if it has restarted or changed its address in the meantime.
     pub to: Registered,
     pub call: Call,
 }
 
-/// The result of handling a reply.
+/// The effect that a worker's reply had in [`RingManager::answered`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Taken {
     /// The reply was outdated and is ignored.
     Void,
+    /// The reply or the failure was recorded, and the caller has nothing more to do.
     Noted,
     /// The worker has taken this uuid. The caller must report that to
     /// [`super::members::Members::renewed`].
     Renewed(String),
 }
 
-/// The moment of a [`RingManager::reread`].
+/// Marks when [`RingManager::reread`] was called, by the number of the last call made before it.
+/// [`RingManager::refutes`] counts only the answers to later calls.
 #[derive(Clone, Copy, Debug)]
 pub struct Reread(u64);
 
@@ -139,28 +143,33 @@ struct Attempt {
     under_way: Option<u64>,
 }
 
-/// One boot of a worker at one address.
+/// The ring manager's state for one boot of a worker at one address.
 #[derive(Debug)]
 struct Known {
     voter: Voter,
     boot_generation: u64,
     address: String,
-    /// Its ring register, and the number of the call that read it last.
+    /// The worker's ring register, as it was last read; `None` before the first reply.
     state: Option<RegisterState>,
+    /// The number of the call that last read the worker's ring register, or 0.
     last_read: u64,
-    /// The [`Registered::data_epoch`] of its last heartbeat.
+    /// The highest epoch in the worker's data when it started, from its last heartbeat. See [`Registered::data_epoch`].
     data_epoch: Epoch,
-    /// `None` once it is vetted. Until then the proposer and the witnesses hear nothing of it.
+    /// The progress of checking that the worker belongs to this cluster; `None` once it is vetted. Until then its
+    /// replies are kept from the proposer and the witnesses.
     vetting: Option<Vetting>,
     foreign: Option<Foreign>,
     soundness: Soundness,
-    /// When its soundness became [`Soundness::Likely`].
+    /// The time at which the worker's soundness became [`Soundness::Likely`], which starts the wait for a missing
+    /// witness.
     likely_since: Option<Duration>,
-    /// The inputs of the last judgement: heartbeat count, standing, and answered journal seq.
+    /// The worker's heartbeat count, standing and answered journal seq when its soundness was last judged. It is judged
+    /// again when they change.
     judged: Option<(u64, Standing, u64)>,
     attempts: [Option<Attempt>; Kind::ALL.len()],
-    /// Whether a reminder is due, and the high-water marks that the worker already has.
+    /// Whether a reminder with the other members' high-water marks is due for this worker.
     remind: bool,
+    /// The other members' high-water marks that this worker has confirmed storing.
     told: BTreeMap<WorkerId, HighWaterMark>,
 }
 
@@ -244,33 +253,34 @@ impl Known {
     }
 }
 
-/// The membership state of one frontend.
+/// The pure state machine of one frontend's membership. It vets workers, judges whether they have lost data, and has
+/// them decide ring configurations.
 #[derive(Debug)]
 pub struct RingManager {
-    /// See [`Self::new`].
+    /// Ring configuration number 1, built from the settings. It is proposed if a new cluster is founded.
     first: Arc<RingConfig>,
-    /// No worker's data stands in the way of founding a cluster.
+    /// Whether a new cluster may be founded, because no registered worker has data that stands in the way.
     may_found: bool,
-    /// See [`Self::allow_identity`].
+    /// Whether this frontend may propose an identity for a cluster that has none. See [`Self::allow_identity`].
     may_add_identity: bool,
     proposer: Proposer,
     witnesses: Witnesses,
     waits: Waits,
     known: BTreeMap<WorkerId, Known>,
-    /// Whether new information has arrived since all workers were last judged, and the
-    /// configuration that was decided at that time.
+    /// Whether new information has arrived since the soundness of all workers was last judged.
     unjudged: bool,
+    /// The number of the decided configuration that the workers' soundness was last judged against.
     judged_by: Epoch,
     /// The uuids that workers have given up at this frontend's request.
     renewed: HashSet<String>,
     last_call: u64,
-    /// Rotates through the workers to choose which one to read again.
+    /// A counter that rotates through the workers, to choose the one whose register the next reminder reads again.
     looked: usize,
 }
 
 impl RingManager {
-    /// `first` is configuration number 1, built from the settings. Its identity also goes to a cluster that
-    /// lacks one.
+    /// Creates the ring manager of the frontend `me`. `first` is configuration number 1, built from the settings. Its
+    /// identity is also given to an existing cluster that lacks one.
     pub fn new(me: Incarnation, first: Arc<RingConfig>, waits: Waits) -> Self {
         Self {
             proposer: Proposer::new(me, Some(first.clone()), waits.form),
@@ -389,7 +399,8 @@ impl RingManager {
         let _ = self.proposer.propose(Arc::new(next), now);
     }
 
-    /// Says whether this frontend leads, and all others that it hears can keep an identity.
+    /// Sets whether this frontend may propose an identity for a cluster of an earlier release that has none. Pass
+    /// `true` only if this frontend leads, and all other frontends that it hears can preserve an identity.
     pub fn allow_identity(&mut self, is_allowed: bool) {
         self.may_add_identity = is_allowed;
     }
@@ -411,8 +422,8 @@ impl RingManager {
         }
     }
 
-    /// Call periodically. Schedules a reminder for every member, and reads one worker again in case
-    /// another frontend has decided or learned something.
+    /// Schedules a reminder with the others' high-water marks for every member, and reads one worker again in case
+    /// another frontend has decided or learned something. Call it periodically.
     pub fn remind(&mut self) {
         self.known.values_mut().for_each(|known| known.remind = true);
         if self.proposer.decided().is_none() {
@@ -433,7 +444,9 @@ impl RingManager {
         Reread(self.last_call)
     }
 
-    /// Whether a majority has answered since, and so shown that this configuration was not in force then.
+    /// Whether the workers have disproved that configuration `number` was in force at the time of the [`Reread`]. That
+    /// is so if a majority of the voters has been read since, and knows of no configuration or vote beyond this
+    /// frontend's older one.
     pub fn refutes(&self, number: Epoch, Reread(call): Reread) -> bool {
         let Some(ours) = self.proposer.decided().filter(|ours| ours.epoch < number) else { return false };
         ours.has_majority(|member| {
@@ -441,8 +454,8 @@ impl RingManager {
         })
     }
 
-    /// Returns up to `room` calls to make now. `workers` must be those of the last
-    /// [`RingManager::step`].
+    /// Returns up to `capacity` calls to make to workers, and marks them as in flight. `workers` must be those of the
+    /// last [`RingManager::step`].
     pub fn due(&mut self, workers: &[Registered], capacity: usize, now: Duration) -> Vec<WorkerCall> {
         let mut due = Vec::new();
         let mut reminders = self.known.values().filter(|known| known.has_under_way(Kind::Remember)).count();
@@ -497,8 +510,9 @@ impl RingManager {
         due
     }
 
-    /// Whether the lost workers are a minority: most voters are sound or away, and not all of those are away.
-    /// Otherwise the fault may be that of one witness or of this frontend, and new identities would end the cluster.
+    /// Whether so few workers have lost data that they may be told to take new uuids: a majority of the voters is sound
+    /// or absent, and at least one sound voter is connected. Otherwise the fault may be that of one witness or of this
+    /// frontend, and new uuids would end the cluster.
     fn are_losses_few(&self, workers: &[Registered]) -> bool {
         let Some(ring) = self.proposer.decided() else { return false };
         let find = |member: &Member| workers.iter().find(|it| *it.id() == member.id);
@@ -516,8 +530,8 @@ impl RingManager {
             .any(|member| find(member).is_some_and(|it| it.is_connected && is_sound(member, it)))
     }
 
-    /// When the next timer is due. Without room for another call (`has_capacity`), retries are left
-    /// out, since they must wait for a call to end.
+    /// Returns the time at which the ring manager must next be stepped, if any. Without room for another call
+    /// (`has_capacity`), retries are left out, since they must wait for a call to end.
     pub fn wakes_at(&self, has_capacity: bool) -> Option<Duration> {
         let attempts = self.known.values().flat_map(|known| known.attempts.iter().flatten());
         let waiting = attempts.filter(|attempt| has_capacity && attempt.under_way.is_none());
@@ -553,7 +567,7 @@ impl RingManager {
                     None if state.decided.as_ref().is_none_or(is_ours) => {
                         self.proposer.answered(&known.voter, state, now)
                     }
-                    // It was blank, and has joined some cluster since.
+                    // The worker had no configuration when it was vetted, and has joined some cluster since.
                     None => (known.vetting, self.unjudged) = (Some(Vetting::default()), true),
                 }
             }
@@ -579,27 +593,29 @@ impl RingManager {
         Taken::Noted
     }
 
-    /// See [`Proposer::propose`].
+    /// Proposes `next` as the successor of the configuration in force. Watch [`Self::in_force`] for the outcome,
+    /// because another proposal may win. See [`Proposer::propose`].
     pub fn propose(&mut self, next: Arc<RingConfig>, now: Duration) -> Result<(), StaleProposal> {
         self.proposer.propose(next, now)
     }
 
-    /// See [`Proposer::withdraw`].
+    /// Withdraws the proposal of `config`, unless a worker may have been asked to vote for it. See
+    /// [`Proposer::withdraw`].
     pub fn withdraw(&mut self, config: &Arc<RingConfig>) {
         self.proposer.withdraw(config);
     }
 
-    /// See [`Proposer::in_force`].
+    /// Returns the ring configuration in force: the newest that is decided and known to a majority of its voters.
     pub fn in_force(&self) -> Option<&Arc<RingConfig>> {
         self.proposer.in_force()
     }
 
-    /// See [`Proposer::decided`].
+    /// Returns the newest ring configuration that is known to be decided. It may not be in force yet.
     pub fn decided(&self) -> Option<&Arc<RingConfig>> {
         self.proposer.decided()
     }
 
-    /// How many workers have done the present step towards a configuration in force, and how many must.
+    /// Returns how many workers have completed the current step towards a configuration in force, and how many must.
     pub fn progress(&self) -> (usize, usize) {
         if let Some(config) = self.awaited() {
             return (self.present(config).count(), majority(config.voting_members().count()));
@@ -608,7 +624,7 @@ impl RingManager {
         (confirmed, needed)
     }
 
-    /// Nothing is proposed or left to complete.
+    /// Whether no ring configuration is being proposed or waits to be put in force.
     pub fn is_idle(&self) -> bool {
         self.proposer.is_idle()
     }

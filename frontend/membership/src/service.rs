@@ -1,9 +1,8 @@
 //! The Controller service: heartbeat streams of workers.
 //!
-//! A stream is driven by its reader: the next reply is produced from the next beat, so a worker
-//! that does not read its replies stops being read, and nothing is queued. Limits come first: the
-//! secret before the stream, the message size in the decoder, every field in [`Beat::from_wire`], a
-//! deadline on every wait.
+//! A stream is driven by its reader: the next reply is produced from the next heartbeat, so a worker that does not read
+//! its replies stops being read, and nothing is queued. Input is checked before it is used: the secret before the
+//! stream opens, the message size in the decoder, and every field in [`Beat::from_wire`]. Every wait has a deadline.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -23,8 +22,8 @@ use super::members::{ANSWER_TIMEOUT, RegisterError, Session, Standing, WORKERS_M
 use super::ring_manager::Foreign;
 use super::shared::Shared;
 
-/// Heartbeat streams at a time: two per worker, so that a reconnect does not wait for the end of
-/// the old one.
+/// The maximum number of open heartbeat streams. There are two for each worker, so that a reconnect does not wait for
+/// the end of the old stream.
 const STREAMS_MAX: usize = 2 * WORKERS_MAX;
 
 pub(super) struct ControllerService {
@@ -75,16 +74,18 @@ impl Controller for ControllerService {
     }
 }
 
-/// One stream.
+/// The frontend's end of one worker's heartbeat stream. Dropping it tells the registry that the stream has ended.
 struct Beats {
     shared: Arc<Shared>,
-    /// The addresses of this frontend's end of the stream, and of the worker's.
+    /// The IP address of this frontend's end of the stream.
     local: Option<IpAddr>,
+    /// The IP address of the worker's end of the stream.
     source: Option<IpAddr>,
     is_local: bool,
     inbound: Streaming<v1::HeartbeatRequest>,
     challenges: watch::Receiver<()>,
-    /// When the stream began, or its last heartbeat was taken.
+    /// The time at which the stream's last heartbeat was accepted, or at which the stream began. The deadline for the
+    /// next heartbeat counts from here.
     heard_at: Instant,
     worker: Option<(WorkerId, Session)>,
     _permit: OwnedSemaphorePermit,
@@ -99,6 +100,9 @@ impl Drop for Beats {
 }
 
 impl Beats {
+    /// Waits for the next heartbeat and returns the reply to it, or `None` if the worker has closed the stream. If a
+    /// rival claims the worker's id meanwhile, this returns an extra reply that asks the worker to show that it still
+    /// runs.
     async fn next(&mut self) -> Result<Option<v1::HeartbeatReply>, Status> {
         let timing = &self.shared.timing;
         let limit = if self.worker.is_none() { timing.first_beat } else { timing.heartbeat_timeout };
@@ -160,7 +164,8 @@ impl Beats {
         result.map_err(|error| register_status(&error))
     }
 
-    /// Gives a process that may have the claimant's place the time to show that it still runs.
+    /// Waits, for a bounded time, until a process that holds the claimant's worker id has had the chance to show that
+    /// it still runs.
     async fn await_holder(&self, claimant: &Beat) {
         // A frontend that has just started does not know the holders yet.
         if claimant.report.is_newcomer && self.shared.now() < ANSWER_TIMEOUT {
@@ -215,7 +220,7 @@ fn beat_status(error: &BeatError) -> Status {
 
 fn register_status(error: &RegisterError) -> Status {
     match error {
-        // Another frontend may not be able to tell, so the worker itself has to remember these.
+        // Another frontend may be unable to detect these cases, so the worker itself has to remember the refusal.
         RegisterError::Clone { .. } | RegisterError::Foreign(Foreign::Diverged) => {
             life::refuse_as_clone(error.to_string())
         }

@@ -1,4 +1,5 @@
-//! The registry with a clock, a lock and watchers around it.
+//! The state that the membership tasks share. It wraps the pure registry in a lock, supplies it with the time, and
+//! publishes its changes through watch channels.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,11 +30,12 @@ pub(super) struct Shared {
     pub(super) peers: Peers,
     pub(super) ring: watch::Sender<Option<Arc<RingConfig>>>,
     pub(super) view: watch::Sender<Arc<MembersView>>,
-    /// Changes when the holder of some place is to be asked whether it still runs.
+    /// Wakes the heartbeat streams when a registered worker is to be asked whether it still runs, because another
+    /// process claims its id.
     pub(super) challenges: watch::Sender<()>,
     pub(super) is_active: AtomicBool,
     pub(super) is_stuck: AtomicBool,
-    /// The starts of workers that vote and hold all their rows.
+    /// The uuids and boot generations of the workers that vote and hold all their rows.
     pub(super) caught_up: Mutex<Vec<Identity>>,
     /// This frontend's [own address](super::own_address). `None` while all heartbeats have come over loopback.
     pub(super) reached_at: Mutex<Option<IpAddr>>,
@@ -70,7 +72,7 @@ impl Shared {
         }
     }
 
-    /// The current time, as the pure code takes it.
+    /// Returns the monotonic time since membership started, which the pure code takes as `now`.
     pub(super) fn now(&self) -> Duration {
         self.origin.elapsed()
     }
@@ -79,7 +81,8 @@ impl Shared {
         Moment { now: time::uptime(), machine: UnixMillis::of_machine() }
     }
 
-    /// See [`Clocks::own_skew`].
+    /// Returns how many seconds this frontend's clock is ahead of the workers' median, or 0 if the two are close. See
+    /// [`Clocks::own_skew`].
     pub(super) fn clock_skew(&self) -> i64 {
         self.clocks.lock().own_skew(self.moment())
     }
@@ -94,7 +97,7 @@ impl Shared {
         *known = next;
     }
 
-    /// The inverse of [`Self::now`].
+    /// Converts a time on the scale of [`Self::now`] to an `Instant`, for timers.
     pub(super) fn instant(&self, at: Duration) -> Instant {
         self.origin + at
     }
@@ -117,12 +120,13 @@ impl Shared {
         }
     }
 
-    /// Changes state that views do not show, such as which verdicts were logged.
+    /// Runs `f` on the registry without publishing a new view. This is for state that views do not show, such as which
+    /// verdicts were logged.
     pub(super) fn change_unseen<T>(&self, f: impl FnOnce(&mut Members, Duration) -> T) -> T {
         f(&mut self.members.lock(), self.now())
     }
 
-    /// Publishes the current view.
+    /// Publishes a fresh view of the workers to all subscribers.
     pub(super) fn publish(&self) {
         self.change(|_, _, _| ());
     }

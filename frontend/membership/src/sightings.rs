@@ -11,18 +11,18 @@ use tercet_common::ring_change::Sighting;
 use super::Health;
 use super::members::{MembersView, Seen, Standing, WorkerView};
 
-/// Tracks uptime and unreachability between views.
+/// Tracks for how long each worker has been alive or unreachable, which a single view of the registry does not show.
 #[derive(Debug, Default)]
 pub struct Sightings {
-    /// Since when each worker has been alive over the same data.
+    /// Each worker's uuid, and the time since which the worker has been alive with that uuid without a break.
     uptimes: BTreeMap<WorkerId, (String, Duration)>,
-    /// Since when each unreachable worker has been so.
+    /// The time since which each currently unreachable worker has been unreachable.
     unreachable: BTreeMap<WorkerId, Duration>,
 }
 
 impl Sightings {
-    /// Describes every registered worker. `is_connected` says whether the link to a member works,
-    /// or `None` if there is no link.
+    /// Returns the ring planner's description of every registered worker in `view`, and updates the tracked durations.
+    /// `is_connected` says whether the link to a member works, or returns `None` if there is no link.
     pub fn look(
         &mut self,
         view: &MembersView,
@@ -46,7 +46,7 @@ impl Sightings {
     fn sighting(&mut self, worker: &WorkerView, seen: &Seen, reached: bool, now: Duration) -> Sighting {
         let uuid = &seen.identity.uuid;
         let verdict = match worker.health {
-            // It has lost data, and will return with a new identity.
+            // The worker has lost data, and will return with a new uuid.
             _ if worker.standing == Standing::Lost => Verdict::Suspect,
             Health::Alive => Verdict::Alive,
             Health::Suspect => Verdict::Suspect,

@@ -1,5 +1,5 @@
-//! Membership with real sockets: workers that beat when the test says so, and that keep the
-//! register.
+//! Tests of membership over real sockets. The fake workers keep a ring register, and send a heartbeat when the test
+//! says so.
 
 mod real;
 mod reconciler;
@@ -22,7 +22,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::*;
 
-/// Long enough for a loaded machine; only a failing test waits for its end.
+/// How long a test waits for an event. It is long enough for a loaded machine, and only a failing test waits that long.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn id(id: &str) -> WorkerId {
@@ -136,7 +136,7 @@ impl Replica for FakeReplica {
     }
 }
 
-/// A worker process: a Replica service, until it is dropped.
+/// A fake worker process, which serves the Replica service until it is dropped.
 struct Worker {
     id: &'static str,
     address: SocketAddr,
@@ -144,7 +144,7 @@ struct Worker {
     _stop: DropGuard,
 }
 
-/// A heartbeat stream, until it is dropped.
+/// A fake worker's heartbeat stream, which stays open until it is dropped.
 struct Beating {
     beats: mpsc::Sender<v1::HeartbeatRequest>,
     replies: Streaming<v1::HeartbeatReply>,
@@ -191,7 +191,7 @@ impl Worker {
         beat_to(frontend, self.message(), None).await.unwrap()
     }
 
-    /// The number of the configuration that it knows; 0: none.
+    /// Returns the number of the ring configuration that the worker has stored, or 0 for none.
     fn knows(&self) -> u64 {
         self.replica.register.lock().number().0
     }
@@ -272,7 +272,7 @@ async fn a_majority_forms_and_a_late_member_is_configured_when_it_appears() {
     assert_eq!((unseen.health, unseen.standing, unseen.seen), (Health::Unknown, Standing::Joining, None));
     let _late = w3.register(&frontend).await;
     stands(&frontend, "w3", Standing::Member).await;
-    // Its data was not known when the cluster formed.
+    // The late member's uuid was not known when the cluster formed, so a second configuration records it.
     let named = ring(2, &["w1", "w2", "w3"]);
     let mut in_force = frontend.ring();
     let named_now = |ring: &Option<Arc<RingConfig>>| {
@@ -410,7 +410,7 @@ async fn a_taken_port_is_named() {
 }
 
 #[tokio::test]
-async fn what_the_workers_formed_is_used_instead_of_another_list() {
+async fn the_stored_ring_takes_precedence_over_the_workers_setting() {
     let frontend = frontend(&["w1", "w2", "w3", "w4"]).await;
     let theirs = ring(1, &["w1", "w2", "w3"]);
     let (w1, w2) = (Worker::holding("w1", &theirs).await, Worker::holding("w2", &theirs).await);
@@ -451,7 +451,7 @@ async fn a_later_configuration_of_the_workers_is_used_and_told_to_its_members() 
 }
 
 #[tokio::test]
-async fn compare_and_swap_takes_the_next_number_and_refuses_what_is_not_so() {
+async fn compare_and_swap_accepts_only_the_successor_of_the_current_configuration() {
     let frontend = frontend(&["w1"]).await;
     let membership = frontend.membership();
     let next = |number, workers: &[&str]| RingConfig::clone(&ring(number, workers));
@@ -473,7 +473,7 @@ async fn compare_and_swap_takes_the_next_number_and_refuses_what_is_not_so() {
 }
 
 #[tokio::test]
-async fn what_another_frontend_decides_is_heard_of() {
+async fn a_configuration_decided_by_another_frontend_is_learned() {
     let workers = ["w1", "w2", "w3"];
     let one = frontend(&workers).await;
     let other = start_with(&config(&workers), Incarnation(8), timing(), Routes::default()).await.unwrap();
@@ -505,7 +505,7 @@ async fn a_configuration_that_nobody_waits_for_is_withdrawn() {
 }
 
 #[tokio::test]
-async fn members_are_told_of_each_other_and_hold_each_other_to_it() {
+async fn stored_high_water_marks_expose_a_restored_worker_to_a_new_frontend() {
     let workers = ["w1", "w2", "w3"];
     let mut first = Vec::new();
     for id in workers {

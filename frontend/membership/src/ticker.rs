@@ -12,6 +12,7 @@ use super::Health;
 use super::members::MembersView;
 use super::shared::Shared;
 
+/// Polls the failure detector at every tick, and updates the gauges for worker health, refused workers and clock skew.
 /// Runs until the frontend stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut gauges = Gauges::default();
@@ -53,7 +54,8 @@ fn log(change: &Transition) {
     }
 }
 
-/// Handles by worker; workers are bounded by [`super::members::WORKERS_MAX`].
+/// The health gauge and the heartbeat-age gauge of each worker. The registry holds at most
+/// [`super::members::WORKERS_MAX`] workers at a time.
 #[derive(Default)]
 struct Gauges(HashMap<WorkerId, (Gauge, Gauge)>);
 
@@ -74,7 +76,7 @@ impl Gauges {
     }
 }
 
-/// The values that the metric's help documents.
+/// Returns the value of the worker health gauge for `health`, as the metric's help text documents it.
 fn health_number(health: Health) -> f64 {
     match health {
         Health::Alive => 3.0,

@@ -41,25 +41,30 @@ use tercet_common::ring_proposer::Voter;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, Member, RingConfig, WorkerId};
 
+/// The judgement on whether a worker still has all the data that it has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Soundness {
-    /// Not enough of the others have been asked.
+    /// The question is undecided: too few witnesses have answered, or a suspected loss is not confirmed yet.
     #[default]
     Open,
-    /// Like [`Self::Open`], but enough were asked to go ahead if a missing witness stays away.
+    /// No witness that answered knows of a loss, but too few have answered to be sure. The worker may vote if the
+    /// missing witnesses stay away for a while.
     Likely,
+    /// The worker has lost no data, and may vote.
     Sound,
-    /// It has lost data.
+    /// The worker has lost acknowledged data, and must not vote under its present uuid.
     Lost,
-    /// The configuration has no uuid for it, and witnesses know a different one.
+    /// The configuration has no uuid for the worker's id, and the witnesses know that id with a different uuid. So the
+    /// worker has other data than the member had.
     Other,
 }
 
-/// The most identities tracked, far more than a real cluster goes through.
+/// The maximum number of worker uuids whose high-water marks are tracked. It is far more than a real cluster goes
+/// through.
 const IDENTITIES_MAX: usize = 64 * super::members::WORKERS_MAX;
 
-/// A worker is lost if its mark is still too low after this many further heartbeats. The first may
-/// already have been in flight.
+/// A worker is judged lost if its high-water mark is still below a witness's after this many further heartbeats. One is
+/// not enough, because it may already have been in flight.
 const BEATS_DOUBTED: u64 = 2;
 
 /// The highest known high-water mark of one uuid.
@@ -69,30 +74,32 @@ struct Reached {
     journal_seq: u64,
 }
 
-/// A worker's claim in its heartbeat.
+/// The facts about one boot of a worker that [`Witnesses::judge`] checks against the recorded high-water marks.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
+    /// The high-water mark in the worker's latest heartbeat.
     pub now: &'a HighWaterMark,
-    /// The journal seq at the start of this boot.
+    /// The worker's durable journal seq when its current boot began.
     pub opened_journal_seq: u64,
-    /// The highest journal seq in its replies to this frontend during earlier boots.
+    /// The highest journal seq in the worker's replies to this frontend during earlier boots, or 0 if none is known.
     pub answered_journal_seq: u64,
-    /// The number of heartbeats in this boot.
+    /// The number of heartbeats of the worker's current boot that preceded the latest one.
     pub beats: u64,
-    /// It sends heartbeats to this frontend only.
+    /// Whether the worker sends heartbeats to this frontend only.
     pub is_ours_alone: bool,
 }
 
-/// Logical time: the number of worker registrations so far.
+/// A logical time that counts the worker registrations so far. It tells whether a witness was asked before or after a
+/// worker started.
 type Start = u64;
 
-/// When a witness was asked for its marks.
+/// The logical times at which one witness was asked for its high-water marks.
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
     last: Start,
-    /// When the last question that it answered was asked.
+    /// The logical time of the last request that the witness has answered; `None` if it has answered none.
     answered: Option<Start>,
-    /// Ask again: it may have received a mark that another worker waits for.
+    /// Whether the witness must be asked again, because it may have received a mark that another worker waits for.
     again: bool,
 }
 
@@ -101,28 +108,29 @@ struct Asked {
 struct LastSeen {
     uuid: String,
     reached: Reached,
-    /// No other frontend can have seen more.
+    /// Whether the worker sent heartbeats to this frontend only, so that no other frontend can have seen a higher mark.
     is_ours_alone: bool,
 }
 
-/// The known high-water marks. Workers are judged at every heartbeat, so marks are merged as they
-/// arrive.
+/// The high-water marks that this frontend has seen or has been told by witnesses, from which it judges whether a
+/// worker has lost data. Workers are judged at every heartbeat, so marks are merged as they arrive.
 #[derive(Debug, Default)]
 pub struct Witnesses {
     starts: Start,
-    /// When each current worker registered.
+    /// The logical time at which each current worker registered.
     started: BTreeMap<WorkerId, Start>,
     asked: BTreeMap<Voter, Asked>,
-    /// Witnesses that were last asked before this must be asked again.
+    /// Witnesses whose last answered request is older than this logical time must be asked again.
     wanted: Start,
-    /// Some worker cannot be judged until more witnesses answer.
+    /// Whether some worker cannot be judged until more witnesses answer.
     somebody_waits: bool,
-    /// The highest reported mark, by worker id and uuid. It stays valid after its witness is gone.
+    /// The highest mark that any witness has reported, by worker id and uuid. A mark stays valid after its witness is
+    /// gone.
     told: BTreeMap<WorkerId, BTreeMap<String, Reached>>,
     identities: usize,
     seen: BTreeMap<WorkerId, LastSeen>,
-    /// Workers whose mark is below a witness's, with the boot generation and heartbeat at which
-    /// that was noticed.
+    /// The workers whose mark is below a witness's, each with the boot generation and the heartbeat count at which that
+    /// was first noticed.
     doubts: BTreeMap<Voter, (u64, u64)>,
     /// The witnesses of the newest configuration. It is a cache, which any change of `asked` empties.
     electorate: Option<Electorate>,
@@ -132,7 +140,7 @@ pub struct Witnesses {
 #[derive(Debug)]
 struct Electorate {
     number: Epoch,
-    /// Each voter's id, and when the last question that it answered was asked.
+    /// Each voter's id, and the logical time of the last request for marks that it has answered.
     voters: Vec<(WorkerId, Option<Start>)>,
 }
 
@@ -187,7 +195,7 @@ impl Witnesses {
         self.somebody_waits = false;
     }
 
-    /// Records that this witness is being asked.
+    /// Records that a request for its high-water marks is being sent to the witness `voter`.
     pub fn asks(&mut self, voter: Voter) {
         self.asked.entry(voter).or_default().last = self.starts;
     }
@@ -244,7 +252,7 @@ impl Witnesses {
         let told = theirs.and_then(|told| told.get(&now.uuid)).copied();
         let ours_of_it = ours.filter(|seen| seen.uuid == now.uuid);
         let seen = ours_of_it.map(|seen| seen.reached);
-        // No other frontend works with it now, or did when this one last saw it.
+        // True if no other frontend works with the worker, or did when this one last saw it.
         let nobody_else = is_ours_alone && ours_of_it.is_none_or(|seen| seen.is_ours_alone);
         let saw_all = nobody_else && seen.is_some();
         let since = match nobody_else {
@@ -262,7 +270,7 @@ impl Witnesses {
         if has_answered_more || same_data().any(began_with_less) || seen.is_some_and(is_behind) {
             return Soundness::Lost;
         }
-        // If this frontend has let it vote in this boot, it has lost nothing since.
+        // If this frontend has let the worker vote in its current boot, the worker has lost nothing since.
         let votes = |then: Reached| same_life(then) && seen.is_some_and(same_life);
         let voter = Voter { id: now.worker.clone(), uuid: now.uuid.clone() };
         if told.is_some_and(|then| is_behind(then) && !votes(then)) {
@@ -330,14 +338,14 @@ mod tests {
         witnesses.judge(claim(now, now.journal_seq, 0), config)
     }
 
-    /// Asks a worker what it remembers.
+    /// Records that the witness `by` was asked, and has answered with the marks in `memory`.
     fn recall(witnesses: &mut Witnesses, by: &str, memory: Vec<HighWaterMark>) {
         witnesses.asks(voter(by));
         witnesses.recalled(&voter(by), memory);
     }
 
     #[test]
-    fn what_a_worker_has_done_since_it_started_hides_no_loss() {
+    fn commits_since_a_restart_do_not_hide_lost_data() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         for other in ["w2", "w3"] {
             recall(&mut witnesses, other, vec![mark("w1", 5, 50)]);
@@ -367,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_beat_that_is_older_than_what_another_frontend_passed_on_is_no_loss() {
+    fn a_heartbeat_older_than_a_mark_from_another_frontend_is_no_loss() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         let tell = |witnesses: &mut Witnesses, journal_seq: u64| {
             for other in ["w2", "w3"] {
@@ -388,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_start_that_another_frontend_passed_on_is_no_loss_of_the_one_that_is_over() {
+    fn a_mark_of_a_later_boot_from_another_frontend_does_not_make_the_earlier_boot_lost() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         witnesses.saw(&mark("w1", 5, 50), false);
         recall(&mut witnesses, "w2", vec![mark("w1", 6, 55)]);
@@ -406,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_the_others_has_to_know_nothing_higher() {
+    fn a_worker_is_sound_once_a_majority_of_the_others_has_no_higher_mark() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         let now = mark("w1", 3, 50);
         assert_eq!(judge(&mut witnesses, &now, None), Soundness::Sound, "nobody is a member of anything");
@@ -460,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn one_who_remembers_more_is_enough_to_be_lost() {
+    fn one_witness_with_a_higher_mark_makes_a_worker_lost() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         recall(&mut witnesses, "w3", vec![]);
         recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
@@ -490,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_stays_true_and_a_majority_is_counted_anew() {
+    fn reported_marks_stay_valid_but_the_majority_of_witnesses_is_counted_anew() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
         recall(&mut witnesses, "w3", vec![mark("w1", 4, 60)]);
@@ -504,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_only_frontend_saw_counts_for_all() {
+    fn a_sole_frontend_needs_no_witness_for_a_worker_that_it_has_seen() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         let (same, less) = (mark("w1", 6, 50), mark("w1", 6, 40));
         let alone = |now| Claim { is_ours_alone: true, ..claim(now, now.journal_seq, 0) };
@@ -518,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_said_before_a_worker_started_again_does_not_clear_it() {
+    fn answers_from_before_a_restart_do_not_make_a_worker_sound() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         ["w1", "w2", "w3"].iter().for_each(|id| witnesses.started(&voter(id)));
         for other in ["w2", "w3"] {
@@ -544,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_asked_again_while_somebody_waits() {
+    fn witnesses_are_asked_again_while_a_worker_waits() {
         let (mut witnesses, config) = (Witnesses::default(), config());
         ["w1", "w2"].iter().for_each(|id| witnesses.started(&voter(id)));
         recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);
@@ -564,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_whose_data_was_not_known_is_recognised_by_what_others_remember() {
+    fn witnesses_expose_other_data_for_a_member_without_a_recorded_uuid() {
         let (mut witnesses, mut config) = (Witnesses::default(), config());
         config.members[0].uuid.clear();
         recall(&mut witnesses, "w2", vec![mark("w1", 5, 50)]);

@@ -1,7 +1,8 @@
-//! Which of two processes with one worker id has that place, and the record of those that are refused. Pure.
+//! Decides between two processes that use the same worker id, and keeps a record of refused processes. Pure.
 //!
-//! A clone of a disk has the uuid of its original, and a later boot generation like any restart. Only
-//! liveness tells the two apart, so the *holder* of the place is asked before a *claimant* gets it. See
+//! The registered process is the *holder* of the id, and a process that asks to register under it is a *claimant*. A
+//! clone of a disk has the uuid of its original, and a later boot generation like any restart. Only liveness tells the
+//! two apart, so the holder is asked whether it still runs before a claimant may replace it. See
 //! `docs/protocol/machines.md#clones`.
 
 use std::time::Duration;
@@ -15,16 +16,19 @@ use super::{Entry, Members, RegisterError, Session};
 use crate::Soundness;
 use crate::beat::Beat;
 
-/// How long a holder has for its answer. It outlasts a packet that is lost twice, and the longest pause
-/// between two attempts of a worker to connect.
+/// How long a registered worker has to show that it still runs when another process claims its id. This outlasts a
+/// packet that is lost twice, and the longest pause between two attempts of a worker to connect.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(750);
-/// A holder that is not vetted after this many further heartbeats gives way. Its address may be the claimant's.
+/// A registered worker that is still not vetted after this many further heartbeats may be replaced by another process
+/// with its id. The address that it advertises may be that other process's, which would make vetting fail.
 const BEATS_UNVETTED: u64 = 2;
-/// A refused worker calls again twice a second, so one that has not for this long is gone.
+/// How long the refusal of a worker process is remembered. A refused worker calls again twice a second, so one that has
+/// been silent for this long is gone.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(5);
 const REFUSALS_MAX: usize = 256;
 
-/// The question whether a holder still runs. Its next heartbeat is the answer.
+/// A pending question to a registered worker whether it still runs, caused by a rival process that claims its id. The
+/// worker's next heartbeat is the answer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Challenge {
     rival_generation: u64,
@@ -32,7 +36,7 @@ pub(super) struct Challenge {
     is_sent: bool,
 }
 
-/// The last refusal of one process.
+/// The latest refused heartbeat of one worker process, with the reason and the time.
 #[derive(Debug)]
 pub(super) struct Refusal {
     beat: Beat,
@@ -47,7 +51,8 @@ impl Refusal {
 }
 
 impl Members {
-    /// Whether this process may register.
+    /// Checks whether the process that sent `claimant` may register under its worker id, and otherwise returns the
+    /// reason for refusing it.
     pub(crate) fn check_claim(&self, claimant: &Beat, now: Duration) -> Result<(), RegisterError> {
         let id = &claimant.worker;
         let holder = self
@@ -69,7 +74,8 @@ impl Members {
         }
     }
 
-    /// The claimant has another uuid. Whichever of the two came first, the place belongs to the one that has the rows.
+    /// Decides between the holder of a worker id and a claimant with another uuid. The id belongs to the one that is a
+    /// voter in the ring, whichever came first. If neither is, the holder keeps it unless it could not be vetted.
     fn check_other_data(&self, holder: &Entry, claimant: &Beat) -> Result<(), RegisterError> {
         let votes = |beat: &Beat| {
             self.ring
@@ -87,7 +93,8 @@ impl Members {
         })
     }
 
-    /// The claimant has the holder's uuid: it is the same process, its successor, or a clone.
+    /// Decides whether a claimant with the same uuid as the holder of its worker id may register. The claimant is the
+    /// holder itself on a new stream, a restart of it, an outdated process, or a clone.
     fn check_start(&self, holder: &Entry, claimant: &Beat, now: Duration) -> Result<(), RegisterError> {
         let (known, claimed) = (holder.beat.identity.boot_generation, claimant.identity.boot_generation);
         let (report, holder_address) = (&holder.beat.report, holder.beat.whereabouts());
@@ -116,7 +123,8 @@ impl Members {
         if may_run { Err(RegisterError::Contested { holder_address }) } else { Ok(()) }
     }
 
-    /// Has the holder asked whether it still runs, if that is what keeps the claimant out.
+    /// Schedules a question to the holder of the claimant's worker id whether it still runs, if only that keeps the
+    /// claimant from registering. Returns whether the claim is contested in this way.
     pub(crate) fn challenge(&mut self, claimant: &Beat, now: Duration) -> bool {
         let is_contested = self.is_contested(claimant, now);
         if let Some(holder) = self.workers.get_mut(&claimant.worker).filter(|_| is_contested) {
@@ -130,7 +138,8 @@ impl Members {
         matches!(self.check_claim(claimant, now), Err(RegisterError::Contested { .. }))
     }
 
-    /// The boot generation of a rival that this stream has yet to tell its worker of.
+    /// Returns the boot generation of a rival process that the worker `id` must be told of on the stream of `session`.
+    /// Each challenge is returned only once.
     pub(crate) fn take_challenge(&mut self, id: &WorkerId, session: Session) -> Option<u64> {
         let challenge =
             self.workers.get_mut(id).filter(|entry| entry.session == session)?.challenge.as_mut()?;
@@ -144,7 +153,8 @@ impl Members {
         }
     }
 
-    /// Records a refusal. A process that was registered loses its place, unless it is the refusal of a stream only.
+    /// Records that `beat` was refused with `error`, and returns the error. If the process is registered and the error
+    /// says that it is a clone or foreign, it is also removed from the registry.
     pub(super) fn refuse(&mut self, beat: Beat, error: RegisterError, now: Duration) -> RegisterError {
         let is_registered =
             self.workers.get(&beat.worker).is_some_and(|entry| entry.beat.identity == beat.identity);
@@ -159,7 +169,7 @@ impl Members {
         error
     }
 
-    /// Also forgets those that have expired.
+    /// Forgets the refusal of the process that sent `beat`, and all refusals that have expired.
     pub(super) fn forget_refusal(&mut self, beat: &Beat, now: Duration) {
         self.refusals.retain(|refusal| now < refusal.at + REFUSAL_LIFETIME && !refusal.is_of(beat));
     }
@@ -172,7 +182,7 @@ impl Members {
         self.refusals(now).find(|refusal| refusal.is_of(beat)).map(|refusal| &refusal.error)
     }
 
-    /// Sorted by id and address.
+    /// Returns the worker processes that were refused in the last few seconds, sorted by id and address.
     pub fn refused(&self, now: Duration) -> Vec<RefusedWorker> {
         let shown = |Refusal { beat, error, .. }: &Refusal| RefusedWorker {
             id: beat.worker.clone(),
@@ -186,7 +196,8 @@ impl Members {
 }
 
 impl Entry {
-    /// Whether it can be asked, and has not failed to answer.
+    /// Whether this registered worker may still be running: its stream is open, its release answers challenges, and it
+    /// has not let a challenge time out.
     fn may_run(&self, now: Duration) -> bool {
         let is_silent = self.challenge.is_some_and(|challenge| now >= challenge.since + ANSWER_TIMEOUT);
         self.beat.report.knows_identity() && self.is_connected && !is_silent

@@ -1,4 +1,4 @@
-//! The registry, with the time in whole seconds.
+//! Tests of the registry of workers. Times are given in whole seconds.
 
 use tercet_common::mutants::{Mutant, fails_without};
 use tercet_common::{Member, REPLICAS};
@@ -61,7 +61,7 @@ impl Members {
 }
 
 #[test]
-fn answers_of_another_start_are_held_against_a_worker() {
+fn the_answered_journal_seq_counts_only_against_a_later_boot() {
     let mut members = members();
     let answered = |members: &Members| members.registered()[0].answered_journal_seq;
     members.registers("w1", "a", 1, 0).unwrap();
@@ -91,7 +91,7 @@ fn a_worker_outside_the_configuration_is_a_spare() {
 }
 
 #[test]
-fn silence_kills_and_a_beat_revives() {
+fn a_silent_worker_is_declared_dead_and_revived_by_a_heartbeat() {
     let mut members = members();
     let session = members.registers("w1", "u1", 1, 0).unwrap();
     assert_eq!(members.sees("w1", 5).1, Health::Suspect);
@@ -170,7 +170,7 @@ fn a_worker_may_be_a_member_beside_the_data_that_it_had() {
 }
 
 #[test]
-fn a_worker_that_lost_something_comes_back_as_another() {
+fn a_worker_that_lost_data_returns_with_a_new_uuid() {
     let mut members = members();
     members.forms(1, &THREE);
     members.registers("w1", "u1", 5, 0).unwrap();
@@ -197,7 +197,7 @@ fn an_older_start_of_a_worker_that_lives_is_out_of_date() {
 }
 
 #[test]
-fn a_reconnect_stays_a_member_and_a_restart_is_looked_at_again() {
+fn a_reconnected_worker_stays_a_member_and_a_restarted_one_is_judged_again() {
     let mut members = members();
     members.forms(1, &THREE);
     members.registers("w1", "u1", 1, 0).unwrap();
@@ -259,7 +259,8 @@ fn with_original() -> (Members, Session) {
     (members, session)
 }
 
-/// Another start of w1, which advertises the same address.
+/// The heartbeat of a second, newly started process of w1, which runs on another machine but advertises the same
+/// address.
 fn second(boot_generation: u64) -> Beat {
     let mut beat = Beat { source: Some([10, 0, 0, 9].into()), ..Beat::upgraded("w1", "u1", boot_generation) };
     beat.report.is_newcomer = true;
@@ -335,7 +336,7 @@ fn the_worker_with_the_rows_gets_its_place_back_from_one_that_came_first() {
 }
 
 #[test]
-fn a_holder_that_cannot_be_vetted_gives_way() {
+fn a_holder_that_cannot_be_vetted_is_replaced() {
     for (uuid, generation) in [("u1", 9), ("foreign", 1)] {
         let mut members = members();
         for at in 0..3 {

@@ -1,4 +1,6 @@
-//! Tells the operator why the workers that are here cannot serve, if waiting for them will not help. Pure.
+//! Explains to the operator why the registered workers cannot serve, in the cases where waiting for them will not help:
+//! too many voters or replicas are missing or have lost data, or the workers have rows without a ring configuration.
+//! Pure.
 
 use tercet_common::quorum::majority;
 use tercet_common::ring_config::Assignment;
@@ -9,23 +11,25 @@ use super::vetting::named;
 use crate::witnesses::Soundness;
 
 const WAY_OUT: &str = "`tercet recover` is the way out";
-/// A worker that has set its records aside looks like any other that has lost them, so its log has to tell.
+/// Advice that is appended to a message about lost data. A worker that has only set its records aside looks like one
+/// that has lost them, so the operator has to check its log.
 const TAKE_BACK: &str =
     "; but if their logs say `kept in tercet.set_aside`, try `SELECT tercet.take_back_records()` first";
 
 /// Whether a member's data can count towards a quorum.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Presence {
-    /// It has registered. It may be down at present, which the status shows by itself.
+    /// The member has registered with its own data. It may be down at present, which the status shows anyway.
     Known,
-    /// It has not registered with this frontend, or is refused.
+    /// The member has not registered with this frontend, or is refused.
     Missing,
-    /// A worker has registered under its id with an emptied or rolled back database.
+    /// A worker has registered under the member's id with an emptied or rolled back database.
     Lost,
 }
 
 impl RingManager {
-    /// Why the workers that are here cannot serve, if missing ones have to return or the cluster has to be recovered.
+    /// Returns a message for the operator if the registered workers cannot serve until missing ones return or the
+    /// cluster is recovered, and otherwise `None`.
     pub fn obstacle(&self) -> Option<String> {
         let awaited = self.awaited();
         let Some(config) = awaited.or(self.proposer.decided()) else { return self.unclaimed_rows() };
@@ -41,7 +45,8 @@ impl RingManager {
         self.lost_voters(config).or_else(|| self.lost_replicas(config)).or_else(|| self.earlier_rows(config))
     }
 
-    /// The workers have rows, but none has a configuration.
+    /// Returns a message that names the workers that have rows but no ring configuration, if there are any. No cluster
+    /// is founded over such rows.
     fn unclaimed_rows(&self) -> Option<String> {
         let holders = self.known.iter().filter(|(_, known)| known.has_unclaimed_rows());
         let holders = Vec::from_iter(holders.map(|(id, _)| id.as_str()));
@@ -54,7 +59,7 @@ impl RingManager {
         })
     }
 
-    /// Too few voters are left to decide any configuration.
+    /// Returns a message if too few voters of `config` are left to decide any configuration.
     fn lost_voters(&self, config: &RingConfig) -> Option<String> {
         let (known, gone): (Vec<_>, Vec<_>) =
             config.voting_members().partition(|member| self.presence(member) == Presence::Known);
@@ -71,7 +76,8 @@ impl RingManager {
         })
     }
 
-    /// Most voters are left, but some partitions have no majority from which a ring change could copy them.
+    /// Returns a message if some partitions have lost the data of so many replicas that no majority is left from which
+    /// a ring change could copy them.
     fn lost_replicas(&self, config: &RingConfig) -> Option<String> {
         let is_lost = |member: &&Member| self.presence(member) == Presence::Lost;
         let lost = Vec::from_iter(config.voting_members().filter(is_lost));
@@ -89,7 +95,8 @@ impl RingManager {
         })
     }
 
-    /// Release 0.5 and earlier could found a cluster over rows, whose higher epochs then refuse all its writes.
+    /// Returns a message if most voters have rows from a higher epoch than `config`. Release 0.5 and earlier could
+    /// found a cluster over such rows, which then refuse all its writes.
     fn earlier_rows(&self, config: &RingConfig) -> Option<String> {
         let is_ahead = |member: &Member| {
             self.known.get(&member.id).is_some_and(|known| {
@@ -111,7 +118,7 @@ impl RingManager {
         if has_its_data { Presence::Known } else { Presence::Lost }
     }
 
-    /// For example: `w1 has lost data and w2 is missing`.
+    /// Describes members that are missing or have lost data, for example as `w1 has lost data and w2 is missing`.
     fn describe(&self, gone: Vec<&Member>) -> String {
         let each = gone.into_iter().map(|member| match self.presence(member) {
             Presence::Lost => format!("{} has lost data", member.id),

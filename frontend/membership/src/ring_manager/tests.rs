@@ -1,4 +1,4 @@
-//! A ring manager and its registry, over workers that answer when the test says so.
+//! Tests of a ring manager together with its registry, over fake workers that answer when the test says so.
 
 mod vetting;
 
@@ -25,13 +25,13 @@ struct Rig {
     members: Members,
     workers: Vec<Registered>,
     registers: BTreeMap<WorkerId, RegisterState>,
-    /// What each worker has on record about the others.
+    /// The high-water marks that each fake worker has stored about the others.
     marks: BTreeMap<WorkerId, Vec<HighWaterMark>>,
     now: Duration,
 }
 
 impl Rig {
-    /// `listed` members, none of which has registered.
+    /// Creates a rig whose settings list the members `listed`, none of which has registered.
     fn new(listed: &[&str]) -> Self {
         let members = listed.iter().map(|w| Member::named(id(w), 8, "")).collect();
         let first = RingConfig::new("c", Epoch(1), REPLICAS, members).unwrap();
@@ -48,7 +48,7 @@ impl Rig {
         }
     }
 
-    /// The cluster has formed.
+    /// Creates a rig in which the workers `listed` have registered and formed a cluster.
     fn formed(listed: &[&str]) -> Self {
         let mut rig = Self::new(listed);
         listed.iter().for_each(|worker| rig.registers(worker, 1, 0));
@@ -126,7 +126,7 @@ impl Rig {
         self.settle();
     }
 
-    /// The workers that may vote, and those among them that do so despite a missing witness.
+    /// Returns the workers that may vote, and those among them that do so despite a missing witness.
     fn trusted(&self) -> (Vec<String>, Vec<String>) {
         let named = |is_so: fn(&Findings) -> bool| {
             let workers = self.workers.iter().filter(|worker| is_so(&worker.findings));
@@ -135,7 +135,8 @@ impl Rig {
         (named(|found| found.soundness == Soundness::Sound), named(|found| found.is_trusted_early))
     }
 
-    /// The reminders that are due: each recipient, and the workers whose marks it gets.
+    /// Answers the calls that are due, and returns the reminders among them: each recipient, with the workers whose
+    /// marks it gets.
     fn told(&mut self) -> Vec<(String, Vec<String>)> {
         let due = self.due(CALLS_MAX).into_iter().filter_map(|worker_call| {
             _ = self.answer(&worker_call);
@@ -176,7 +177,7 @@ fn no_more_calls_are_made_than_there_is_room_for() {
 }
 
 #[test]
-fn an_answer_of_an_earlier_start_or_address_is_void() {
+fn a_reply_from_an_earlier_boot_or_address_is_ignored() {
     let mut rig = Rig::new(&["w1"]);
     rig.registers("w1", 1, 0);
     let before = rig.due(CALLS_MAX);
@@ -189,9 +190,10 @@ fn an_answer_of_an_earlier_start_or_address_is_void() {
     assert!(moved.iter().all(|worker_call| rig.answer(worker_call) == Taken::Void));
 }
 
-/// Otherwise a late reply to an earlier call would pass for the reply to the latest one.
+/// Recalled marks count only for the call in flight. Otherwise a late reply to an earlier call would pass for the reply
+/// to the latest one.
 #[test]
-fn what_a_worker_remembers_counts_for_the_call_that_is_under_way() {
+fn recalled_marks_count_only_for_the_call_in_flight() {
     let mut rig = Rig::new(&["w1"]);
     rig.registers("w1", 1, 0);
     let before = rig.due(CALLS_MAX);
@@ -223,7 +225,7 @@ fn members_are_told_of_the_others_once_after_each_reminder() {
 }
 
 #[test]
-fn what_a_member_was_not_told_comes_with_the_next_reminder() {
+fn undelivered_marks_are_sent_with_the_next_reminder() {
     let mut rig = Rig::formed(&["w1", "w2"]);
     rig.ring_manager.remind();
     let due = rig.due(CALLS_MAX);
@@ -252,7 +254,7 @@ fn members_that_hang_on_reminders_leave_room_for_other_calls() {
 }
 
 #[test]
-fn who_has_lost_something_is_told_to_become_another_one_and_nothing_else() {
+fn a_worker_that_lost_data_is_only_told_to_take_a_new_uuid() {
     let mut rig = Rig::formed(&["w1", "w2", "w3"]);
     rig.registers("w1", 1, 50);
     rig.settle();
@@ -287,7 +289,7 @@ fn two_of_three_serve_after_a_power_cut_once_they_have_waited_for_the_third() {
 }
 
 #[test]
-fn nobody_waits_where_enough_are_there_and_one_alone_waits_for_good() {
+fn enough_witnesses_end_the_wait_and_a_lone_worker_is_never_trusted() {
     let mut rig = Rig::formed(&["w1", "w2", "w3", "w4"]);
     rig.power_cut(&["w1", "w2", "w4"]);
     assert_eq!(rig.trusted(), (["w1", "w2", "w4"].map(str::to_owned).to_vec(), vec![]));
@@ -299,7 +301,7 @@ fn nobody_waits_where_enough_are_there_and_one_alone_waits_for_good() {
 }
 
 #[test]
-fn a_member_that_came_late_is_named_once_the_cluster_is_idle() {
+fn the_uuid_of_a_late_member_is_recorded_once_the_cluster_is_idle() {
     let mut rig = Rig::new(&["w1", "w2", "w3"]);
     rig.registers("w1", 1, 0);
     rig.registers("w2", 1, 0);

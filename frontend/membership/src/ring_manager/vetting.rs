@@ -1,4 +1,4 @@
-//! Which cluster this frontend serves, and which workers belong to it. Pure.
+//! Chooses the cluster that this frontend serves, and checks which workers belong to it. Pure.
 //!
 //! A worker's ring register and high-water marks can move every partition, and make every other worker count
 //! as lost. So neither reaches the proposer or the witnesses until the worker is *vetted*. See
@@ -16,7 +16,8 @@ use tercet_common::{ClusterIdentity, Epoch, Member, RingConfig};
 use super::{Known, RingManager};
 use crate::members::{Registered, Standing};
 
-/// A doubted worker waits for this fraction of the time for a missing witness. It may be that witness itself.
+/// The divisor of the witness timeout that gives how long a worker with a doubted history waits for the voters to be
+/// read again. The wait is shorter because that worker may itself be the missing witness.
 const DOUBT_SHARE: u32 = 3;
 
 /// Why a worker cannot be part of this frontend's cluster.
@@ -42,13 +43,16 @@ pub(super) fn named(identity: Option<ClusterIdentity>) -> String {
     identity.map_or_else(|| "no identity".to_owned(), |identity| format!("identity {identity}"))
 }
 
-/// What is held back of a worker that is not vetted yet, beside its [`Known::state`].
+/// The state of a worker that is not vetted yet. Its answers are held here and in [`Known::state`] until it is found to
+/// belong to this cluster.
 #[derive(Debug, Default)]
 pub(super) struct Vetting {
+    /// The high-water marks that the worker has stored about the others; `None` until it has answered.
     pub(super) marks: Option<Vec<HighWaterMark>>,
-    /// Its register is to be read again.
+    /// Whether the worker's ring register has to be read again.
     pub(super) is_stale: bool,
-    /// When its history was first doubted, and the last call that had been made by then.
+    /// The time at which the worker's history was first doubted, and the number of the last call made by then. Only the
+    /// voters' answers to later calls count against the worker.
     doubted: Option<(Duration, u64)>,
 }
 
@@ -57,12 +61,13 @@ impl Known {
         self.state.as_ref()?.decided.as_ref()
     }
 
-    /// Whether it has answered, and belongs to no other cluster than this one.
+    /// Whether the worker's register has been read, and holds either no configuration or one of the same cluster as
+    /// `config`.
     fn fits(&self, config: &RingConfig) -> bool {
         self.is_blank() || self.decided().is_some_and(|own| own.is_same_cluster(config))
     }
 
-    /// Whether it has voted for a successor of this configuration, or knows of one.
+    /// Whether the worker has voted for a successor of `config` in the same cluster, or knows of a decided one.
     pub(super) fn has_gone_past(&self, config: &RingConfig) -> bool {
         let next = Epoch(config.epoch.0 + 1);
         self.fits(config)
@@ -76,19 +81,21 @@ impl Known {
         self.state.as_ref().is_some_and(|state| state.decided.is_none())
     }
 
-    /// Whether some cluster has used its data, and no configuration says which one, as far as it has answered.
+    /// Whether some cluster has used the worker's data, and the worker has not shown a configuration that says which
+    /// one. This is also true while its register has not been read.
     fn may_have_unclaimed_rows(&self) -> bool {
         self.data_epoch > Epoch(0) && self.decided().is_none() && !mutants::on(Mutant::FoundedOverRows)
     }
 
-    /// Whether it has lost its ring configuration, but not its rows.
+    /// Whether the worker has rows, and its register was read and holds no ring configuration.
     pub(super) fn has_unclaimed_rows(&self) -> bool {
         self.is_blank() && self.may_have_unclaimed_rows()
     }
 }
 
 impl RingManager {
-    /// Chooses the cluster if that is still open, and vets the workers that have answered.
+    /// Chooses the cluster to serve if none is chosen yet, and vets the workers that have answered. The held-back
+    /// answers of a vetted worker go to the proposer and the witnesses.
     pub(super) fn vet(&mut self, workers: &[Registered], now: Duration) {
         for worker in workers {
             if let Some(known) = self.known.get_mut(worker.id()) {
@@ -112,7 +119,9 @@ impl RingManager {
         }
     }
 
-    /// A frontend stores nothing, so it serves the first cluster that has a majority of its voters here.
+    /// Adopts the configuration of the cluster that this frontend will serve, if one qualifies, and decides whether a
+    /// new cluster may be founded. A frontend stores nothing, so it serves the first cluster of which a majority of the
+    /// voters has registered.
     fn choose_cluster(&mut self, workers: &[Registered], now: Duration) {
         self.proposer
             .found_with(self.first.identity.filter(|_| workers.iter().all(|worker| worker.knows_identity)));
@@ -126,7 +135,7 @@ impl RingManager {
             }
             ref voters => self.present(config).count() >= majority(voters.len()),
         };
-        // The oldest will do. A worker that is ahead of it has to be vetted.
+        // The oldest configuration of the cluster will do. A worker that is ahead of it has to be vetted.
         let candidates = self.candidates().into_iter().filter(may_serve);
         let chosen =
             candidates.max_by_key(|config| (self.present(config).count(), Reverse(config.epoch))).cloned();
@@ -137,21 +146,22 @@ impl RingManager {
             && !self.known.values().any(Known::may_have_unclaimed_rows);
         self.unjudged |= std::mem::replace(&mut self.may_found, may_found) != may_found;
         if let Some(chosen) = chosen {
-            // Whoever was trusted to found a cluster has to be judged against this one.
+            // Workers that were trusted to found a new cluster have to be judged again, against the chosen one.
             self.proposer.adopt(&chosen);
             self.known.values().for_each(|known| self.proposer.trust(&known.voter, false, now));
             self.unjudged = true;
         }
     }
 
-    /// The configurations that the workers hold.
+    /// Returns the decided configurations that the registered workers have stored, from which the cluster to serve is
+    /// chosen.
     fn candidates(&self) -> Vec<&Arc<RingConfig>> {
         let mut configs: Vec<_> = self.known.values().filter_map(Known::decided).collect();
         configs.dedup_by(|a, b| a.epoch == b.epoch && a.is_same_cluster(b));
         configs
     }
 
-    /// The voters of a configuration that are here, and [fit](Known::fits) it.
+    /// Returns the voters of `config` that have registered with their own data, and belong to no other cluster.
     pub(super) fn present<'a>(&'a self, config: &'a RingConfig) -> impl Iterator<Item = &'a Member> {
         config.voting_members().filter(|member| {
             let known =
@@ -160,12 +170,15 @@ impl RingManager {
         })
     }
 
-    /// The configuration that is closest to a majority, while no cluster is chosen.
+    /// Returns the stored configuration with the most registered voters while no cluster is chosen, and `None`
+    /// afterwards.
     pub(super) fn awaited(&self) -> Option<&Arc<RingConfig>> {
         let candidates = self.proposer.decided().is_none().then(|| self.candidates())?;
         candidates.into_iter().max_by_key(|config| (self.present(config).count(), config.epoch))
     }
 
+    /// Fails if the worker belongs to another cluster than the chosen one, has rows of an unknown cluster, or cannot
+    /// store the cluster's identity.
     fn check_cluster(&self, worker: &Registered) -> Result<(), Foreign> {
         let Some(ours) = self.proposer.decided() else { return Ok(()) };
         let known = self.known.get(worker.id()).filter(|known| known.vetting.is_some());
@@ -188,7 +201,8 @@ impl RingManager {
         }
     }
 
-    /// Whether the worker is ready to be believed.
+    /// Checks the worker's history against the voters'. Returns `Ok(true)` if its register and marks can be believed,
+    /// `Ok(false)` if more answers are needed, and [`Foreign::Diverged`] if a majority of the voters contradicts it.
     ///
     /// Clones that have run as a cluster of their own have this one's identity, but know of starts and decisions
     /// that never happened here. This frontend may only have missed those, so the voters are read again first.
@@ -255,7 +269,7 @@ impl RingManager {
         }
     }
 
-    /// Whether the member has answered a read of its register that began after this call.
+    /// Whether the member has answered a read of its ring register that began after the call with the number `call`.
     pub(super) fn was_read_since(&self, member: &Member, call: u64) -> bool {
         self.known
             .get(&member.id)
@@ -263,7 +277,8 @@ impl RingManager {
     }
 }
 
-/// Whether the mark cannot come from this worker's past.
+/// Whether `mark` has the running worker's uuid but cannot come from its past: the mark has a later boot generation, or
+/// an earlier one with a higher journal seq than the worker started with.
 fn contradicts(mark: &HighWaterMark, worker: &Registered) -> bool {
     let running = worker.mark.boot_generation;
     mark.uuid == worker.mark.uuid

@@ -1,4 +1,4 @@
-//! Membership over real workers, whose disks are in memory and outlive them.
+//! Tests of membership over real workers, whose disks are in memory and survive their restarts.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ struct Machines {
     disks: BTreeMap<&'static str, MemoryDisk>,
     running: BTreeMap<&'static str, RealWorker>,
     frontend: String,
-    /// A worker also drops a connection that is silent for this long.
+    /// The workers' heartbeat interval. A worker also drops a connection that is silent for this long.
     heartbeat_interval: Duration,
 }
 
@@ -62,7 +62,7 @@ impl Machines {
     }
 }
 
-/// Has a short heartbeat timeout, so that a worker with new data can register soon.
+/// Starts membership with a short heartbeat timeout, so that a worker with new data can register soon.
 async fn quick_frontend(listed: &[&str], address: SocketAddr) -> MembershipHandle {
     let mut timing = timing();
     timing.heartbeat_timeout = Duration::from_millis(600);
@@ -75,7 +75,7 @@ async fn quick_frontend(listed: &[&str], address: SocketAddr) -> MembershipHandl
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 const THREE: [&str; 3] = ["w1", "w2", "w3"];
 
-/// The configuration with one member more, no partition moved.
+/// Returns the successor of `config` with one more member, which gets no partition.
 fn with_member(config: &RingConfig, worker: &str, uuid: String) -> RingConfig {
     let mut next = RingConfig { epoch: Epoch(config.epoch.0 + 1), ..config.clone() };
     next.members.push(Member { uuid, ..Member::named(id(worker), 128, "") });

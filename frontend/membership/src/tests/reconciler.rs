@@ -13,14 +13,14 @@ fn frontend(number: u64) -> Active {
     Active { incarnation: Incarnation(number), address: format!("f{number}:1") }
 }
 
-/// One shard for each of these frontends.
+/// Returns a configuration with one shard for each of the numbered frontends.
 fn ring(frontends: &[u64]) -> RingConfig {
     let first =
         RingConfig::new("c", Epoch(1), 3, vec![Member::named(WorkerId::new("w1").unwrap(), 8, "")]).unwrap();
     first.resharded(frontends.iter().copied().map(frontend).collect(), Database::ZERO, 0)
 }
 
-/// Frontends 1 to 3 are well, and all tenures have this stage.
+/// Returns the situation as frontend `me` sees it when frontends 1 to 3 are healthy, and all tenures are at `stage`.
 fn seen_by(me: u64, ring: &RingConfig, stage: Stage) -> Situation<'_> {
     let shards = |of| ring.shards.iter().filter(move |shard| shard.active == frontend(of));
     let report = |of| Report {
@@ -55,7 +55,7 @@ fn seen_by(me: u64, ring: &RingConfig, stage: Stage) -> Situation<'_> {
     }
 }
 
-/// The frontends of the proposed shards.
+/// Returns the frontend of each shard in the configuration that `actions` propose, or `None` if they propose none.
 fn proposed(actions: Vec<Action>) -> Option<Vec<u64>> {
     actions.into_iter().find_map(|action| match action {
         Action::Propose(next, _) => {
@@ -122,7 +122,7 @@ fn the_only_shard_is_handed_to_the_chosen_standby() {
 }
 
 #[test]
-fn the_word_of_another_frontend_ends_the_only_shard_but_begins_none() {
+fn a_reported_claim_ends_the_only_tenure_but_begins_none() {
     let ring = ring(&[1]);
     let told = |me| {
         Reconciler::default()

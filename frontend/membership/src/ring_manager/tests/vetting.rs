@@ -1,4 +1,4 @@
-//! Workers of other clusters, and clusters that get their identity.
+//! Tests of vetting: workers of other clusters are refused, and clusters of earlier releases get their identity.
 
 use tercet_common::mutants::{Mutant, fails_without};
 
@@ -7,7 +7,7 @@ use super::*;
 const THREE: [&str; 3] = ["w1", "w2", "w3"];
 const THEIRS: Option<ClusterIdentity> = Some(ClusterIdentity(2));
 
-/// The register of a worker whose cluster has come much further than ours.
+/// Returns the ring register of a worker of another cluster, whose configuration number is much higher than ours.
 fn foreign(identity: Option<ClusterIdentity>, workers: &[&str]) -> RegisterState {
     let member = |w: &&str| Member { uuid: format!("old-{w}"), ..Member::named(id(w), 8, "") };
     let config = RingConfig::new("c", Epoch(40), REPLICAS, workers.iter().map(member).collect()).unwrap();
@@ -262,7 +262,7 @@ fn a_worker_from_a_copy_of_the_cluster_moves_no_partition_and_accuses_nobody() {
 }
 
 #[test]
-fn a_frontend_that_starts_waits_for_a_second_word_before_it_follows_one_worker() {
+fn a_starting_frontend_needs_a_second_worker_to_confirm_a_newer_configuration() {
     let mut rig = Rig::founded();
     rig.registers.insert(id("w3"), ahead(&rig));
     rig.restart_frontend();
