@@ -20,55 +20,59 @@ use std::time::{Duration, Instant};
 use tercet_common::ReplicaRequest;
 use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX};
 
-/// The longest that a put is held. Short for a client whose worker hangs, but longer than a commit
-/// on a reasonable disk.
+/// The longest time for which a put is held back to join a batch. It is short for a client whose worker hangs, but
+/// longer than a commit on a reasonable disk.
 const HOLD_MAX: Duration = Duration::from_millis(5);
-/// The same if all held puts are deferred. A client may need one after all, if another worker hangs.
+/// The longest time for which puts are held back if all of them are deferred, that is, nobody awaits their replies. A
+/// client may come to need one after all, if another worker hangs.
 const DEFERRED_HOLD_MAX: Duration = Duration::from_millis(10);
-/// This many puts are sent at once: further waiting costs clients more than it saves in commits.
+/// Held puts are sent as soon as there are this many. Further waiting would cost clients more than it saves in commits.
 const PUTS_ENOUGH: usize = 16;
-/// The same limit in bytes.
+/// Held puts are sent as soon as they add up to this many bytes.
 const PUT_BYTES_ENOUGH: usize = 64 * 1024;
-/// The limits if all held puts are deferred. Larger commits save almost nothing more.
+/// The number of held puts at which they are sent if all are deferred. Larger commits save almost nothing more.
 const DEFERRED_PUTS_ENOUGH: usize = 512;
+/// The size of the held puts, in bytes, at which they are sent if all are deferred.
 const DEFERRED_BYTES_ENOUGH: usize = 128 * 1024;
-/// Bytes that may wait; beyond it requests are refused as busy.
+/// The maximum size of the requests in one send queue, in bytes. Further requests are refused as busy.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Requests that may wait.
+/// The maximum number of requests in one send queue. Further requests are refused as busy.
 const LEN_MAX: usize = 262_144;
 
 pub(super) type Batch = Vec<(u64, ReplicaRequest)>;
 
-/// The queue is full; nothing was sent.
+/// The error for a request that did not fit into the send queue to its worker. The request was not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Full;
 
-/// When there is something to send.
+/// The time at which a send queue next has a batch to send.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Due {
     Now,
-    /// At this time, unless a reply or another request arrives first.
+    /// The held puts are due at this time, unless a reply or another request releases them earlier.
     At(Instant),
-    /// Nothing waits.
+    /// The queue is empty.
     #[default]
     Never,
 }
 
+/// The requests that wait to be sent on one stream to a worker. Puts are held back so that they share a commit, and
+/// other requests are ready at once.
 #[derive(Default)]
 pub(super) struct Waiting {
     /// Requests for the next batch.
     ready: Batch,
-    /// Puts that are held back.
+    /// The puts that are held back so that the worker can commit more of them together.
     held: Batch,
     held_bytes: usize,
     /// When the oldest held put arrived.
     held_since: Option<Instant>,
-    /// At least one held put is not deferred.
+    /// Whether at least one held put is not deferred, so that somebody awaits its reply.
     wanted: bool,
-    /// The last put of the latest batch that has any, until it is answered.
+    /// The request id of the last put that was released for sending, until it is answered. New puts are held meanwhile.
     unanswered: Option<u64>,
     bytes: usize,
-    /// The last result of [`Self::next`].
+    /// The due time that [`Self::next`] last gave to the sending task.
     told: Due,
 }
 
@@ -112,7 +116,7 @@ impl Waiting {
         (self.held_bytes, self.held_since, self.wanted) = (0, None, false);
     }
 
-    /// When the sender must check again. The result is kept for [`Self::is_news`].
+    /// Returns when the sending task must check the queue again, and remembers the result for [`Self::is_news`].
     pub(super) fn next(&mut self, now: Instant) -> Due {
         self.told = self.due(now);
         self.told
@@ -143,7 +147,8 @@ impl Waiting {
         if self.wanted { HOLD_MAX } else { DEFERRED_HOLD_MAX }
     }
 
-    /// Whether the held puts may be sent.
+    /// Whether the held puts may be sent: one is awaited and no earlier put is unanswered, or they fill a batch, or
+    /// they have waited long enough.
     fn may_go(&self, now: Instant) -> bool {
         let is_over = self.held_since.is_some_and(|since| now >= since + self.hold_max());
         let (puts, bytes) = match self.wanted {
@@ -174,7 +179,8 @@ impl Waiting {
         }
     }
 
-    /// Records replies. Returns whether that releases held puts.
+    /// Records that the requests `ids` have been answered. Returns whether that releases held puts, so that the sending
+    /// task must be woken.
     pub(super) fn answered(&mut self, mut ids: impl Iterator<Item = u64>) -> bool {
         let Some(last) = self.unanswered else { return false };
         if !ids.any(|id| id == last) {
@@ -206,7 +212,7 @@ mod tests {
         ReplicaRequest::Prepare { partition, promise: Promise::ZERO }
     }
 
-    /// A queue whose put 0 is sent and unanswered.
+    /// Returns a queue whose put 0 is sent and unanswered.
     fn busy(now: Instant) -> Waiting {
         let mut waiting = Waiting::default();
         waiting.push(0, put(1), false, now).unwrap();
@@ -253,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sender_hears_of_the_first_put_that_is_held() {
+    fn the_sender_is_woken_for_the_first_held_put() {
         let now = Instant::now();
         let mut waiting = busy(now);
         assert_eq!(waiting.next(now), Due::Never);
@@ -294,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sender_hears_of_a_put_that_is_due_sooner() {
+    fn the_sender_is_woken_for_a_put_that_is_due_sooner() {
         let now = Instant::now();
         let mut waiting = busy(now);
         waiting.push(1, put(1), true, now).unwrap();

@@ -42,28 +42,29 @@ use super::lane::{Batch, Full};
 pub use super::outbox::Company;
 use super::outbox::Outbox;
 
-/// Requests larger than this travel on the bulk lane.
+/// Requests larger than this many bytes travel on the bulk lane, so that small requests do not wait behind them.
 const BULK_BYTES: usize = 128 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection that answers no ping for interval + timeout is dead.
+/// The interval between HTTP/2 pings to a worker. A connection that answers no ping for this long plus
+/// [`KEEPALIVE_TIMEOUT`] is dead.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
-/// Waits between attempts to connect.
+/// The first pause between two attempts to connect to a worker. It backs off up to [`RECONNECT_MAX`].
 const RECONNECT_MIN: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_millis(500);
-/// Consecutive unanswered calls that open the breaker.
+/// The number of consecutive timed-out calls to a worker that opens its circuit breaker.
 const FAILURES_TO_OPEN: u32 = 3;
-/// How long the breaker stays open before a probe.
+/// How long a worker's circuit breaker first stays open before a probe. The time backs off up to [`BREAKER_OPEN_MAX`].
 const BREAKER_OPEN_MIN: Duration = Duration::from_millis(100);
 const BREAKER_OPEN_MAX: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The id of requests that the link itself sends, to see whether a worker answers again.
 const PROBE: u64 = u64::MAX;
 
-/// A worker's address, uuid and boot generation. Any other boot refuses the streams, because it
-/// must not serve requests until the frontend lets it vote.
+/// The worker process that a link connects to: its address, uuid and boot generation. Any other boot refuses the
+/// streams, because it must not serve requests until the frontend lets it vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Target {
     pub address: String,
@@ -73,19 +74,20 @@ pub struct Target {
 
 /// A link's callbacks. Called from the link's tasks, never under its locks.
 pub trait Events: Send + Sync + 'static {
-    /// Replies of one batch, in the order of arrival. Ids are those given to [`Link::push`].
+    /// Delivers one batch of a worker's replies, in the order of arrival. The ids are those given to [`Link::push`].
     fn replies(&self, worker: WorkerIx, replies: Vec<(u64, ReplicaReply)>);
-    /// The worker is still working on requests.
+    /// Reports that the worker has sent a keepalive, which means that it is still working on requests.
     fn keepalive(&self, worker: WorkerIx);
-    /// Everything that was pushed and not answered is lost.
+    /// Reports that the connection to the worker has ended. No request that was pushed and is unanswered will get a
+    /// reply.
     fn lost(&self, worker: WorkerIx);
-    /// Whether the worker may be asked.
+    /// Reports a change in whether requests may be sent to the worker: see [`Link::is_available`].
     fn available(&self, worker: WorkerIx, available: bool);
     /// Reports the worker's last high-water mark when the link ends.
     fn left(&self, last: HighWaterMark);
 }
 
-/// Ends the streams of a connection when it is dropped.
+/// A guard that ends both streams of a link's connection when it is dropped.
 struct Closing<'a>(&'a Link);
 
 impl Drop for Closing<'_> {
@@ -98,7 +100,8 @@ impl Drop for Closing<'_> {
 #[derive(Default)]
 struct ReportedState {
     available: bool,
-    /// A report is in progress. Its thread also reports any change that happens meanwhile.
+    /// Whether a thread is reporting a change of availability. That thread also reports any change that happens
+    /// meanwhile.
     telling: bool,
     changes: u64,
 }
@@ -111,9 +114,9 @@ pub struct Link {
     connected: AtomicBool,
     /// The durable journal seq in the worker's last reply; 0 if there was none on this connection.
     journal_seq: AtomicU64,
-    /// Whether the worker's database is worth asking, by its heartbeats.
+    /// Whether the worker's heartbeats show its database as healthy enough to be sent requests.
     healthy: AtomicBool,
-    /// Nothing has arrived since a call timed out.
+    /// Whether a call has timed out, and nothing has arrived from the worker since.
     silent: AtomicBool,
     /// Why the last connection has ended or failed, until there is a new one.
     error: Mutex<Option<String>>,
@@ -132,7 +135,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// `seed` spreads retries.
+    /// Creates a link to a worker, which connects once [`Link::run`] is called. `seed` seeds the jitter of the circuit
+    /// breaker's backoff.
     pub fn new(worker: WorkerIx, id: WorkerId, secret: Option<Secret>, seed: u64) -> Arc<Self> {
         let breaker = BreakerConfig {
             failures_to_open: FAILURES_TO_OPEN,
@@ -193,12 +197,13 @@ impl Link {
         }
     }
 
-    /// Sends what was pushed.
+    /// Has the requests that were pushed sent as soon as they are due. `company` says whether the batch should first
+    /// wait for other tasks to add to it.
     pub fn flush(&self, company: Company, now: Instant) {
         self.lanes.iter().for_each(|lane| lane.flush(company, now));
     }
 
-    /// Records that a call timed out.
+    /// Records that a call to the worker timed out. Several timeouts in a row open the circuit breaker.
     pub fn timed_out(&self, events: &dyn Events) {
         self.silent.store(true, Ordering::Relaxed);
         self.breaker.lock().on_failure(self.origin.elapsed(), FailureKind::Timeout);
@@ -206,7 +211,8 @@ impl Link {
         self.tell(events);
     }
 
-    /// Records whether the worker's database is worth asking.
+    /// Records whether the worker's heartbeats show its database as healthy. An unhealthy worker is reported as
+    /// unavailable.
     pub fn set_healthy(&self, healthy: bool, events: &dyn Events) {
         self.healthy.store(healthy, Ordering::SeqCst);
         self.tell(events);
@@ -220,34 +226,40 @@ impl Link {
         self.connected.load(Ordering::SeqCst)
     }
 
-    /// Why it is not connected, once an attempt has failed.
+    /// Returns the error with which the last connection to the worker ended or failed. `None` before any failure, and
+    /// once a new connection is up.
     pub fn error(&self) -> Option<String> {
         self.error.lock().clone()
     }
 
-    /// Whether replies arrive, however late. That tells an overloaded worker from a broken network.
+    /// Whether the link is connected and replies arrive, however late. That distinguishes an overloaded worker from a
+    /// broken network.
     pub fn is_heard(&self) -> bool {
         self.is_connected() && !self.silent.load(Ordering::Relaxed)
     }
 
+    /// Whether requests may be sent to the worker: the link is connected, the worker is healthy, and the circuit
+    /// breaker is closed.
     pub fn is_available(&self) -> bool {
         self.is_connected()
             && self.healthy.load(Ordering::SeqCst)
             && self.breaker_state() == BreakerState::Closed
     }
 
-    /// Names the present outage, once it has been reported. Nobody asks the worker while this stays the same.
+    /// Returns a number that identifies the worker's current outage, once that has been reported to [`Events`], and
+    /// otherwise `None`. If two calls return the same number, the worker was unavailable, and so not asked, all the
+    /// time in between.
     pub fn outage(&self) -> Option<u64> {
         let told = self.told.lock();
         (!told.available && !told.telling && !self.is_available()).then_some(told.changes)
     }
 
-    /// A client for the unary calls, while the link is up.
+    /// Returns a gRPC client for unary calls to the worker, or `None` while the link is down.
     pub fn client(&self) -> Option<ReplicaClient<Channel>> {
         self.channel.lock().clone().map(client)
     }
 
-    /// Sets the identity that every further call carries.
+    /// Sets the cluster identity that every further call to the worker carries.
     pub fn set_cluster(&self, identity: Option<ClusterIdentity>) {
         *self.cluster.lock() = identity;
     }
@@ -257,7 +269,7 @@ impl Link {
         life::authorize(message, self.secret.as_ref(), *self.cluster.lock())
     }
 
-    /// Sets the worker's gauges.
+    /// Updates the metrics that show whether this worker is connected, and the state of its circuit breaker.
     pub fn export(&self) {
         self.connected_gauge.set(f64::from(self.is_connected()));
         self.breaker_gauge.set(match self.breaker_state() {
@@ -288,7 +300,8 @@ impl Link {
         }
     }
 
-    /// Keeps the link up until `shutdown`. `address` is where the worker says it is.
+    /// Keeps the link connected until `shutdown`, and reconnects with a backoff. `address` names the worker process,
+    /// and any change of it starts a new connection.
     pub async fn run(
         self: Arc<Self>,
         mut address: watch::Receiver<Option<Target>>,
@@ -330,7 +343,7 @@ impl Link {
         }
     }
 
-    /// How far the worker's journal was durable at its last answer; 0 if it has not answered yet.
+    /// Returns the durable journal seq in the worker's last reply, or 0 if it has not replied on this connection.
     pub fn journal_seq(&self) -> u64 {
         self.journal_seq.load(Ordering::Relaxed)
     }
@@ -390,7 +403,8 @@ impl Link {
         parts.next().await.unwrap_or(Ok(()))
     }
 
-    /// Has the lane's batches sent until it is closed, and returns the replies.
+    /// Opens a stream to the worker that sends the lane's batches until the lane is closed. Returns the stream of
+    /// replies.
     async fn open(
         self: &Arc<Self>,
         channel: Channel,
@@ -544,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_thing_told_is_what_is_so() {
+    fn the_last_reported_availability_is_the_current_one() {
         let link = Link::new(0, WorkerId::new("w1").unwrap(), None, 1);
         let events = Slow { link: link.clone(), believes: Mutex::default() };
         link.connected.store(true, Ordering::SeqCst);

@@ -1,4 +1,7 @@
-//! The shell of a [lane](super::lane). The task that writes a stream takes its batches from here.
+//! The asynchronous shell around a [lane](super::lane)'s send queue.
+//!
+//! Any task may push requests into an [`Outbox`]. The task that writes the gRPC stream takes them out through
+//! [`Batches`], and is woken when a batch becomes due.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,25 +16,26 @@ use tokio::time::Sleep;
 
 use super::lane::{Batch, Due, Full, Waiting};
 
-/// Whether other tasks are about to add requests to a batch.
+/// A hint whether other tasks are about to add requests to the batch that is being sent to a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Company {
-    /// The batch waits until they have run.
+    /// More requests are likely, so the batch waits until the other ready tasks have run.
     Likely,
-    /// Waiting would only cost a system call.
+    /// No more requests are expected, so the batch is sent at once. Waiting would only cost a system call.
     Unlikely,
 }
 
+/// The send queue of one lane to a worker, shared between the tasks that push requests and the one that sends them.
 #[derive(Default)]
 pub(super) struct Outbox(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     waiting: Waiting,
-    /// Only the [`Batches`] with this number may take requests.
+    /// The number of the current stream. Only the [`Batches`] with this number may take requests, and older ones end.
     stream: u64,
     sender: Option<Waker>,
-    /// The next batch is to wait for [`Company`].
+    /// Whether the next batch should wait for other tasks to add requests: see [`Company`].
     expects_company: bool,
 }
 
@@ -85,12 +89,13 @@ fn wake(mut state: MutexGuard<'_, State>, company: Company) {
     }
 }
 
-/// Yields each batch once it may be sent. While the transport does not ask, requests gather.
+/// The stream of request batches of one connection. It yields each batch once that is due. While the transport does not
+/// poll it, requests gather into a larger batch.
 pub(super) struct Batches {
     outbox: Arc<Outbox>,
     number: u64,
     timer: Pin<Box<Sleep>>,
-    /// Present while a batch that is due waits for company.
+    /// The wait for other tasks to add their requests, while a batch that is due is delayed for that.
     lull: Option<BoxFuture<'static, ()>>,
 }
 

@@ -1,4 +1,4 @@
-//! Connects to other frontends.
+//! Creates the gRPC channels to other frontends, with their timeouts, pings and flow-control windows.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use tonic::transport::Endpoint;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// It connects when it is first used.
+/// Returns a client for the frontend at `address`, which connects when it is first used. Fails only if the address is
+/// malformed.
 pub fn peer(config: &Config, address: &str) -> Result<Peer, Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(error.to_string()))?
