@@ -18,9 +18,10 @@ use tokio_util::task::TaskTracker;
 
 use crate::lifecycle::{self, Driver, Shared, listeners};
 
-/// How often histograms are drained.
+/// The interval at which the Prometheus recorder's histograms are drained, so that their samples do not pile up between
+/// scrapes.
 const UPKEEP: Duration = Duration::from_secs(1);
-/// How long tasks may take to end.
+/// How long [`Frontend::stop`] waits for the frontend's tasks to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +34,7 @@ pub enum StartError {
     Listen { protocol: &'static str, setting: &'static str, address: SocketAddr, source: io::Error },
 }
 
-/// Where a frontend listens.
+/// The local addresses of a frontend's listeners, with the real ports where 0 was configured.
 #[derive(Clone, Copy, Debug)]
 pub struct Addresses {
     pub resp: SocketAddr,
@@ -42,7 +43,7 @@ pub struct Addresses {
     pub grpc: SocketAddr,
 }
 
-/// A frontend that has been started.
+/// A handle to a running frontend, with which it can be stopped.
 pub struct Frontend {
     pub addresses: Addresses,
     tasks: TaskTracker,
@@ -139,7 +140,8 @@ impl Frontend {
     }
 }
 
-/// Replaces port 0 in `address` with the real port.
+/// Binds a listener to `address`, and replaces port 0 in `address` with the real port. `protocol` and `setting` are for
+/// the error message.
 async fn listen(
     protocol: &'static str,
     setting: &'static str,

@@ -1,21 +1,23 @@
-//! Where a frontend's clients go while shards come and go, and when it sends them away. Pure: what the
-//! frontend can do and the time go in, a verdict comes out.
+//! Decides where a frontend's clients are routed while shards come and go, and when their connections are closed. The
+//! module is pure: [`Clients::next`] takes the current [`Facts`] and the time, and returns a [`Verdict`] that the
+//! driver applies.
 
 use std::time::Duration;
 
 use super::election::SILENCE;
 
-/// How long commands wait for the next active frontend before they get errors, and a frontend that is told to
-/// stop for its shards to move.
+/// How long commands wait for the next active frontend before they get errors. It is also how long a stopping frontend
+/// waits for its shards to move.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// A stopping frontend redirects its clients for this long, so that busy ones have left when it closes.
 const REDIRECT_TIME: Duration = Duration::from_secs(1);
-/// Outlasts a reconnect, and lets waiting commands get their errors first.
+/// How long a frontend must be isolated before it disconnects its clients. This outlasts a reconnect, and lets waiting
+/// commands get their errors first.
 const ALONE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a pause of this process, commands wait this long for news of a successor.
 const CATCH_UP: Duration = Duration::from_millis(300);
 
-/// The kinds of [`super::Route`].
+/// The variants of [`super::Route`] without their payloads, for the pure code that chooses among them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Way {
     Local,
@@ -25,39 +27,44 @@ pub(super) enum Way {
     Loading,
 }
 
+/// The state of a frontend from which the route of its clients is decided.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Facts {
     pub(super) is_sharded: bool,
     pub(super) is_leader: bool,
-    /// Its own gateways can serve, or redirect.
+    /// Whether this frontend's own gateways can serve or redirect commands.
     pub(super) is_open: bool,
     pub(super) has_uplink: bool,
-    /// The next active frontend has to wait: for this one's commands, or for the workers' disks.
+    /// Whether the next active frontend is delayed for a known reason: it waits for this one's commands to finish, or
+    /// for the workers' slow disks. That time does not count towards [`WAIT_MAX`].
     pub(super) is_held_up: bool,
-    /// Another frontend answers.
+    /// Whether this frontend is in contact with another frontend.
     pub(super) has_company: bool,
-    /// Enough of them for a quorum of some partition. The worker on its own machine alone serves nobody.
+    /// Whether this frontend reaches enough workers for a quorum of some partition. The worker on its own machine is
+    /// not enough.
     pub(super) reaches_workers: bool,
     pub(super) is_stopping: bool,
-    /// Another frontend could serve its clients.
+    /// Whether another frontend could serve this one's clients.
     pub(super) has_successor: bool,
-    /// It holds no shard, and knows where each one is.
+    /// Whether this frontend holds no shard, and knows where each one is served.
     pub(super) has_handed_over: bool,
     pub(super) has_clients: bool,
 }
 
+/// The decision on what to do with a frontend's clients.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Verdict {
     pub(super) way: Way,
-    /// Close the listeners, and each connection once it has its answers.
+    /// Whether to close the listeners, and each connection once its commands are answered.
     pub(super) closes: bool,
-    /// Close the connections, so that the clients move to another frontend.
+    /// Whether this frontend is isolated and must close its connections, so that the clients move to another frontend.
     pub(super) is_cut_off: bool,
-    /// The process was paused, and has probably been replaced.
+    /// Whether this process has just resumed from a pause, in which it has probably been replaced as the active
+    /// frontend.
     pub(super) is_catching_up: bool,
 }
 
-/// For how long a condition has held without a break.
+/// A timer that holds the time since which a condition has been true without a break, or `None` while it is false.
 #[derive(Default)]
 struct Since(Option<Duration>);
 
@@ -68,10 +75,12 @@ impl Since {
     }
 }
 
+/// The state machine that chooses the route of a frontend's clients, and times how long they have waited.
 #[derive(Default)]
 pub(super) struct Clients {
     pub(super) way: Way,
-    /// The clients of a single frontend have nowhere to move.
+    /// Whether this frontend has ever been in contact with another. If not, it never sends its clients away, because
+    /// they have nowhere to move.
     pub(super) knows_another: bool,
     waiting: Since,
     stopping: Since,
@@ -82,12 +91,14 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// There is a successor, and it gets its own time to recover.
+    /// Restarts the timers for waiting clients and for stopping. Call it when a new frontend has claimed the cluster,
+    /// so that it gets the full time to recover.
     pub(super) fn wait_longer(&mut self) {
         (self.waiting, self.stopping) = Default::default();
     }
 
-    /// Call it whenever the facts have changed, and several times a second.
+    /// Decides the clients' route, and whether their connections are closed. Call it whenever the facts have changed,
+    /// and several times a second.
     pub(super) fn next(&mut self, it: Facts, now: Duration) -> Verdict {
         if now - std::mem::replace(&mut self.looked_at, now) >= SILENCE {
             self.caught_up_at = now + CATCH_UP;

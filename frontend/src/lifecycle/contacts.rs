@@ -1,4 +1,8 @@
-//! Which of the frontends that this one polls have failed. Pure: answers and the time go in.
+//! Tracks the other frontends that this one polls, and decides which of them have failed.
+//!
+//! Each [`Contact`] has an [`Election`] that raises a suspicion. This module turns suspicions into failures, waits
+//! longer if several frontends are late at once, and keeps shards from a frontend that has failed recently. It is pure:
+//! the caller passes in the answers and the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,28 +13,33 @@ use tercet_proto::frontends::Report;
 
 use super::election::{Election, PeerStatus, Workers};
 
-/// The successor of a hand-over whose chosen standby is stopping too. No incarnation is 0.
+/// A successor in a hand-over that stands for any frontend. It is used when the chosen standby is stopping too. No real
+/// incarnation is 0.
 pub(super) const ANYBODY: u64 = 0;
 /// A frontend that has failed without a restart gets no shard for this long. The pause doubles with each
 /// failure in a row, up to [`DOUBLINGS_MAX`] times.
 const PAUSE: Duration = Duration::from_secs(2);
 const DOUBLINGS_MAX: u32 = 5;
-/// If several frontends are late at once, the cause is probably shared, and moving their shards would add load.
-/// They count as failed only after this long.
+/// How long late frontends are only suspected, and do not count as failed, if several are late at once. The cause is
+/// then probably shared, and moving their shards would add load.
 const SHARED_CAUSE_GRACE: Duration = Duration::from_secs(4);
 
+/// The state of one incarnation of another frontend that this one polls.
 pub(super) struct Contact {
     pub(super) active: Active,
     election: Election,
-    /// The last report of this very incarnation.
+    /// The last report from this incarnation of the frontend; `None` before the first, and after it has handed its
+    /// shard over.
     pub(super) report: Option<Report>,
-    /// Why it counts as failed, and since when.
+    /// The reason why the frontend counts as failed, and since when; `None` if it does not.
     pub(super) failure: Option<(&'static str, Duration)>,
-    /// The same before it counts.
+    /// The reason why the frontend is suspected of having failed, and since when. A suspicion counts as a failure at
+    /// once, unless several frontends are late together.
     suspicion: Option<(&'static str, Duration)>,
-    /// Its last poll has failed or met another incarnation, so it is not merely late.
+    /// Whether the last poll of the frontend has failed or reached another incarnation, so that it is not merely late.
     is_gone: bool,
     failures: u32,
+    /// The time from which the frontend may be given shards again after a failure.
     pub(super) trusted_from: Duration,
 }
 
@@ -39,7 +48,8 @@ impl Contact {
         self.report.as_ref().is_some_and(|report| !report.tenures.is_empty())
     }
 
-    /// One that is starting and has not found its workers says nothing about the others.
+    /// Whether the frontend is suspected without being gone. A frontend that is starting and has not found its workers
+    /// does not count, since it is no sign of a shared cause.
     fn is_late(&self) -> bool {
         let is_starting =
             !self.has_shards() && self.report.as_ref().is_some_and(|report| !report.has_workers);
@@ -51,7 +61,7 @@ impl Contact {
     }
 }
 
-/// What an answer from its address says about the incarnation `id`.
+/// Interprets the result of polling the address of the incarnation `id`. `polled` is `None` if the poll failed.
 pub(super) fn status_of(id: Incarnation, polled: Option<&Report>, me: Incarnation) -> PeerStatus {
     let Some(report) = polled else { return PeerStatus::Unreachable };
     match report.release {
@@ -70,7 +80,8 @@ pub(super) struct Contacts {
 }
 
 impl Contacts {
-    /// Keeps these frontends, and those whose failures still count. `deposed_at` is for [`Election::new`].
+    /// Adds a contact for each frontend in `wanted`, and drops all others unless they have failed recently.
+    /// `deposed_at` is when this frontend last ceased to lead.
     pub(super) fn keep(&mut self, wanted: &[Active], deposed_at: Option<Duration>, now: Duration) {
         let is_wanted = |id: &Incarnation| wanted.iter().any(|active| active.incarnation == *id);
         self.all.retain(|id, contact| is_wanted(id) || contact.has_failed_lately(now));
@@ -98,17 +109,18 @@ impl Contacts {
         self.all.iter_mut().filter_map(update).collect()
     }
 
-    /// Whether any of them answers.
+    /// Whether any polled frontend has reported and is not suspected of having failed.
     pub(super) fn has_company(&self) -> bool {
         self.all.values().any(|contact| contact.suspicion.is_none() && contact.report.is_some())
     }
 
-    /// Whether the last poll of any of them has not failed, even if that one has lost its workers.
+    /// Whether any polled frontend is reachable, as far as its last poll shows, even if it has lost its workers.
     pub(super) fn has_answers(&self) -> bool {
         self.all.values().any(|contact| !contact.is_gone)
     }
 
-    /// Returns whether the poll has brought news.
+    /// Records the result of a poll of the frontend `id`. Returns `false` if it only repeats the last report, or the
+    /// frontend is not a contact.
     pub(super) fn hear(
         &mut self,
         id: Incarnation,
@@ -119,7 +131,7 @@ impl Contacts {
         let Some(contact) = self.all.get_mut(&id) else { return false };
         contact.election.hear(status, now);
         contact.is_gone = !matches!(status, PeerStatus::Alive | PeerStatus::CutOff);
-        // It has handed its shard over, which is no failure to remember.
+        // A frontend that has handed its shard over must not be remembered as having failed.
         contact.report.take_if(|_| matches!(status, PeerStatus::Released { .. }));
         let Some(report) = polled.filter(|report| report.incarnation == id.0) else { return true };
         // A repeated report comes without its placement.
@@ -130,7 +142,7 @@ impl Contacts {
         is_news
     }
 
-    /// Decides who has failed. Call it several times a second.
+    /// Updates which of the polled frontends are suspected, and which count as failed. Call it several times a second.
     pub(super) fn judge(&mut self, workers: Workers, now: Duration) {
         for contact in self.all.values_mut() {
             let since = contact.suspicion.map_or(now, |(_, since)| since);

@@ -1,4 +1,4 @@
-//! Keeps file descriptors from clients, so that workers and other frontends can always connect.
+//! Reserves file descriptors that clients cannot use up, so that workers and other frontends can always connect.
 //!
 //! The system hands out the lowest free descriptor. So if no client keeps one above a certain number, all higher
 //! ones are the cluster's, however the clients are spread over ports, routes and handshakes.
@@ -13,9 +13,11 @@ use tercet_tls::Listener;
 
 use super::Shared;
 
-/// A quarter of the limit is reserved, and at most this many.
+/// The maximum number of file descriptors that are reserved for the cluster's own use. Below that, a quarter of the
+/// limit on open files is reserved.
 const RESERVED_MAX: u64 = 2_048;
-/// HTTP gets this many of those, so that status and metrics work while a Redis client leaks connections.
+/// The number of reserved file descriptors that HTTP clients may use, so that status and metrics work while a Redis
+/// client leaks connections.
 const FOR_HTTP: usize = 32;
 
 fn for_clients() -> usize {

@@ -1,59 +1,63 @@
-//! When another frontend counts as failed. Pure: news and the time go in, a reason comes out.
+//! The failure detector for one other frontend, which decides when a standby should claim the cluster. It is pure: the
+//! results of polls, the workers' reports and the time go in, and a reason for a claim comes out.
 //!
 //! A needless claim is safe, but costs clients a pause and some UNCERTAIN answers.
 
 use std::time::Duration;
 
-/// A poll is answered after this long even if nothing has changed.
+/// A poll from another frontend is answered after this long even if this frontend's report has not changed.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the active frontend may be silent. It outlasts a poll whose packet is lost twice: TCP
-/// sends it again after 200 ms, and after 400 ms more.
+/// How long the active frontend may be silent before it is suspected. This outlasts a poll whose packet is lost twice:
+/// TCP sends it again after 200 ms, and after 400 ms more.
 pub(super) const SILENCE: Duration = Duration::from_millis(750);
-/// How long it may be without its workers. Its calls have timed out by then, and this leaves time
-/// for its first probes, which a worker answers even if its disk is slow.
+/// How long the active frontend may report that it has lost the workers before a standby takes over. Its calls have
+/// timed out by then, and this leaves time for its first probes, which a worker answers even if its disk is slow.
 const WITHOUT_WORKERS: Duration = Duration::from_millis(400);
 /// A longer gap between two checks means that this process was paused.
 const OWN_PAUSE: Duration = Duration::from_millis(600);
-/// How long a chosen successor has the cluster to itself.
+/// How long the other standbys wait for the chosen successor of a hand-over before they claim the cluster themselves.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// One failure may be a broken connection. The second is a failure to connect.
+/// The number of failed polls in a row after which a frontend counts as unreachable. One failure may be a broken
+/// connection, but the second is a failure to connect.
 const FAILURES: u32 = 2;
-/// Two heartbeats: how long the workers may take to report a frontend that has just become active.
+/// How long the workers may take to report a frontend that has just become active, which is two heartbeats. For this
+/// long, a deposed frontend does not trust their report that none is active.
 const HEARSAY_DELAY: Duration = Duration::from_secs(5);
 
 /// The outcome of polling the active frontend's address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PeerStatus {
     Alive,
-    /// Alive, but most workers send it neither replies nor keepalives.
+    /// The frontend answers, but most workers send it neither replies nor keepalives.
     CutOff,
-    /// It has handed over.
+    /// The frontend has handed its shard over. `to_us` says whether this frontend is asked to claim it.
     Released {
         to_us: bool,
     },
-    /// Another incarnation answers.
+    /// Another incarnation answers at the frontend's address.
     Replaced,
     Unreachable,
 }
 
-/// The state reported by the workers' heartbeats.
+/// A summary of the voting workers' latest heartbeats, as far as it matters for failover.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Workers {
-    /// How many may be asked.
+    /// The number of voting workers that are members and are not dead, and so may be sent requests.
     pub(super) count: u32,
-    /// A majority is alive.
+    /// Whether a majority of the voters is alive and commits.
     pub(super) are_alive: bool,
-    /// A majority is in the middle of a slow commit, which commands would still wait for.
+    /// Whether a majority of the voters is in the middle of a slow commit, which commands would still wait for.
     pub(super) are_slow: bool,
-    /// A majority is in touch with a frontend that says it is active.
+    /// Whether the workers are in touch with a frontend that says it is active: at least one voter says so, and no
+    /// majority says otherwise.
     pub(super) hear_active: bool,
-    /// A majority knows no other frontend than this one.
+    /// Whether a majority of the voters sends heartbeats to no other frontend than this one.
     pub(super) know_only_us: bool,
-    /// Some worker knew another one when it was last heard.
+    /// Whether some worker sent heartbeats to another frontend too when it was last heard.
     pub(super) know_another: bool,
 }
 
-/// One standby's view of one active incarnation.
+/// A standby's failure detector for one incarnation of the active frontend.
 #[derive(Debug)]
 pub(super) struct Election {
     /// When this process last lost the cluster without handing it over.
@@ -62,7 +66,7 @@ pub(super) struct Election {
     has_met: bool,
     heard_at: Duration,
     failures: u32,
-    /// The last answer, and since when it has been the same.
+    /// The status from the last poll that was answered, and the time since which the answers have had that status.
     answer: Option<(PeerStatus, Duration)>,
 }
 
@@ -83,7 +87,8 @@ impl Election {
         }
     }
 
-    /// Why to claim now, if at all. Call it several times a second.
+    /// Returns the reason for claiming the cluster at this time, or `None` if the active frontend should be left alone.
+    /// Call it several times a second.
     pub(super) fn look(&mut self, workers: Workers, now: Duration) -> Option<&'static str> {
         if now - std::mem::replace(&mut self.looked_at, now) > OWN_PAUSE {
             *self = Self { has_met: self.has_met, ..Self::new(self.deposed_at, now) };
@@ -143,7 +148,7 @@ mod tests {
         election
     }
 
-    /// When it claims, if it gets this news every 100 ms for a minute.
+    /// Returns the millisecond at which the standby claims, if it gets this poll result every 100 ms for a minute.
     fn claims_at(mut election: Election, peer_status: Option<PeerStatus>, workers: Workers) -> Option<u64> {
         (0..60_000).step_by(100).find(|now| {
             peer_status.inspect(|peer_status| election.hear(*peer_status, ms(*now)));
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_news_has_its_delay() {
+    fn each_peer_status_leads_to_a_claim_after_its_own_delay() {
         for (peer_status, expected) in [
             (Some(PeerStatus::Alive), None),
             (None, Some(800)),

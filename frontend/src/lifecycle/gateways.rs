@@ -1,5 +1,8 @@
-//! The gateways of a frontend. Those of the only shard last for one tenure, so that nothing which they have
-//! cached outlives a time in which another frontend was active. Those of several shards last until a merge.
+//! A frontend's RESP and HTTP gateways, and the [`Instance`] that ties them to a coordinator.
+//!
+//! With one shard, the gateways last for one tenure, so that nothing which they have cached outlives a time in which
+//! another frontend was active. With several shards, they last until a merge. State that clients can see, such as
+//! client ids and the values of CONFIG SET, passes to the next gateways in a hand-over state.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -32,11 +35,13 @@ use super::clients::WAIT_MAX;
 use super::{RETRY, Shared, draw_incarnation};
 
 const SETTLE_POLL: Duration = Duration::from_millis(1);
-/// How long commands wait for the subscribers of the previous frontend.
+/// How long commands on a newly active frontend wait for the subscribers of the previous one to move here.
 const LISTENERS_TIMEOUT: Duration = Duration::from_millis(200);
-/// More client ids than the previous frontend can have given out since its last report.
+/// The number of client ids that a new active frontend skips. It is more than the previous frontend can have given out
+/// since its last report.
 const CLIENT_ID_GAP: u64 = 1_000_000;
-/// More than the replication offset of the previous frontend can have risen since its last report.
+/// The margin by which the replication offset is raised for the next active frontend. It is more than the offset can
+/// have risen since the last report.
 const OFFSET_GAP: u64 = 1_000_000_000;
 /// The pause before background work that has panicked starts again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -54,13 +59,13 @@ async fn keep_running<F: Future<Output = ()>>(
     }
 }
 
-/// The two gateways over one coordinator.
+/// The RESP gateway and the HTTP gateway, which share one coordinator.
 pub(super) struct Gateways {
     pub(super) resp: Arc<Gateway>,
     pub(super) rest: Api,
-    /// HTTP requests without an answer. Once it is closed, no more may begin.
+    /// Tracks the HTTP requests that are not answered yet. Once it is closed, no more may begin.
     pub(super) requests: TaskTracker,
-    /// Ends event streams and background work.
+    /// Cancelled when the gateways leave or close, which ends their event streams and background work.
     ended: CancellationToken,
 }
 
@@ -79,7 +84,8 @@ impl Gateways {
         tokio::spawn(self.ended.clone().run_until_cancelled_owned(work.boxed()));
     }
 
-    /// Arriving sessions name their users. If those are damaged, clients are told so.
+    /// Returns a future that loads the ACL users, and retries while the read fails. Sessions that arrive from another
+    /// frontend need them. If the stored users are damaged, the future ends, and clients are told so.
     pub(super) fn load_users(&self) -> impl Future<Output = ()> + use<> {
         let users = self.resp.users.clone();
         async move {
@@ -89,7 +95,8 @@ impl Gateways {
         }
     }
 
-    /// Starts nothing new, and waits a bounded time for what has been started. Returns whether that has ended.
+    /// Stops the gateways from starting commands, and waits a bounded time for running ones. Returns whether all Redis
+    /// clients' commands have ended.
     pub(super) async fn settle(&self) -> bool {
         let (clients, limit) = (&self.resp.clients, tercet_resp::server::drain_timeout(&self.resp.config));
         // HTTP goes first, so that Redis clients do not wait for a slow upload.
@@ -105,7 +112,7 @@ impl Gateways {
         timeout(limit, settled).await.is_ok()
     }
 
-    /// Sends the connections on to the next route.
+    /// Makes the connections leave these gateways for the next route, and ends the background work.
     pub(super) fn leave(&self) {
         self.requests.close();
         self.resp.failover.trust_until(None);
@@ -120,7 +127,7 @@ impl Gateways {
         self.ended.cancel();
     }
 
-    /// How many subscribers and monitors would follow to the next frontend.
+    /// Returns the number of subscribers and monitors that would follow to the next frontend.
     pub(super) fn listeners(&self) -> usize {
         let clients = self.resp.clients.all();
         let movable = clients.iter().filter(|client| client.peer.ip().is_some());
@@ -159,22 +166,27 @@ impl Gateways {
     }
 }
 
-/// A pair of gateways, and what they run over.
+/// A pair of gateways together with the engine that they run on. The driver replaces the instance when the frontend's
+/// incarnation changes, or the cluster goes between one shard and several.
 pub(super) struct Instance {
     pub(super) gateways: Arc<Gateways>,
-    /// That of the only shard, which answers LOADING until its tenure. With several shards it stays idle.
+    /// The engine of the only shard, which answers LOADING until its tenure begins. With several shards it stays idle.
     cluster: Arc<Cluster>,
     /// Whether [`Self::open`] has been called.
     pub(super) is_open: bool,
     pub(super) began: Instant,
-    /// Runs while it has an uplink.
+    /// The task that mirrors the active frontend's search indexes. It runs while this frontend is a standby with an
+    /// uplink.
     pub(super) mirroring: Option<AbortOnDropHandle<()>>,
-    /// Goes on while the gateways close, because their last commands may still publish.
+    /// The task that keeps the users current and, with several shards, also the scripts and functions, and forwards
+    /// published messages to the other frontends. It goes on while the gateways close, because their last commands may
+    /// still publish.
     _neighbours: AbortOnDropHandle<()>,
 }
 
 impl Instance {
-    /// No other instance may have written as `me`.
+    /// Creates the gateways and their engine, for one shard or for several. `me` is the incarnation in the engine's
+    /// writes, so no other instance may have written with it.
     pub(super) fn new(
         is_sharded: bool,
         me: Incarnation,
@@ -206,12 +218,13 @@ impl Instance {
         Self { gateways, cluster, is_open: false, began: Instant::now(), mirroring: None, _neighbours }
     }
 
-    /// `None` unless it is for several shards.
+    /// Returns the routing table of the shards, or `None` if this instance is for a cluster with one shard.
     pub(super) fn shards(&self) -> Option<&Arc<Shards>> {
         self.gateways.resp.coordinator.shards()
     }
 
-    /// What a new tenure runs on.
+    /// Returns the engine and the coordinator on which a new tenure of `shard` runs: this instance's own for the only
+    /// shard, and new ones for one of several.
     pub(super) fn engine_for(
         &self,
         shard: &Shard,
@@ -236,8 +249,8 @@ impl Instance {
         (cluster.clone(), coordinator.for_shard(Arc::new(ClusterEngine(cluster))))
     }
 
-    /// Takes over what the previous gateways have left, and only then starts eviction: CONFIG SET may have
-    /// raised or lifted `maxmemory`.
+    /// Applies the hand-over state of the previous gateways, and only then starts eviction and the deletion of expired
+    /// fields. The order matters, because CONFIG SET may have raised or lifted `maxmemory`.
     pub(super) fn open(&mut self, handover_state: Option<HandoverState>, resp_address: String) {
         let gateway = self.gateways.resp.clone();
         self.is_open = true;

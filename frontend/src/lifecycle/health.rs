@@ -13,24 +13,30 @@ use super::clients::Way;
 use super::{Driver, settings};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// To find the conditions costs a walk over all partitions.
+/// The interval at which conditions are checked for the log. It is long because finding them costs a walk over all
+/// partitions.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
+/// This frontend's current symptoms, and the record of which conditions have been logged.
 #[derive(Default)]
 pub(super) struct Health {
     pub(super) symptoms: Vec<Symptom>,
     examined_at: Duration,
-    /// By name and part.
+    /// The conditions that have been logged as begun and not yet as ended, each as its name and the affected part of
+    /// the cluster.
     logged: BTreeSet<(String, String)>,
     logged_at: Duration,
 }
 
-/// Whether a standby says that it cannot relay. It would be no better as the active frontend.
+/// Whether a frontend's report says that it is cut off, so that it can neither serve nor relay its clients. Such a
+/// standby would be no better as the active frontend.
 pub(super) fn is_cut_off(report: &Report) -> bool {
     report.symptoms.iter().any(|symptom| symptom.name == Name::FrontendCutOff.as_str())
 }
 
 impl Driver {
+    /// Gathers this frontend's symptoms, gives the gateway those of all frontends, and logs changed conditions. It does
+    /// so once a second, or at every call while this frontend is cut off.
     pub(super) fn examine(&mut self, now: Duration) {
         // The end of being cut off is urgent, because a hand-over may wait for it.
         if now < self.health.examined_at + INTERVAL && !is_cut_off(&self.shared.report.borrow()) {
@@ -63,7 +69,7 @@ impl Driver {
         }
     }
 
-    /// Why this frontend can neither serve its clients nor pass them on, if the fault may be its own.
+    /// Returns the reason why this frontend can neither serve its clients nor relay them, if the fault may be its own.
     fn isolation(&self) -> Option<String> {
         let error = self.upstream.as_ref().and_then(|upstream| upstream.error.as_ref());
         let is_lost = self.clients.way == Way::Loading && self.claim.is_some() && !self.is_named();

@@ -1,8 +1,9 @@
-//! What other frontends say about a newer leader than the ring's.
+//! Handles reports from other frontends that name a newer leader than this frontend's ring configuration does.
 //!
-//! A frontend that is cut off from the workers can learn of its successor in no other way. But a frontend in a copy
-//! of the cluster has the same identity, and tells of claims that these workers never decided. So the workers are
-//! asked first, and their word counts whenever it comes.
+//! A frontend that is cut off from the workers can learn of its successor in no other way. But a frontend in a copy of
+//! the cluster has the same identity, and reports claims that these workers never decided. So the workers are asked
+//! first. The claim is believed if they have not answered after [`DOUBT`], and their answer overrides it whenever that
+//! arrives.
 
 use std::time::Duration;
 
@@ -12,30 +13,35 @@ use tercet_proto::frontends::{Claim, Report};
 
 use super::Driver;
 
-/// How long the workers have for their answer before a claim is believed.
+/// How long the workers have to refute a claim that another frontend has reported, before this frontend believes it.
 const DOUBT: Duration = Duration::from_millis(200);
 
+/// The claims to leadership that this frontend knows only from other frontends' reports.
 #[derive(Default)]
 pub(super) struct Hearsay {
-    /// The newest claim that the workers have neither confirmed nor refuted, and when they were asked.
+    /// The newest reported claim that the workers have neither confirmed nor refuted, with the time at which they were
+    /// asked and the marker of that read.
     open: Option<(Claim, Duration, Reread)>,
+    /// The last reported claim that the workers have refuted. Reports that carry it are ignored.
     refuted: Option<Claim>,
 }
 
 impl Driver {
-    /// False also while only one of the two frontends has learned the identity from the workers.
+    /// Whether `report` has the same cluster identity as this frontend's ring. It is also false while only one of the
+    /// two frontends has learned the identity from the workers.
     pub(super) fn is_of_cluster(&self, report: &Report) -> bool {
         self.ring
             .as_ref()
             .is_some_and(|ring| ring.identity.map(|identity| identity.0) == report.cluster_identity)
     }
 
-    /// Whether the frontend follows a leader that these workers never chose.
+    /// Whether `report` comes from a frontend that follows a leader which these workers never chose.
     pub(super) fn is_refuted(&self, report: &Report) -> bool {
         report.claim.is_some() && report.claim == self.hearsay.refuted
     }
 
-    /// Asks the workers about the report's claim, if that is news.
+    /// Asks the workers to confirm the claim in `report`, if that is newer than any known claim and belongs to this
+    /// cluster.
     pub(super) fn hear_claim(&mut self, report: &Report) {
         let known = self.hearsay.open.as_ref().map(|(claim, ..)| claim).or(self.claim.as_ref());
         let news = report.claim.as_ref().filter(|claim| known.is_none_or(|known| known.epoch < claim.epoch));
@@ -45,7 +51,8 @@ impl Driver {
         }
     }
 
-    /// Learns the ring's leader, and then a newer one that the workers have not refuted in time.
+    /// Updates the known leader: first from the ring, and then from a newer reported claim if the workers have not
+    /// refuted that in time.
     pub(super) fn learn_leader(&mut self, ring: &RingConfig, now: Duration) {
         let register = self.membership.membership();
         let settled = self.hearsay.open.take_if(|(claim, _, reread)| {
@@ -69,7 +76,7 @@ impl Driver {
         self.learn(decided);
         match &self.hearsay.open {
             Some((claim, since, _)) if now >= *since + DOUBT => self.learn(Some(claim.clone())),
-            // A read that was under way has not answered this question.
+            // Ask again, because the answer to a read that was already in flight does not count.
             Some(_) => _ = register.reread(),
             None => {}
         }

@@ -1,7 +1,8 @@
-//! The settings by which a frontend deletes data: `maxmemory`, its policy, and `archive-retention`.
+//! Reconciles among the frontends the settings by which data is deleted: `maxmemory`, its eviction policy, and
+//! `archive-retention`.
 //!
 //! One frontend with a wrong value would apply it at the next failover, and nobody could undo that. So each frontend
-//! goes by the most generous values among those that it has heard.
+//! applies the values that keep the most data, among its own and those in the others' reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +12,13 @@ use tercet_proto::frontends::{Evictable, Keeping};
 
 use super::{Driver, REPORTS_MAX};
 
-/// For how long the settings of a frontend count after it has failed or was retired.
+/// How long another frontend's retention settings still count after its last report, when it has failed or was retired.
 const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+/// The retention settings under which nothing is evicted or trimmed.
 const EVERYTHING: Keeping =
     Keeping { dataset_bytes: u64::MAX, archive_seconds: u64::MAX, evictable: Evictable::None as i32 };
 
+/// Returns the settings in `config` that decide how much data is kept, in the form in which reports carry them.
 pub(super) fn of(config: &Config) -> Keeping {
     let evictable = match config.eviction_policy {
         EvictionPolicy::NoEviction => Evictable::None,
@@ -29,7 +32,7 @@ pub(super) fn of(config: &Config) -> Keeping {
     }
 }
 
-/// The settings of the other frontends by their names, and when each was heard last. Pure.
+/// The retention settings of the other frontends by name, each with the time at which it was last reported. Pure.
 #[derive(Default)]
 pub(super) struct OthersKeeping(BTreeMap<String, (Keeping, Duration)>);
 
@@ -40,6 +43,8 @@ impl OthersKeeping {
         }
     }
 
+    /// Returns the settings that keep the most data, among `own` and the other frontends'. Forgets those that are older
+    /// than [`LIFETIME`].
     fn most(&mut self, own: Keeping, now: Duration) -> Keeping {
         self.0.retain(|_, (_, heard_at)| now < *heard_at + LIFETIME);
         self.0.values().fold(own, |most, (other, _)| Keeping {
@@ -51,7 +56,8 @@ impl OthersKeeping {
 }
 
 impl Driver {
-    /// Notes the settings in the others' reports, and gives the most generous ones to eviction and the archive.
+    /// Records the retention settings in the other frontends' reports, and applies the ones that keep the most data to
+    /// eviction and the archive.
     pub(super) fn agree_on_keeping(&mut self, now: Duration) {
         let own = of(&self.shared.config);
         // The leader of several shards lists the frontends that this one does not poll.
@@ -61,7 +67,8 @@ impl Driver {
                 self.others_keeping.hear(&report.name, theirs, now);
             }
         }
-        // After a start of all frontends, the others report only once one leads.
+        // After a start of all frontends, the others report only once one leads. Delete nothing until they have had the
+        // time.
         let is_early = self.workers.know_another
             && self.others_keeping.0.is_empty()
             && self.held.values().all(|held| held.is_linking());

@@ -21,7 +21,8 @@ use super::{Route, Shared};
 
 const CUT_OFF: &[u8] = b"-LOADING this frontend is cut off from the cluster; try another one\r\n";
 
-/// Serves until the frontend closes, and then lets commands finish for a bounded time.
+/// Accepts Redis clients on `listener` until the frontend closes, and then lets their commands finish for a bounded
+/// time. While the frontend is cut off, it refuses new clients and disconnects the others.
 pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Shared>) {
     let clients = Mutex::new(JoinSet::new());
     let accept = server::accept(resp_listener(listener, &shared), |stream, peer| {
@@ -58,7 +59,7 @@ pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Sh
     }
 }
 
-/// As [`serve_resp`].
+/// Serves HTTP clients on `listener` until the frontend closes, and then lets their requests finish for a bounded time.
 pub(crate) async fn serve_rest(listener: TcpListener, shared: Arc<Shared>) {
     let (config, closing) = (shared.config.clone(), shared.closing.clone());
     let listener = rest_listener(listener, &shared);
@@ -66,8 +67,8 @@ pub(crate) async fn serve_rest(listener: TcpListener, shared: Arc<Shared>) {
     tercet_rest::serve_with(listener, &config, Box::new(handler), closing).await;
 }
 
-/// Accepts HTTP connections on the liveness thread while the command threads do not. `listener` is a
-/// duplicate of the one that [`serve_rest`] has.
+/// Accepts HTTP connections on the liveness thread while the command threads are stalled, so that health checks are
+/// still answered. `listener` is a duplicate of the one that [`serve_rest`] has.
 pub(crate) async fn serve_rest_in_stalls(listener: TcpListener, shared: Arc<Shared>) {
     let (config, closing) = (shared.config.clone(), shared.closing.clone());
     let listener = rest_listener(listener, &shared).gated(shared.commands.is_stalled.subscribe());
@@ -83,7 +84,7 @@ async fn answer_in_stall(shared: Arc<Shared>, request: Request) -> Response {
             Some((StatusCode::SERVICE_UNAVAILABLE, "stuck\n").into_response())
         }
         ("/healthz", _) => Some(Box::pin(http::serve(shared.clone(), request)).await),
-        // This takes the cores' locks, which the liveness thread must not wait for.
+        // The readiness check takes the cores' locks, which the liveness thread must not wait for.
         ("/readyz", Route::Local(gateways)) => {
             let answer =
                 move || thread::block_on(&tokio::runtime::Handle::current(), gateways.rest.call(request));

@@ -1,6 +1,9 @@
-//! The liveness thread. It answers heartbeats, polls of standbys and health checks, so a command
-//! that occupies the command threads does not look like a dead frontend. It also watches those
-//! threads, so that one which is stuck does.
+//! Detects stalled command threads from a separate *liveness thread*.
+//!
+//! That thread answers heartbeats, polls of standbys and health checks, so a long command that occupies the command
+//! threads does not look like a dead frontend. It also watches those threads, which give a *pulse* several times a
+//! second. Without a pulse they count as *stalled*, and after a longer time as *stuck*. A stuck frontend fails its
+//! health checks and polls, so that a standby takes over.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,20 +17,24 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Time is counted in checks, so that a pause of the whole process is not taken for a stall.
+/// The interval at which the liveness thread checks the command threads' pulse. Stalls are measured in checks rather
+/// than by a clock, so that a pause of the whole process is not taken for one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// After this many checks without a pulse, the liveness thread accepts HTTP connections.
+/// The number of checks without a pulse after which the command threads count as stalled, and the liveness thread
+/// accepts HTTP connections.
 const STALLED_CHECKS: u32 = 3;
-/// A stall counts as stuck after this many checks in a row at which the process was idle …
+/// Stalled command threads count as stuck after this many checks in a row at which the process used almost no processor
+/// time.
 const IDLE_CHECKS_MAX: u32 = 20;
-/// … or after this many in all.
+/// The command threads count as stuck after this many checks without a pulse, even if the process is computing.
 const STALLED_CHECKS_MAX: u32 = 300;
-/// After this many checks in a row at which they were stuck, the command threads are given up for lost.
+/// The number of checks for which the command threads may stay stuck before they are given up, and the process is
+/// aborted.
 const STUCK_CHECKS_MAX: u32 = 3_000;
 /// A process that uses less processor time than this between two checks is idle.
 const COMPUTING_MIN: Duration = Duration::from_millis(5);
 
-/// The checks since the last pulse.
+/// Counts the checks since the command threads' last pulse, to decide whether they are stuck.
 #[derive(Default)]
 struct Stall {
     checks: u32,
@@ -70,7 +77,7 @@ impl CommandThreads {
         }
     }
 
-    /// The command threads call this several times a second.
+    /// Signals to the liveness thread that the command threads are running. They must call it several times a second.
     pub(super) fn pulse(&self) {
         self.has_pulse.store(true, Ordering::Relaxed);
     }
@@ -79,8 +86,8 @@ impl CommandThreads {
         self.is_stuck.load(Ordering::Relaxed)
     }
 
-    /// Checks the pulse, and reports each change of [`Self::is_stuck`]. Returns once the threads have been stuck for
-    /// so long that only a restart will help.
+    /// Checks the command threads' pulse periodically, and calls `report` with each change of [`Self::is_stuck`].
+    /// Returns once the threads have been stuck for so long that only a restart will help.
     pub(crate) async fn watch(&self, report: impl Fn(bool)) {
         let mut stall = Stall::default();
         while stall.stuck_checks < STUCK_CHECKS_MAX {
@@ -88,7 +95,7 @@ impl CommandThreads {
             tokio::time::sleep(CHECK_INTERVAL).await;
             match self.has_pulse.swap(false, Ordering::Relaxed) {
                 true => stall = Stall::default(),
-                // Only a pulse ends it.
+                // Only a pulse ends the stuck state.
                 false if stall.is_stuck() => stall.stuck_checks += 1,
                 false => stall.extend(processor_time().saturating_sub(before)),
             }
@@ -104,7 +111,8 @@ impl CommandThreads {
         }
     }
 
-    /// Runs a future on the command threads. `None` if it panicked or they have stopped.
+    /// Runs a future on the command threads, and returns its output. Returns `None` if it panicked or the threads have
+    /// stopped.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -112,7 +120,8 @@ impl CommandThreads {
         AbortOnDropHandle::new(self.runtime.spawn(work)).await.ok()
     }
 
-    /// Polls a stream on the command threads, until the returned one is dropped.
+    /// Polls `items` on the command threads, and returns a stream of its items. The polling ends when that stream is
+    /// dropped.
     pub(super) fn stream<T: Send + 'static>(
         &self,
         items: impl Stream<Item = T> + Send + 'static,

@@ -14,6 +14,7 @@ use tercet_session::command::server::update_frontends;
 use super::{Driver, wire};
 
 impl Driver {
+    /// Updates the gateway's routing table of shards, its list of frontends, and its flags about this frontend's role.
     pub(super) fn update_map(&self, ring: &RingConfig) {
         let gateway = &self.instance.gateways.resp;
         self.held.values().for_each(|held| held.cluster.set_shards_here(self.held.len()));
@@ -86,7 +87,7 @@ impl Driver {
         gateway.clients.wake_all();
     }
 
-    /// The other frontends in the placement.
+    /// Returns the reports of all frontends in the leader's placement except this one.
     pub(super) fn others(&self) -> impl Iterator<Item = &Report> {
         self.placement.frontends.iter().filter(|report| report.incarnation != self.me.0)
     }
@@ -109,7 +110,8 @@ impl Driver {
             .map_or(Place::Moving, Place::There)
     }
 
-    /// In the order of their first shards, and the standbys last.
+    /// Gives the gateway the list of frontends that the status shows. Active ones come in the order of their first
+    /// shards, and the standbys last.
     fn list_frontends(&self, ring: &RingConfig, map: &ShardMap) {
         let status = |report: &Report| {
             let is_its = |shard: &Shard| shard.active.incarnation.0 == report.incarnation;

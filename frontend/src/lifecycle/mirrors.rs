@@ -11,7 +11,9 @@ use tonic::{Code, Status};
 
 use super::{Route, Shared};
 
-/// It has a connection of its own, so that relayed clients do not wait behind documents.
+/// Starts a task that keeps this standby's mirrors of the search indexes up to date from the frontend `active`. Returns
+/// `None` if that frontend's address is malformed. The task has a connection of its own, so that relayed clients do not
+/// wait behind documents.
 pub(super) fn follow(
     active: &Active,
     gateway: Arc<Gateway>,
@@ -34,7 +36,8 @@ async fn ask(peer: &Peer, request: MirrorRequest) -> Result<MirrorReply, String>
     }
 }
 
-/// The other end of [`follow`].
+/// Answers a standby's request for the next update of its mirrors of the search indexes. Fails unless this frontend
+/// serves the only shard.
 pub(super) async fn serve(route: Route, request: MirrorRequest) -> Result<MirrorReply, Status> {
     match route {
         Route::Local(gateways) if gateways.resp.coordinator.shards().is_none() => gateways

@@ -61,16 +61,18 @@ use self::liveness::CommandThreads;
 use self::relay::uplink::Uplink;
 pub(crate) use self::service::routes;
 
-/// Reports of other frontends that may wait for the driver. More are dropped; they are repeated.
+/// The maximum number of other frontends' reports that may wait for the driver. More are dropped, which is harmless
+/// because they are repeated. It also bounds how many frontends are tracked by name.
 const REPORTS_MAX: usize = 256;
 const TICK: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(20);
 
-/// 63 bits that no other incarnation has.
+/// Draws a random, nonzero incarnation of 63 bits. With that many bits, no two incarnations are expected to be equal.
 pub(crate) fn draw_incarnation() -> Incarnation {
     Incarnation(rand::random::<u64>() >> 1 | 1)
 }
 
+/// Awaits `future` if there is one, and otherwise never completes. It serves optional branches of a `select!`.
 async fn or_never<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,
@@ -78,17 +80,16 @@ async fn or_never<F: Future>(future: Option<F>) -> F::Output {
     }
 }
 
-/// Where commands go.
+/// The destination of this frontend's client commands.
 #[derive(Clone)]
 enum Route {
-    /// To this frontend, which has the only shard or knows where the shards are.
+    /// Commands go to this frontend's own gateways, because it serves the only shard or knows where the shards are.
     Local(Arc<Gateways>),
-    /// To the active frontend.
+    /// Commands are relayed over this uplink to the active frontend.
     Relay(Arc<Uplink>),
-    /// They wait, because the active frontend is changing.
+    /// Commands wait, because the active frontend is changing.
     Wait,
-    /// No active frontend is in reach. These gateways answer diagnostics, and the rest with
-    /// LOADING.
+    /// No active frontend can be reached. These local gateways answer diagnostic commands, and all others with LOADING.
     Loading(Arc<Gateways>),
 }
 
@@ -99,15 +100,17 @@ pub(crate) struct Shared {
     route: watch::Sender<Route>,
     /// This process's own gateways, active or not.
     own: watch::Sender<Option<Arc<Gateways>>>,
-    /// Without its placement, which is large and seldom sent. That is set first.
+    /// The report that this frontend gives to the others. It lacks the placement, which is large and seldom sent. The
+    /// driver updates `placement` before this.
     report: watch::Sender<Report>,
     placement: Mutex<Option<Placement>>,
     heard: mpsc::Sender<Report>,
-    /// See [`clients::Verdict::is_cut_off`].
+    /// Whether this frontend is isolated, so that it refuses clients and closes their connections. See
+    /// [`clients::Verdict::is_cut_off`].
     is_cut_off: watch::Sender<bool>,
-    /// The process is stopping, and has handed over if it could.
+    /// Cancelled when the listeners are to close: the process is stopping, and has handed over if it could.
     closing: CancellationToken,
-    /// Wakes the driver.
+    /// Wakes the driver, so that it takes a step before its next tick.
     changed: Notify,
     /// The tasks of tenures and of retired gateways, for which a stopping process waits.
     ending: TaskTracker,
@@ -116,7 +119,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The receiver is for [`Driver::new`].
+    /// Creates the shared state, and the receiver of other frontends' reports that must be passed to [`Driver::run`].
+    /// It must be called on the command threads' runtime.
     pub(crate) fn new(config: Arc<Config>) -> (Arc<Self>, mpsc::Receiver<Report>) {
         let (heard, reports) = mpsc::channel(REPORTS_MAX);
         let shared = Self {
@@ -136,7 +140,8 @@ impl Shared {
         (Arc::new(shared), reports)
     }
 
-    /// Waits while `is_busy`, for up to `limit`. A process that is stopping has less time.
+    /// Waits until `is_busy` returns false, for up to `limit` or the drain timeout, whichever is longer. Once the
+    /// process is closing, only the drain timeout applies.
     async fn linger(&self, limit: Duration, is_busy: impl Fn() -> bool) {
         let (began, short) = (Instant::now(), drain_timeout(&self.config));
         while is_busy()
@@ -151,14 +156,15 @@ impl Shared {
         self.report.borrow().cluster_identity.map(ClusterIdentity)
     }
 
-    /// Counts what a client is told without a gateway.
+    /// Runs `count` on this frontend's reply statistics. It is for errors that a client gets without passing through a
+    /// gateway.
     fn count(&self, count: impl FnOnce(&Replies)) {
         if let Some(gateways) = &*self.own.borrow() {
             count(&gateways.resp.stats.replies);
         }
     }
 
-    /// `None` unless the cluster has several shards.
+    /// Returns the routing table of the shards, or `None` unless the cluster has several.
     fn shards(&self) -> Option<Arc<Shards>> {
         self.own.borrow().as_ref()?.resp.coordinator.shards().cloned()
     }

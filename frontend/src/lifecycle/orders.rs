@@ -1,4 +1,5 @@
-//! Orders for a number of shards: from an operator, or from the setting `shards`.
+//! Takes orders to change the number of shards, from an operator or from the setting `shards`, and passes them to the
+//! reconciler.
 
 use std::time::{Duration, Instant};
 
@@ -8,11 +9,13 @@ use tercet_session::resharding::Order;
 
 use super::{Driver, wire};
 
-/// The pause between two attempts to follow the setting. One that fails may have held clients up.
+/// The pause between two attempts to reshard according to the setting `shards`. It is long because an attempt that
+/// fails may have held clients up.
 const SETTING_RETRY: Duration = Duration::from_secs(300);
 
 impl Driver {
-    /// Orders the number of shards that the setting asks for, if that has changed.
+    /// Starts a resharding to the number in the setting `shards`, if this frontend leads and the cluster is ready. A
+    /// value that the last resharding has recorded is not applied again, so an operator's later order stays in force.
     pub(super) fn follow_setting(&mut self) {
         let gateway = &self.instance.gateways.resp;
         let (Some(count), Some(ring)) = (self.shared.config.shards, &self.ring) else {
@@ -37,7 +40,7 @@ impl Driver {
         });
     }
 
-    /// Refuses while a part of the cluster is of a release without shards.
+    /// Fails, with their names, if any workers or frontends are of a release that does not support shards.
     fn check_releases(&self) -> Result<(), String> {
         let workers = self.membership.members_now().workers.into_iter();
         let workers = workers

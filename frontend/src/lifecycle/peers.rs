@@ -20,23 +20,26 @@ use super::contacts::Contacts;
 use super::relay::uplink::Uplink;
 use super::{Shared, or_never};
 
-/// The pause after a failed poll, times the failures in a row.
+/// The pause after a failed poll of another frontend. It is multiplied by the number of failures in a row, up to
+/// [`RETRY_MAX`].
 const RETRY: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(200);
 
+/// The other frontends that this one polls, and those that poll it.
 #[derive(Default)]
 pub(super) struct Peers {
     pub(super) contacts: Contacts,
-    /// One for each of the contacts.
+    /// The stream of poll results for each frontend in `contacts`.
     pub(super) polls: StreamMap<Incarnation, BoxStream<'static, Result<Report, Status>>>,
-    /// Those that poll this frontend while it leads, by name: when each did so last, and what it said.
+    /// The frontends that poll this one while it leads, by name, each with the time of its last poll and its report.
     pub(super) callers: BTreeMap<String, (Duration, Report)>,
     /// When this frontend last ceased to lead.
     pub(super) deposed_at: Option<Duration>,
 }
 
 impl Peers {
-    /// Polls these frontends. If one is named with several addresses, the first counts.
+    /// Starts polling the frontends in `wanted`, and stops polling the others unless they have failed recently. If one
+    /// is named with several addresses, the first counts.
     pub(super) fn watch(&mut self, wanted: &[Active], shared: &Arc<Shared>, now: Duration) {
         for id in self.contacts.readdress(wanted) {
             self.polls.remove(&id);
@@ -53,26 +56,29 @@ impl Peers {
         }
     }
 
-    /// The reports of the callers that are not polled in turn.
+    /// Returns the reports of the frontends that poll this one, but that this one does not poll.
     pub(super) fn unwatched(&self) -> impl Iterator<Item = &Report> {
         let reports = self.callers.values().map(|(_, report)| report);
         reports.filter(|report| !self.contacts.all.contains_key(&Incarnation(report.incarnation)))
     }
 
-    /// The reports of all that have not failed.
+    /// Returns the latest reports of all other frontends that have not failed, whether this one polls them or they poll
+    /// it.
     pub(super) fn alive(&self) -> impl Iterator<Item = &Report> {
         let alive = self.contacts.all.values().filter(|contact| contact.failure.is_none());
         alive.filter_map(|contact| contact.report.as_ref()).chain(self.unwatched())
     }
 }
 
-/// A standby's way to one tenure of the only shard.
+/// A standby's relay connection to the active frontend, for one tenure of the only shard. It connects the [`Uplink`],
+/// and again after a loss.
 pub(super) struct Upstream {
-    /// Its frontend, and the last resharding before it.
+    /// Identifies the tenure: its active frontend, and the configuration number of the last resharding before it.
     pub(super) tenure: (Active, Epoch),
     connecting: Option<BoxFuture<'static, Result<Arc<Uplink>, Status>>>,
     uplink: Option<Arc<Uplink>>,
-    /// Why the last attempt to connect has failed, though that frontend says that it is active.
+    /// The error of the last attempt to connect the uplink, if that failed although the other frontend says that it is
+    /// active.
     pub(super) error: Option<String>,
     is_handing_over: bool,
 }
@@ -82,12 +88,13 @@ impl Upstream {
         Self { tenure, connecting: None, uplink: None, error: None, is_handing_over: false }
     }
 
-    /// The uplink, while it takes clients.
+    /// Returns the uplink if clients can be relayed over it: it is connected, and the active frontend is not handing
+    /// over.
     pub(super) fn uplink(&self) -> Option<&Arc<Uplink>> {
         self.uplink.as_ref().filter(|uplink| !self.is_handing_over && !uplink.is_lost())
     }
 
-    /// Returns when the uplink has come or gone. Cancel-safe.
+    /// Waits until an attempt to connect the uplink has ended, or the uplink is lost. Cancel-safe.
     pub(super) async fn changed(&mut self) {
         tokio::select! {
             connected = or_never(self.connecting.as_mut()) => {
@@ -98,7 +105,8 @@ impl Upstream {
         }
     }
 
-    /// Takes a report of its frontend, which may have a new incarnation after a hand-over.
+    /// Handles a report from the upstream frontend, which may have a new incarnation after a hand-over. If it is active
+    /// and there is no uplink, this begins to connect one.
     pub(super) fn hear(&mut self, report: &Report, config: &Config) {
         let (Active { incarnation, address }, keeps_receipts) = (&self.tenure.0, report.keeps_receipts);
         self.is_handing_over = report.incarnation != incarnation.0 || report.phase() != Phase::Active;
@@ -112,8 +120,8 @@ impl Upstream {
     }
 }
 
-/// The tenure has ended. If its frontend has handed over, its last replies may still be on
-/// their way, so the uplink lives until it has released all clients.
+/// Gives the uplink up, because the tenure has ended. If the active frontend has handed over, its last replies may
+/// still be on their way, so the uplink then lives until it has released all clients.
 impl Drop for Upstream {
     fn drop(&mut self) {
         if let Some(uplink) = self.uplink.as_ref().filter(|_| !self.is_handing_over) {
@@ -122,8 +130,9 @@ impl Drop for Upstream {
     }
 }
 
-/// Refuses the report of a frontend of 0.1.0, which has no version. The two then count as out of each other's
-/// reach: neither relays to the other, or claims the cluster while the workers hear the other as active.
+/// Passes a report through if its frontend is within the upgrade window, and refuses that of release 0.1.0, which has
+/// no version. The two frontends then count as out of each other's reach: neither relays to the other, or claims the
+/// cluster while the workers hear the other as active.
 pub(super) fn within_window(report: Report) -> Result<Report, Status> {
     // Polls are repeated several times a second.
     static LOGGED: Once = Once::new();
@@ -135,7 +144,8 @@ pub(super) fn within_window(report: Report) -> Result<Report, Status> {
     Err(Status::failed_precondition(error))
 }
 
-/// Exchanges reports with the frontend at `address`, over a connection that carries nothing else.
+/// Returns an endless stream of the results of polling the frontend at `address`. Each poll sends this frontend's
+/// report and gets the other's, over a connection that carries nothing else.
 pub(super) fn polls(shared: Arc<Shared>, address: String) -> BoxStream<'static, Result<Report, Status>> {
     let peer = tercet_links::peer(&shared.config, &address);
     stream::unfold((0, 0u32), move |(known_version, failures)| {

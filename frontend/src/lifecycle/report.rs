@@ -1,4 +1,6 @@
-//! What a frontend tells the others.
+//! Builds the report that a frontend gives to the other frontends, and the leader's *placement*, which lists all
+//! frontends and the tenures that serve or are to end. It also summarizes the workers' heartbeats, and works out this
+//! frontend's addresses.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,11 +18,13 @@ use super::election::Workers;
 use super::tenure::Held;
 use super::{Driver, keeping, wire};
 
-/// While most workers have been at one commit for this long, no frontend can claim or recover.
+/// A worker's test commit counts as slow once it has run for this long. While most workers have a slow commit, no
+/// frontend can claim the cluster or recover its log.
 const SLOW_COMMIT: Duration = Duration::from_millis(500);
 
 impl Driver {
-    /// Without the parts that only other frontends need.
+    /// Builds this frontend's report about itself, without the fields that only other frontends need. [`Self::publish`]
+    /// adds those.
     pub(super) fn report(&self) -> Report {
         let config = &self.shared.config;
         let phase = match self.held.get(&Tenure::ONLY).map(Held::stage) {
@@ -66,6 +70,8 @@ impl Driver {
         }
     }
 
+    /// Publishes this frontend's full report for other frontends' polls, with a new version if it has changed. It also
+    /// tells membership whether this frontend is active, and updates the gauges.
     pub(super) fn publish(&self) {
         self.membership.set_active(self.is_named());
         if self.ring.as_ref().is_some_and(|ring| ring.identity.is_none()) {
@@ -111,7 +117,8 @@ impl Driver {
         });
     }
 
-    /// Makes the placement if this frontend leads, and otherwise takes the leader's.
+    /// Updates the placement, which lists the frontends and the tenures that serve or are to end. This frontend builds
+    /// it if it leads, and otherwise copies the leader's.
     pub(super) fn place(&mut self, ring: &RingConfig) {
         let first = ring.shards.first().and_then(|shard| self.held.get(&shard.tenure()));
         let Some(first) = first.filter(|_| self.is_named()) else {
@@ -148,6 +155,7 @@ impl Driver {
         };
     }
 
+    /// Summarizes the latest heartbeats of the voting workers, for decisions about failover.
     pub(super) fn survey_workers(&self) -> Workers {
         let Some(ring) = &self.ring else { return Workers::default() };
         let view = self.membership.subscribe().borrow().clone();
@@ -182,12 +190,14 @@ impl Driver {
         }
     }
 
-    /// Where other frontends reach this one. By default, that is where the workers do.
+    /// Returns the address at which other frontends reach this one: the setting `advertise`, or else the address at
+    /// which the workers reach it.
     pub(super) fn address(&self) -> String {
         self.shared.config.advertise.clone().unwrap_or_else(|| self.membership.reached_at().to_string())
     }
 
-    /// Where Redis clients reach this frontend.
+    /// Returns the address at which Redis clients reach this frontend: the setting `resp-advertise`, or else the
+    /// listener's address. If that is a wildcard, the host of [`Self::address`] is used.
     pub(super) fn resp_address(&self) -> String {
         let config = &self.shared.config;
         let host = config.advertise.as_deref().and_then(|address| address.rsplit_once(':'));
@@ -202,7 +212,8 @@ impl Driver {
     }
 }
 
-/// A shard that has not reported may have missed a write of any worker.
+/// Merges the healing progress that all shards but the first have reported. A shard without a report may have writes
+/// that any worker has missed, so all workers then count as behind.
 fn healing_of_others(ring: &RingConfig, reports: &[&Report]) -> ShardHealing {
     let mut all = ShardHealing::default();
     for shard in &ring.shards[1..] {

@@ -27,6 +27,8 @@ use super::peers::within_window;
 use super::relay::{http, port};
 use super::{Route, Shared, mirrors};
 
+/// Returns the gRPC routes of the service between frontends, which checks the cluster's secret and identity on every
+/// call.
 pub(crate) fn routes(shared: Arc<Shared>) -> Routes {
     let server = FrontendServer::new(Service(shared.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
     // An interceptor runs before any message is read.

@@ -8,20 +8,20 @@ use tercet_config::{Config, SharedSetting};
 use tercet_coordinator::health::frontend_part;
 use tercet_proto::frontends::{Report, Setting, Settings};
 
-/// The longest part of another frontend's value that a condition quotes.
+/// The maximum number of characters of another frontend's setting that a condition quotes.
 const VALUE_CHARS_MAX: usize = 200;
 
 static DEFAULTS: LazyLock<Vec<SharedSetting>> = LazyLock::new(|| Config::new(Vec::new()).shared_settings());
 
-/// The shared settings for this frontend's reports. Defaults are left out, since reports are sent several times a
-/// second. So a release that lacks a setting counts as having its default.
+/// Returns the settings that frontends must share, for this frontend's reports. Defaults are left out, since reports
+/// are sent several times a second. So a release that lacks a setting counts as having its default.
 pub(super) fn to_wire(config: &Config) -> Settings {
     let changed = config.shared_settings().into_iter().filter(|setting| !DEFAULTS.contains(setting));
     Settings { changed: changed.map(|it| Setting { name: it.name.to_owned(), value: it.value }).collect() }
 }
 
-/// A symptom for each setting of each frontend that differs from the value of most frontends. Of equally common
-/// values, the one that comes first in `reports` counts. Reports without settings are ignored.
+/// Returns a symptom for each setting of each frontend that differs from the value of most frontends. Among equally
+/// common values, the one that comes first in `reports` counts. Reports without settings are ignored.
 pub(super) fn differences(reports: &[Report]) -> Vec<Symptom> {
     let mut symptoms = Vec::new();
     for setting in DEFAULTS.iter() {
@@ -46,7 +46,7 @@ fn value_in<'a>(report: &'a Report, default: &'a SharedSetting) -> Option<&'a st
     Some(changed.map_or(&default.value, |setting| &setting.value))
 }
 
-/// The text ends up in logs and terminals.
+/// Truncates a setting's value and replaces its control characters, because the text ends up in logs and terminals.
 fn shown(value: &str) -> String {
     value.chars().take(VALUE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -1,26 +1,33 @@
-//! When a shard counts as stalled, and when its frontend gives it up. Pure. Time is counted in ticks, so that
-//! a pause of the whole process is not taken for a stall.
+//! Detects a shard on which commands make no progress.
+//!
+//! A shard is *stalled* if commands have waited for a timeout and none has succeeded. It is *stuck*, and its frontend
+//! gives the tenure up, if the stall goes on without a known cause such as slow workers. The module is pure. Time is
+//! counted in ticks, so that a pause of the whole process is not taken for a stall.
 
 use std::time::Duration;
 
 use super::TICK;
 
-/// A stall outlasts the moment in which a client reads its error and sends the next command.
+/// How long no command must be waiting before a stall counts as over. This outlasts the moment in which a client reads
+/// its error and sends the next command.
 const IDLE_MIN: Duration = Duration::from_secs(2);
-/// How long a shard may be stalled without a known cause. A flush may wait for 30 s.
+/// How long a shard may be stalled without a known cause before it counts as stuck. It is longer than the 30 s for
+/// which a flush may wait.
 const UNEXPLAINED_MAX: Duration = Duration::from_secs(35);
 const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
 
+/// Measures for how long commands on one shard have waited without any success.
 #[derive(Default)]
 pub(super) struct Watchdog {
-    /// For how long commands have waited since one has succeeded.
+    /// The total time for which commands have been waiting since one last succeeded.
     waited: Duration,
     idle: Duration,
     unexplained: Duration,
 }
 
 impl Watchdog {
-    /// Returns whether the shard is stalled: commands have waited for `timeout`, and none has succeeded.
+    /// Advances by one tick, given whether any command is waiting and whether any has succeeded. Returns whether the
+    /// shard is stalled: commands have waited for longer than `timeout`, and none has succeeded.
     pub(super) fn tick(&mut self, is_awaited: bool, has_succeeded: bool, timeout: Duration) -> bool {
         match is_awaited {
             true => (self.waited, self.idle) = (self.waited + TICK, Duration::ZERO),
@@ -32,7 +39,8 @@ impl Watchdog {
         self.waited > timeout
     }
 
-    /// Call it after each tick of a stall. `has_cause`: a new tenure would fare no better.
+    /// Records whether the stall has a known cause, with which a new tenure would fare no better. Only time without one
+    /// counts towards being stuck. Call it after each tick of a stall.
     pub(super) fn explain(&mut self, has_cause: bool) {
         self.unexplained = if has_cause { Duration::ZERO } else { self.unexplained + TICK };
     }

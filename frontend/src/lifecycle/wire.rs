@@ -1,4 +1,5 @@
-//! Reports as they travel between frontends. An entry that does not decode counts as absent.
+//! Converts between the reports that frontends send each other and the types of the reconciler and of healing. An entry
+//! that does not decode counts as absent.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use tercet_membership::reconciler::{self, Ending};
 use tercet_proto::convert::partition_from_wire;
 use tercet_proto::frontends::{self as wire, PartitionEpoch, Phase, Report, TenureReport};
 
-/// In the order of their numbers.
+/// The stages of a tenure, indexed by their numbers in a report.
 const STAGES: [Stage; 5] =
     [Stage::Recovering, Stage::Serving, Stage::Leaving, Stage::Released, Stage::Closed];
 
@@ -39,7 +40,8 @@ fn tenure_from_wire(&PartitionEpoch { partition, epoch }: &PartitionEpoch) -> Op
     Some(Tenure { first: partition_from_wire(partition).ok()?, since: Epoch(epoch) })
 }
 
-/// A log that is closed for an earlier configuration than `epoch` is still closing.
+/// Returns the stage of each tenure in a frontend's report. A tenure whose log was closed for an earlier configuration
+/// than `epoch` counts as still leaving.
 pub(super) fn stages(report: &Report, epoch: Epoch) -> BTreeMap<Tenure, Stage> {
     let stage = |report: &TenureReport| {
         let stage = match *STAGES.get(report.stage as usize)? {
@@ -54,7 +56,7 @@ pub(super) fn stages(report: &Report, epoch: Epoch) -> BTreeMap<Tenure, Stage> {
     only.into_iter().chain(report.tenures.iter().filter_map(stage)).collect()
 }
 
-/// The part of a report that decisions in the configuration `epoch` depend on.
+/// Converts a frontend's report into the part that the reconciler needs for decisions in the configuration `epoch`.
 pub(super) fn decode(report: &Report, epoch: Epoch) -> reconciler::Report {
     let lists =
         report.placement.iter().flat_map(|it| [(&it.release, Ending::Release), (&it.close, Ending::Close)]);
@@ -88,12 +90,13 @@ pub(super) fn healing(report: &Report, of: Tenure) -> Option<ShardHealing> {
     })
 }
 
-/// `None` for a frontend of a release without shards.
+/// Returns the incarnation and address of the frontend that sent `report`. `None` if it has no valid address, as from a
+/// release without shards.
 pub(super) fn active(report: &Report) -> Option<Active> {
     Active::new(Incarnation(report.incarnation), report.address.clone()).ok()
 }
 
-/// The part of a report that all frontends need.
+/// Returns the part of a frontend's report that the leader passes on to all frontends in its placement.
 pub(super) fn summary(report: &Report, is_sharded: bool) -> Report {
     Report {
         name: report.name.clone(),

@@ -10,7 +10,7 @@ use tercet_harness::tools::skip_without;
 
 use crate::{files, rules};
 
-/// The conditions hold for this many minutes, which is as long as any alert may wait.
+/// The number of minutes for which the simulated conditions hold. No alert may wait longer before it fires.
 const MINUTES: u32 = 16;
 
 fn every_condition() -> Vec<Condition> {
@@ -20,7 +20,7 @@ fn every_condition() -> Vec<Condition> {
     )
 }
 
-/// A check that the query finds something at that minute, or that it does not.
+/// Builds a `promtool` check that `query` has a result at that minute if `is_found`, and has none otherwise.
 fn expect(minute: u32, query: &str, is_found: bool) -> Value {
     let samples = Vec::from_iter(is_found.then(|| json!({"labels": "{}", "value": 1})));
     json!({"expr": format!("group({query})"), "eval_time": format!("{minute}m"), "exp_samples": samples})

@@ -1,5 +1,5 @@
-//! Holds `grafana/` and `deploy/prometheus/` to the metrics that are defined in
-//! `tercet_common::metrics`, and back: every metric that is exported is shown.
+//! Checks the dashboards in `grafana/` and the rules in `deploy/prometheus/` against the metrics that
+//! `tercet_common::metrics` defines: they use only metrics that are exported, and every exported metric is shown.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
@@ -17,9 +17,9 @@ use tercet_common::symptom::Name;
 
 use crate::promql::mentions;
 
-/// The labels that the scrape adds, and `le`, which histograms have.
+/// The labels that Prometheus adds to every series when it scrapes.
 const TARGET_LABELS: [&str; 3] = ["cluster", "job", "instance"];
-/// Exported by the crate metrics-process. All of them are shown too.
+/// The metrics that the crate metrics-process exports. The dashboards must show all of them too.
 const PROCESS: [&str; 8] = [
     "process_cpu_seconds_total",
     "process_open_fds",
@@ -30,7 +30,7 @@ const PROCESS: [&str; 8] = [
     "process_start_time_seconds",
     "process_threads",
 ];
-/// Made by Prometheus itself.
+/// The series that Prometheus itself creates.
 const PROMETHEUS: [&str; 2] = ["up", "ALERTS"];
 const ALERT_LABELS: [&str; 3] = ["alertname", "alertstate", "severity"];
 
@@ -50,7 +50,7 @@ fn dashboards() -> Vec<Value> {
     files("grafana/dashboards", "json").into_iter().map(read).collect()
 }
 
-/// Panels without the rows that hold them.
+/// Returns all panels of a dashboard, including those inside rows, but not the rows themselves.
 fn panels(dashboard: &Value) -> Vec<&Value> {
     let mut found = Vec::new();
     for panel in dashboard["panels"].as_array().unwrap() {
@@ -68,18 +68,18 @@ fn expressions(panel: &Value) -> Vec<&str> {
     targets.iter().map(|target| target["expr"].as_str().unwrap()).collect()
 }
 
-/// One alert or recorded series.
+/// One Prometheus alerting rule or recording rule.
 #[derive(Debug)]
 struct Rule {
-    /// `alert` or `record`.
+    /// The kind of the rule: `alert` or `record`.
     kind: String,
     name: String,
-    /// The rule's own lines.
+    /// The lines of the rule in its file, without their indentation.
     text: String,
     expression: String,
 }
 
-/// Takes a rule file apart by its indentation; `promtool check rules` says whether it is right.
+/// Parses the Prometheus rule files by their indentation alone. `promtool check rules` checks that they are valid.
 fn rules() -> Vec<Rule> {
     let mut rules: Vec<Rule> = Vec::new();
     for path in files("deploy/prometheus/rules", "yml") {
@@ -153,7 +153,7 @@ fn check(place: &str, expression: &str, exported: &BTreeMap<String, BTreeSet<&st
 }
 
 #[test]
-fn dashboards_use_only_what_is_exported() {
+fn dashboards_use_only_exported_metrics_and_labels() {
     let exported = exported();
     for dashboard in dashboards() {
         for panel in panels(&dashboard) {
@@ -176,7 +176,7 @@ fn dashboards_use_only_what_is_exported() {
 }
 
 #[test]
-fn rules_use_only_what_is_exported() {
+fn rules_use_only_exported_metrics_and_labels() {
     let exported = exported();
     for rule in rules() {
         check(&rule.name, &rule.expression, &exported);
@@ -257,7 +257,7 @@ fn panels_leave_out_the_processes_of_other_programs() {
 }
 
 #[test]
-fn panels_lie_side_by_side() {
+fn panels_fit_the_grid_and_do_not_overlap() {
     for dashboard in dashboards() {
         let mut taken = BTreeSet::new();
         for panel in dashboard["panels"].as_array().unwrap() {

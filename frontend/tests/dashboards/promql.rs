@@ -1,13 +1,13 @@
-//! As much of PromQL as it takes to find metric names and labels in an expression.
+//! A minimal PromQL scanner, which finds the metric names and labels in an expression.
 
 use std::collections::BTreeSet;
 
 /// The names that an expression mentions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mentions {
-    /// Every name that stands where a metric does.
+    /// The names of the metrics that the expression selects.
     pub(crate) metrics: BTreeSet<String>,
-    /// A metric and a label that its selector names.
+    /// Each pair of a metric and a label that the metric's selector matches on.
     pub(crate) selected: BTreeSet<(String, String)>,
     /// Labels of `by`, `without`, `on`, `ignoring`, `group_left`, `group_right`.
     pub(crate) grouped: BTreeSet<String>,
@@ -55,8 +55,8 @@ fn follows_a_function(token: &Token) -> bool {
     }
 }
 
-/// The tokens from an opening sign that comes first to its closing one, both included; none where
-/// another comes first.
+/// Returns the leading tokens from `open` to the next `close`, both included. The result is empty if `tokens` does not
+/// begin with `open`.
 fn enclosed(tokens: &[Token], open: char, close: char) -> &[Token] {
     if tokens.first() != Some(&Token::Sign(open)) {
         return &[];

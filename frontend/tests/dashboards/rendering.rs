@@ -1,21 +1,21 @@
-//! Options with which Grafana draws something misleading from a correct query. Each function names
-//! the part of Grafana's source that its rules come from.
+//! Checks the panels for options with which Grafana draws something misleading from a correct query. Each function
+//! names the part of Grafana's source that its rules come from.
 
 use serde_json::Value;
 
 use crate::{dashboards, panels};
 
-/// Whether each rule holds, and the consequence if it does not.
+/// The checks of one panel: whether each passes, and how Grafana would mislead if it does not.
 type Rules = Vec<(bool, &'static str)>;
 
-/// Grafana prints a unit that it does not know as a suffix.
+/// The units that panels may use, all of which Grafana knows. It would print an unknown unit as a suffix.
 const UNITS: [&str; 9] = ["Bps", "bytes", "cps", "none", "ops", "percentunit", "rowsps", "s", "short"];
 
 fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
-/// `getFieldDisplayValues`
+/// Checks a stat panel. The rules come from `getFieldDisplayValues` in Grafana's source.
 fn stat(panel: &Value, field: &Value) -> Rules {
     let maps_absence = |mapping: &Value| {
         mapping["options"]["match"] == "null+nan" && mapping["options"]["result"]["color"].is_string()
@@ -32,7 +32,7 @@ fn stat(panel: &Value, field: &Value) -> Rules {
     ]
 }
 
-/// `prepareTimelineFields`
+/// Checks a state timeline panel. The rules come from `prepareTimelineFields` in Grafana's source.
 fn state_timeline(field: &Value) -> Rules {
     vec![
         (
@@ -43,7 +43,7 @@ fn state_timeline(field: &Value) -> Rules {
     ]
 }
 
-/// `prepareHeatmapData`, `quantizeScheme`
+/// Checks a heatmap panel. The rules come from `prepareHeatmapData` and `quantizeScheme` in Grafana's source.
 fn heatmap(panel: &Value) -> Rules {
     let (options, description) = (&panel["options"], panel["description"].to_string().to_lowercase());
     vec![
@@ -63,7 +63,7 @@ fn heatmap(panel: &Value) -> Rules {
     ]
 }
 
-/// `prepareGraphableFields`
+/// Checks a time series panel. The rules come from `prepareGraphableFields` in Grafana's source.
 fn time_series(panel: &Value, field: &Value) -> Rules {
     vec![
         (items(&panel["targets"]).all(|query| query["instant"] != true), "an instant query draws no line"),
@@ -72,7 +72,7 @@ fn time_series(panel: &Value, field: &Value) -> Rules {
 }
 
 #[test]
-fn grafana_draws_what_the_panels_mean() {
+fn no_panel_has_options_that_make_grafana_mislead() {
     for panel in dashboards().iter().flat_map(panels) {
         let (title, field) = (&panel["title"], &panel["fieldConfig"]["defaults"]);
         assert!(UNITS.contains(&field["unit"].as_str().unwrap()), "{title}: is the unit one of Grafana's?");

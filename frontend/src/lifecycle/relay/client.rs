@@ -27,7 +27,8 @@ use super::uplink::{Tunnel, Uplink};
 use super::{Credit, UNLIMITED_CREDIT, WINDOW_BYTES, wire};
 use crate::lifecycle::{Route, Shared};
 
-/// Above all that the active frontend lets a client have unanswered.
+/// The maximum unanswered input that a standby keeps for one client, in bytes. It is more than the active frontend lets
+/// a client have unanswered.
 const INPUT_BYTES_MAX: usize = 2 * PARTIAL_BYTES_MAX;
 /// How long input is discarded after the last reply. Closing with unread input resets the
 /// connection, and the client might never read that reply.
@@ -36,10 +37,11 @@ const LINGER: Duration = Duration::from_millis(250);
 const UNAVAILABLE: &[u8] = b"-LOADING no active frontend can be reached; nothing was done\r\n";
 const UNCERTAIN: &[u8] = b"-UNCERTAIN the active frontend was lost, and no other one can be reached\r\n";
 
-/// `Continue`: go on with the next route. `Break`: send what is left, and close. An error means
-/// that the client does not keep up with its replies.
+/// The result of serving a client on one route. `Continue` means to go on with the next route, and `Break` to send the
+/// remaining output and close. An error means that the client does not keep up with its replies.
 type Step = io::Result<ControlFlow<()>>;
 
+/// Serves one Redis client's connection until it closes, through every change of the route.
 pub(in crate::lifecycle) async fn serve<S>(stream: S, peer: Peer, shared: Arc<Shared>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -47,7 +49,7 @@ where
     Client::new(stream, peer, &shared).serve(&shared).await;
 }
 
-/// Like [`serve`], for a client that has sent `input`, and whose further input has been dropped.
+/// Serves a client like [`serve`], but starts as if it had sent `input`, and its further input had been dropped.
 #[cfg(test)]
 pub(in crate::lifecycle) async fn serve_overflowed<S>(stream: S, peer: Peer, shared: Arc<Shared>, input: &str)
 where
@@ -59,6 +61,7 @@ where
     client.serve(&shared).await;
 }
 
+/// One Redis client's socket, with the unanswered input and the session state that move with it from route to route.
 struct Client<S> {
     socket: Socket<S>,
     peer: Peer,
@@ -75,10 +78,12 @@ struct Client<S> {
 /// The state of one client on one uplink.
 struct Relaying<'a> {
     tunnel: Tunnel<'a>,
-    /// How much of the handover's input has been sent, and how much of it is without credit.
+    /// The number of bytes at the start of the handover's input that have been sent over the uplink.
     sent: usize,
+    /// The number of sent bytes for which the active frontend has not returned credit yet. At most [`WINDOW_BYTES`].
     in_flight: usize,
-    /// How much of it may run without receipts. Not beyond `sent`.
+    /// The number of bytes at the start of the handover's input whose commands may run without receipts. At most
+    /// `sent`.
     waived: usize,
     has_sent_last: bool,
     credit: Credit,
@@ -138,7 +143,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         if self.has_overflowed { Err(io::ErrorKind::QuotaExceeded.into()) } else { Ok(()) }
     }
 
-    /// Returns whether the connection has to move on.
+    /// Serves the connection on a local gateway. Returns `true` if it has to move on to the next route, and `false` if
+    /// it has ended.
     async fn run_local(&mut self, gateway: &Arc<Gateway>) -> bool {
         let (peer, arrival) = (self.peer.clone(), self.handover.arrival());
         let Some(connection) = Connection::arrive(&mut self.socket, gateway.clone(), peer, arrival).await
@@ -151,7 +157,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         has_moved
     }
 
-    /// Waits for the next route. While none is in sight, only idle clients may stay.
+    /// Waits for the route to change. While no active frontend can be reached (`is_unavailable`), only idle clients may
+    /// stay: one with unanswered commands gets an error and is closed.
     async fn wait(
         &mut self,
         routes: &mut watch::Receiver<Route>,
@@ -225,7 +232,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         .await
     }
 
-    /// Takes a frame, or the loss of the uplink. Returns what to do if that ends the relaying.
+    /// Handles an output frame from the active frontend, or the loss of the uplink if `frame` is `None`. Returns `None`
+    /// if the relaying goes on, and otherwise whether to continue on the next route or to close.
     fn receive(&mut self, relaying: &mut Relaying<'_>, frame: Option<Frame>) -> Option<ControlFlow<()>> {
         let Some(frame) = frame else {
             self.handover.lose(relaying.sent, relaying.waived);
@@ -247,13 +255,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
                 relaying.is_logged_in = self.handover.is_logged_in();
             }
         }
-        // A long reply can delay the resume point of the login before it, and strangers get no long replies.
+        // A long reply can delay the resume point of the login before it, and only clients that have logged in get long
+        // replies.
         self.socket.set_logged_in(relaying.is_logged_in || self.is_past_resume_point);
         relaying.in_flight = relaying.in_flight.saturating_sub(frame.credit as usize);
         if frame.is_released { Some(Continue(())) } else { frame.is_closed.then_some(Break(())) }
     }
 
-    /// Sends as much input as the window allows. Returns whether that was all.
+    /// Sends as much of the client's input over the uplink as the window allows. Returns whether all of it has been
+    /// sent.
     fn send(&self, relaying: &mut Relaying<'_>) -> bool {
         let unsent = &self.handover.input[relaying.sent..];
         let len = unsent.len().min(WINDOW_BYTES - relaying.in_flight);
@@ -277,7 +287,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         len == unsent.len()
     }
 
-    /// Returns whether there was news from the socket.
+    /// Reads from the client's socket into the unanswered input. Returns whether the read was ready, with data, the end
+    /// of the input or an error.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
         if self.is_input_complete {
             return false;

@@ -1,4 +1,4 @@
-//! Takes the subrequests of HTTP requests to their shards.
+//! Delivers the subrequests of HTTP requests to the frontends that serve their shards.
 //!
 //! A subrequest makes one hop. A frontend that does not serve its shard answers 421 and has done nothing, and
 //! the sender looks again. So subrequests cannot circle, whatever the frontends believe.
@@ -37,7 +37,7 @@ enum Remote {
     Active(Arc<Uplink>),
 }
 
-/// `None` while the subrequest's shard is on its way.
+/// Looks up where a subrequest has to run. Returns `None` while there is no such place, as when its shard is moving.
 fn target(shared: &Shared, subrequest: &Subrequest) -> Option<Target> {
     let gateways = match shared.route.borrow().clone() {
         Route::Local(gateways) if !gateways.resp.failover.holds(Instant::now()) => gateways,
@@ -57,7 +57,8 @@ fn target(shared: &Shared, subrequest: &Subrequest) -> Option<Target> {
     (!gateways.requests.is_closed()).then_some(Target::Here(gateways, under_way, guard))
 }
 
-/// Answers the subrequest of another frontend.
+/// Runs a subrequest that another frontend has sent, or answers 421 without doing anything if this frontend does not
+/// serve its shard.
 pub(super) async fn accept(shared: &Shared, subrequest: Subrequest, request: Request) -> Response {
     if let Some(Target::Here(gateways, _under_way, guard)) = target(shared, &subrequest) {
         return gateways
@@ -105,10 +106,11 @@ impl Forwarder for Shared {
     }
 }
 
-/// The subrequest may have run.
+/// The error for a subrequest that was sent to another frontend and got no answer, so that it may have run.
 struct Lost;
 
-/// `None` if the subrequest has not reached any frontend.
+/// Makes one attempt to run a subrequest, here or at another frontend. Returns `Ok(None)` if it has not reached any
+/// frontend, so that it is safe to try again.
 async fn attempt(shared: &Shared, envelope: &Envelope) -> Result<Option<Response>, Lost> {
     match target(shared, &envelope.subrequest) {
         None => Ok(None),

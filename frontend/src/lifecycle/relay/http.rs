@@ -29,10 +29,12 @@ use super::uplink::Uplink;
 use crate::lifecycle::{Route, Shared};
 
 const PART_BYTES_MAX: usize = 64 * 1024;
-/// How long to wait for a step that normally takes one round trip.
+/// How long HTTP forwarding waits for something that normally takes one round trip, such as the active frontend's
+/// permission to read the metrics.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers a request that this frontend has received.
+/// Answers an HTTP request that a client has sent to this frontend. `/metrics` and `/healthz` describe this process,
+/// and all other requests follow the route.
 pub(in crate::lifecycle) async fn serve(shared: Arc<Shared>, request: Request) -> Response {
     let is_metrics = request.uri().path() == "/metrics";
     let is_about_process = is_metrics || request.uri().path() == "/healthz";
@@ -56,8 +58,8 @@ pub(in crate::lifecycle) async fn serve(shared: Arc<Shared>, request: Request) -
     own.rest.call(Request::from_parts(head, body)).await
 }
 
-/// Answers a request that a standby has received. If this frontend has left service meanwhile, it
-/// passes the request on in turn.
+/// Answers an HTTP request or subrequest that another frontend has forwarded. If this frontend has left service
+/// meanwhile, it passes a whole request on in turn.
 pub(in crate::lifecycle) async fn serve_forwarded(
     shared: &Arc<Shared>,
     mut parts: Streaming<HttpPart>,
@@ -123,7 +125,8 @@ async fn route(shared: &Arc<Shared>, request: Request) -> Response {
     }
 }
 
-/// `None` if the active frontend was lost before it answered.
+/// Forwards an HTTP request to the active frontend, and returns its response. Returns `None` if that frontend was lost
+/// before it answered.
 async fn forward(shared: &Shared, uplink: Arc<Uplink>, request: &Parts, body: Body) -> Option<Response> {
     let answered = call(&uplink.peer, request_parts(shared, request, None, body));
     let (head, parts) = uplink.lost.run_until_cancelled(answered).await?.ok()?;
@@ -146,7 +149,8 @@ pub(super) fn request_parts(
     to_parts(head, &request.headers, body).boxed()
 }
 
-/// Returns the head of the answer, and its other parts.
+/// Sends the parts of an HTTP request to another frontend. Returns the head of the response, and the stream of its
+/// other parts.
 pub(super) fn call(
     peer: &Peer,
     request: impl Stream<Item = HttpPart> + Send + 'static,
@@ -159,7 +163,8 @@ pub(super) fn call(
     })
 }
 
-/// `None` if the head is malformed.
+/// Builds an HTTP response from the head and the body parts that another frontend has sent. Returns `None` if the head
+/// is malformed.
 pub(super) fn response(
     shared: &Shared,
     head: HttpHead,
@@ -167,7 +172,7 @@ pub(super) fn response(
 ) -> Option<Response> {
     let headers = headers_from_wire(head.headers)?;
     if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream") {
-        // It never ends by itself, and would hold up a shutdown.
+        // An event stream never ends by itself, and would hold up a shutdown.
         parts = parts.take_until(shared.closing.clone().cancelled_owned()).boxed();
     }
     let mut response = Response::new(Received::body(parts, head.body_length));
@@ -204,7 +209,8 @@ fn headers_from_wire(headers: Vec<HttpHeader>) -> Option<HeaderMap> {
     Some(map)
 }
 
-/// A body that arrives in parts. It keeps the original's length, which limits are checked against.
+/// An HTTP body that arrives in parts from another frontend. It keeps the length of the original body, which size
+/// limits are checked against.
 struct Received {
     parts: Option<BoxStream<'static, Result<HttpPart, Status>>>,
     remaining: Option<u64>,

@@ -24,27 +24,31 @@ mod wire;
 use futures_util::{Stream, stream};
 use tokio::sync::mpsc;
 
-/// A sender stops once this many bytes of a connection are without credit.
+/// The flow-control window of one relayed connection in each direction, in bytes. A sender stops once it has sent this
+/// many for which the receiver has not returned credit.
 const WINDOW_BYTES: usize = 256 * 1024;
-/// A batch is closed once it has this many bytes.
+/// A batch of relay frames is closed once it has this many bytes.
 const BATCH_BYTES: usize = 256 * 1024;
 
-/// The credit that a standby gives for a client that is gone, whose output it discards.
+/// The credit that a standby gives for a client that is gone. The standby discards that client's output, so the active
+/// frontend need not wait for it to be read.
 const UNLIMITED_CREDIT: u64 = u64::MAX;
 
-/// Consumed bytes that the sender has not been told of.
+/// The number of bytes that the receiver of a relayed connection has consumed, and not yet returned to the sender as
+/// flow-control credit.
 #[derive(Default)]
 struct Credit(usize);
 
 impl Credit {
-    /// Returns the credit to send, once it is worth a frame.
+    /// Adds consumed bytes. Returns the credit to send once it has reached a quarter of the window, and so is worth a
+    /// frame.
     fn consume(&mut self, bytes: usize) -> Option<u64> {
         self.0 += bytes;
         (self.0 >= WINDOW_BYTES / 4).then(|| std::mem::take(&mut self.0) as u64)
     }
 }
 
-/// Groups the frames that are ready at about the same time.
+/// Turns a queue of relay frames into a stream of batches, each with the frames that were ready at about the same time.
 fn batches<T: prost::Message>(frames: mpsc::UnboundedReceiver<T>) -> impl Stream<Item = Vec<T>> {
     stream::unfold(frames, |mut frames| async move {
         let first = frames.recv().await?;

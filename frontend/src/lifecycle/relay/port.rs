@@ -26,11 +26,12 @@ use tonic::Streaming;
 
 use super::{Credit, UNLIMITED_CREDIT, WINDOW_BYTES, wire};
 
-/// Output up to this size goes into one frame with its resume point. So only a reply that is larger
-/// than a connection's output buffer can be cut in two by a crash.
+/// The largest output, in bytes, that goes into one relay frame together with its resume point. So only a reply that is
+/// larger than a connection's output buffer can be cut in two by a crash.
 const FRAME_BYTES_MAX: usize = 2 * OUTPUT_BYTES_MAX;
 
-/// Serves the clients of one standby until its stream ends.
+/// Serves the relayed clients of one standby until its stream of input ends, with one task for each. Returns the stream
+/// of their output.
 pub(in crate::lifecycle) fn serve(
     gateway: Arc<Gateway>,
     mut batches: Streaming<InputBatch>,
@@ -70,19 +71,20 @@ pub(in crate::lifecycle) fn serve(
 #[derive(Default)]
 struct Received {
     receipts: Option<Arc<ReceiptLog>>,
-    /// The bytes of input so far.
+    /// The total number of input bytes that the standby has sent for this connection.
     total: usize,
     input: BytesMut,
     is_complete: bool,
     /// Whether the standby has said that the client is gone.
     is_abandoned: bool,
-    /// Bytes of output without credit.
+    /// The number of output bytes for which the standby has not returned credit yet.
     in_flight: usize,
     waker: Option<Waker>,
 }
 
 impl Received {
-    /// Returns whether the standby has kept to its window.
+    /// Adds a frame from the standby, and wakes the connection's task. Returns `false` if the standby has sent more
+    /// input than its window allows.
     fn add(&mut self, frame: Input) -> bool {
         self.input.extend_from_slice(&frame.data);
         self.total += frame.data.len();
@@ -108,11 +110,13 @@ impl Received {
     }
 }
 
+/// The active frontend's stand-in for the socket of a relayed client. Reads take the standby's input frames, and writes
+/// become output frames.
 struct Port {
     id: u64,
     received: Arc<Mutex<Received>>,
     credit: Credit,
-    /// Waits for [`Relayed::send`].
+    /// Output that the connection has written, and that waits for [`Relayed::send`] to put it into a frame.
     written: Vec<u8>,
     frames: mpsc::UnboundedSender<Output>,
 }
@@ -158,7 +162,8 @@ impl Port {
     }
 }
 
-/// The standby ignores this for a connection that has been released or closed.
+/// Tells the standby to close the client's connection. The standby ignores that for a connection that has been released
+/// or closed already.
 impl Drop for Port {
     fn drop(&mut self) {
         self.emit(Output { is_closed: true, ..Output::default() });
@@ -219,7 +224,8 @@ impl AsyncWrite for Port {
         Poll::Ready(Ok(()))
     }
 
-    /// The standby does the lingering.
+    /// Ends the input at once. The standby owns the socket, so it is the one that lingers to let the client read the
+    /// last reply.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.received.lock().is_complete = true;
         Poll::Ready(Ok(()))

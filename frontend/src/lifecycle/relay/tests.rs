@@ -1,4 +1,4 @@
-//! Which subrequests are sent again, and what their clients are told.
+//! Tests of which HTTP subrequests are sent again, and what their clients are told.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The standby's end of the relay stream.
+//! The standby's end of the relay stream. One [`Uplink`] carries all of its Redis clients to the active frontend, and
+//! each client uses it through a [`Tunnel`] of its own.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,10 +13,12 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-/// Where the frames of each connection go; `None` once the stream has ended.
+/// The queue for the output frames of each relayed connection, by connection id. `None` once the relay stream has
+/// ended.
 type Receivers = Mutex<Option<HashMap<u64, mpsc::UnboundedSender<Output>>>>;
 
-/// The stream ends when this is dropped.
+/// A standby's gRPC stream to the active frontend, which carries all its Redis clients. The stream ends when this is
+/// dropped.
 pub(in crate::lifecycle) struct Uplink {
     pub(super) peer: Peer,
     frames: mpsc::UnboundedSender<Input>,
@@ -45,13 +48,13 @@ impl Uplink {
         }))
     }
 
-    /// Passes on what the active frontend reports. Without the log it can still write single keys, but
-    /// not their receipts.
+    /// Records whether the active frontend reports that it can store receipts. Without its transaction log it can still
+    /// write single keys, but not their receipts.
     pub(in crate::lifecycle) fn set_keeps_receipts(&self, keeps_receipts: bool) {
         self.keeps_receipts.store(keeps_receipts, Ordering::Relaxed);
     }
 
-    /// Stops waiting for replies.
+    /// Marks the uplink as lost, which ends its stream and stops its clients from waiting for replies.
     pub(in crate::lifecycle) fn give_up(&self) {
         self.lost.cancel();
     }
@@ -64,7 +67,7 @@ impl Uplink {
         self.lost.cancelled().await;
     }
 
-    /// `None` if the stream has ended.
+    /// Opens a relayed connection on the active frontend. Returns `None` if the uplink is lost.
     pub(super) fn open(&self, open: Open) -> Option<Tunnel<'_>> {
         let (id, (sender, frames)) =
             (self.next_id.fetch_add(1, Ordering::Relaxed), mpsc::unbounded_channel());
@@ -97,11 +100,11 @@ async fn receive(mut replies: Streaming<OutputBatch>, receivers: Arc<Receivers>,
     receivers.lock().take();
 }
 
-/// One connection's share of an uplink.
+/// One client's connection over an [`Uplink`]. Dropping it resets the connection on the active frontend.
 pub(super) struct Tunnel<'a> {
     uplink: &'a Uplink,
     id: u64,
-    /// Ends when the uplink is lost.
+    /// The active frontend's output frames for this connection. The queue ends when the uplink is lost.
     pub(super) frames: mpsc::UnboundedReceiver<Output>,
 }
 

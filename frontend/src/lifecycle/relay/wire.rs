@@ -1,4 +1,4 @@
-//! Conversions between [`tercet_resp::handover`] and its messages.
+//! Conversions between the types of [`tercet_resp::handover`] and the gRPC messages of the relay stream.
 
 use tercet_common::UnixMillis;
 use tercet_coordinator::receipts::{Origin, ReceiptLog};
@@ -50,7 +50,8 @@ pub(super) fn resume_point_to_wire(resume_point: ResumePoint) -> wire::ResumePoi
     }
 }
 
-/// `None` if it claims to answer more than the `sent` bytes.
+/// Decodes a resume point from the active frontend. Returns `None` if it claims to cover more input than the `sent`
+/// bytes.
 pub(super) fn resume_point_from_wire(resume_point: wire::ResumePoint, sent: usize) -> Option<ResumePoint> {
     (resume_point.done.checked_add(resume_point.queued)? <= sent as u64).then(|| ResumePoint {
         done: resume_point.done as usize,

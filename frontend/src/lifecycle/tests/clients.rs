@@ -16,7 +16,7 @@ fn standby() -> Facts {
     }
 }
 
-/// After how many milliseconds of the facts `then` a verdict comes.
+/// Returns after how many milliseconds the first wanted verdict comes, when the facts change from `before` to `then`.
 fn first(before: Facts, then: Facts, is_wanted: fn(Verdict) -> bool) -> Option<u64> {
     let mut clients = Clients::default();
     clients.next(before, Duration::ZERO);

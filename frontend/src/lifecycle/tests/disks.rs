@@ -1,4 +1,4 @@
-//! A whole frontend over real workers, whose disks in memory are short of space or damaged.
+//! Tests of a whole frontend over real workers, whose in-memory disks are short of space or damaged.
 
 use futures_util::future::join_all;
 use tercet_common::{Content, Database, Key, Row};
@@ -31,7 +31,8 @@ async fn until_all_workers_store(frontend: &Frontend) {
     .await;
 }
 
-/// The short worker has missed a large value, and no repair can bring it. Then a quorum needs that worker.
+/// The worker that is short of space has missed a large value, and repair may not copy it there. Then another worker
+/// stops, so that a quorum needs this one.
 #[tokio::test]
 async fn a_worker_without_room_for_copies_takes_the_pieces_that_a_put_needs() {
     let (key, value) = (Key::new(Database::ZERO, "large").unwrap(), "v".repeat(1_200_000));

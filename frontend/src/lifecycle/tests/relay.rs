@@ -1,4 +1,4 @@
-//! Connections while the route changes. The frontends share an engine in memory and talk over real
+//! Tests of client connections while the route changes. The frontends share an engine in memory and talk over real
 //! gRPC; the tests play the driver's part.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::lifecycle::relay::uplink::Uplink;
 use crate::lifecycle::relay::{self, client};
 use crate::lifecycle::{Route, Shared, routes};
 
-/// Where the active frontend is, seen from the one that the clients are connected to.
+/// The location of the active frontend: the one that the clients are connected to (`Here`), or another (`There`).
 #[derive(Clone, Copy, Debug)]
 enum Place {
     Here,
@@ -40,7 +40,7 @@ enum Change {
 use Change::{Crash, Planned};
 use Place::{Here, There};
 
-/// Every kind of change, in an order that begins and ends `There`.
+/// Every kind of change of the active frontend, in an order that begins and ends with it `There`.
 const TOUR: [Change; 6] =
     [Planned(There), Crash(There), Crash(Here), Planned(There), Planned(Here), Planned(There)];
 
@@ -83,7 +83,7 @@ impl Rig {
         self.change_after(change, None).await;
     }
 
-    /// The successor runs the command `first` before any client reaches it.
+    /// Changes the active frontend. The successor runs the command `first` before any client reaches it.
     async fn change_after(&mut self, change: Change, first: Option<&str>) {
         let (Planned(place) | Crash(place)) = change;
         let next = self.gateways();
@@ -257,7 +257,7 @@ async fn after_a_crash_without_receipts_reads_run_again_and_writes_are_uncertain
     }
 }
 
-/// Commands, their replies, and a look at what they have done.
+/// Test cases of writes: the commands, their expected replies, and a command that checks their effect.
 const WRITES: [(&str, &[&str], &str); 7] = [
     (
         "INCR n\r\nGET n\r\nSETNX n 7\r\nINCR n\r\nDEL n\r\nINCR n\r\n",
@@ -335,7 +335,7 @@ async fn commands_that_a_crash_has_left_unapplied_survive_further_changes() {
     }
 }
 
-/// MOVED, LOADING and OOM take the same way as the missing permission here.
+/// The successor refuses for a missing permission here. MOVED, LOADING and OOM take the same path.
 #[tokio::test]
 async fn a_transaction_that_may_have_run_is_uncertain_even_if_the_successor_refuses_to_queue_it() {
     for (keeps_receipts, queued, replies) in [
@@ -608,7 +608,7 @@ async fn connections_end_as_they_do_without_a_standby() {
 }
 
 #[tokio::test]
-async fn without_a_successor_clients_are_told_what_became_of_their_commands() {
+async fn without_a_successor_clients_learn_whether_their_commands_may_have_run() {
     let rig = Rig::new(There).await;
     let (mut writer, mut idle) = (rig.connect(), rig.connect());
     writer.expect_nothing().await;

@@ -1,4 +1,4 @@
-//! Whole frontends over real workers, whose disks are in memory.
+//! Tests of whole frontends as active frontend and standbys, over real workers whose disks are in memory.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::Frontend;
 
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-/// `configure` is called before each frontend starts.
+/// Starts three workers with empty disks, and the given number of frontends. `configure` is called before each frontend
+/// starts.
 async fn start(frontends: usize, configure: impl FnMut(&mut Config)) -> (Vec<Frontend>, Vec<Worker>) {
     start_on(&empty_disks(), frontends, configure, |_| {}).await
 }
@@ -27,7 +28,7 @@ pub(super) fn empty_disks() -> [MemoryDisk; 3] {
     ["w1", "w2", "w3"].map(|id| MemoryDisk::new(format!("disk-of-{id}")))
 }
 
-/// Like [`start`], with these disks for the workers.
+/// Starts three workers on `disks`, and the given number of frontends. The closures adjust the settings of each.
 pub(super) async fn start_on(
     disks: &[MemoryDisk; 3],
     frontends: usize,
@@ -81,7 +82,7 @@ pub(super) async fn until(mut is_so: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(HANG, waiting).await.unwrap();
 }
 
-/// The index of the frontend that says it is active, once there is one.
+/// Waits until a frontend says that it is active, and returns its index.
 async fn active(frontends: &[Frontend]) -> usize {
     let mut index = 0;
     until(async || {

@@ -1,4 +1,4 @@
-//! Whole frontends and workers whose secrets change while they run.
+//! Tests of whole frontends and workers whose secrets change while they run.
 
 use tercet_config::Secret;
 

@@ -4,7 +4,8 @@ use crate::lifecycle::watchdog::Watchdog;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The first tick at which it is stalled, and at which it is stuck.
+/// Runs a watchdog with inputs that depend on the tick. Returns the first tick at which the shard is stalled, and the
+/// first at which it is stuck.
 fn first(
     is_awaited: fn(u32) -> bool,
     has_succeeded: fn(u32) -> bool,
