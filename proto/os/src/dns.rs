@@ -1,7 +1,8 @@
-//! Resolves the names of other parts, and remembers their addresses for when the name servers are slow or down.
+//! Resolves the host names of workers and frontends, and remembers their addresses for when the name servers are slow
+//! or down.
 //!
-//! Every connection asks anew, so a part that has moved is found at once. A lookup outlives the attempt that began
-//! it: one that is slower than the timeout for connecting still serves the next attempt.
+//! Every connection makes a new lookup, so a host that has moved is found at once. A lookup outlives the attempt that
+//! began it: one that is slower than the timeout for connecting still serves the next attempt.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,27 +15,31 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a connection waits for a lookup if an address is remembered. A failover must fit into it several times.
+/// How long a connection waits for a DNS lookup before it uses the remembered address. It is short, because a failover
+/// may have to wait for several lookups.
 const PATIENCE: Duration = Duration::from_millis(100);
 const SLOW: Duration = Duration::from_secs(2);
-/// How often a slow or failed lookup is repeated, to see whether the trouble is over.
+/// How often a slow or failed DNS lookup is repeated, to see whether the problem is over.
 const RETRY: Duration = Duration::from_secs(5);
-/// Far more than a cluster has machines.
+/// The maximum number of host names that are remembered, which is far more than a cluster has machines. All are
+/// forgotten when it is reached.
 const HOSTS_MAX: usize = 4_096;
 
 static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| Resolver::new(ask_system));
 
-/// The addresses of `host:port`.
+/// Resolves `host:port` to socket addresses. If the lookup is slow or fails, the host's remembered addresses are used.
 pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     RESOLVER.resolve(address).await
 }
 
-/// Describes a lookup that is slow or fails, if there is one.
+/// Returns a description of a host whose last DNS lookup was slow or failed, if there is one. It also repeats such
+/// lookups, so that a recovery is noticed.
 pub fn trouble() -> Option<String> {
     RESOLVER.trouble()
 }
 
-/// No address means that the name does not exist. An error means that nobody has said.
+/// The result of a DNS lookup. An empty list means that the name does not exist, and an error that no name server has
+/// given an answer.
 type Answer = io::Result<Vec<IpAddr>>;
 
 fn ask_system(name: String, host: watch::Sender<Host>) {
@@ -46,17 +51,18 @@ fn ask_system(name: String, host: watch::Sender<Host>) {
         Err(error) => Err(error.into()),
     };
     let asking = host.clone();
-    // A runtime would wait for its own threads when it ends.
+    // Use a plain thread, because a runtime would wait for its own blocking threads when it shuts down.
     if let Err(error) = std::thread::Builder::new().spawn(move || Host::hear(&asking, ask())) {
         Host::hear(&host, Err(error));
     }
 }
 
+/// The remembered addresses of one host name, and the state of its latest lookup.
 struct Host {
     addresses: Vec<IpAddr>,
     asked_at: Instant,
     is_asking: bool,
-    /// What was wrong with the last lookup.
+    /// A description of the last lookup if it was slow or failed, such as `takes 3 s`.
     trouble: Option<String>,
 }
 
@@ -78,7 +84,7 @@ impl Host {
 
 struct Resolver {
     hosts: Mutex<BTreeMap<String, watch::Sender<Host>>>,
-    /// Begins a lookup, which ends with [`Host::hear`].
+    /// The function that begins a lookup of a name. It must pass the result to [`Host::hear`].
     ask: fn(String, watch::Sender<Host>),
 }
 
@@ -119,7 +125,7 @@ impl Resolver {
         host.subscribe()
     }
 
-    /// Does nothing while a lookup is under way. The caller holds `hosts`.
+    /// Begins a lookup of `name`, unless one is under way. The caller must hold the lock on `hosts`.
     fn begin(&self, name: &str, host: &watch::Sender<Host>) {
         if !host.borrow().is_asking {
             host.send_modify(|host| (host.is_asking, host.asked_at) = (true, Instant::now()));

@@ -8,13 +8,14 @@
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Ends the process at once, in a way after which a supervisor starts it again.
+/// Logs `reason` and aborts the process, so that a supervisor starts it again.
 pub fn abort(reason: &str) -> ! {
     tracing::error!(reason, "this frontend cannot go on, and stops; please report this");
     std::process::abort()
 }
 
-/// Runs work on a core. The caller holds the core's lock, so nobody sees the state after a panic.
+/// Runs `work`, and aborts the process if it panics. It is for work on a core: the caller holds the core's lock, so no
+/// other thread sees the state that the panic has left.
 pub fn or_abort<T>(work: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|_| abort("the coordinator's state cannot be trusted after a panic"))

@@ -10,29 +10,32 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Builder;
 use tokio::sync::Notify;
 
-/// After this long, any thread that runs out of work ends the wait. If none does, a timer ends it, which may take 2 ms.
+/// How long a sender waits for all other threads to run out of work. After that, any one thread that runs out ends the
+/// wait. If none does, a timer ends it, which may take 2 ms.
 const WAIT_MAX: Duration = Duration::from_micros(250);
-/// After a wait that the timer had to end, nobody waits until the next lull, or for this long. Some thread may be busy
-/// with long work, and other clients should not pay for that with each command.
+/// How long [`lull`] stops waiting after a wait that the timer had to end, unless all threads become idle earlier. Some
+/// thread may be busy with long work, and other clients should not pay for that with each command.
 const PAUSE: Duration = Duration::from_millis(20);
 
 static THREADS: Threads = Threads::new(WAIT_MAX, PAUSE);
 
-/// Has [`lull`] wait for the threads of this runtime. A process may call it once.
+/// Installs hooks on a runtime with `threads` worker threads, so that [`lull`] can wait for them to become idle. A
+/// process may call it only once.
 pub fn watch(runtime: &mut Builder, threads: usize) {
     THREADS.awake.store(threads, Ordering::SeqCst);
     runtime.on_thread_unpark(|| _ = THREADS.awake.fetch_add(1, Ordering::SeqCst));
     runtime.on_thread_park(|| THREADS.park());
 }
 
-/// Returns once the tasks that are ready have run, or after a short time.
+/// Waits until the other tasks that are ready have run, on all threads, or for a short time at most. A sender calls it
+/// so that those tasks can add to its batch.
 pub async fn lull() {
     tokio::task::yield_now().await;
     THREADS.others_parked().await;
 }
 
 struct Threads {
-    /// Zero unless a runtime is watched.
+    /// The number of the runtime's threads that are not parked. It stays zero unless [`watch`] was called.
     awake: AtomicUsize,
     state: Mutex<State>,
     released: Notify,

@@ -1,4 +1,5 @@
-//! TCP. Methods without a comment are as in [`tokio::net`].
+//! TCP sockets that are real, or simulated if a simulator is installed. Methods without a comment behave like those in
+//! [`tokio::net`].
 
 use std::future::poll_fn;
 use std::io;
@@ -95,7 +96,8 @@ impl TcpListener {
         either!(self, listener => listener.local_addr())
     }
 
-    /// The same socket, for another runtime.
+    /// Returns a second listener on the same socket, registered with `runtime`, so that either runtime can accept its
+    /// connections.
     pub fn duplicate(&self, runtime: &Handle) -> io::Result<Self> {
         let _entered = runtime.enter();
         either!(self,
@@ -107,7 +109,7 @@ impl TcpListener {
     }
 }
 
-/// A simulated connection has no options, so setting them does nothing.
+/// A real or simulated TCP connection. A simulated one has no socket options, so setting them does nothing.
 pub enum TcpStream {
     Real(tokio::net::TcpStream),
     #[cfg(feature = "simulation")]
@@ -128,7 +130,8 @@ impl TcpStream {
         poll_fn(|cx| either!(self, stream => stream.poll_peek(cx, &mut buf))).await
     }
 
-    /// Unlike tokio's, it also writes to a socket that has just been accepted and never polled.
+    /// Writes as much of `buf` as the socket takes without waiting. Unlike tokio's method, it also writes to a socket
+    /// that has just been accepted and never polled.
     pub fn try_write(&self, buf: &[u8]) -> io::Result<usize> {
         either!(self, stream => SockRef::from(stream).send(buf), stream => stream.try_write(buf))
     }
@@ -141,7 +144,7 @@ impl TcpStream {
         either!(self, stream => stream.peer_addr())
     }
 
-    /// The file descriptor, or -1 if there is none.
+    /// Returns the socket's file descriptor, or -1 for a simulated connection.
     pub fn descriptor(&self) -> RawFd {
         either!(self, stream => stream.as_raw_fd(), _ => -1)
     }
@@ -154,7 +157,8 @@ impl TcpStream {
         either!(self, stream => stream.set_zero_linger(), _ => Ok(()))
     }
 
-    /// Probes a peer that has been silent for `idle`, and gives it up after as long again.
+    /// Enables TCP keepalive: a peer that has been silent for `idle` is probed, and the connection fails after as long
+    /// again without an answer.
     pub fn set_keepalive(&self, idle: Duration) -> io::Result<()> {
         let keepalive = TcpKeepalive::new().with_time(idle).with_interval(idle / 3).with_retries(3);
         either!(self, stream => SockRef::from(stream).set_tcp_keepalive(&keepalive), _ => Ok(()))
@@ -197,7 +201,8 @@ impl AsyncWrite for TcpStream {
     }
 }
 
-/// An IP address of `host:port`, of version 4 if it has one. A simulator resolves no names.
+/// Resolves `host:port` to one IP address, and prefers IPv4. Returns `None` if that fails, and always under a
+/// simulator.
 pub async fn resolve(address: &str) -> Option<std::net::IpAddr> {
     #[cfg(feature = "simulation")]
     if simulation::installed().is_some() {

@@ -1,4 +1,5 @@
-//! What a simulator provides in place of the operating system.
+//! The traits through which a simulator replaces the operating system's sockets and blocking threads, and the function
+//! that installs one for the process.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,10 +22,12 @@ pub(crate) fn installed() -> Option<&'static dyn Simulator> {
     INSTALLED.get().copied()
 }
 
+/// A replacement for the operating system's network and blocking threads, so that whole frontends and workers can run
+/// in a simulation.
 pub trait Simulator: Sync {
     fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>>;
     fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn Stream>>>;
-    /// Does `work` while the returned future is polled. The work may call [`Self::block_on`].
+    /// Runs blocking `work` while the returned future is polled. The work may call [`Self::block_on`].
     fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()>;
     fn block_on(&self, future: Pin<&mut dyn Future<Output = ()>>);
 }

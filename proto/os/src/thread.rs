@@ -1,4 +1,4 @@
-//! Work that must not occupy the threads of the runtime.
+//! Runs blocking work outside the runtime's worker threads, in a way that a simulator can replace.
 
 use std::any::Any;
 use std::io;
@@ -11,12 +11,13 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinError, JoinHandle};
 
-/// As [`tokio::task::spawn_blocking`]. The work waits for futures with [`block_on`].
+/// Runs `work` on a thread for blocking work, like [`tokio::task::spawn_blocking`], or in the simulator if one is
+/// installed. To wait for a future, the work must use [`block_on`].
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
     Blocking { task: spawn_erased(Box::new(|| Box::new(work()))), output: PhantomData }
 }
 
-/// Waits for the output of [`spawn_blocking`]. The work goes on if this is dropped.
+/// The future for the output of [`spawn_blocking`]. The work goes on if the future is dropped.
 pub struct Blocking<T> {
     task: JoinHandle<Erased>,
     output: PhantomData<fn() -> T>,
@@ -33,7 +34,8 @@ impl<T: 'static> Future for Blocking<T> {
 
 type Erased = Box<dyn Any + Send>;
 
-/// It is not generic, so that tokio's code for a task is compiled once for all callers.
+/// Starts boxed blocking work, on a real thread or in the simulator. The function is not generic, so that tokio's code
+/// for a task is compiled once for all callers.
 fn spawn_erased(work: Box<dyn FnOnce() -> Erased + Send>) -> JoinHandle<Erased> {
     #[cfg(feature = "simulation")]
     if let Some(simulator) = crate::simulation::installed() {
@@ -47,7 +49,8 @@ fn spawn_erased(work: Box<dyn FnOnce() -> Erased + Send>) -> JoinHandle<Erased> 
     tokio::task::spawn_blocking(work)
 }
 
-/// As [`Handle::block_on`], for work that [`spawn_blocking`] has started.
+/// Blocks until `future` completes, like [`Handle::block_on`], but also under a simulator. Call it only from work that
+/// [`spawn_blocking`] has started.
 pub fn block_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
     #[cfg(feature = "simulation")]
     if let Some(simulator) = crate::simulation::installed() {
@@ -58,8 +61,9 @@ pub fn block_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
     runtime.block_on(future)
 }
 
-/// As [`Receiver::recv_timeout`], for work that [`spawn_blocking`] has started. It needs no runtime, and so also
-/// ends while that shuts down.
+/// Waits up to `timeout` for a message, like [`Receiver::recv_timeout`], but also under a simulator. Returns `None`
+/// after the timeout, or if all senders are gone. Call it only from work that [`spawn_blocking`] has started. Outside a
+/// simulator it needs no runtime, and so also ends while that shuts down.
 pub fn recv_timeout<T>(receiver: &Receiver<T>, timeout: Duration) -> Option<T> {
     #[cfg(feature = "simulation")]
     if crate::simulation::installed().is_some() {
@@ -78,8 +82,8 @@ pub fn recv_timeout<T>(receiver: &Receiver<T>, timeout: Duration) -> Option<T> {
     receiver.recv_timeout(timeout).ok()
 }
 
-/// A runtime with one thread of its own, which ends when this is dropped. A simulator has no
-/// threads to give, so there it stands for the current runtime.
+/// A tokio runtime with one thread of its own, which shuts down when this is dropped. Under a simulator no thread is
+/// started, and the current runtime is used instead.
 pub struct RuntimeThread(Option<Runtime>);
 
 impl RuntimeThread {
