@@ -17,17 +17,18 @@ use time::{Duration, OffsetDateTime};
 
 use crate::files::{self, FileError, Files, Identity};
 
-/// The longest validity that Apple's systems accept from a private authority, less the backdating.
+/// The default validity of a host or client certificate, in days. It is the longest that Apple's systems accept from a
+/// private authority, less the backdating.
 pub const DAYS_DEFAULT: u16 = 824;
 pub const AUTHORITY_DAYS: u16 = 3650;
-/// For machines whose clock is behind.
+/// How long before its creation a certificate becomes valid, so that machines whose clock is behind accept it.
 const BACKDATING: Duration = Duration::hours(1);
 const HOST_AUTHORITY: &str = "ca";
 const CLIENT_AUTHORITY: &str = "client-ca";
-/// Every host certificate is valid for these too, so that tools on the host itself can connect.
+/// The loopback names that every host certificate is also valid for, so that tools on the host itself can connect.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Both authorities of a directory.
+/// The two certificate authorities in a directory: one for frontends and workers, and one for client applications.
 pub struct Authority {
     dir: PathBuf,
     hosts: Issuer<'static, KeyPair>,
@@ -35,19 +36,20 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Opens the authorities in `dir` and creates what is missing. Never replaces one.
+    /// Opens the two authorities in `dir`, and creates any of their files that are missing. It never replaces an
+    /// existing authority.
     pub fn open(dir: &Path) -> Result<Self, FileError> {
         std::fs::create_dir_all(dir).map_err(|error| FileError::new(dir, error))?;
         let (hosts, clients) = (issuer(dir, HOST_AUTHORITY)?, issuer(dir, CLIENT_AUTHORITY)?);
         Ok(Self { dir: dir.to_owned(), hosts, clients })
     }
 
-    /// The certificate that verifies hosts.
+    /// Returns the path of the authority's certificate that verifies frontends and workers.
     pub fn ca(&self) -> PathBuf {
         paths(&self.dir, HOST_AUTHORITY).cert
     }
 
-    /// The certificate that verifies clients.
+    /// Returns the path of the authority's certificate that verifies client applications.
     pub fn client_ca(&self) -> PathBuf {
         paths(&self.dir, CLIENT_AUTHORITY).cert
     }

@@ -1,4 +1,4 @@
-//! Reading PEM files and turning them into rustls configurations.
+//! Reads PEM files, and turns them into rustls configurations for servers and clients.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -19,9 +19,9 @@ use time::OffsetDateTime;
 
 use crate::verify::{Verifier, Verify};
 
-/// A bundle of all public authorities has about 200 KiB.
+/// The maximum size of a PEM file, in bytes. A bundle of all public authorities has about 200 KiB.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// The keys that `ring` signs with.
+/// The key types that the `ring` crate can sign with, as error messages list them.
 const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA of 2048, 3072 or 4096 bits";
 
 /// The PEM files of one side of a connection.
@@ -34,14 +34,14 @@ pub struct Files {
     pub ca: Option<PathBuf>,
 }
 
-/// A certificate, followed by its intermediates, and its private key. They may share one file.
+/// The paths of a certificate, followed by its intermediates, and of its private key. Both may be the same file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub cert: PathBuf,
     pub key: PathBuf,
 }
 
-/// Why a file cannot be used. Never quotes a key.
+/// The reason why a certificate or key file cannot be used. The message never quotes a key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {reason}", path.display())]
 pub struct FileError {
@@ -66,7 +66,7 @@ impl FileError {
     }
 }
 
-/// The files' contents at one moment. A file that is not configured is empty.
+/// The bytes of the certificate, key and authority files at one moment. A file that is not configured is empty.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) struct Contents {
     cert: Vec<u8>,
@@ -76,10 +76,11 @@ pub(crate) struct Contents {
 
 pub(crate) struct Loaded {
     pub(crate) contents: Contents,
-    /// `None` without an identity.
+    /// The configuration for accepting connections. `None` if this side has no certificate of its own.
     pub(crate) server: Option<Arc<ServerConfig>>,
     pub(crate) client: Arc<ClientConfig>,
-    /// When each of this side's certificates is valid, and the authority that lasts longest.
+    /// The file and the validity period of each certificate in this side's own chain, and of the trusted authority that
+    /// expires last.
     pub(crate) validities: Vec<(PathBuf, Range<OffsetDateTime>)>,
 }
 
@@ -181,11 +182,11 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let bytes = File::open(path).and_then(|file| text::read(file, FILE_BYTES_MAX));
     let bytes = bytes
         .map_err(|error| FileError::new(path, &error).transient_if(error.kind() != ErrorKind::InvalidData))?;
-    // In a bundle made with `cat`, a mark would hide the certificate behind it.
+    // In a bundle made with `cat`, a byte order mark would hide the certificate behind it.
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
-/// The certificates in `pem`, at least one. `path` is for the error.
+/// Parses the certificates in `pem`, and fails unless there is at least one. `path` only names the file in the error.
 pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, FileError> {
     match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
         Ok(found) if found.is_empty() => {

@@ -1,9 +1,10 @@
-//! tonic over [`Stream`]s. tonic's own TLS support cannot reload certificates.
+//! Runs tonic's gRPC servers and clients over [`Stream`]s. tonic's own TLS support is not used, because it cannot
+//! reload certificates.
 //!
 //! Endpoints are written `http://host:port` with and without TLS.
 //!
-//! No generic function or unboxed future of tonic leaves this module. Each caller would compile its
-//! own copy of HTTP/2.
+//! No generic function or unboxed future of tonic leaves this module, because each calling crate would otherwise
+//! compile its own copy of HTTP/2.
 
 use std::io;
 use std::time::Duration;
@@ -19,12 +20,14 @@ use crate::stream::connect_with_alpn;
 use crate::{Listener, Stream, Tls};
 
 const HTTP2: &[u8] = b"h2";
-/// tonic tries again at once, so it would spin while there are no descriptors.
+/// The pause after a failed accept. tonic tries again at once, so it would spin while there are no free file
+/// descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 type Io = TokioIo<Stream>;
 
-/// Connections for `Server::serve_with_incoming`.
+/// Returns the stream of accepted connections for `Server::serve_with_incoming`, each after its TLS handshake if there
+/// is one.
 pub fn incoming(
     tcp: impl Into<TcpListener>,
     tls: Option<Tls>,
@@ -38,7 +41,7 @@ pub fn incoming(
     })
 }
 
-/// Serves until `stop`, and then until the open calls have ended.
+/// Serves gRPC on `tcp` until `stop` completes, and then until the open calls have ended.
 pub fn serve(
     router: Router,
     tcp: TcpListener,
@@ -52,7 +55,7 @@ pub fn connect(endpoint: &Endpoint, tls: Option<Tls>) -> BoxFuture<'_, Result<Ch
     Box::pin(endpoint.connect_with_connector(connector(tls)))
 }
 
-/// A channel that connects when it is first used.
+/// Returns a gRPC channel to `endpoint` that connects when it is first used.
 pub fn connect_lazily(endpoint: &Endpoint, tls: Option<Tls>) -> Channel {
     endpoint.connect_with_connector_lazy(connector(tls))
 }

@@ -1,4 +1,5 @@
-//! Accepting connections, with handshakes that do not wait for each other.
+//! Accepts TCP connections and runs their TLS handshakes, each in its own task, so that a slow peer does not delay the
+//! others.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::{Mode, Stream, Tls};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Handshakes in progress. Further connections wait in the kernel's backlog.
+/// The maximum number of TLS handshakes in progress on one listener. Further connections wait in the kernel's backlog.
 const HANDSHAKES_MAX: usize = 10_000;
 /// How long a refused peer's input is discarded. Closing with unread input resets the connection,
 /// and the peer might never see why it was refused.
@@ -49,19 +50,21 @@ impl Listener {
         Self { tcp, tls, protocol, gate: None, admits: Box::new(|_| true), handshakes: JoinSet::new() }
     }
 
-    /// Sends `tls_required` to peers that do not speak TLS, and counts them and failed handshakes.
+    /// Makes the listener send `tls_required` to peers that it refuses for not speaking TLS. `refused` counts those
+    /// peers and failed handshakes.
     pub fn refusing(mut self, tls_required: &'static [u8], refused: Counter) -> Self {
         self.protocol = Protocol { tls_required, refused, ..self.protocol };
         self
     }
 
-    /// Accepts only while `gate` is true, for a socket that another listener serves otherwise.
+    /// Makes the listener accept connections only while `gate` is true. This is for a socket that another listener
+    /// serves at other times.
     pub fn gated(mut self, gate: watch::Receiver<bool>) -> Self {
         self.gate = Some(gate);
         self
     }
 
-    /// Closes the connections that `admits` rejects, before they can spend time on a handshake.
+    /// Makes the listener close each connection for which `admits` returns false, before it spends time on a handshake.
     pub fn admitting(mut self, admits: impl Fn(&TcpStream) -> bool + Send + Sync + 'static) -> Self {
         self.admits = Box::new(admits);
         self
@@ -72,8 +75,8 @@ impl Listener {
         self
     }
 
-    /// The next connection and its remote address. Errors are those of [`TcpListener::accept`];
-    /// failed handshakes are logged and skipped. Cancel-safe.
+    /// Waits for the next connection that has completed its handshake, and returns it with its remote address. Errors
+    /// are those of [`TcpListener::accept`]; failed handshakes are logged and skipped. Cancel-safe.
     pub async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
         loop {
             let has_capacity = self.handshakes.len() < HANDSHAKES_MAX;
@@ -97,7 +100,8 @@ impl Listener {
     }
 }
 
-/// A socket on `[::]` reports IPv4 addresses as `::ffff:a.b.c.d`. This gives them their usual form.
+/// Converts an IPv4-mapped address to plain IPv4, and leaves others unchanged. A socket on `[::]` reports IPv4 peers as
+/// `::ffff:a.b.c.d`.
 pub fn canonical(mut address: SocketAddr) -> SocketAddr {
     address.set_ip(address.ip().to_canonical());
     address

@@ -42,7 +42,7 @@ pub(crate) async fn connect_with_alpn(
 }
 
 impl Stream {
-    /// The socket, for its addresses and options.
+    /// Returns the underlying TCP socket, for its addresses and options.
     pub fn tcp(&self) -> &TcpStream {
         match self {
             Self::Plain(tcp) => tcp,
@@ -110,8 +110,8 @@ impl AsyncWrite for Stream {
         }
     }
 
-    /// Never waits once the stream is flushed: a peer that has stopped reading gets no
-    /// `close_notify`, or it could hold the connection forever.
+    /// Flushes the stream and shuts it down, and never waits once it is flushed. A peer that has stopped reading gets
+    /// no `close_notify`, or it could hold the connection forever.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),

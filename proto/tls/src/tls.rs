@@ -1,4 +1,5 @@
-//! Certificates that follow their files.
+//! Holds one side's certificates, and reloads them when their files change, so that they can be renewed without a
+//! restart.
 
 use std::fmt::{self, Display};
 use std::sync::{Arc, Weak};
@@ -13,18 +14,22 @@ use crate::files::{FileError, Files, Loaded};
 use crate::verify::Verify;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// Anyone who reaches a port can fail a handshake, so warnings about that are rate-limited.
+/// The minimum time between two warnings about failed handshakes. Anyone who reaches a port can cause one, so the
+/// others are logged at debug level.
 const FAILURE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// A short-lived certificate gets a fifth of its life instead, since tools renew it with a third left.
+/// How long before its expiry a certificate is reported as expiring. For a short-lived certificate it is a fifth of its
+/// life instead, since tools renew it with a third left.
 const EXPIRY_NOTICE: time::Duration = time::Duration::days(14);
 
-/// Whether plain connections are still used. A running cluster moves to TLS through these in order.
+/// Whether connections without TLS are still accepted and made. A running cluster moves to TLS by going through the
+/// variants in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Accepts both kinds and dials without TLS.
+    /// Accepts connections with and without TLS, and makes its own without.
     Allow,
-    /// Accepts both kinds and dials with TLS.
+    /// Accepts connections with and without TLS, and makes its own with TLS.
     Prefer,
+    /// Accepts and makes only connections with TLS.
     #[default]
     Require,
 }
@@ -78,12 +83,14 @@ impl Tls {
         self.shared.reload()
     }
 
-    /// The current configuration, for libraries that dial by themselves. Ask for each connection.
+    /// Returns the current rustls client configuration, for libraries that make their own connections. Call it for each
+    /// connection, so that reloaded certificates are used.
     pub fn client_config(&self) -> ClientConfig {
         ClientConfig::clone(&self.shared.loaded.lock().client)
     }
 
-    /// The certificates in use that have expired, or will soon. Open connections would hide that.
+    /// Returns a symptom for each certificate in use that has expired, or will soon. Open connections keep working, and
+    /// would hide that.
     pub fn symptoms(&self) -> Vec<Symptom> {
         let (now, mut symptoms) = (OffsetDateTime::now_utc(), Vec::new());
         for (file, valid) in &self.shared.loaded.lock().validities {
@@ -120,7 +127,8 @@ impl fmt::Debug for Tls {
 }
 
 impl Shared {
-    /// Compares contents, because modification times miss swapped symlinks and preserved times.
+    /// Rereads the files, and replaces the certificates if the contents have changed. It compares contents because
+    /// modification times miss swapped symlinks and preserved times.
     fn reload(&self) -> Result<(), FileError> {
         let contents = self.files.read()?;
         if contents != self.loaded.lock().contents {
@@ -150,7 +158,7 @@ fn watch(shared: &Weak<Shared>) {
     }
 }
 
-/// Lets one event through per interval.
+/// A rate limiter that lets one event through per interval. It holds the time of the last one.
 #[derive(Default)]
 struct Throttle(Option<Instant>);
 

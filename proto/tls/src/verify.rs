@@ -16,9 +16,9 @@ use crate::files::expiry;
 pub enum Verify {
     /// The connection is encrypted, but the server could be anyone.
     Nothing,
-    /// The certificate comes from a trusted authority.
+    /// The server's certificate must come from a trusted authority, but may name any host.
     Authority,
-    /// It also names the host that was dialled.
+    /// The server's certificate must come from a trusted authority, and name the host that was dialled.
     Full,
 }
 
@@ -31,10 +31,10 @@ static SYSTEM_ROOTS: LazyLock<RootCertStore> = LazyLock::new(|| {
 #[derive(Debug)]
 pub(crate) struct Verifier {
     verify: Verify,
-    /// `None` stands for the system's.
+    /// The trusted authorities, or `None` to use the system's.
     roots: Option<Arc<RootCertStore>>,
-    /// A server that presents exactly one of these is trusted under any name until it expires. This
-    /// covers self-signed certificates, and health checks that dial a public server on loopback.
+    /// The pinned certificates. A server that presents exactly one of them is trusted under any name until it expires.
+    /// This covers self-signed certificates, and health checks that dial a public server on loopback.
     pinned: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
