@@ -8,7 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .codec_path("crate::codec::Protobuf")
         .extern_path(".tercet.v1.VectorClock", "crate::clock::VectorClock")
-        // Rare and large: every request and reply would have their size.
+        // These fields are rare and large. Unboxed, they would make every request and reply as large.
         .boxed(".tercet.v1.Request.op.sync")
         .boxed(".tercet.v1.Reply.result.synced")
         .boxed(".tercet.v1.Reply.result.version")

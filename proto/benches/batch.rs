@@ -11,7 +11,7 @@ use tercet_proto::convert::{request_from_wire, request_to_wire};
 use tercet_proto::v1;
 
 const VALUE_BYTES: usize = 64;
-/// Puts in a batch: a lonely client's, and what waits under load.
+/// The numbers of puts in the measured batches, from a single client's one to as many as gather under load.
 const BATCHES: [usize; 3] = [1, 16, 512];
 
 fn main() {
@@ -37,14 +37,14 @@ fn to_wire(puts: Vec<ReplicaRequest>) -> v1::RequestBatch {
     }
 }
 
-/// Domain to bytes, as a link to a replica does.
+/// Measures encoding a batch of `len` puts from the domain types to bytes, as a link to a worker does.
 #[divan::bench(args = BATCHES)]
 fn encode(bencher: Bencher<'_, '_>, len: usize) {
     let bencher = bencher.counter(ItemsCount::new(len));
     bencher.with_inputs(|| puts(len)).bench_local_values(|puts| to_wire(puts).encode_to_vec());
 }
 
-/// Bytes to domain, with all checks, as a worker does.
+/// Measures decoding a batch of `len` puts from bytes to the domain types with all checks, as a worker does.
 #[divan::bench(args = BATCHES)]
 fn decode(bencher: Bencher<'_, '_>, len: usize) {
     let bytes = Bytes::from(to_wire(puts(len)).encode_to_vec());

@@ -1,8 +1,8 @@
-//! The active frontend in a ring configuration on the wire.
+//! Encodes the active frontend of a cluster with one shard in a ring configuration on the wire.
 //!
-//! It travels as one more member, which holds no partition and so has no vote. A field of its own
-//! would be lost during a rolling upgrade: workers decode and re-encode the configurations that
-//! they vote on, and older ones drop what they don't know.
+//! The frontend travels as one more member, which holds no partition and so has no vote. A field of its own would be
+//! lost during a rolling upgrade: workers decode and re-encode the configurations that they vote on, and older ones
+//! drop fields that they don't know.
 
 use tercet_common::Incarnation;
 use tercet_common::ring_config::Active;
@@ -11,13 +11,16 @@ use crate::convert::WireError;
 use crate::v1;
 
 const ID: &str = "active-frontend";
-/// No worker's uuid begins like this.
+/// The prefix of the uuid that marks a ring member as the entry for the active frontend. No worker's uuid begins with
+/// it.
 const UUID_PREFIX: &str = "incarnation-";
 
 fn indexes(config: &mut v1::RingConfiguration) -> impl Iterator<Item = &mut u32> {
     config.partitions.iter_mut().flat_map(|row| row.replicas.iter_mut().chain(&mut row.next))
 }
 
+/// Adds the active frontend to `config` as a pseudo-member in sorted order, and shifts the partitions' member indexes
+/// accordingly.
 pub(crate) fn insert(config: &mut v1::RingConfiguration, active: &Active) {
     let member = v1::RingMember {
         id: ID.to_owned(),
@@ -31,6 +34,8 @@ pub(crate) fn insert(config: &mut v1::RingConfiguration, active: &Active) {
     indexes(config).filter(|index| **index as usize >= at).for_each(|index| *index += 1);
 }
 
+/// Removes the active frontend's pseudo-member from `config` and returns the frontend, if there is one. Fails if there
+/// are several, or a partition refers to it.
 pub(crate) fn take(config: &mut v1::RingConfiguration) -> Result<Option<Active>, WireError> {
     let is_active = |member: &v1::RingMember| member.id == ID && member.uuid.starts_with(UUID_PREFIX);
     let Some(at) = config.members.iter().position(is_active) else { return Ok(None) };

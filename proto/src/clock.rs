@@ -6,7 +6,7 @@ use prost::encoding::{DecodeContext, WireType, fixed64, merge_loop, skip_field, 
 use prost::{DecodeError, Message};
 use smallvec::SmallVec;
 
-/// Parallel arrays, sorted by incarnation.
+/// A vector clock on the wire, as two parallel arrays that are sorted by incarnation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct VectorClock {
     pub incarnations: Numbers,
@@ -48,7 +48,8 @@ impl Message for VectorClock {
     }
 }
 
-/// One number, or a packed array of them.
+/// Decodes one occurrence of a repeated protobuf field into `numbers`: a single number, or a packed array of them.
+/// `each` is the wire type of one number.
 fn merge<B: Buf>(
     numbers: &mut Numbers,
     each: WireType,
@@ -74,7 +75,7 @@ fn merge<B: Buf>(
 mod tests {
     use super::*;
 
-    /// As protoc's code writes it.
+    /// The clock with two entries that [`two`] returns, as protoc's generated code encodes it.
     const TWO: &[u8] = &[0x0a, 16, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0x12, 3, 1, 0xac, 0x02];
 
     fn two() -> VectorClock {

@@ -1,4 +1,4 @@
-//! Protobuf for tonic, with less work per field than in `tonic-prost`.
+//! A protobuf codec for tonic that does less work per field than the one in `tonic-prost`.
 
 use std::marker::PhantomData;
 
@@ -7,7 +7,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Sends messages of type `S`, and receives messages of type `R`.
+/// A tonic codec that sends protobuf messages of type `S`, and receives messages of type `R`.
 pub struct Protobuf<S, R>(PhantomData<fn(S) -> R>);
 
 impl<S, R> Default for Protobuf<S, R> {

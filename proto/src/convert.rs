@@ -1,4 +1,8 @@
-//! Wire ⇄ domain. Everything that arrives is checked here, once.
+//! Converts between the gRPC messages and the domain types of `tercet-common`, for replica requests, their replies, and
+//! ring configurations.
+//!
+//! Every message that arrives is validated here, once, so the code behind this module can rely on the domain types'
+//! invariants.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +52,8 @@ pub enum WireError {
     Ring(#[from] RingError),
 }
 
-/// PostgreSQL's `bigint` is signed, so every counter on the wire fits 63 bits.
+/// Returns `value` if it fits into 63 bits, and otherwise an error. Every counter on the wire must, because
+/// PostgreSQL's `bigint` is signed.
 pub(crate) fn bounded(value: u64) -> Result<u64, WireError> {
     if value > i64::MAX as u64 { Err(WireError::TooLarge) } else { Ok(value) }
 }
@@ -175,16 +180,17 @@ impl TryFrom<v1::Body> for Body {
 }
 
 const TOMBSTONE: u32 = 0;
-/// Added to the type of a value whose bytes are in a body.
+/// The flag that is added to a row's `data_type` on the wire if its value is large, so that the bytes are in a separate
+/// body.
 const APART: u32 = 256;
-/// Added to the type of a row whose key is in another database than 0.
+/// The flag that is added to a row's `data_type` on the wire if its key is in another database than 0.
 const IN_DATABASE: u32 = 512;
 
 pub fn database_from_wire(number: u32) -> Result<Database, WireError> {
     u16::try_from(number).ok().and_then(Database::new).ok_or(WireError::Database(number))
 }
 
-/// A key in another database than 0.
+/// Builds a key in the database `number`, which must not be 0: keys of database 0 have a different encoding.
 fn numbered_key(bytes: Bytes, number: u32) -> Result<Key, WireError> {
     match database_from_wire(number)? {
         Database::ZERO => Err(WireError::Database(number)),
@@ -253,7 +259,7 @@ impl TryFrom<v1::Row> for Row {
     }
 }
 
-/// Puts an id on a request.
+/// Converts a replica request to its wire form, with the `id` that its reply will carry.
 pub fn request_to_wire(id: u64, request: ReplicaRequest) -> v1::Request {
     use v1::request::Op;
     let op = match request {
@@ -289,7 +295,8 @@ pub fn request_to_wire(id: u64, request: ReplicaRequest) -> v1::Request {
     v1::Request { id, op: Some(op) }
 }
 
-/// The id is usable even where the request is not, so that it can be refused.
+/// Validates a replica request from the wire. Its id is returned even if the request is malformed, so that the worker
+/// can send a refusal.
 pub fn request_from_wire(request: v1::Request) -> (u64, Result<ReplicaRequest, WireError>) {
     (request.id, request.op.ok_or(WireError::Missing("op")).and_then(op_from_wire))
 }
@@ -401,6 +408,7 @@ pub fn reply_to_wire(id: u64, reply: ReplicaReply) -> v1::Reply {
     v1::Reply { id, result: Some(result) }
 }
 
+/// Validates a worker's reply from the wire. The id of its request is returned even if the reply is malformed.
 pub fn reply_from_wire(reply: v1::Reply) -> (u64, Result<ReplicaReply, WireError>) {
     (reply.id, reply.result.ok_or(WireError::Missing("result")).and_then(result_from_wire))
 }

@@ -1,5 +1,5 @@
-//! Tests a new connection with full packets. A network that drops those still carries handshakes, heartbeats and
-//! pings, so the connection would look well until each real message hangs it.
+//! Tests a new connection by echoing a message that needs full-size packets. A network that drops those still carries
+//! handshakes, heartbeats and pings, so the connection would look healthy until each real message hangs it.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use tonic::{Code, Response, Status};
 
 use crate::v1::Padding;
 
-/// More than a jumbo frame, and less than TCP sends before its first acknowledgement.
+/// The payload of an echo request. It is larger than a jumbo frame, and smaller than what TCP sends before its first
+/// acknowledgement.
 static PADDING: [u8; 10_000] = [0; _];
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -15,7 +16,8 @@ pub fn padding() -> Padding {
     Padding { data: PADDING[..].into() }
 }
 
-/// Awaits the echo of [`padding`].
+/// Waits for `call`, an echo request with [`padding`], and fails if that fails or takes longer than 2 s. A peer whose
+/// release has no echo call passes.
 pub async fn returns(call: impl Future<Output = Result<Response<Padding>, Status>>) -> Result<(), Status> {
     match tokio::time::timeout(TIMEOUT, call).await {
         // Release 0.4 and earlier cannot be tested.

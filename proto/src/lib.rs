@@ -1,7 +1,7 @@
-//! The gRPC services between frontend and workers.
+//! The gRPC messages and services between frontends and workers, and among frontends.
 //!
-//! Generated types stay at the edges: shells turn them into the domain types of `tercet-common` at
-//! once (see [`convert`]), and malformed ones are refused there.
+//! The generated types stay at the edges of the program: the code that receives a message converts it at once to the
+//! domain types of `tercet-common` (see [`convert`]), and refuses it if it is malformed.
 
 mod active;
 pub mod clock;
@@ -16,15 +16,16 @@ pub mod symptom;
 pub mod sync;
 pub mod trace;
 
-/// Generated from `tercet.proto`.
+/// The messages and services between frontends and workers, generated from `tercet.proto`.
 #[allow(clippy::all, unreachable_pub, missing_docs)]
 pub mod v1 {
     tonic::include_proto!("tercet.v1");
 }
 
-/// Nested like the package's name, which is how the generated code finds [`v1`].
+/// A wrapper that nests the code generated from `frontends.proto` as deeply as its package name. That code finds [`v1`]
+/// by a relative path.
 mod frontends_package {
-    /// Generated from `frontends.proto`.
+    /// The messages and the service among frontends, generated from `frontends.proto`.
     #[allow(clippy::all, unreachable_pub, missing_docs)]
     pub mod v1 {
         tonic::include_proto!("tercet.frontends.v1");

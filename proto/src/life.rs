@@ -13,7 +13,7 @@ const BOOT_GENERATION: &str = "tercet-boot-generation";
 const CLUSTER_IDENTITY: &str = "tercet-cluster-identity";
 const CLONE: &str = "tercet-clone";
 
-/// Adds the worker's uuid and boot generation to a call.
+/// Adds to a call's metadata the uuid and boot generation of the worker that it is meant for.
 pub fn name_life(metadata: &mut MetadataMap, worker_uuid: &str, boot_generation: u64) {
     for (name, value) in [(WORKER_UUID, worker_uuid), (BOOT_GENERATION, &boot_generation.to_string())] {
         // A real uuid always fits a header. Without the header the worker refuses the call.
@@ -23,7 +23,7 @@ pub fn name_life(metadata: &mut MetadataMap, worker_uuid: &str, boot_generation:
     }
 }
 
-/// Whether a call is meant for this uuid and boot generation.
+/// Whether a call's metadata says that it is meant for the worker with this uuid and boot generation.
 pub fn names_life(metadata: &MetadataMap, worker_uuid: &str, boot_generation: u64) -> bool {
     let said = |name: &str| metadata.get(name).and_then(|value| value.to_str().ok());
     said(WORKER_UUID) == Some(worker_uuid) && said(BOOT_GENERATION) == Some(&boot_generation.to_string())
@@ -35,12 +35,13 @@ pub fn name_cluster(metadata: &mut MetadataMap, identity: Option<ClusterIdentity
     metadata.insert(CLUSTER_IDENTITY, value.unwrap_or(MetadataValue::from_static("unknown")));
 }
 
-/// Whether the caller is of a release that knows of identities.
+/// Whether a call's metadata has the header for the cluster identity, which shows that the caller's release supports
+/// identities.
 pub fn names_cluster(metadata: &MetadataMap) -> bool {
     metadata.contains_key(CLUSTER_IDENTITY)
 }
 
-/// Refuses a call that names another identity than `own`.
+/// Refuses a call that names another cluster identity than `own`. The call passes if either side knows of no identity.
 pub fn check_cluster(metadata: &MetadataMap, own: Option<ClusterIdentity>) -> Result<(), Status> {
     let named = metadata.get(CLUSTER_IDENTITY).and_then(|value| value.to_str().ok()?.parse().ok());
     match own.zip::<ClusterIdentity>(named) {
@@ -51,19 +52,20 @@ pub fn check_cluster(metadata: &MetadataMap, own: Option<ClusterIdentity>) -> Re
     }
 }
 
-/// The refusal of a heartbeat that tells a worker to stay out for as long as its process runs.
+/// Builds the status that refuses a heartbeat as coming from a clone. It tells the worker to serve nobody for as long
+/// as its process runs.
 pub fn refuse_as_clone(message: String) -> Status {
     let mut status = Status::already_exists(message);
     status.metadata_mut().insert(CLONE, MetadataValue::from_static("yes"));
     status
 }
 
-/// Whether this comes from [`refuse_as_clone`].
+/// Whether `status` was built by [`refuse_as_clone`], and so tells a worker that it runs on a clone.
 pub fn is_refused_as_clone(status: &Status) -> bool {
     status.metadata().contains_key(CLONE)
 }
 
-/// A request with the cluster's secret and identity.
+/// Wraps `message` in a gRPC request whose metadata carries the cluster's secret and identity.
 pub fn authorize<T>(
     message: T,
     secret: Option<&Secret>,
@@ -83,7 +85,7 @@ pub fn show_secret(metadata: &mut MetadataMap, secret: Option<&Secret>) {
     }
 }
 
-/// Refuses a call that does not show the cluster's secret, if there is one.
+/// Refuses a call whose metadata lacks the correct cluster secret. Every call passes if `secret` is `None`.
 pub fn check_secret(metadata: &MetadataMap, secret: Option<&Secret>) -> Result<(), Status> {
     let Some(secret) = secret else { return Ok(()) };
     match metadata.get(AUTHORIZATION) {

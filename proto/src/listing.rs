@@ -1,4 +1,5 @@
-//! Wire ⇄ domain of the keys of a listing.
+//! Converts the filter and the keys of a key listing to and from the wire. The keys travel as columns, with one buffer
+//! or array for each attribute, so that a page needs few allocations.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tercet_common::{DataType, Database, Key, KeyFilter, KeyHash, ListedKey, UnixMillis};
@@ -6,14 +7,14 @@ use tercet_common::{DataType, Database, Key, KeyFilter, KeyHash, ListedKey, Unix
 use crate::convert::{WireError, database_from_wire, partition_from_wire};
 use crate::v1;
 
-/// A partition and a key hash.
+/// The size of a key's position in a listing, in bytes: a partition number and a key hash.
 const PLACE_BYTES: usize = 2 + size_of::<KeyHash>();
 
-/// The expiry field of a value that never expires. One that expired in 1970 is not
+/// The expiry on the wire of a key that never expires. It is unambiguous, because a key that expired in 1970 is not
 /// listed.
 const NEVER: i64 = 0;
 
-/// `0`: any type.
+/// The data type in a scan request that stands for keys of any type.
 const ANY: u32 = 0;
 
 /// Adds a filter to a scan request.
@@ -66,7 +67,7 @@ pub fn keys_to_wire<'a>(keys: impl ExactSizeIterator<Item = &'a ListedKey> + Clo
     }
 }
 
-/// Keys of a listing of this database. They share the buffer that they came in.
+/// Decodes and validates the keys of a listing of `database`. The keys share the buffer that they arrived in.
 pub fn keys_from_wire(wire: v1::ScanKeys, database: Database) -> Result<Vec<ListedKey>, WireError> {
     let v1::ScanKeys { places, keys: mut bytes, key_lengths, data_types, expires_at_ms } = wire;
     let (places, rest) = places.as_chunks::<PLACE_BYTES>();

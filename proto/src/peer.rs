@@ -1,4 +1,4 @@
-//! A connection to another frontend.
+//! The gRPC client by which one frontend calls another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +11,10 @@ use crate::frontends::frontend_client::FrontendClient;
 use crate::life::authorize;
 use crate::{MESSAGE_BYTES_MAX, echo};
 
-/// For connecting, for a poll, and for an HTTP/2 ping.
+/// The timeout between frontends for connecting, for a poll, and for an HTTP/2 ping.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A gRPC channel to another frontend, with the secret and the cluster identity that calls to it carry.
 #[derive(Clone)]
 pub struct Peer {
     channel: Channel,
@@ -27,7 +28,8 @@ impl Peer {
         Self { channel, address: address.into(), secret, cluster: None }
     }
 
-    /// Names the caller's cluster in every call, so that a frontend of another one at that address refuses it.
+    /// Makes every call carry the caller's cluster identity, so that a frontend of another cluster at that address
+    /// refuses it.
     #[must_use]
     pub fn in_cluster(self, cluster: Option<ClusterIdentity>) -> Self {
         Self { cluster, ..self }
@@ -42,7 +44,7 @@ impl Peer {
         FrontendClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Fails unless large messages pass both ways.
+    /// Tests the connection with a large echo request, and fails unless large messages pass in both directions.
     pub async fn echo(&self) -> Result<(), Status> {
         echo::returns(self.client().echo(self.request(echo::padding()))).await
     }

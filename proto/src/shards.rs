@@ -1,8 +1,10 @@
-//! The shards of a ring configuration on the wire. A single one travels as [`crate::active`] says.
+//! Encodes the shards of a ring configuration on the wire. A single shard travels as a pseudo-member: see
+//! [`crate::active`].
 //!
-//! Earlier releases would skip the fields for several shards, and serve their keys past their logs. So
-//! such a configuration also has a member with an invalid id, which they refuse and quote in their logs. It
-//! stays after a merge: a worker that dropped the last resharding could never vote for what was proposed.
+//! Earlier releases would skip the fields for several shards, and serve those shards' keys without regard to their
+//! transaction logs. So such a configuration also has a member with an invalid id, which they refuse and quote in their
+//! logs. That member stays after a merge: a worker that dropped the record of the last resharding could never vote for
+//! the configuration as it was proposed.
 
 use tercet_common::ring_config::Active;
 use tercet_common::shards::{Partitions, Resharding, SHARDS_MAX, Shard};

@@ -1,4 +1,4 @@
-//! Symptoms on the wire.
+//! Converts health symptoms to and from the wire, and limits their number and the length of their texts.
 
 use tercet_common::symptom::{Name, Symptom};
 
@@ -16,7 +16,7 @@ pub fn to_wire(symptoms: &[Symptom]) -> Vec<v1::Symptom> {
     symptoms.iter().take(SYMPTOMS_MAX).map(one).collect()
 }
 
-/// Leaves out those that this release does not know.
+/// Decodes the symptoms from another process, and leaves out those whose names this release does not know.
 pub fn from_wire(symptoms: &[v1::Symptom]) -> Vec<Symptom> {
     let one = |it: &v1::Symptom| {
         Some(Symptom { name: Name::parse(&it.name)?, part: tidy(&it.part), cause: tidy(&it.cause) })
@@ -24,7 +24,8 @@ pub fn from_wire(symptoms: &[v1::Symptom]) -> Vec<Symptom> {
     symptoms.iter().take(SYMPTOMS_MAX).filter_map(one).collect()
 }
 
-/// The texts end up in logs and terminals, and may quote the name that an SQL client has given itself.
+/// Truncates a symptom's text and replaces its control characters. The text ends up in logs and terminals, and may
+/// quote the name that an SQL client has given itself.
 fn tidy(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

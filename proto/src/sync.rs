@@ -1,4 +1,5 @@
-//! Wire ⇄ domain for the messages of healing: see `tercet_common::sync`.
+//! Converts the requests and replies of healing between the wire and the domain types in `tercet_common::sync`, and
+//! validates those that arrive.
 
 use std::mem::discriminant;
 
@@ -407,10 +408,12 @@ impl TryFrom<v1::Synced> for SyncReply {
     }
 }
 
-/// The bits of a byte of `SyncDigested.tombstones`.
+/// The bit in an entry's byte of `SyncDigested.tombstones` that says that the row is a tombstone.
 const TOMBSTONE: u8 = 1;
+/// The bit in an entry's byte of `SyncDigested.tombstones` that says that the key is in another database than 0, so
+/// that the flush ballot does not apply to it.
 const IN_DATABASE: u8 = 2;
-/// The bits from this one on are an index into [`CONDITIONS`].
+/// The position of the first bit, in an entry's byte of `SyncDigested.tombstones`, of its index into [`CONDITIONS`].
 const CONDITION_SHIFT: u8 = 2;
 const CONDITIONS: [Condition; 7] = [
     Condition::Unread,

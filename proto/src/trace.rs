@@ -16,15 +16,17 @@ use tercet_common::{Key, ReplicaReply, ReplicaRequest};
 
 pub use self::command::{Carried, Command, Entered, call, carry, carry_blocking, commits, uses};
 
-/// The header of W3C Trace Context.
+/// The name of the W3C Trace Context header that carries the parent span.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// A span that ends when its last clone is dropped. The default is no span: its children are roots.
+/// A tracing span, which ends when its last clone is dropped. The default value stands for no span, so its children are
+/// the roots of new traces.
 #[derive(Clone, Default)]
 pub struct Span(Context);
 
 impl Span {
-    /// The span of another process; `None` if `traceparent` is malformed.
+    /// Returns the span of another process that a `traceparent` header names, for use as a parent. `None` if the header
+    /// is malformed.
     pub fn remote(traceparent: &str) -> Option<Self> {
         let headers = HashMap::from([(TRACEPARENT.to_owned(), traceparent.to_owned())]);
         let context = global::get_text_map_propagator(|propagator| propagator.extract(&headers));
@@ -45,12 +47,12 @@ impl Span {
         self.0.span().span_context().is_sampled()
     }
 
-    /// Starts a child for a request that this process serves.
+    /// Starts a child span for a request that this process serves.
     pub fn serve(&self, name: &'static str) -> Self {
         self.child(name, SpanKind::Server)
     }
 
-    /// Starts a child for a request that this process makes.
+    /// Starts a child span for a request that this process makes.
     pub fn call(&self, name: &'static str) -> Self {
         self.child(name, SpanKind::Client)
     }
@@ -60,7 +62,7 @@ impl Span {
         Self(Context::new().with_span(builder.start_with_context(&global::tracer("tercet"), &self.0)))
     }
 
-    /// Adds an attribute. Users' keys and values must never be one.
+    /// Adds an attribute to the span. Users' keys and values must never be put into one.
     pub fn set(&self, name: &'static str, value: impl Into<Value>) {
         self.0.span().set_attribute(KeyValue::new(name, value));
     }
@@ -78,13 +80,14 @@ impl Span {
         }
     }
 
-    /// Ends the span although clones exist.
+    /// Ends the span at once, even if clones of it still exist.
     pub fn end(&self) {
         self.0.span().end();
     }
 }
 
-/// The span name and key of a request, if it is one that commands wait for.
+/// Returns the span name and the key of a put or a read, which are the replica requests that commands wait for. Returns
+/// `None` for other requests.
 pub fn describe(request: &ReplicaRequest) -> Option<(&'static str, &Key)> {
     match request {
         ReplicaRequest::Put { row } => Some(("put", &row.key)),
@@ -114,7 +117,8 @@ impl<K: Hash + Eq, V> Table<K, V> {
         result
     }
 
-    /// Like [`Self::with`], but skips `f` if the map is empty.
+    /// Runs `f` on the locked map, unless the map is empty. In that case it returns the default value without taking
+    /// the lock.
     #[inline]
     pub fn if_any<T: Default>(&self, f: impl FnOnce(&mut HashMap<K, V>) -> T) -> T {
         if self.in_use.load(Ordering::Acquire) { self.with(f) } else { T::default() }

@@ -1,7 +1,7 @@
-//! Domain → wire → bytes → wire → domain is the identity, and what is malformed is an error, never
-//! a panic.
+//! Property tests of the wire format: encoding a domain value to bytes and decoding it gives the same value, and
+//! malformed input gives an error, never a panic.
 
-// Helpers of tests are no tests to clippy, and a test may unwrap.
+// Clippy does not count the helpers of tests as tests, but they may unwrap too.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -173,7 +173,7 @@ fn ring_config() -> impl Strategy<Value = RingConfig> {
     })
 }
 
-/// Through the bytes too, so that a field the generated code would lose is noticed.
+/// Encodes a message to bytes and decodes it again, so that a field which the generated code would lose is noticed.
 fn sent<M: Message + Default>(message: &M) -> M {
     M::decode(message.encode_to_vec().as_slice()).unwrap()
 }
@@ -210,8 +210,8 @@ proptest! {
         }
     }
 
-    /// Valid messages with some bytes changed reach much deeper than random bytes do. What is still
-    /// understood must say the same when it is sent on.
+    /// Valid messages with some bytes changed reach much deeper into the decoder than random bytes do. A message that
+    /// still decodes must mean the same when it is encoded again.
     #[test]
     fn damaged_messages_are_an_answer_or_an_error(
         request in request(),

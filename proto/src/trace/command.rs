@@ -16,11 +16,15 @@ use tercet_common::{Database, Key, ReplicaRequest};
 
 use super::{Span, Table, describe};
 
-/// Bound the trace of a command with very many keys, or one that blocks on a busy key.
+/// The maximum number of keys whose replica calls one command's trace follows. It bounds the trace of a command with
+/// very many keys.
 const KEYS_MAX: usize = 64;
+/// The maximum number of replica calls that get a span in one command's trace. It bounds the trace of a command that
+/// blocks on a busy key.
 const CALLS_MAX: usize = 512;
 
-/// The commands in progress for each subject, by the address of their trace.
+/// The traced commands in progress that use each key or the transaction log, indexed by the memory address of their
+/// trace.
 static WATCHED: LazyLock<Table<Subject, HashMap<usize, Arc<Trace>>>> = LazyLock::new(Table::default);
 
 thread_local! {
@@ -36,7 +40,8 @@ enum Subject {
 
 struct Trace {
     span: Span,
-    /// `None` once the command has ended.
+    /// The keys, and the transaction log, under which the command is registered in [`WATCHED`]. `None` once the command
+    /// has ended.
     subjects: Mutex<Option<Vec<Subject>>>,
     calls: AtomicUsize,
 }
@@ -91,7 +96,7 @@ impl Drop for Command {
     }
 }
 
-/// Restores the thread's previous command when dropped.
+/// A guard that attributes this thread's work to a traced command. Dropping it restores the thread's previous command.
 pub struct Entered(Option<Arc<Trace>>);
 
 impl Drop for Entered {
@@ -108,7 +113,7 @@ fn current() -> Option<Arc<Trace>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
-/// A future that works for a command wherever it is polled.
+/// A future whose work is attributed to a traced command, on whichever thread it is polled.
 pub struct Carried<F> {
     trace: Option<Arc<Trace>>,
     future: F,
@@ -123,12 +128,13 @@ impl<F: Future + Unpin> Future for Carried<F> {
     }
 }
 
-/// Takes the current command, if any, along into a task.
+/// Wraps a future so that its work is attributed to this thread's current traced command, if any, even in another task.
 pub fn carry<F: Future + Unpin>(future: F) -> Carried<F> {
     Carried { trace: current(), future }
 }
 
-/// Takes the current command, if any, along to a thread.
+/// Wraps a closure so that its work is attributed to this thread's current traced command, if any, even on another
+/// thread.
 pub fn carry_blocking<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let trace = current();
     move || {
@@ -137,14 +143,16 @@ pub fn carry_blocking<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     }
 }
 
-/// Notes that the current command, if any, is about to use this key.
+/// Records that the current traced command, if any, is about to use `key`, so that replica calls for that key appear in
+/// its trace.
 pub fn uses(key: &Key) {
     if let Some(trace) = current() {
         watch(&trace, Subject::Key(key.clone()));
     }
 }
 
-/// Notes that the current command, if any, is about to wait for the transaction log.
+/// Records that the current traced command, if any, is about to wait for the transaction log, so that the log's puts
+/// appear in its trace.
 pub fn commits() {
     if let Some(trace) = current() {
         watch(&trace, Subject::TransactionLog);
@@ -162,7 +170,7 @@ fn watch(trace: &Arc<Trace>, subject: Subject) {
     }
 }
 
-/// Starts a span for this call in each traced command that it concerns.
+/// Starts a child span for a replica request in each traced command that uses its key, and returns those spans.
 pub fn call(request: &ReplicaRequest) -> Vec<Span> {
     WATCHED.if_any(|watched| {
         let Some((name, key)) = describe(request) else { return Vec::new() };
