@@ -1,7 +1,10 @@
 //! A slab whose ids are never reused for another item, so that a late answer cannot reach the wrong
 //! one.
+//!
+//! An id combines an entry's index with a generation, which rises whenever the entry is freed. A lookup with
+//! the id of a removed item therefore finds nothing, even if another item has taken its entry.
 
-/// `generation << 32 | index`.
+/// The handle of an item in an [`Arena`], laid out as `generation << 32 | index`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct Id(u64);
 
@@ -24,21 +27,23 @@ struct Entry<T> {
     item: Option<T>,
 }
 
-/// Bits of a word of [`Arena::taken`].
+/// The number of bits in one word of [`Arena::taken`].
 const WORD: usize = u64::BITS as usize;
 
+/// A slab of items that are addressed by [`Id`]. The id of a removed item does not find a later item in the
+/// same entry.
 pub(super) struct Arena<T> {
     entries: Vec<Entry<T>>,
     free: Vec<u32>,
     /// One bit per occupied entry, so that iterating stays fast when a burst has left many free
     /// ones.
     taken: Vec<u64>,
-    /// Generations stay below this, so that ids leave their top bits to the caller.
+    /// The mask at which generations wrap around, so that ids leave their top bits to the caller.
     generation_mask: u64,
 }
 
 impl<T> Arena<T> {
-    /// Ids stay below `2^id_bits`.
+    /// Creates an empty arena whose ids stay below `2^id_bits`. The index takes 32 of these bits.
     pub(super) fn new(id_bits: u32) -> Self {
         let generation_mask = (1 << (id_bits - 32)) - 1;
         Self { entries: Vec::new(), free: Vec::new(), taken: Vec::new(), generation_mask }
@@ -104,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_id_does_not_find_the_next_tenant() {
+    fn a_stale_id_does_not_find_the_item_that_reuses_its_entry() {
         let mut arena = Arena::new(56);
         let first = arena.insert("first");
         assert_eq!(arena.remove(first), Some("first"));
@@ -116,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn all_items_are_walked_and_nothing_else() {
+    fn iteration_visits_exactly_the_present_items() {
         let mut arena = Arena::new(56);
         let ids: Vec<Id> = (0..200).map(|n| arena.insert(n)).collect();
         let gone = |n: usize| n.is_multiple_of(3) || (64..128).contains(&n);

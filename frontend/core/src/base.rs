@@ -1,4 +1,9 @@
-//! The base of a read-modify-write: the highest version of a quorum of get-for-write answers.
+//! Reads the *base* of a read-modify-write: the version of the key from which the change starts.
+//!
+//! The owner sends a get-for-write, which is a prepare and a read in one request, to a quorum, and takes the
+//! highest version among the answers. After a put that was refused or went unanswered, the base also shows
+//! what became of that put: it arrived, it can never be chosen, or its outcome is uncertain. The rules:
+//! `docs/protocol/writes.md#bases`.
 
 use smallvec::SmallVec;
 use tercet_common::damage::{Flaw, Tally, Vote, is_unconfirmed};
@@ -12,6 +17,7 @@ use super::{Answer, Core, Replicas, Target, WorkerIx};
 use crate::op::OpError;
 use crate::rare::Branch;
 
+/// A read of a key's base that is under way, with the batch of operations that waits for it.
 pub(super) struct Base {
     pub(super) batch: Batch,
     /// The promise and generation under which the replicas were asked. If either changes, the
@@ -20,7 +26,8 @@ pub(super) struct Base {
     pub(super) generation: u64,
     pub(super) asked: SmallVec<[(WorkerIx, Asked); 3]>,
     pub(super) answers: SmallVec<[(WorkerIx, Held); 3]>,
-    /// One for each of the `answers`.
+    /// Each answering replica's vote, from which damaged copies are judged. There is one for each of the
+    /// `answers`.
     pub(super) votes: SmallVec<[Vote; 3]>,
     pub(super) attempts: u32,
 }
@@ -40,7 +47,9 @@ impl Base {
 }
 
 impl Core {
-    /// Asks as few replicas as make a quorum; more when one is slow or fails.
+    /// Starts to read the base for a batch of operations on one key, or makes the batch wait if the partition
+    /// takes no puts. Only a minimal quorum is asked at first; more replicas are asked when one is slow or
+    /// fails.
     pub(super) fn start_base(&mut self, id: Id, batch: Batch) {
         let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
         let open = self.partition(partition).and_then(|p| Some((p.open_promise()?, p.generation())));
@@ -62,8 +71,8 @@ impl Core {
         self.set_queue_timer(id, self.tuning.hedge_after);
     }
 
-    /// Asks one more replica. In a joint epoch it asks all the rest, since any of them may be
-    /// needed.
+    /// Sends the get-for-write to one more available replica. In a joint epoch all remaining replicas are
+    /// asked, since any of them may be needed for the quorum.
     fn ask_base_more(&mut self, id: Id) {
         let Some((partition, open)) = self.base_open(id, |state| state.is_none()) else { return };
         let joint = self.partition(partition).is_some_and(|p| p.group.is_joint());
@@ -71,7 +80,8 @@ impl Core {
         self.send_base(id, if joint { &open } else { open.get(..1).unwrap_or_default() });
     }
 
-    /// The base's partition, and those replicas whose state matches. `None` means not asked yet.
+    /// Returns the partition of a queue that is reading its base, and the replicas whose request state
+    /// satisfies `is`. The predicate gets `None` for a replica that has not been asked yet.
     fn base_open(&self, id: Id, is: impl Fn(Option<Asked>) -> bool) -> Option<(PartitionId, Replicas)> {
         let queue = self.queues.get(id)?;
         let Phase::Base(base) = &queue.phase else { return None };
@@ -129,7 +139,8 @@ impl Core {
         }
     }
 
-    /// Ends the base read if the answers that count are a quorum.
+    /// Ends the base read if the replicas that can vouch for the key form a quorum, or if all have answered.
+    /// Asks another replica if a damaged or unconfirmed copy makes that necessary.
     fn judge_base(&mut self, id: Id) {
         let Some(queue) = self.queues.get_mut(id) else { return };
         let (Phase::Base(base), Some(partition)) =
@@ -167,7 +178,7 @@ impl Core {
         self.resume(id, base.batch);
     }
 
-    /// Whether the base's promise and generation still hold.
+    /// Whether the partition still has the promise and the generation under which this base read began.
     pub(super) fn is_current(&self, partition: PartitionId, base: &Base) -> bool {
         let now = self.partition(partition).map(|p| (p.open_promise(), p.generation()));
         now == Some((Some(base.promise), base.generation))
@@ -220,6 +231,8 @@ impl Core {
         }
     }
 
+    /// Goes on with a batch whose base has been read. If the batch has sent a put before, the base decides
+    /// whether that put is completed, applied afresh, or reported as uncertain.
     pub(super) fn base_done(&mut self, id: Id) {
         let Some(mut base) = self.take_base(id) else { return };
         let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
@@ -274,8 +287,8 @@ impl Core {
             Branch::PutOverwritten.reached();
             return self.judge_uncertain(id, batch);
         }
-        // Below all that was sent: a quorum has promised a higher term, so those puts can never be
-        // chosen as they are.
+        // The base is below every ballot that was sent. A quorum has promised a higher term, so those puts
+        // can never be chosen as they are.
         let unsent = std::mem::take(&mut batch.sent);
         batch.abandoned.extend(unsent);
         self.apply(id, batch, highest.row, Origin::Replicas { chosen, ballot: highest.ballot, holder });

@@ -1,4 +1,6 @@
-//! Keys with damaged copies: `docs/protocol/damage.md#damaged-copies`.
+//! Handles keys whose copies are damaged, when too few replicas can vouch for a version to form a quorum.
+//!
+//! The rules: `docs/protocol/damage.md#damaged-copies`.
 
 use tercet_common::damage::Flaw;
 use tercet_common::mutants::{self, Mutant};
@@ -10,7 +12,7 @@ use crate::key_queue::{Item, Origin, Queued};
 use crate::op::{OpError, ReadLevel, ReadOp};
 use crate::transactions::names;
 
-/// The reply, unless its row was damaged on the way.
+/// Returns the reply unchanged, or [`ReplicaReply::Unknown`] if the row in it was damaged on its way here.
 pub(super) fn verified(reply: ReplicaReply) -> ReplicaReply {
     match &reply {
         ReplicaReply::Version(held) | ReplicaReply::Flawed(_, held)
@@ -43,7 +45,7 @@ impl Core {
         if is_clients {
             self.opened.pager.suspect(&key);
         }
-        // These would put the base again.
+        // Seals and rewrites would put the base again.
         let puts_base = |op: &Queued| op.is_seal() || matches!(op.item, Item::Rewrite(_));
         if batch.touched {
             self.fail_batch(id, batch, OpError::Uncertain);
@@ -60,8 +62,8 @@ impl Core {
         self.apply(id, batch, Some(row), origin);
     }
 
-    /// Takes the partition over again. Once `done` is called, any term in which it is owned has made no put
-    /// before this call.
+    /// Takes the partition over again under a new term, which fences off earlier puts. Once `done` is called,
+    /// any term in which this frontend owns the partition has made no put before this call.
     pub fn renew_term(&mut self, id: PartitionId, done: impl FnOnce() + Send + 'static) {
         if let Some(promise) = self.promise_of(id).filter(|_| !mutants::on(Mutant::HoleClosedUnfenced)) {
             self.retake(id, promise);

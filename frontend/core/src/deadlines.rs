@@ -11,9 +11,11 @@ use crate::arena::Id;
 use crate::timer::Timer;
 use crate::{CallOutcome, Core, Target, Tuning};
 
-/// The slowest expected storage rate. A worker's unanswered bytes extend its timeout accordingly.
+/// The slowest rate at which a worker is expected to store data. A worker's timeout is extended by the time
+/// that its unanswered bytes take at this rate.
 const STORED_BYTES_PER_SECOND: usize = 16 * 1024 * 1024;
-/// The cap on that extension, since unanswered bytes also pile up at a worker that hangs.
+/// The most by which unanswered bytes extend a worker's timeout. The cap is needed because unanswered bytes
+/// also pile up at a worker that hangs.
 const AT_WORK_MAX: Duration = Duration::from_secs(4);
 /// How many replica timeouts a call may wait while its worker answers other calls.
 const CALL_TIMEOUTS_MAX: u32 = 4;
@@ -26,15 +28,18 @@ pub fn put_life(replica_timeout: Duration, slow_timeout: Duration) -> Duration {
     call.max(slow_timeout) + replica_timeout * CALL_TIMEOUTS_MAX
 }
 
-/// One worker's recent keepalives.
+/// One worker's recent signs of life: its replies, keepalives and failures. They tell a slow worker from a
+/// failed one.
 #[derive(Clone, Default)]
 pub(super) struct Signs {
     replied_at: Duration,
-    /// Its last keepalive.
+    /// The time of the worker's last keepalive, if it has sent one.
     alive_at: Option<Duration>,
-    /// When an operation last waited for one of its overdue calls.
+    /// The last time at which an operation was found to need one of this worker's overdue calls for its
+    /// quorum.
     needed_at: Duration,
-    /// The first and the last of a series of failures with no successful write in between.
+    /// The times of the first and the last failure in the worker's latest series of failures. A successful
+    /// write ends the series.
     failing: Option<(Duration, Duration)>,
 }
 
@@ -51,7 +56,8 @@ impl Signs {
         }
     }
 
-    /// A series of failures ends after a gap that is longer than any pause between two retries.
+    /// Returns when the worker's present series of failures began, or `None` if it is not failing. A series
+    /// ends after a gap that is longer than any pause between two retries.
     fn failing_since(&self, now: Duration, tuning: &Tuning) -> Option<Duration> {
         self.failing.filter(|(_, last)| now < *last + tuning.replica_timeout * 3).map(|(first, _)| first)
     }
@@ -72,12 +78,14 @@ impl Core {
         }
     }
 
-    /// Whether an operation with this deadline has to fail.
+    /// Whether an operation with this deadline has to fail. While a quorum of the partition's replicas is
+    /// merely slow, the operation gets overtime beyond its deadline.
     pub(super) fn is_late(&self, partition: PartitionId, deadline: Duration) -> bool {
         self.now >= deadline && self.now >= deadline + self.overtime(partition)
     }
 
-    /// [`Tuning::overtime`], or zero if the workers that have not failed are no quorum.
+    /// Returns how long past their deadlines the partition's operations may wait: [`Tuning::overtime`], or
+    /// zero if the workers that have not failed form no quorum.
     pub(super) fn overtime(&self, partition: PartitionId) -> Duration {
         let (now, grace) = (self.now, self.tuning.quorum_grace);
         let works = |worker: WorkerIx| {
@@ -113,7 +121,8 @@ impl Core {
         }
     }
 
-    /// Whether the other replicas have not given the call's operation a quorum.
+    /// Whether the operation for which a call was sent is still waiting for its quorum, and so may need the
+    /// call's answer.
     fn is_awaited(&self, target: Target) -> bool {
         match target {
             Target::Read(id, round) => self.reads.get(id).is_some_and(|read| read.awaits_quorum(round)),

@@ -18,14 +18,15 @@ use self::bloom::{Bloom, OverBudget};
 use super::{Answer, Core, Target};
 
 const STRETCH_ROWS: u32 = 1_024;
-/// Digests that one core may have asked for before it starts no further stretch.
+/// The number of unanswered digest requests at which a core starts to fetch no further stretch of a filter.
 const CALLS_MAX: usize = 8;
-/// Deleted keys stay in a filter. It is built again once it has grown by this factor.
+/// The factor by which a Bloom filter may grow before it is built again. Rebuilding removes the deleted keys,
+/// which otherwise stay in a filter.
 const REBUILD_FACTOR: usize = 4;
 const REBUILD_KEYS_MIN: usize = 8_192;
-/// The pause after a stretch that failed.
+/// How long the build of a filter pauses after the request for a stretch of key hashes has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The pause after a build that did not fit the budget.
+/// How long a partition waits before it builds a filter again, after one did not fit the memory budget.
 const OVER_BUDGET_PAUSE: Duration = Duration::from_secs(300);
 /// When the budget is spent, filters that have answered nothing for this long are dropped.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
@@ -35,21 +36,24 @@ const FIRST_HASH: KeyHash = KeyHash([0; 16]);
 /// State shared by the filters of one core.
 #[derive(Default)]
 pub(super) struct Filters {
-    /// `None`: no filters are kept.
+    /// The memory that Bloom filters may use, or `None` if this core keeps no filters.
     budget: Option<FilterBudget>,
     calls: usize,
-    /// Numbers the stretches.
+    /// The number of the latest stretch that was requested, by which answers to earlier requests are
+    /// recognized.
     round: u32,
 }
 
-/// The filter of one partition, for one term.
+/// The Bloom filter of one partition's keys, with the state of its build. It is valid for one term only.
 #[derive(Default)]
 pub(super) struct Filter {
     complete: Option<Bloom>,
-    /// The length of `complete` when it was built.
+    /// The number of keys in the `complete` filter when its build ended. Growth is measured against this
+    /// number.
     built_len: usize,
     build: Option<Build>,
-    /// Stretches that failed. Each failure makes the next stretch try without another replica.
+    /// The number of stretches whose requests have failed. It selects the replica that the next request
+    /// avoids, so that each failure leads to another quorum.
     failures: usize,
     paused_until: Duration,
     used_at: Duration,
@@ -57,12 +61,13 @@ pub(super) struct Filter {
 
 struct Build {
     bloom: Bloom,
-    /// The filter has all keys below this hash.
+    /// The key hash up to which the build has come. The filter has all keys below this hash.
     covered: KeyHash,
     stretch: Option<Stretch>,
 }
 
-/// One request for the same digest to each replica of a quorum.
+/// The fetch of the next range of key hashes for a filter: the same digest is requested from each replica of
+/// a quorum.
 struct Stretch {
     round: u32,
     generation: u64,
@@ -70,8 +75,8 @@ struct Stretch {
     digests: Vec<Digest>,
 }
 
-/// Tercet's other databases are left out: their keys come and go quickly, and are read only where
-/// they are expected.
+/// Whether Bloom filters cover this key. They cover clients' keys and media types. Tercet's other hidden keys
+/// are left out, because they come and go quickly, and are read only where they are expected.
 fn is_filtered(key: &Key) -> bool {
     !key.database().is_hidden() || key.database() == Database::MEDIA_TYPES
 }
@@ -120,12 +125,13 @@ impl Filter {
 }
 
 impl Core {
-    /// Keeps Bloom filters from here on.
+    /// Turns Bloom filters on for this core's partitions. Their memory comes from `budget`.
     pub fn keep_filters(&mut self, budget: FilterBudget) {
         self.filters.budget = Some(budget);
     }
 
-    /// Starts the filter of a new term. `is_blank`: the quorum has never stored anything.
+    /// Discards the partition's filter at the start of a new term. If `is_blank`, the quorum has never stored
+    /// anything in the partition, so an empty filter is complete at once.
     pub(super) fn reset_filter(&mut self, id: PartitionId, is_blank: bool) {
         let is_kept = self.filters.budget.is_some();
         let Some(partition) = self.partition_mut(id) else { return };
@@ -136,7 +142,8 @@ impl Core {
         partition.filter = Filter { complete, ..Filter::default() };
     }
 
-    /// Whether the key has no chosen version, unless this owner is deposed or is putting one.
+    /// Whether the partition's Bloom filter shows that the key has no chosen version. The caller must still
+    /// rule out that this owner is deposed, or is putting the key.
     pub(super) fn is_absent(&mut self, id: PartitionId, key: &Key) -> bool {
         let Some(Some(partition)) = self.partitions.get_mut(id.index()) else { return false };
         let is_absent = partition.filter.is_kept()
@@ -151,8 +158,9 @@ impl Core {
         is_absent
     }
 
-    /// Adds the key of a put that ends, with any outcome. Until then the key was busy, so the filter
-    /// was not asked. Adding it at the start would miss a build that begins during the put.
+    /// Adds a key to its partition's Bloom filter when a put of the key ends, with any outcome. Until then
+    /// the key was busy, so the filter was not asked. Adding it at the put's start would miss a build that
+    /// begins during the put.
     pub(super) fn add_to_filter(&mut self, id: PartitionId, key: &Key) {
         let (Some(Some(partition)), Some(budget)) =
             (self.partitions.get_mut(id.index()), &self.filters.budget)
@@ -173,7 +181,8 @@ impl Core {
         }
     }
 
-    /// Fetches the next stretch of the partition's filter, after replicas had no row of this key.
+    /// Notes that a read found no row of this key, and requests the next stretch of the partition's Bloom
+    /// filter if one is due.
     pub(super) fn read_in_vain(&mut self, id: PartitionId, key: &Key) {
         let Some(partition) = self.partition(id) else { return };
         let (filter, group) = (&partition.filter, &partition.group);
@@ -235,7 +244,8 @@ impl Core {
         }
     }
 
-    /// Drops idle filters. If there are none, the partition does without a new one for a while.
+    /// Drops idle filters after the filter of partition `id` did not fit the memory budget. If none is idle,
+    /// that partition builds no new filter for a while.
     fn evict_for_filter(&mut self, id: PartitionId) {
         let mut paused_until = self.now + OVER_BUDGET_PAUSE;
         for filter in self.partitions.iter_mut().flatten().map(|partition| &mut partition.filter) {

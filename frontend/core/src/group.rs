@@ -8,7 +8,7 @@ use tercet_common::{Epoch, PartitionId};
 use super::{Core, WorkerIx};
 use crate::op::OpError;
 
-/// Replicas in preference order.
+/// A list of workers that hold a partition, in preference order.
 pub type Replicas = SmallVec<[WorkerIx; 3]>;
 
 /// A partition's replicas in one epoch. While they change the epoch is joint: a quorum is then a
@@ -59,7 +59,8 @@ impl Group {
         if self.is_joint() { self.sets().all(is_majority) } else { is_majority(&self.replicas) }
     }
 
-    /// A minimal quorum among the replicas that can be asked, or all of them if they form none.
+    /// Returns a minimal quorum among the replicas that can be asked. If these form no quorum, the result is
+    /// as close to one as they allow, so the caller has to check it.
     pub fn smallest_quorum(&self, can_be_asked: impl Fn(WorkerIx) -> bool) -> Replicas {
         let mut picked = Replicas::new();
         for worker in self.everyone().into_iter().filter(|w| can_be_asked(*w)) {
@@ -84,17 +85,19 @@ impl Group {
 }
 
 impl Core {
-    /// The partition's replicas, old and new; empty for a partition that is not this core's.
+    /// Returns all replicas of the partition, old and new, or none if this core does not serve the partition.
     pub(super) fn replicas(&self, id: PartitionId) -> Replicas {
         self.partition(id).map(|p| p.group.everyone()).unwrap_or_default()
     }
 
-    /// A minimal quorum among the reachable replicas.
+    /// Returns a minimal quorum among the partition's reachable replicas, or fewer replicas if no quorum is
+    /// reachable.
     pub(super) fn quorum_in_reach(&self, id: PartitionId) -> Replicas {
         self.quorum_without(id, None)
     }
 
-    /// The same, avoiding the replica that gets deferred puts, which may be behind.
+    /// Picks a minimal quorum among the partition's reachable replicas, and if possible avoids the replica
+    /// that gets deferred puts, because that one may be behind.
     pub(super) fn quorum_up_to_date(&self, id: PartitionId) -> Replicas {
         self.quorum_without(id, self.spare(id))
     }
@@ -104,7 +107,8 @@ impl Core {
         self.partition(id).map(|p| pick(&p.group)).unwrap_or_default()
     }
 
-    /// The replica that gets deferred puts: the straggler if possible, or else a fixed one.
+    /// Returns the replica that gets the partition's puts late, in larger commits: the straggler if it is a
+    /// replica, or else a fixed one. Returns `None` if the other available replicas form no quorum.
     pub(super) fn spare(&self, id: PartitionId) -> Option<WorkerIx> {
         let group = &self.partition(id)?.group;
         let workers = self.names.len() as WorkerIx;
@@ -113,12 +117,13 @@ impl Core {
         group.is_quorum(|w| w != spare && self.is_available(w)).then_some(spare)
     }
 
-    /// Whether a quorum is in reach.
+    /// Whether the available workers include a quorum of the partition's replicas.
     pub(super) fn is_reachable(&self, id: PartitionId) -> bool {
         self.is_quorum(id, |w| self.is_available(w))
     }
 
-    /// Whether a quorum is reachable, or was within the grace period.
+    /// Whether a quorum of the partition's replicas is reachable, or was within the grace period
+    /// `quorum_grace`.
     pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
         self.is_quorum(id, |w| self.was_available(w))
     }
@@ -133,7 +138,8 @@ impl Core {
         self.partition(id).is_some_and(|p| p.group.is_quorum(of))
     }
 
-    /// Why a write was not applied.
+    /// Returns the error for a write that was not applied: [`OpError::NoQuorum`] if too few of the
+    /// partition's replicas are reachable, and otherwise [`OpError::NotTaken`].
     pub(super) fn no_quorum(&self, id: PartitionId) -> OpError {
         let Some(partition) = self.partition(id) else {
             return OpError::NoQuorum { needed: 1, available: 0 };
@@ -166,7 +172,8 @@ mod tests {
         assert_eq!(Group::stable(Epoch(1), [3, 1, 2]).everyone().as_slice(), [3, 1, 2]);
     }
 
-    /// Old replicas, new replicas, those out of reach, those picked.
+    /// A test case: the old replicas, the new replicas, the unreachable workers, and the workers that should
+    /// be picked.
     type Picked = (&'static [WorkerIx], &'static [WorkerIx], &'static [WorkerIx], &'static [WorkerIx]);
 
     #[test]

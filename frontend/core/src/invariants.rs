@@ -6,7 +6,8 @@ use super::key_queue::Phase;
 use super::{Core, Target};
 
 impl Core {
-    /// Panics unless the whole state is sound. It looks at everything under way, so it is for tests.
+    /// Panics if an invariant of the core is broken. The check visits every operation under way, so it is
+    /// meant for tests.
     pub fn check_invariants(&self) {
         assert_eq!(self.queues.len(), self.queue_of.len());
         for (id, queue) in self.queues.iter() {

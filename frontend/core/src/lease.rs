@@ -11,19 +11,23 @@ use tercet_common::{PartitionId, Promise, ReplicaRequest};
 
 use super::{Core, Group, WorkerIx};
 
-/// One part in this many of a lease is left unused, since a worker's clock may run faster.
+/// The divisor for a lease's safety margin: this fraction of its length is left unused, since a worker's
+/// clock may run faster.
 const MARGIN_SHARE: u32 = 10;
-/// While reads come, a lease is renewed this often within its length.
+/// How many times a read lease is renewed within its length, as long as reads keep coming.
 const RENEWALS: u32 = 4;
 
 /// A clock that runs while the process or its machine sleeps. The time of an event would not do: the
 /// process may be paused between taking that time and taking in a read.
 pub type LeaseClock = Box<dyn Fn() -> Duration + Send>;
 
+/// A core's settings for read leases, and the time of its next renewal. The grants are kept with the workers'
+/// reports.
 pub(super) struct Lease {
     length: Duration,
     clock: LeaseClock,
-    /// The partition of the transaction log, which another core may serve.
+    /// The partition of the transaction log and its replicas, which must have granted the lease too. Another
+    /// core may serve that partition.
     log: Option<(PartitionId, Group)>,
     renew_at: Duration,
 }
@@ -33,7 +37,8 @@ impl Lease {
         (self.clock)()
     }
 
-    /// Until when a worker's grant may be used.
+    /// Returns the time until which a worker's grant may be used. The lease counts from `asked_at`, less a
+    /// safety margin.
     pub(super) fn end(&self, asked_at: Duration, granted: Duration) -> Duration {
         let from = if mutants::on(Mutant::LeaseFromAnswer) { self.now() } else { asked_at };
         let length = if mutants::on(Mutant::LeaseUngranted) { self.length } else { granted.min(self.length) };
@@ -53,7 +58,7 @@ impl Lease {
 }
 
 impl Core {
-    /// Asks for leases of this length, unless it is zero. Call it before the first event.
+    /// Makes this core ask for read leases of this length, unless it is zero. Call it before the first event.
     /// [`Self::reconfigure`] must be told of the log's partition, even if another core serves it.
     pub fn use_leases(&mut self, length: Duration, clock: LeaseClock, log: Option<(PartitionId, Group)>) {
         self.lease = (!length.is_zero()).then_some(Lease { length, clock, log, renew_at: Duration::ZERO });
@@ -69,7 +74,8 @@ impl Core {
         Some(ReplicaRequest::Promises { since: 0, lease: Some(lease) })
     }
 
-    /// `None` unless a read has wanted a lease lately.
+    /// Returns the request for a lease to send with the next question for promises, or `None` unless a read
+    /// has wanted a lease lately.
     pub(super) fn lease_request(&self, now: Duration) -> Option<LeaseRequest> {
         let lease = self.lease.as_ref().filter(|lease| now < lease.renew_at)?;
         Some(LeaseRequest { holder: self.me, length: lease.length })
@@ -80,7 +86,8 @@ impl Core {
         self.lease.as_ref().is_some_and(|lease| self.is_leased_at(id, lease.now()))
     }
 
-    /// [`Self::is_leased`] for a read that has its value. Renews the lease if that is due.
+    /// Whether a lease covers a read in this partition, like [`Self::is_leased`]. Call it after the read has
+    /// taken its value. It also renews the lease if that is due, and counts the result for the metrics.
     pub(super) fn read_under_lease(&mut self, id: PartitionId) -> bool {
         let Some(lease) = &mut self.lease else { return false };
         let now = lease.now();

@@ -1,4 +1,7 @@
-//! Operations on keys, and how they end.
+//! The types in which callers give operations on keys to the core, and get their results and errors.
+//!
+//! An [`Op`] is a read or a write of one key, and ends with exactly one call of its callback. Transactions
+//! use [`Need`], [`Versions`] and [`CommitError`].
 
 use std::sync::Arc;
 
@@ -12,14 +15,14 @@ pub enum OpError {
     /// A write reached no quorum, and no put of it is left: it was not applied and never will be.
     #[error("{available} of {needed} replicas needed for the write can be reached; it was not applied")]
     NoQuorum { needed: usize, available: usize },
-    /// Like `NoQuorum`, but enough replicas were reachable. They refused the write, or were in a
+    /// A write was not applied, although enough replicas were reachable. They refused the write, or were in a
     /// ring change, until its deadline.
     #[error("too few replicas took the write in time, although enough can be reached; it was not applied")]
     NotTaken,
     /// The outcome of a write is unknown: it may have been applied, or may apply later.
     #[error("the write may or may not have been applied: not enough replicas answered in time")]
     Uncertain,
-    /// Shed before any effect.
+    /// The operation was refused because of overload or a long wait, before it had any effect.
     #[error("{0}; nothing was done")]
     Busy(Busy),
     /// A read reached no quorum.
@@ -43,13 +46,14 @@ pub enum OpError {
     /// A key belongs to another shard than the transaction, or to another frontend.
     #[error("a key belongs to another shard; nothing was done")]
     OtherShard,
-    /// A swap was refused, because an in-doubt write could take effect after it.
+    /// A swap of databases was refused, because an in-doubt write could take effect after it.
     #[error(
         "the databases cannot be swapped until their replicas have been checked for uncertain writes, \
          and a worker is missing or busy; nothing was applied"
     )]
     Unsettled,
-    /// The cluster follows another one, or was demoted. The text is Redis's, which clients look for.
+    /// A write was refused because the cluster follows another one, or was demoted. The text is Redis's,
+    /// which clients look for.
     #[error("You can't write against a read only replica.")]
     ReadOnly,
 }
@@ -110,7 +114,7 @@ impl From<Damaged> for OpError {
 /// How many replicas must answer a read. Both levels are linearizable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReadLevel {
-    /// The level that clients get.
+    /// A quorum of the replicas answers. All reads of clients have this level.
     #[default]
     Quorum,
     /// Every replica answers, so that read repair reaches all of them.
@@ -129,7 +133,8 @@ pub enum Change {
 /// The result of a successful write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Written {
-    /// The version that now stands for the key (for [`Change::Keep`]: the one that was confirmed).
+    /// The ballot of the key's version after the write. After [`Change::Keep`], it is that of the version
+    /// that was confirmed.
     pub ballot: Ballot,
     pub clock: VectorClock,
     /// Replicas whose commit was waited for, in preference order.
@@ -147,9 +152,9 @@ pub fn is_provisional(ballot: Ballot) -> bool {
 /// A successful read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// Shared with the owner cache.
+    /// The key's live version. The allocation is shared with the owner cache.
     pub row: Arc<Row>,
-    /// The replica whose copy this is.
+    /// The replica from which the row was read.
     pub source: WorkerId,
 }
 
@@ -163,45 +168,50 @@ pub trait Update: Send {
     /// Runs inside the coordinator: it must not block, and its cost should be linear in the value.
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change;
 
-    /// Whether it needs the value's bytes. If not, a large value may be passed as
+    /// Whether the update needs the bytes of the current value. If not, a large value may be passed as
     /// [`Content::Large`] without being fetched.
     fn looks_at_bytes(&self) -> bool {
         true
     }
 
-    /// Whether it carries out what a transaction has decided. Expiry and limits were judged then,
-    /// so it is shown an expired version too, and what it writes is stored as it is.
+    /// Whether the update carries out a decision that a transaction has already made. Expiry and limits were
+    /// judged then, so such an update is shown an expired version too, and its content is stored as it is.
     fn is_replay(&self) -> bool {
         false
     }
 
-    /// Whether it relies on the ballots of the version that it sees and of the one that it writes.
-    /// A key in the transaction log has provisional ones, so it is put to its replicas first.
+    /// Whether the update relies on the ballots of the version that it sees and of the one that it writes. A
+    /// key in the transaction log has provisional ballots, so it is put to its replicas first.
     fn needs_ballots(&self) -> bool {
         false
     }
 
-    /// See [`crate::Core::seal`].
+    /// Whether the update is a seal, which makes sure that no earlier put can outrank the key's stored
+    /// version. See [`crate::Core::seal`].
     fn is_seal(&self) -> bool {
         false
     }
 
-    /// Called exactly once. After an error other than [`OpError::Uncertain`], nothing was applied.
+    /// Receives the outcome of the write, exactly once. After an error other than [`OpError::Uncertain`],
+    /// nothing was applied.
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>);
 }
 
-/// A read. `done` is called exactly once; `None` means that no live version exists.
+/// A read of one key. `done` is called exactly once, with `None` if no live version exists.
 pub struct ReadOp {
     pub key: Key,
     pub level: ReadLevel,
-    /// If false, a large value may be returned without its bytes ([`Content::Large`]).
+    /// Whether the reader needs the value's bytes. If not, a large value may be returned without them
+    /// ([`Content::Large`]).
     pub whole: bool,
     pub done: Box<dyn FnOnce(Result<Option<Found>, OpError>) + Send>,
 }
 
+/// A write of one key. Its `update` decides the new content, and receives the outcome.
 pub struct WriteOp {
     pub key: Key,
-    /// The update ignores `current` (a plain SET): it is called with `None` and costs no read.
+    /// Whether the update ignores the key's current version, as a plain SET does. It is then applied to
+    /// `None`, and costs no read.
     pub blind: bool,
     pub update: Box<dyn Update>,
 }
@@ -220,7 +230,7 @@ impl Op {
         }
     }
 
-    /// Ends an operation that was not started.
+    /// Ends an operation that was not started, by passing `error` to its callback.
     pub fn refuse(self, error: OpError) {
         match self {
             Self::Read(op) => (op.done)(Err(error)),
@@ -232,17 +242,19 @@ impl Op {
 /// Why a transaction was not committed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommitError {
-    /// Surely nothing was applied, and somebody else may have written: begin again.
+    /// Nothing was applied, and another client may have written the keys. The caller should begin the
+    /// transaction again.
     #[error("the keys may have changed meanwhile; nothing was applied")]
     Again,
-    /// As for a write of one key: after an error other than [`OpError::Uncertain`], nothing was
+    /// The transaction failed with this error. Unless the error is [`OpError::Uncertain`], nothing was
     /// applied.
     #[error(transparent)]
     Failed(#[from] OpError),
 }
 
 impl CommitError {
-    /// The error for a caller that does not begin again.
+    /// Converts the error for a caller that does not retry. [`Self::Again`] becomes a refusal because of a
+    /// busy key.
     pub fn refusal(self) -> OpError {
         match self {
             Self::Again => OpError::Busy(Busy::Key),
@@ -254,18 +266,19 @@ impl CommitError {
 /// The information that a transaction needs about its keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Need {
-    /// It overwrites them all. They are not read, and are shown as absent.
+    /// The transaction overwrites all its keys, so they are not read, and are shown as absent.
     Nothing,
-    /// Type, length and expiry. A large value may come without its bytes ([`Content::Large`]); such
-    /// content may be written back to its own key with another expiry, and to no other key.
+    /// The transaction needs each value's type, length and expiry. A large value may come without its bytes
+    /// ([`Content::Large`]); such content may be written back to its own key with another expiry, and to no
+    /// other key.
     Outline,
     Whole,
 }
 
 /// The live versions of locked keys.
 pub struct Versions {
-    /// The time by which expiry was judged.
+    /// The transaction's time, by which the expiry of its keys was judged.
     pub now: UnixMillis,
-    /// In the order in which the keys were asked for.
+    /// Each key's live version, or `None` if it has none, in the order in which the keys were asked for.
     pub rows: Vec<Option<Arc<Row>>>,
 }

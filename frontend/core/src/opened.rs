@@ -1,8 +1,8 @@
-//! Collections that are in use, decoded.
+//! A cache of decoded ("open") collections, so that commands need not decode a collection each time.
 //!
-//! Decoding takes time proportional to a collection's size, so the owner caches the decoded form
-//! beside the stored rows. An entry belongs to one ballot or body, whose content never changes, so
-//! it never becomes invalid. Callers must establish which version is current.
+//! Decoding takes time proportional to a collection's size, so the owner caches the decoded form beside the
+//! stored rows. An entry belongs to one ballot or body, whose content never changes, so it never becomes
+//! invalid. Callers must establish which version is current.
 
 use std::sync::Arc;
 
@@ -20,15 +20,16 @@ const OVERHEAD_BYTES: usize = 160;
 /// The cache of open collections.
 pub(super) struct Opened {
     keys: Cache<Key, Kept>,
-    /// One collection from a body that is larger than the whole cache, kept until it lies in pages.
+    /// The one collection that is kept although it is too large for the cache. It was decoded from a body,
+    /// and is needed until it has been moved into pages.
     huge: Option<Kept>,
     pub(super) pager: Arc<Pager>,
 }
 
 struct Kept {
-    /// With the collection as its content.
+    /// The cached version, with the decoded collection as its content.
     row: Arc<Row>,
-    /// The body that stores it, if any.
+    /// The id of the body in which the collection is stored, if it is stored apart from its row.
     body: Option<BodyId>,
     footprint: usize,
 }
@@ -40,7 +41,8 @@ impl Footprint for Kept {
 }
 
 impl Kept {
-    /// Whether this is the content of `row`.
+    /// Whether this cached collection is the content of `row`, which holds if the ballots or the bodies are
+    /// the same.
     fn is_of(&self, row: &Row) -> bool {
         let body = row.content.body().map(|body| body.id);
         self.row.ballot == row.ballot || body.is_some() && body == self.body
@@ -76,8 +78,8 @@ impl Opened {
         Some(self.keep(row, Arc::new(open)))
     }
 
-    /// Like [`Self::open`] if the `whole` value is wanted. A root is always opened, because that pins
-    /// its pages.
+    /// Returns the row with its collection decoded, if the `whole` value is wanted and [`Self::open`] can
+    /// decode it. The root of a paged value is always opened, because that pins its pages.
     pub(super) fn show(&mut self, row: &Row, whole: bool) -> Option<Arc<Row>> {
         if whole || row.content.root().is_some() { self.open(row) } else { None }
     }
@@ -117,7 +119,7 @@ impl Opened {
 }
 
 impl Core {
-    /// The bytes that open collections hold, without their pages.
+    /// The memory that the cached decoded collections take, in bytes, without their pages.
     pub fn opened_bytes(&self) -> usize {
         self.opened.keys.bytes()
     }
@@ -172,9 +174,9 @@ mod tests {
         );
     }
 
-    /// A new expiry is a new version, whose value is the same.
+    /// Changing a key's expiry makes a new version with the same body, so the decoded collection is reused.
     #[test]
-    fn a_body_names_a_collection_whatever_row_names_it() {
+    fn versions_with_the_same_body_share_the_decoded_collection() {
         let mut opened = Opened::new(100_000, pager(1));
         let open = opened.open(&row("k", 1, &["a"])).unwrap();
         let Content::Open { open, .. } = &open.content else { panic!() };
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_larger_than_the_room_stays_while_no_other_comes() {
+    fn the_latest_oversized_collection_is_kept() {
         let mut opened = Opened::new(10, pager(1));
         for key in ["a", "b"] {
             let first = opened.open(&row(key, 1, &["m"])).unwrap();

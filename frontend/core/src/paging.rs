@@ -26,7 +26,8 @@ pub enum Waiter {
     Commit(Box<dyn FnOnce(Option<Content>) + Send>),
 }
 
-/// An update that no client has asked for. `done` is given the version that it saw.
+/// An update that the core makes for its own purposes, not for a client. `done` is given the content that the
+/// update saw.
 struct Internal<D> {
     kind: Kind,
     seen: Content,
@@ -73,9 +74,11 @@ impl<D: FnOnce(Result<Content, OpError>) + Send> Update for Internal<D> {
 }
 
 impl Core {
-    /// Ends a [`Packing`], with the open value that has its root. Its
-    /// expiry is ignored. `None` if it failed for the moment. Quarantined content says that the value is
-    /// damaged: a put stores that content, and a commit fails.
+    /// Reports the result of a [`Packing`], and resumes its waiter.
+    ///
+    /// `packed` is the open value with its root, whose expiry is ignored, or `None` after a transient
+    /// failure. Quarantined content says that the value is damaged: a put stores that content, and a commit
+    /// fails.
     pub fn packed(&mut self, waiter: Waiter, packed: Option<Content>) {
         match waiter {
             Waiter::Put(id) => self.moved(id, packed.map_or(Moved::Stalled, Moved::Packed)),
@@ -99,24 +102,26 @@ impl Core {
         self.enqueue(put);
     }
 
-    /// Finds the key's stored version, expired or not, and makes sure that no version from before
-    /// this call can outrank it. Success also proves that this frontend still owns the partition.
+    /// Finds the key's stored version, expired or not, and makes sure that no version from before this call
+    /// can outrank it. Success also proves that this frontend still owns the partition.
     ///
-    /// It fails with [`OpError::Busy`] rather than put a pinned key, whose ballots matter to the
+    /// The call fails with [`OpError::Busy`] rather than put a pinned key, whose ballots matter to the
     /// transactions.
     pub fn seal(&mut self, key: Key, done: impl FnOnce(Result<Content, OpError>) + Send + 'static) {
         let seal = self.internal(key, Kind::Seal, done);
         self.enqueue_past_pin(seal);
     }
 
-    /// Whether a base is chosen in the present term. An uncertain put would have ended that term.
+    /// Whether a base was chosen in the partition's present term, so that no earlier put can outrank it. An
+    /// uncertain put would have ended that term.
     pub(super) fn is_sealed(&self, key: &Key, origin: Origin) -> bool {
         let promise = self.partition(key.partition()).and_then(|partition| partition.promise());
         matches!(origin, Origin::Replicas { chosen: true, ballot, .. }
             if Some(ballot.promise()) == promise || mutants::on(Mutant::SweepUnsealed))
     }
 
-    /// Keeps a collection whose body was fetched for a read, and starts to move it into pages.
+    /// Caches a collection that was decoded from a body for a read, and returns the row with it. Unless the
+    /// key is in use, this also starts to move the collection into pages.
     pub fn keep_open(&mut self, row: &Row, open: Arc<Open>) -> Arc<Row> {
         let kept = self.opened.keep(row, open);
         if !self.is_in_use(&row.key) {

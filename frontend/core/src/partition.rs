@@ -1,4 +1,9 @@
-//! Owning partitions: take-over and its retries. The rules: `docs/protocol/writes.md#take-over`.
+//! The ownership of partitions: take-overs and their retries.
+//!
+//! Before a frontend puts to a partition, it sends a prepare with a new term to the replicas, and owns the
+//! partition once a quorum has promised that term. Key queues and flushes wait meanwhile. A failed take-over
+//! is retried after a growing pause with jitter, so that two frontends cannot outbid each other for ever. The
+//! rules: `docs/protocol/writes.md#take-over`.
 
 mod flush;
 
@@ -28,43 +33,49 @@ pub(super) const PUT_CLOCK_ENTRIES_MAX: usize = 32;
 /// off, or two frontends could outbid each other for ever.
 const PROMPT_RETAKES_MAX: u32 = 3;
 
-/// A partition as its would-be owner sees it.
+/// A core's state for one partition that it owns or may take over.
 pub(super) struct Partition {
     pub(super) group: Group,
     /// The versions that the owner has seen: the replicas' vectors at the take-over, and minority
     /// versions met since.
     pub(super) context: VectorClock,
-    /// The highest term seen in any epoch; the next one goes above it. (Within an epoch it must, or
-    /// a rival would refuse it.)
+    /// The highest term that this frontend has seen for the partition, in any epoch. The next take-over bids
+    /// above it. Within an epoch that is necessary, or replicas that have promised a rival would refuse.
     seen: Term,
     /// The last term in which this frontend owned the partition.
     owned_in: Term,
-    /// Whether a later term of another frontend has been seen.
+    /// Whether another frontend's term above `owned_in` has been seen since the last take-over.
     had_rival: bool,
-    /// Its promise is of the group's epoch, and names this frontend.
+    /// Whether this frontend owns the partition, or is taking it over. The promise in it is of the group's
+    /// epoch, and names this frontend.
     ownership: Ownership,
-    /// Key queues that wait for ownership or for the end of a flush. Each is in that phase.
+    /// The key queues that wait for ownership or for the end of a flush. Each of them is in the phase
+    /// `Waiting`.
     pub(super) waiting: BTreeSet<Id>,
-    /// The number of its key queues with a put under way; a flush waits until there are none.
+    /// The number of the partition's key queues with a put under way. A flush waits until there are none.
     pub(super) puts: usize,
-    /// The total number of puts started.
+    /// The number of puts that this core has ever started in the partition. If it has not changed since a
+    /// flush, this owner has written nothing there.
     pub(super) puts_begun: u64,
     /// The replicas that have answered the current term's prepare.
     promised: Replicas,
     flush: Option<Flush>,
-    /// No new put begins before then, unless the hold is released.
+    /// The end of the hold for a ring change, if there is one. No new put begins before then, unless the hold
+    /// is released.
     pub(super) held_until: Option<Duration>,
-    /// Names the current prepare, so that answers to earlier ones are known as such.
+    /// The number of the current prepare, by which answers to earlier prepares are recognized.
     round: u32,
-    /// The same for flushes.
+    /// The number of the current flush ballot's round, by which answers to earlier flushes are recognized.
     flush_round: u32,
-    /// Failed take-overs in a row.
+    /// The number of take-overs that have failed in a row, which sets the pause before the next one.
     attempts: u32,
-    /// Terms that were lost to rivals since an operation last succeeded.
+    /// The number of terms that were lost to rival frontends since an operation last succeeded.
     pub(super) outbid: u32,
-    /// No retry before this time. A timer for any other time belongs to a cancelled pause.
+    /// The time before which no take-over or flush is retried. A timer for any other time belongs to a
+    /// cancelled pause.
     paused_until: Option<Duration>,
-    /// Incremented by every take-over, flush and new epoch, which voids cached versions.
+    /// A counter that rises with every take-over, flush and new epoch. Versions that were cached under an
+    /// earlier generation are invalid.
     generation: u64,
     pub(super) emptied: Option<Emptied>,
     pub(super) filter: Filter,
@@ -73,12 +84,13 @@ pub(super) struct Partition {
 
 enum Ownership {
     None,
-    /// `rival` is set once a replica refuses because of a higher term.
+    /// A prepare has been sent, and waits for a quorum of promises. `rival` is set once a replica refuses
+    /// because of a higher term.
     Preparing {
         promise: Promise,
         tracker: QuorumTracker,
         rival: bool,
-        /// No replica that has promised so far has ever stored anything of the partition.
+        /// Whether none of the replicas that have promised so far has ever stored anything of the partition.
         is_blank: bool,
     },
     Owned {
@@ -113,7 +125,7 @@ impl Partition {
         }
     }
 
-    /// The promise under which puts may be issued now.
+    /// The promise under which this frontend owns the partition, or `None` if it does not own it.
     pub(super) fn promise(&self) -> Option<Promise> {
         match self.ownership {
             Ownership::Owned { promise } => Some(promise),
@@ -121,7 +133,8 @@ impl Partition {
         }
     }
 
-    /// As [`Self::promise`], unless a flush or a ring change holds new puts back.
+    /// The promise under which a new put may begin. `None` if the partition is not owned, or while a flush or
+    /// a ring change holds new puts back.
     pub(super) fn open_promise(&self) -> Option<Promise> {
         let flushes = self.flush.is_some() && !mutants::on(Mutant::FlushWithoutHold);
         self.promise().filter(|_| !flushes && self.held_until.is_none())
@@ -154,7 +167,8 @@ impl Partition {
         self.generation
     }
 
-    /// The clock of the owner's next put.
+    /// Returns the vector clock for the owner's put with this seq: its context plus the put's dot, cut to the
+    /// limit on entries.
     pub(super) fn put_clock(&self, owner: Incarnation, seq: u64) -> VectorClock {
         let mut clock = self.context.with_dot(owner, seq);
         clock.cut(PUT_CLOCK_ENTRIES_MAX, owner);
@@ -170,7 +184,7 @@ impl Partition {
         self.flush.is_some() || !self.waiting.is_empty()
     }
 
-    /// No put of this frontend has had a higher promise.
+    /// Returns an upper bound on the promises under which this frontend has put anything to the partition.
     pub(super) fn highest_promise(&self) -> Promise {
         Promise { epoch: self.group.epoch, term: self.seen }
     }
@@ -204,9 +218,9 @@ impl Core {
         }
     }
 
-    /// Replaces the term `over` with a higher one, after a refusal or to fence an uncertain put. A
-    /// higher term already held is enough, unless it has been overtaken too, so that late refusals
-    /// do not each cost a take-over.
+    /// Takes the partition over again with a term above the promise `over`, after a refusal or to fence an
+    /// uncertain put. A higher term that is already held is enough, unless it has been overtaken too, so that
+    /// late refusals do not each cost a take-over.
     pub(super) fn retake(&mut self, id: PartitionId, over: Promise) {
         let Some(partition) = self.partition_mut(id) else { return };
         if let Ownership::Owned { promise } = partition.ownership
@@ -222,8 +236,8 @@ impl Core {
         self.ensure_owned(id);
     }
 
-    /// Takes the partition over now if it is not owned; also while a failed attempt waits for its
-    /// time.
+    /// Starts a take-over at once, unless the partition is owned or being taken over. The pause after a
+    /// failed attempt is not waited for.
     pub fn take_over(&mut self, id: PartitionId) {
         if self.partition(id).is_some_and(|p| matches!(p.ownership, Ownership::None)) {
             self.prepare(id);
@@ -236,8 +250,8 @@ impl Core {
         self.replicas(id).into_iter().filter(move |worker| !has_promised(*worker))
     }
 
-    /// Prunes earlier owners from future clocks. Call it when a comparison that ran entirely under
-    /// `promise` has found the replicas equal.
+    /// Prunes earlier owners from the vector clocks of the partition's future puts. Call it when a comparison
+    /// that ran entirely under `promise` has found the replicas equal.
     pub fn passed(&mut self, id: PartitionId, promise: Promise) {
         if let Some(partition) = self.partition_mut(id).filter(|p| p.promise() == Some(promise)) {
             partition.context = VectorClock::new();
@@ -250,6 +264,8 @@ impl Core {
         self.wake_waiting(id);
     }
 
+    /// Starts a take-over: sends a prepare with a term above all that were seen to the partition's replicas.
+    /// If no quorum is reachable, it only schedules a retry.
     fn prepare(&mut self, id: PartitionId) {
         if !self.is_reachable(id) {
             if let Some(partition) = self.partition_mut(id) {
@@ -350,8 +366,8 @@ impl Core {
         }
     }
 
-    /// Abandons a take-over that nothing waits for, and resets its backoff, which could otherwise
-    /// use up the next operation's deadline.
+    /// Abandons a take-over that no operation waits for, and resets its backoff, which could otherwise use up
+    /// the next operation's deadline.
     pub(super) fn leave_unwanted(&mut self, id: PartitionId) {
         let idle = |p: &&mut Partition| matches!(p.ownership, Ownership::None) && !p.is_wanted();
         if let Some(partition) = self.partition_mut(id).filter(idle) {
@@ -360,7 +376,8 @@ impl Core {
         }
     }
 
-    /// Tries again later: longer each time, and not at the same moment as a rival.
+    /// Schedules the next attempt of the partition's take-over or flush. The pause grows with each failure,
+    /// and has jitter so that rival frontends do not retry at the same moment.
     fn retry_partition(&mut self, id: PartitionId) {
         let Some(partition) = self.partition(id) else { return };
         if partition.paused_until.is_some() {

@@ -19,10 +19,10 @@ impl Core {
         self.pins.insert(key, VecDeque::new());
     }
 
-    /// Starts the parked operations in the order of their arrival.
+    /// Unpins a key, and starts the operations that were parked at it, in the order of their arrival.
     pub(super) fn unpin(&mut self, key: &Key) {
         for mut op in self.pins.remove(key).unwrap_or_default() {
-            // One that waited behind a long transfer still gets the time for one attempt.
+            // An operation that waited behind a long transfer still gets the time for one attempt.
             op.deadline = op.deadline.max(self.now + self.tuning.replica_timeout);
             self.enqueue(op);
         }
@@ -45,7 +45,7 @@ impl Core {
         self.pins.get_mut(key).map(std::mem::take).unwrap_or_default()
     }
 
-    /// Refuses the parked operations whose deadline is not after `due`.
+    /// Fails the key's parked operations whose deadline is not after `due`, with [`Busy::Key`].
     pub(super) fn expire_parked(&mut self, key: &Key, due: Duration) {
         while let Some(op) = self.pins.get_mut(key).and_then(|ops| ops.pop_front_if(|op| due >= op.deadline))
         {
@@ -53,7 +53,8 @@ impl Core {
         }
     }
 
-    /// Starts an operation on behalf of the transactions. It passes the pin.
+    /// Starts a write on behalf of the transactions. Unlike other operations, it is not parked if its key is
+    /// pinned.
     pub fn submit_past_pin(&mut self, op: WriteOp) {
         let (since, deadline) = (self.now, self.now + self.tuning.request_timeout);
         self.out.internal_operations += 1;
@@ -68,8 +69,11 @@ impl Core {
             && !self.queue_of.contains_key(key)
     }
 
-    /// The version of a settled key from the owner cache, without a read-index check. `None` if it has to
-    /// be read. It may have expired. With `whole`, a collection that is open comes decoded.
+    /// Returns a key's version from the owner cache, without a read-index check. The outer `None` means that
+    /// the key has to be read, and the inner one that it does not exist.
+    ///
+    /// No operation on the key may be under way. The version may have expired. With `whole`, a collection
+    /// comes decoded if that is cheap.
     pub(super) fn peek(&mut self, key: &Key, whole: bool) -> Option<Option<Arc<Row>>> {
         match self.cached(key)? {
             Some(row) if matches!(row.content, Content::Tombstone) => Some(None),
@@ -90,7 +94,8 @@ impl Core {
         !self.is_in_use(key) && self.peek(key, false) == Some(None)
     }
 
-    /// A row for content that is not in the register yet, under a ballot that no put will have.
+    /// Builds a row for content that has not been put to the key's replicas yet. Its provisional ballot is
+    /// one that no put will have.
     pub(super) fn provisional_row(&mut self, key: Key, content: Content) -> Row {
         let mut ballot = Ballot { seq: self.next_seq(), ..Ballot::ZERO };
         ballot.term.incarnation = self.me;

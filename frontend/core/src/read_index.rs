@@ -3,6 +3,9 @@
 //! One round asks a few workers for their promises, on behalf of all waiting cached reads and
 //! flushes of empty partitions. A partition is proven if a quorum has promised nothing above the
 //! owner's term. See `docs/protocol/reads.md#from-the-owners-cache`.
+//!
+//! The frontend remembers each worker's reported promises, and asks only for those raised since. Reads that a
+//! round cannot prove go to the replicas instead, and such flushes put a flush ballot.
 
 use std::time::Duration;
 
@@ -17,12 +20,14 @@ use super::spared::Spared;
 use super::timer::Timer;
 use super::{Answer, CallId, Core, Group, Replicas, Target, WorkerIx};
 
+/// A core's state for read-index checks: the workers' reported promises, the running rounds, and the work for
+/// the next round.
 pub(super) struct ReadIndex {
-    /// By worker.
+    /// The promises that each worker has reported, indexed by worker.
     reports: Vec<Reported>,
-    /// Reads for the next round.
+    /// The cached reads that wait for the next round of read-index checks to begin.
     waiting: Vec<CachedRead>,
-    /// Flushes for the next round.
+    /// The flushes of empty partitions that wait for the next round of read-index checks to begin.
     spared: Vec<Spared>,
     rounds: Arena<Round>,
     /// The number of the last round, which rotates the workers asked.
@@ -33,14 +38,16 @@ pub(super) struct ReadIndex {
 #[derive(Default)]
 struct Reported {
     upto: u64,
-    /// By partition, as far as any is known. Others are zero.
+    /// The worker's promise for each partition, indexed by partition. A partition without a report has the
+    /// zero promise.
     promises: Vec<Promise>,
-    /// The end of the lease that came with these very promises.
+    /// The time on the lease clock at which the lease ends that the worker granted with its last report.
     lease_end: Duration,
 }
 
 impl Reported {
-    /// Applies a report. Returns `false` if it does not continue the previous one.
+    /// Merges a worker's report of raised promises. Returns `false`, and changes nothing, if the report does
+    /// not continue the previous one.
     fn update(&mut self, told: Promises, lease_end: Duration) -> bool {
         if told.since > self.upto || told.upto < self.upto {
             return false;
@@ -62,13 +69,14 @@ impl Reported {
 
 /// One round of asking workers for their promises.
 struct Round {
-    /// Those that are not proven yet.
+    /// The round's cached reads whose partitions have not been proven yet.
     reads: Vec<CachedRead>,
     flushes: Vec<Spared>,
     answered: Replicas,
     asked: usize,
     ended: usize,
-    /// Some worker is slow to answer.
+    /// Whether the round has waited so long for a slow worker that it answers reads as soon as they are
+    /// proven.
     late: bool,
 }
 
@@ -83,17 +91,17 @@ impl ReadIndex {
         }
     }
 
-    /// Reads that wait for a read-index check.
+    /// The number of cached reads that wait for a read-index check, in a running round or for the next one.
     pub(super) fn reads(&self) -> usize {
         self.waiting.len() + self.rounds.iter().map(|(_, round)| round.reads.len()).sum::<usize>()
     }
 
-    /// Adds a read to the next round.
+    /// Queues a cached read for the next round of read-index checks.
     pub(super) fn add_read(&mut self, read: CachedRead) {
         self.waiting.push(read);
     }
 
-    /// Adds a flush to the next round.
+    /// Queues the flush of an empty partition for the next round of read-index checks.
     pub(super) fn spare(&mut self, flush: Spared) {
         self.spared.push(flush);
     }
@@ -118,7 +126,8 @@ impl ReadIndex {
         }
     }
 
-    /// Whether a worker, as far as is known, has promised nothing higher.
+    /// Whether the worker has reported no promise above `promise` for the partition. A worker without any
+    /// report counts as such.
     pub(super) fn stands(&self, worker: WorkerIx, id: PartitionId, promise: Promise) -> bool {
         let reported = self.reports.get(usize::from(worker));
         reported.is_none_or(|reported| reported.promise(id) <= promise)
@@ -136,7 +145,8 @@ impl ReadIndex {
 }
 
 impl Core {
-    /// Whether a round that is not late still lacks most of its answers.
+    /// Whether a round of read-index checks is under way that is not late and still lacks most of its
+    /// answers. No new round begins meanwhile.
     pub fn is_proving(&self) -> bool {
         let rounds = &self.read_index.rounds;
         rounds.len() > 0 && rounds.iter().any(|(_, round)| !round.late && round.ended * 2 < round.asked)
@@ -148,7 +158,8 @@ impl Core {
         self.prove_in_round(self.read_index.turn.wrapping_add(1));
     }
 
-    /// Like [`Self::prove`]. Cores that are given the same number prefer the same workers. Returns whether a round began.
+    /// Starts a round of read-index checks like [`Self::prove`], and returns whether one began. `number`
+    /// selects the workers to ask, so cores that are given the same number prefer the same workers.
     pub fn prove_in_round(&mut self, number: usize) -> bool {
         self.look_up();
         if !self.read_index.has_waiting() || self.is_proving() {
@@ -178,7 +189,8 @@ impl Core {
         true
     }
 
-    /// Returns whether the worker may be asked.
+    /// Asks a worker for the promises that it has raised since its last report, and for a lease if one is
+    /// wanted. Returns whether the request could be sent.
     pub(super) fn ask_promises(&mut self, worker: WorkerIx, round: Option<Id>) -> bool {
         let since = self.read_index.reported(worker).upto;
         let asked_at = self.lease.as_ref().map_or(Duration::ZERO, Lease::now);
@@ -246,7 +258,8 @@ impl Core {
         self.out.read_index_due |= self.read_index.has_waiting();
     }
 
-    /// Answers the proven reads. Those that can no longer be proven go to the replicas.
+    /// Answers the reads and flushes that a round of read-index checks has proven. Those that it can no
+    /// longer prove go to the replicas.
     fn judge_round(&mut self, id: Id) {
         let Some(round) = self.read_index.rounds.get_mut(id) else { return };
         let over = round.ended == round.asked;
@@ -275,7 +288,8 @@ impl Core {
         }
     }
 
-    /// Whether these workers prove that nothing was chosen above a promise when their round began.
+    /// Whether the workers that have `answered` prove that nothing was chosen in the partition above
+    /// `promise` when their round began.
     pub(super) fn is_proven(&self, id: PartitionId, promise: Promise, answered: &[WorkerIx]) -> bool {
         let Some(partition) = self.partition(id) else { return false };
         let stands = |w: WorkerIx| answered.contains(&w) && self.read_index.stands(w, id, promise);
@@ -285,7 +299,8 @@ impl Core {
         }
     }
 
-    /// When a round counts as late and answers what it can: a fraction of the hedge delay.
+    /// How long a round of read-index checks waits for all its answers before it counts as late, and answers
+    /// the reads that it can. This is a fraction of the hedge delay.
     fn late_after(&self) -> Duration {
         self.tuning.hedge_after / 4
     }

@@ -30,8 +30,8 @@ use super::timer::Timer;
 use super::{Core, FlushDone, WorkerIx};
 use crate::rare::Branch;
 
-/// A hold ends by itself after this long, so that a ring change that is given up cannot stop writes
-/// for good.
+/// The longest time for which a ring change holds a partition's puts back. The hold then ends by itself, so
+/// that a change that is given up cannot stop writes for good.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
 impl Core {
@@ -69,14 +69,14 @@ impl Core {
         }
     }
 
-    /// No put and no flush of the partition is under way, except that the last replica's answer may
-    /// be outstanding where a quorum has acknowledged.
+    /// Whether no put and no flush of the partition is under way. A put that a quorum has acknowledged counts
+    /// as ended, even if the last replica's answer is outstanding.
     pub fn is_drained(&self, id: PartitionId) -> bool {
         self.partition(id).is_none_or(|p| p.puts == 0 && !p.is_flush_sent())
     }
 
-    /// The promise under which this core owns the partition now: in a joint epoch it says that the
-    /// fence stands.
+    /// The promise under which this core owns the partition, or `None` if it does not. A promise of a joint
+    /// epoch shows that the epoch's fence is in place.
     pub fn promise_of(&self, id: PartitionId) -> Option<Promise> {
         self.partition(id).and_then(|p| p.promise())
     }
@@ -100,7 +100,8 @@ impl Core {
         puts.chain(calls).chain(flush).min()
     }
 
-    /// Keys of the partition whose base is being read.
+    /// The hashes of the partition's keys whose bases are being read, or whose large values are being
+    /// transferred.
     pub fn reading(&self, id: PartitionId) -> Vec<KeyHash> {
         let reads = |queue: &&KeyQueue| {
             queue.partition == id && matches!(queue.phase, Phase::Base(_) | Phase::Moving(_))
@@ -108,16 +109,17 @@ impl Core {
         self.queues.iter().map(|(_, queue)| queue).filter(reads).map(|queue| queue.key.hash()).collect()
     }
 
-    /// Puts the highest version of a key, also a tombstone, again under a fresh ballot: for rows
-    /// that a replica refuses for its GC threshold. `Ok`: a quorum has it, or there is no version at all.
+    /// Puts the highest version of a key again under a fresh ballot, even if it is a tombstone. Healing needs
+    /// this for rows that a replica refuses because of its GC threshold. `done` gets `Ok` once a quorum has
+    /// the version, or if there is no version at all.
     pub fn rewrite(&mut self, key: Key, done: FlushDone) {
         let deadline = self.now + self.tuning.request_timeout;
         self.enqueue(Queued::rewrite(key, done, self.now, deadline));
     }
 
-    /// The partition's replicas changed. Ignored unless the epoch is higher than the present one;
-    /// see the module for the rest. The partition is taken over at once if it was owned, or
-    /// somebody waits for it.
+    /// Moves the partition to a new epoch with the replicas of `group`, and restarts its operations there.
+    /// Does nothing unless the epoch is higher than the present one. The partition is taken over at once if
+    /// it was owned, or if an operation waits for it.
     pub fn reconfigure(&mut self, id: PartitionId, group: Group) {
         if let Some(lease) = &mut self.lease {
             lease.reconfigure(id, &group);

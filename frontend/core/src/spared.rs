@@ -1,5 +1,8 @@
-//! Flushes of partitions that are empty already. They put nothing, once it is proven that nobody
-//! else has written there: see `docs/protocol/deletion.md#flushes`.
+//! Skips the flush of a partition that is empty already.
+//!
+//! If the owner has put nothing since its last flush, another flush has nothing to delete, and needs no flush
+//! ballot. It only waits for a read-index check, which proves that no other frontend has written there. If
+//! that check fails, an ordinary flush runs. The rules: `docs/protocol/deletion.md#flushes`.
 
 use std::time::Duration;
 
@@ -17,7 +20,8 @@ pub(super) struct Emptied {
     puts_begun: u64,
 }
 
-/// A flush that has nothing to delete, unless the owner was deposed.
+/// A flush of an empty partition that waits for a read-index check. It has nothing to delete, unless the
+/// owner was deposed.
 pub(super) struct Spared {
     pub(super) partition: PartitionId,
     pub(super) promise: Promise,
@@ -61,8 +65,8 @@ impl Core {
         None
     }
 
-    /// Answers the flushes for which these workers prove that the owner is not deposed, and returns
-    /// the others.
+    /// Completes the flushes of empty partitions for which the workers that have `answered` prove that the
+    /// owner is not deposed. Returns the other flushes.
     pub(super) fn judge_spared(&mut self, flushes: Vec<Spared>, answered: &[WorkerIx]) -> Vec<Spared> {
         let is_proven = |flush: &Spared| {
             let same = self.partition(flush.partition).is_some_and(|p| p.generation() == flush.generation);
@@ -77,7 +81,8 @@ impl Core {
         self.out.completions.push(Completion::Flush { done, result: Ok(()), since });
     }
 
-    /// Runs real flushes for those whose read-index check failed.
+    /// Starts ordinary flushes, with flush ballots, in place of skipped ones whose read-index check has
+    /// failed.
     pub(super) fn spare_no_more(&mut self, flushes: Vec<Spared>) {
         flushes.into_iter().for_each(|flush| self.start_flush(flush.partition, flush.done));
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::WorkerIx;
 
-/// A late worker is late for a whole batch, so reports within this time count once.
+/// The time within which reports of late workers count only once, because a late worker is late for a whole
+/// batch.
 const BATCH: Duration = Duration::from_millis(5);
 /// The lead, in late batches, that makes a worker the new straggler. Large enough to rule out
 /// chance, small enough to react quickly.
@@ -21,7 +22,8 @@ pub(super) struct Straggler {
     worker: WorkerIx,
     next: WorkerIx,
     lead: u32,
-    /// Reports before this time are ignored.
+    /// The time before which further reports of late workers are ignored, because they belong to the same
+    /// batch.
     heard_until: Duration,
 }
 
@@ -58,7 +60,7 @@ impl Straggler {
 mod tests {
     use super::*;
 
-    /// One after the other, each for a whole batch.
+    /// Reports each of these workers as late for one whole batch, one after the other.
     fn late(straggler: &mut Straggler, workers: impl IntoIterator<Item = WorkerIx>) {
         for worker in workers {
             let now = straggler.heard_until;
@@ -67,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_late_most_of_the_time_takes_the_place() {
+    fn the_worker_that_is_late_most_often_becomes_the_straggler() {
         let mut straggler = Straggler::default();
         late(&mut straggler, (0..LEAD_TO_REPLACE - 1).flat_map(|_| [1, 2, 2]));
         assert_eq!(straggler.worker(), 0, "not yet");
@@ -76,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_does_where_all_are_late_alike() {
+    fn the_straggler_stays_if_workers_are_equally_late() {
         let mut straggler = Straggler::default();
         late(&mut straggler, (0..10_000).map(|n| 1 + n % 3));
         assert_eq!(straggler.worker(), 0);

@@ -1,5 +1,5 @@
-//! Deadlines. Nearly all are those of calls, which come in order: a queue serves them. A heap
-//! serves the rest.
+//! The timers of a core. Nearly all are the timeouts of calls to workers, which are set in order, so a queue
+//! holds them. A heap holds the rest.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -15,7 +15,7 @@ pub(super) enum Timer {
     Call(Id),
     /// A read retries or gives up.
     Read(Id),
-    /// A key queue retries or gives up, if it is still in this round.
+    /// The key queue with this id retries or gives up, if it is still in the round with this number.
     KeyQueue(Id, u32),
     /// A take-over or flush retries.
     Partition(PartitionId),
@@ -23,7 +23,7 @@ pub(super) enum Timer {
     Flush(PartitionId),
     /// A round of read-index checks is late, or ends.
     ReadIndex(Id),
-    /// A hold expires.
+    /// The hold that a ring change has put on a partition's writes expires.
     Hold(PartitionId),
 }
 

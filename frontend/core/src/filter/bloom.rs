@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tercet_common::KeyHash;
 
-/// 16 bits per key: a full layer has about one false positive in 800 lookups.
+/// The number of keys for each 256-bit block. At 16 bits per key, a full layer has about one false positive
+/// in 800 lookups.
 const KEYS_PER_BLOCK: usize = 16;
 const LAYER_KEYS_MIN: usize = 1_024;
 
@@ -39,8 +40,8 @@ impl Drop for Layer {
 }
 
 impl Layer {
-    /// A key's block and its bits there. They come from the end of the hash, because digests are
-    /// sorted by its start.
+    /// Returns the index of a key's block in this layer, and the bits that the key sets there. Both come from
+    /// the end of the hash, because digests are sorted by its start.
     fn place(&self, KeyHash(hash): KeyHash) -> (usize, Block) {
         let share = u64::from(u32::from_le_bytes([hash[4], hash[5], hash[6], hash[7]]));
         let block = (share * self.blocks.len() as u64) >> u32::BITS;
@@ -48,16 +49,18 @@ impl Layer {
     }
 }
 
+/// A Bloom filter of key hashes. It grows by adding layers, and a lookup checks all of them.
 #[derive(Default)]
 pub(super) struct Bloom {
     layers: Vec<Layer>,
     len: usize,
-    /// How many more keys the last layer takes.
+    /// The number of further keys that fit into the last layer.
     spare: usize,
 }
 
 impl Bloom {
-    /// About how many different keys were inserted.
+    /// The approximate number of distinct keys that were inserted. A key that was a false positive is not
+    /// counted.
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -69,7 +72,8 @@ impl Bloom {
         })
     }
 
-    /// Makes room for this many more keys. A new layer at least doubles the capacity.
+    /// Makes room for `keys` more keys, adding a layer if need be, or fails if the budget lacks the memory. A
+    /// new layer at least doubles the capacity.
     pub(super) fn reserve(&mut self, keys: usize, budget: &FilterBudget) -> Result<(), OverBudget> {
         if keys > self.spare {
             let blocks = keys.max(self.len).max(LAYER_KEYS_MIN).div_ceil(KEYS_PER_BLOCK);
@@ -81,7 +85,8 @@ impl Bloom {
         Ok(())
     }
 
-    /// After an error the filter lacks the key, and must be dropped.
+    /// Adds a key's hash. Fails if the filter would have to grow beyond the budget; it then lacks the key,
+    /// and must be dropped.
     pub(super) fn insert(&mut self, hash: KeyHash, budget: &FilterBudget) -> Result<(), OverBudget> {
         if !self.may_contain(hash) {
             self.reserve(1, budget)?;
@@ -101,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_holds_every_key_and_few_others_until_the_budget_is_spent() {
+    fn a_filter_has_all_keys_and_few_false_positives_within_its_budget() {
         let hash = |n: usize| Key::new(Database::ZERO, n.to_string()).unwrap().hash();
         let budget = FilterBudget::new(64 * 1024);
         let mut bloom = Bloom::default();

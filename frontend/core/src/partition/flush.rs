@@ -12,15 +12,16 @@ use super::super::{Answer, Completion, Core, FlushDone, Missed, Target, WorkerIx
 use super::Partition;
 use crate::op::OpError;
 
+/// A flush of one partition that is under way, with the callers that wait for it.
 pub(super) struct Flush {
     waiters: Vec<FlushDone>,
-    /// Requests that arrived after it was sent. They get their own flush, which also covers writes
-    /// made in between.
+    /// The callbacks of flush requests that arrived after the flush ballot was sent. They get a flush of
+    /// their own, which also covers the writes made in between.
     late: Vec<FlushDone>,
     since: Duration,
     deadline: Duration,
     sent: Option<FlushSent>,
-    /// A ballot of this flush may be stored somewhere.
+    /// Whether some replica may have stored a ballot of this flush.
     touched: bool,
 }
 
@@ -30,7 +31,7 @@ struct FlushSent {
     tracker: QuorumTracker,
     /// Replicas that must be sent the same ballot again.
     retry: Vec<WorkerIx>,
-    /// Calls under way.
+    /// The number of requests with this flush ballot that have not been answered yet.
     pending: usize,
 }
 
@@ -45,8 +46,8 @@ impl Partition {
 }
 
 impl Core {
-    /// Flush: hold new puts, let those under way end, put one flush ballot. A second flush that
-    /// arrives before it is sent shares it.
+    /// Starts to flush a partition: holds new puts, lets those under way end, and puts one flush ballot. A
+    /// second flush that arrives before the ballot is sent shares it.
     pub(crate) fn start_flush(&mut self, id: PartitionId, done: FlushDone) {
         let since = self.now;
         let deadline = since + self.tuning.request_timeout;
@@ -216,7 +217,7 @@ impl Core {
                 let lacking = everyone.filter(|worker| !sent.tracker.has_acked(*worker));
                 self.out.missed.extend(lacking.map(|worker| (worker, missed())));
             }
-            // Any replica may or may not hold it.
+            // Any replica may or may not hold the flush ballot.
             (Err(OpError::Uncertain), _) => {
                 self.out.missed.extend(everyone.map(|worker| (worker, Missed::UncertainFlush(id))));
             }
@@ -226,7 +227,7 @@ impl Core {
             self.out.completions.push(Completion::Flush { done, result: result.clone(), since: flush.since });
         }
         if result.is_err() {
-            // It may still land: a new term fences it before the next base is read.
+            // The flush ballot may still land, so a new term fences it before the next base is read.
             self.retake(id, seen);
         }
         for done in flush.late {

@@ -1,4 +1,4 @@
-//! Reads from the owner's memory, and their read-index checks.
+//! Tests of reads from the owner cache, and of their read-index checks.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn promises_reply(packet: &Packet) -> bool {
 }
 
 #[test]
-fn what_was_written_is_answered_once_two_have_promised_nothing_higher() {
+fn a_cached_version_is_answered_once_a_quorum_reports_no_higher_promise() {
     let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
@@ -51,7 +51,7 @@ fn what_was_written_is_answered_once_two_have_promised_nothing_higher() {
 }
 
 #[test]
-fn what_was_read_is_remembered_too_also_that_there_is_nothing() {
+fn reads_cache_both_values_and_absence() {
     let mut world = World::caching(2);
     world.set(0, KEY, "v");
     world.run_all();
@@ -88,9 +88,9 @@ fn reads_that_come_together_share_a_round() {
     assert_eq!((world.cores[0].out.counts.cached, world.cores[0].out.counts.unproven), (40, 0));
 }
 
-/// The first replica does not hear of the take-over.
+/// The first replica does not hear of the take-over, and its word alone must not prove a cached read.
 #[test]
-pub(super) fn a_deposed_owner_does_not_answer_what_it_remembers() {
+pub(super) fn a_deposed_owner_does_not_answer_from_its_cache() {
     let mut world = World::caching(2);
     world.set(0, KEY, "old");
     world.run_all();
@@ -105,10 +105,10 @@ pub(super) fn a_deposed_owner_does_not_answer_what_it_remembers() {
     assert_eq!(seen(&get).as_deref(), Some("new"));
 }
 
-/// A put of the earlier owner comes in at a replica that missed the take-over, after it was read
-/// there.
+/// A put of the earlier owner lands at a replica that missed the take-over, after the key was read there. So
+/// that read must not be cached.
 #[test]
-pub(super) fn what_those_said_who_did_not_promise_is_not_remembered() {
+pub(super) fn a_read_from_a_replica_that_has_not_promised_is_not_cached() {
     let mut world = World::caching(2);
     world.set(1, KEY, "old");
     world.run_all();
@@ -118,7 +118,7 @@ pub(super) fn what_those_said_who_did_not_promise_is_not_remembered() {
     world.run(to(1));
     world.with(0, |core| core.take_over(key(KEY).partition()));
     world.run(to(0));
-    // So that it has to be asked.
+    // With the third replica away, the first one has to be asked.
     world.with(0, |core| core.peer(2, false));
     let before = world.get(0, KEY);
     world.run_all();
@@ -133,9 +133,10 @@ pub(super) fn what_those_said_who_did_not_promise_is_not_remembered() {
     assert_eq!(seen(&after).as_deref(), Some("new"));
 }
 
-/// A worker's report counted as nothing above the owner's once its link had broken.
+/// A broken link erases the worker's reported promises, so its earlier answer must not count as a report of
+/// no higher promise.
 #[test]
-fn what_a_worker_said_before_its_link_broke_proves_nothing() {
+fn a_report_from_before_a_lost_link_proves_nothing() {
     let mut tried = 0;
     for missing in 0..3 {
         let mut world = World::caching(2);
@@ -163,15 +164,15 @@ fn what_a_worker_said_before_its_link_broke_proves_nothing() {
     assert!(tried > 0);
 }
 
-/// A put is acknowledged although others that were accepted before have not ended, unlike a
-/// prepare. They may be of an earlier owner, and be chosen only then.
+/// Unlike a prepare, a put is acknowledged although puts that were accepted earlier have not ended. Those may
+/// be an earlier owner's, and become chosen only afterwards.
 #[test]
-fn who_acknowledged_a_put_has_not_thereby_ended_older_ones() {
+fn an_acknowledged_put_does_not_prove_that_older_puts_have_ended() {
     let mut world = World::caching(2);
     world.set(0, KEY, "old");
     world.run_all();
-    // The second accepts it and takes its time, the third stores it, and on the way to the first it
-    // is lost.
+    // The second replica accepts the put and is slow, the third stores it, and the request to the first is
+    // lost.
     let put = world.set(0, KEY, "new");
     let call = world.wire.iter().find_map(|packet| match packet {
         Packet::Request { worker: 1, call, request: ReplicaRequest::Put { row }, .. } => {
@@ -202,9 +203,10 @@ fn who_acknowledged_a_put_has_not_thereby_ended_older_ones() {
     assert_eq!(seen(&after).as_deref(), Some("new"));
 }
 
-/// It was not there when the partition was taken over.
+/// The first replica was away during the take-over, so a read avoids it in order to get a result that can be
+/// cached.
 #[test]
-fn those_are_read_who_answered_the_prepare() {
+fn reads_prefer_replicas_that_answered_the_prepare() {
     let mut world = World::caching(1);
     world.with(0, |core| core.peer(0, false));
     world.with(0, |core| core.take_over(key(KEY).partition()));
@@ -250,7 +252,7 @@ fn a_read_goes_behind_a_write_that_is_under_way() {
 
 /// Keys are looked up a moment after their reads have come.
 #[test]
-fn a_read_goes_behind_what_came_before_it_was_looked_up() {
+fn a_read_queues_behind_operations_that_arrive_before_its_lookup() {
     let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
@@ -272,7 +274,7 @@ fn a_read_goes_behind_what_came_before_it_was_looked_up() {
 }
 
 #[test]
-fn what_is_remembered_is_void_after_a_flush_and_a_ring_change() {
+fn flushes_and_ring_changes_invalidate_the_cache() {
     let mut world = World::caching(1);
     let id = key(KEY).partition();
     world.set(0, KEY, "v");
@@ -299,12 +301,12 @@ fn what_is_remembered_is_void_after_a_flush_and_a_ring_change() {
 }
 
 #[test]
-fn a_put_without_an_outcome_leaves_nothing_remembered() {
+fn an_uncertain_put_leaves_no_cached_version() {
     let mut world = World::caching(1);
     world.set(0, KEY, "old");
     world.run_all();
     let set = world.set(0, KEY, "new");
-    // The third one has it, and nobody hears of it.
+    // Only the third replica stores the put, and the frontend does not hear of it.
     world.run(|packet| !to(2)(packet));
     world.pass(Duration::from_secs(6), |packet| !to(2)(packet));
     assert!(set.take().unwrap().is_err());
@@ -317,7 +319,7 @@ fn a_put_without_an_outcome_leaves_nothing_remembered() {
 }
 
 #[test]
-fn what_cannot_be_proven_in_time_is_read() {
+fn a_late_read_index_check_falls_back_to_the_replicas() {
     let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
@@ -331,7 +333,7 @@ fn what_cannot_be_proven_in_time_is_read() {
 }
 
 #[test]
-fn who_hangs_does_not_hold_up_what_others_can_prove() {
+fn hung_workers_do_not_delay_cached_reads_of_other_partitions() {
     let mut world = World::with_workers(1, 6, 1024 * 1024);
     let group = super::super::Group::stable(tercet_common::Epoch(2), [3, 4, 5]);
     world.with(0, |core| core.reconfigure(key("elsewhere").partition(), group));
@@ -349,13 +351,13 @@ fn who_hangs_does_not_hold_up_what_others_can_prove() {
     assert!(!there.is_given());
 }
 
-/// Counted from the beginning again: its process may be another one.
+/// After a lost link, a worker is asked for all its promises again, because it may have restarted.
 #[test]
-fn a_worker_that_comes_back_is_asked_for_everything() {
+fn a_reconnected_worker_is_asked_for_all_its_promises() {
     let mut world = World::caching(1);
     world.set(0, KEY, "v");
     world.run_all();
-    // Each is spared in turn.
+    // Each round leaves another worker out.
     for _ in 0..3 {
         world.get(0, KEY);
         world.run_all();
@@ -384,7 +386,7 @@ fn an_expired_version_is_not_answered_from_memory() {
     world.write(0, KEY, true, move |_, _| Change::Write(content.clone()));
     world.run_all();
     let get = world.get(0, KEY);
-    // It comes to its end while the read-index check is under way.
+    // The value expires while the read-index check is under way.
     world.wall.0 += 1_001;
     world.run_all();
     world.pass(Duration::from_secs(1), |_| false);

@@ -1,4 +1,5 @@
-//! Several keys of one partition, take-overs and flushes that meet half-done operations.
+//! Tests in which take-overs, flushes and operations on other keys of the partition meet half-done
+//! operations.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use super::world::{Packet, World, key, text};
 use crate::Missed;
 use crate::op::{Change, OpError};
 
-/// Two keys of one partition.
+/// A key in the same partition as [`OTHER`].
 const KEY: &str = "{p}1";
 const OTHER: &str = "{p}2";
 
@@ -151,7 +152,7 @@ fn a_flush_that_cannot_be_proven_to_be_needless_is_put() {
 }
 
 #[test]
-pub(super) fn what_waits_behind_a_flush_does_not_build_on_what_it_deleted() {
+pub(super) fn a_write_behind_a_flush_does_not_use_the_flushed_value() {
     let mut world = World::new(1);
     world.set(0, KEY, "4");
     world.run_all();
@@ -164,8 +165,8 @@ pub(super) fn what_waits_behind_a_flush_does_not_build_on_what_it_deleted() {
     assert_eq!(*made.lock().unwrap(), 1);
 }
 
-/// The first frontend's put of "new" is stored by one replica and refused by the others; what it
-/// sends under its next term is refused as busy by all.
+/// Builds a world in which the first frontend's put of "new" is stored only by `holder`, and refused by the
+/// other replicas. All replicas refuse the puts of that frontend's next term as busy.
 fn put_that_is_left_at(holder: u16) -> World {
     let mut world = World::new(2);
     world.set(0, KEY, "old");
@@ -198,7 +199,7 @@ fn a_put_that_is_tried_afresh_and_reaches_nobody_is_uncertain() {
 }
 
 #[test]
-fn an_operation_that_changes_nothing_after_all_buries_its_first_attempt() {
+fn a_retry_that_changes_nothing_supersedes_its_first_put() {
     let mut world = World::new(3);
     world.set(0, KEY, "v");
     world.run_all();
@@ -308,8 +309,8 @@ fn a_flush_hears_its_answers_although_the_partition_is_taken_over_again() {
     assert_eq!(world.cores[0].in_flight(), (0, 0, 0));
 }
 
-/// Found by the simulation: nothing was left of the put, and the increment was applied a second
-/// time.
+/// Once the tombstone above an increment is collected, no trace of its put is left. The increment must still
+/// not be applied a second time.
 #[test]
 pub(super) fn a_put_whose_successor_may_be_collected_is_not_applied_again() {
     let mut world = World::new(2);

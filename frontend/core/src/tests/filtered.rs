@@ -31,7 +31,7 @@ fn is_digest(packet: &Packet) -> bool {
     matches!(packet, Packet::Request { request: ReplicaRequest::Sync(_), .. })
 }
 
-/// Reads a missing key that the filter does not exclude. Returns how many digests that asks for.
+/// Reads a missing key that the filter does not exclude, and returns how many digests that read requests.
 fn miss(world: &mut World) -> usize {
     let mut names = (0..).map(|n| format!("{{p}}missing{n}"));
     let name = names.find(|name| world.cores[0].cached(&key(name)).is_none()).unwrap();
@@ -151,7 +151,8 @@ pub(super) fn a_replica_that_has_not_promised_is_no_source() {
     assert!(is_absent(&mut world, "{p}other") && !is_absent(&mut world, KEY));
 }
 
-/// The value is chosen at replicas 0 and 2, and its deletion reaches only replica 0.
+/// Checks that the Bloom filter keeps a key whose value is chosen at replicas 0 and 2, after a `deletion`
+/// that reaches only replica 0.
 fn survives(deletion: impl FnOnce(&mut World)) {
     let mut world = world();
     world.set(1, KEY, "v");
@@ -174,7 +175,8 @@ pub(super) fn a_flush_of_a_minority_does_not_hide_a_key() {
     survives(|world| world.with(1, |core| core.flush(key(KEY).partition(), Box::new(drop))));
 }
 
-/// The value has reached only `holders` of the replicas 0, 1 and 2. Then 0 dies, and 3 is to take its place.
+/// Builds a world in a joint epoch: the value has reached only the `holders` among the replicas 0, 1 and 2,
+/// then 0 has died, and 3 is to take its place.
 fn joint_world(holders: &[WorkerIx]) -> World {
     let mut world = World::with_workers(2, 4, 1024 * 1024).filtering();
     world.set(1, "{p}first", "v");

@@ -1,4 +1,4 @@
-//! Values whose bytes move apart from their rows.
+//! Tests of large values, whose bytes are transferred separately from their rows.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use super::super::{Moved, Payload, Transfer};
 use super::world::{Answer, Packet, World, key, to};
 use crate::op::{Change, Found, Op, OpError, Update, WriteOp, Written};
 
-/// A world in which every value goes apart, and the bytes that were moved there.
+/// A world in which every value is transferred as a body apart from its row, together with the bodies stored
+/// so far.
 struct Apart {
     world: World,
     bodies: BTreeMap<BodyId, Bytes>,
@@ -68,7 +69,7 @@ impl Apart {
     }
 }
 
-/// Gives a value an expiry, without a look at its bytes.
+/// An update that gives a value an expiry without reading its bytes.
 struct Expire(Answer<Written>);
 
 impl Update for Expire {

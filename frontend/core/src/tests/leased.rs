@@ -1,4 +1,5 @@
-//! Reads under a lease. The modelled replicas grant any; the simulation has the real ones enforce it.
+//! Tests of reads under a lease. The modelled replicas grant every lease; the simulation has the real ones
+//! enforce it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

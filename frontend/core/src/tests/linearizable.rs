@@ -2,19 +2,19 @@
 
 use tercet_check::{DEFAULT_BUDGET, Model, Operation, Span, check};
 
-/// An operation and its answer; `None` inside: the outcome is unknown.
+/// An operation on the modelled key, with its answer. In a write, `None` stands for an unknown answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Made this number.
+    /// An increment, with the number that it produced.
     Incr(Option<i64>),
-    /// With `expires`, the value may be gone at any time after; but then it stays gone.
+    /// A write of `value`. If it `expires`, the value may be gone at any later time, but then stays gone.
     Set {
         value: i64,
         expires: bool,
     },
-    /// Whether it set the value.
+    /// A SETNX of this value, and whether it set the value.
     SetNx(i64, Option<bool>),
-    /// Whether there was a value.
+    /// A deletion, and whether it found a value.
     Del(Option<bool>),
     Flush,
     Get(Option<i64>),
@@ -24,7 +24,7 @@ pub(super) enum Kind {
 pub(super) struct Event {
     pub(super) kind: Kind,
     pub(super) called: u64,
-    /// `u64::MAX`: never.
+    /// The step at which the operation was answered, or `u64::MAX` if its outcome is unknown.
     pub(super) returned: u64,
 }
 
@@ -32,7 +32,8 @@ pub(super) struct Event {
 type State = Option<(i64, bool)>;
 
 impl Kind {
-    /// The state after the operation; `None` if it cannot have given its answer here.
+    /// Returns the key's state after this operation, or `None` if the operation cannot have given its answer
+    /// in `state`.
     fn after(self, state: State) -> Option<State> {
         let fits = |answer: Option<bool>, fact: bool| answer.is_none_or(|a| a == fact);
         match self {

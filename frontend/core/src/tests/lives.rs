@@ -1,5 +1,5 @@
-//! One frontend after the other, each a new incarnation, over the same replicas; and what the
-//! clocks of puts tell then.
+//! Tests of vector clocks over many restarts: frontends follow each other on the same replicas, each as a new
+//! incarnation.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::super::partition::PUT_CLOCK_ENTRIES_MAX;
 use super::super::{Core, Group};
 use super::world::{Packet, TUNING, World, key};
 
-/// As it looks behind a network.
+/// Encodes and decodes a packet, as the network would.
 fn through_the_wire(packet: Packet) -> Packet {
     match packet {
         Packet::Request { frontend, worker, call, request } => {
@@ -24,7 +24,7 @@ fn through_the_wire(packet: Packet) -> Packet {
     }
 }
 
-/// The frontend crashes, and its next life has the same replicas.
+/// Crashes the frontend, and starts a new incarnation over the same replicas.
 fn restart(world: &mut World, incarnation: u64) {
     let names: Vec<WorkerId> = (1..=3).map(|n| WorkerId::new(&format!("w{n}")).unwrap()).collect();
     let partitions = [(key("k").partition(), Group::stable(Epoch(1), 0..3))];
@@ -34,7 +34,7 @@ fn restart(world: &mut World, incarnation: u64) {
     (0..3).for_each(|worker| world.with(0, |core| core.peer(worker, true)));
 }
 
-/// Writes the key, and answers what replica 0 holds then. Packets to `silent` are lost.
+/// Writes the key, and returns the row that replica 0 holds afterwards. Packets to `silent` are lost.
 fn write_without(world: &mut World, silent: Option<u16>) -> Row {
     let answer = world.set(0, "k", "v");
     loop {
@@ -49,7 +49,7 @@ fn write_without(world: &mut World, silent: Option<u16>) -> Row {
             answer.expect("a write that succeeds");
             return world.replicas[0].rows[&key("k")].clone();
         }
-        // It tries again under a higher term.
+        // The frontend tries again under a higher term.
         world.now += Duration::from_millis(10);
         world.with(0, Core::tick);
     }
@@ -59,22 +59,21 @@ fn write(world: &mut World) -> Row {
     write_without(world, None)
 }
 
-/// The replicas were compared, and are equal.
+/// Tells the frontend that a comparison has found the replicas equal, which lets it prune its clocks.
 fn pass(world: &mut World) {
     let partition = key("k").partition();
     let promise = world.cores[0].promise_of(partition).unwrap();
     world.with(0, |core| core.passed(partition, promise));
 }
 
-/// Each life of a frontend added an entry to the clock of its partitions for good, until clocks
-/// were longer than what the wire takes: no frontend could write to, or take over, any partition
-/// ever again.
+/// Each incarnation of a frontend adds an entry to the clocks of its partitions. Without a limit, clocks
+/// would outgrow the wire format, and no frontend could write to or take over any partition again.
 #[test]
-fn any_number_of_frontend_lives_can_write() {
+fn clocks_stay_bounded_over_many_frontend_restarts() {
     let mut world = World::new(1);
     let mut before: Option<Row> = None;
     for life in 1..=1_100_u64 {
-        // Incarnations are random: now above, now below those before.
+        // Incarnations are random, so each may be above or below the earlier ones.
         restart(&mut world, life.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1);
         let row = write(&mut world);
         assert!(row.clock.has_seen(row.ballot));
@@ -88,7 +87,8 @@ fn any_number_of_frontend_lives_can_write() {
     }
 }
 
-/// Also where one replica misses every other life, so that the vectors differ.
+/// Clocks stay bounded even if one replica misses every other incarnation, so that the replicas' vectors
+/// differ.
 #[test]
 fn a_replica_that_lags_does_not_make_clocks_long() {
     let mut world = World::new(1);
@@ -100,7 +100,7 @@ fn a_replica_that_lags_does_not_make_clocks_long() {
 }
 
 #[test]
-fn what_all_replicas_have_passed_goes_from_the_clocks() {
+fn a_comparison_prunes_earlier_incarnations_from_the_clocks() {
     let mut world = World::new(1);
     restart(&mut world, 1);
     let first = write(&mut world);
@@ -111,7 +111,7 @@ fn what_all_replicas_have_passed_goes_from_the_clocks() {
     let third = write(&mut world);
     assert_eq!(third.clock.entries(), [(Incarnation(2), third.ballot.seq)]);
     assert!(third.clock.has_seen(second.ballot));
-    // The replicas follow, so it does not come back with the next life.
+    // The replicas follow, so the pruned entry does not come back with the next incarnation.
     restart(&mut world, 3);
     let fourth = write(&mut world);
     let seen: Vec<Incarnation> = fourth.clock.entries().iter().map(|entry| entry.0).collect();
@@ -133,10 +133,10 @@ fn a_comparison_under_an_older_promise_prunes_nothing() {
     assert_eq!(write(&mut world).clock.entries().len(), 2);
 }
 
-/// An owner that takes over again starts from what the replicas say: what a rival pruned stays
-/// away.
+/// An owner that takes over again starts from the replicas' vectors, so the entries that a rival has pruned
+/// stay away.
 #[test]
-fn what_others_have_pruned_does_not_come_back() {
+fn clock_entries_pruned_by_a_rival_do_not_return() {
     let mut world = World::new(2);
     let row = |world: &World| world.replicas[0].rows[&key("k")].clone();
     let second = Duration::from_secs(1);
@@ -152,7 +152,7 @@ fn what_others_have_pruned_does_not_come_back() {
     world.pass(second, |_| false);
     let pruned = row(&world);
     assert_eq!(pruned.clock.entries(), [(Incarnation(101), pruned.ballot.seq)]);
-    // From the first one it hears that it is deposed: a rival's is in between.
+    // The first of these writes shows the frontend that a rival has deposed it.
     world.set(0, "k", "deposed");
     world.pass(second, |_| false);
     let again = world.set(0, "k", "again");
@@ -171,8 +171,8 @@ fn held(n: u64, incarnation: u64, seq: u64, seen: &[(u64, u64)]) -> Row {
     Row { key: key("k"), ballot, clock, content: Content::string(seq.to_string(), None), checksum: None }
 }
 
-/// The conflicts counted by a read-modify-write that finds these versions, and the rows that it sends
-/// to their holders as they are.
+/// Runs a read-modify-write that finds these versions. Returns the number of clock conflicts that it counts,
+/// and the worker and ballot of each row that it passes on unchanged.
 fn conflicts(rows: [Option<Row>; 2]) -> (u64, Vec<(u16, Ballot)>) {
     let mut world = World::new(1);
     restart(&mut world, 9);
@@ -219,8 +219,8 @@ fn left_overs_and_pruned_clocks_are_no_conflict() {
     assert_eq!(conflicts([Some(newer.clone()), Some(newer)]), (0, vec![]));
 }
 
-/// A replica that was given a chosen row of a higher term before it heard of that term has nothing
-/// to say to a lower one: whose puts would seem to have seen what comes after them.
+/// A replica may be given a chosen row of a higher term before it hears of that term. Its promise must then
+/// not count for a lower term, whose puts would seem to have seen versions that come after them.
 #[test]
 fn a_term_is_not_taken_from_a_replica_that_holds_something_higher() {
     let mut world = World::new(1);

@@ -1,4 +1,4 @@
-//! Reads and take-overs that somebody else comes before.
+//! Tests of reads, writes and take-overs that another frontend overtakes.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use crate::op::{Change, Found, OpError};
 
 const KEY: &str = "k";
 
-/// The first frontend reads while one replica alone holds a put of the second: it must make that
-/// one chosen before it answers. Its put is held back until the third frontend has written; what
-/// that wrote is returned.
+/// Starts a read at the first frontend while one replica alone holds a put of the second, so that the read
+/// must write that version back. The write-back is held until the third frontend has written `by`. Returns
+/// the world, the read's answer, and the ballot of that last write.
 fn read_that_is_overtaken(by: Content) -> (World, Answer<Option<Found>>, Ballot) {
     let mut world = World::new(3);
     world.set(0, KEY, "v");
@@ -44,7 +44,7 @@ fn a_read_whose_put_was_written_over_reads_again() {
 }
 
 #[test]
-fn a_read_whose_put_was_written_over_by_what_is_collected_reads_again() {
+fn a_read_whose_put_was_overwritten_by_a_collected_tombstone_reads_again() {
     let (mut world, get, tombstone) = read_that_is_overtaken(Content::Tombstone);
     for replica in &mut world.replicas {
         replica.rows.remove(&key(KEY));
@@ -56,7 +56,7 @@ fn a_read_whose_put_was_written_over_by_what_is_collected_reads_again() {
 }
 
 #[test]
-pub(super) fn a_read_behind_a_put_that_was_written_over_sees_what_did() {
+pub(super) fn a_read_behind_an_overwritten_put_sees_the_newer_value() {
     let mut world = World::new(2);
     let set = world.set(0, KEY, "v");
     let is_stored = |packet: &Packet| matches!(packet, Packet::Reply { reply: ReplicaReply::Stored, .. });
@@ -80,7 +80,7 @@ pub(super) fn a_read_behind_a_put_that_was_written_over_sees_what_did() {
 }
 
 #[test]
-pub(super) fn only_what_changed_something_is_uncertain_when_a_put_was_written_over() {
+pub(super) fn only_changing_operations_are_uncertain_after_an_overwritten_put() {
     let mut world = World::new(3);
     world.set(1, KEY, "1");
     world.run_all();
@@ -99,8 +99,7 @@ pub(super) fn only_what_changed_something_is_uncertain_when_a_put_was_written_ov
     assert_eq!(kept.take().unwrap().unwrap().ballot, written);
 }
 
-/// Found by the simulation: an operation answered the version of an attempt that everybody had
-/// refused.
+/// An operation must not answer with the version of an attempt that all replicas have refused.
 #[test]
 fn an_operation_whose_rewrite_was_refused_answers_the_version_that_stands() {
     const OTHER: &str = "{k}2";
@@ -126,8 +125,8 @@ fn an_operation_whose_rewrite_was_refused_answers_the_version_that_stands() {
     assert_eq!(text(&world.replicas[1].rows[&key("{k}1")]), "new");
 }
 
-/// Found by the simulation: a read ran out of time while frontends that nobody asked for anything
-/// took its partition away.
+/// A frontend without operations must stop bidding for a partition, or it could make a rival's reads run out
+/// of time.
 #[test]
 fn a_frontend_without_work_leaves_a_partition_to_its_rival() {
     let mut world = World::new(1);
@@ -161,8 +160,8 @@ fn gave_up() -> World {
     world
 }
 
-/// Found by the simulation: it went on alone, and took the partition away from the one that was
-/// asked.
+/// A frontend must not go on with a take-over after its operations have failed, because it would take the
+/// partition from the frontend that has clients.
 #[test]
 fn a_frontend_whose_operations_gave_up_leaves_the_partition_to_its_rival() {
     let mut world = gave_up();
@@ -175,10 +174,10 @@ fn a_frontend_whose_operations_gave_up_leaves_the_partition_to_its_rival() {
     assert_eq!(world.cores[0].next_timer(), None);
 }
 
-/// Found by the simulation: a read sat out the pause that operations before it had earned, until it
-/// ran out of time.
+/// A new operation must not wait out the backoff of earlier ones that have given up, or it could run out of
+/// time.
 #[test]
-fn who_comes_after_others_gave_up_takes_the_partition_at_once() {
+fn a_new_operation_does_not_inherit_the_backoff_of_failed_ones() {
     let mut world = gave_up();
     let set = world.set(0, KEY, "w");
     world.run_all();
@@ -205,7 +204,7 @@ fn the_pause_between_take_overs_fits_into_a_short_timeout() {
 }
 
 #[test]
-fn who_did_not_know_of_a_term_takes_a_higher_one_at_once() {
+fn a_take_over_refused_for_an_unknown_term_is_retried_at_once() {
     let mut world = World::new(2);
     world.set(1, KEY, "v");
     world.run_all();

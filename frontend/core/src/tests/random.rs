@@ -15,7 +15,7 @@ use crate::op::{Change, Found, OpError, Written};
 const FRONTENDS: usize = 3;
 const CLIENTS: usize = 5;
 const OPERATIONS: usize = 28;
-/// Of one partition.
+/// The two keys that the schedules use, which lie in one partition.
 const KEYS: [&str; 2] = ["{p}1", "{p}2"];
 
 /// splitmix64: the schedule is a function of the seed.
@@ -49,8 +49,8 @@ enum Pending {
 }
 
 impl Pending {
-    /// The operation's outcome: `None` while it is under way, else its kind with the answer,
-    /// and whether it did happen (`Some(false)`: perhaps; `None`: not).
+    /// Returns `None` while the operation is under way. Otherwise returns its kind with the answer, and
+    /// whether it took effect: `Some(true)` for yes, `Some(false)` for perhaps, and `None` for no.
     fn outcome(&self) -> Option<(Kind, Option<bool>)> {
         Some(match self {
             Self::Write(kind, answer, made) => {
@@ -80,7 +80,8 @@ impl Pending {
         })
     }
 
-    /// The operation at the end of the schedule, without an answer.
+    /// Returns the history's entry for an operation that is still unanswered at the end of the schedule. A
+    /// read needs none.
     fn unknown(&self) -> Option<Kind> {
         match self {
             Self::Write(kind, ..) => Some(*kind),
@@ -133,18 +134,20 @@ fn start(world: &mut World, random: &mut Random, frontend: usize, name: &str, va
     }
 }
 
-/// Frontends that remember nothing ask the replicas more often.
+/// Returns the size of the owner cache for this seed. Every fourth seed has none, so that its frontends ask
+/// the replicas more often.
 fn memory(seed: u64) -> usize {
     if seed.is_multiple_of(4) { 0 } else { 1024 * 1024 }
 }
 
-/// The histories of the keys. A flush belongs to each.
+/// Plays the random schedule of this seed, and returns the history of each key. A flush belongs to each
+/// history.
 fn schedule(seed: u64) -> [Vec<Event>; KEYS.len()] {
     play(seed, World::with_workers(FRONTENDS, 3, memory(seed)).filtering(), None)
 }
 
-/// The same while the partition changes hands, again and again; with the number of changes that
-/// began.
+/// Plays a random schedule while the partition's replicas change again and again. Returns the history of each
+/// key, and the number of ring changes that began.
 fn schedule_with_ring_changes(seed: u64) -> ([Vec<Event>; KEYS.len()], usize) {
     let mut world = World::with_workers(FRONTENDS, 5, memory(seed)).filtering();
     let mut ring = Ring::new(&mut world, &KEYS);
@@ -241,7 +244,7 @@ fn play(seed: u64, mut world: World, mut ring: Option<&mut Ring>) -> [Vec<Event>
     histories
 }
 
-/// Lets time pass until it is so, or longer than any operation may take.
+/// Lets time pass until `is_so` holds, or for longer than any operation may take.
 fn pass_until(world: &mut World, is_so: impl Fn(&World) -> bool) {
     world.run_all();
     let end = world.now + Duration::from_secs(12);
@@ -250,7 +253,7 @@ fn pass_until(world: &mut World, is_so: impl Fn(&World) -> bool) {
     }
 }
 
-/// With the network whole again, everything comes to an end and nothing is left.
+/// Heals the network, and checks that all operations end and leave no state behind.
 fn finish(world: &mut World, seed: u64) {
     let workers = world.replicas.len() as u16;
     for frontend in 0..FRONTENDS {
@@ -266,8 +269,8 @@ fn finish(world: &mut World, seed: u64) {
 #[test]
 fn random_schedules_are_linearizable() {
     const SEEDS: u64 = 1_500;
-    /// Seeds that once failed. 19,893: a put of which one copy was stored and a later copy refused
-    /// was called not applied.
+    /// Seeds for rare cases. In 19,893, one copy of a put is stored and a later copy refused, so the put must
+    /// not be reported as not applied.
     const ONCE_FAILED: [u64; 1] = [19_893];
     let mut answered = 0;
     for seed in (0..SEEDS).chain(ONCE_FAILED) {
@@ -283,7 +286,8 @@ fn random_schedules_are_linearizable() {
 #[test]
 fn random_ring_changes_are_linearizable() {
     const SEEDS: u64 = 600;
-    /// 5,441: a flush that one replica might yet store went out under a second ballot.
+    /// Seeds for rare cases. In 5,441, one replica may yet store a flush, so it must not go out under a
+    /// second ballot.
     const ONCE_FAILED: [u64; 1] = [5_441];
     let (mut answered, mut changes) = (0, 0);
     for seed in (0..SEEDS).chain(ONCE_FAILED) {

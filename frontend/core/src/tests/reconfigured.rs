@@ -1,4 +1,4 @@
-//! Rules of ring changes, one each.
+//! Tests of the core during ring changes, with one test for each rule.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn joint(epoch: u64) -> Group {
     Group { next: Some(Replicas::from(NEW)), ..Group::stable(Epoch(epoch), OLD) }
 }
 
-/// Four workers, of which the first three hold the key, at "old".
+/// Builds a world of four workers, of which the first three hold the key with the value "old".
 fn world(frontends: usize) -> World {
     let mut world = World::with_workers(frontends, 4, 0);
     configure(&mut world, &Group::stable(Epoch(1), OLD));
@@ -35,7 +35,7 @@ fn reconfigure(world: &mut World, frontend: usize, group: &Group) {
     world.with(frontend, |core| core.reconfigure(key(K).partition(), group.clone()));
 }
 
-/// Everybody learns of it, and takes over.
+/// Tells all replicas and frontends of a new configuration, and runs the take-overs that follow.
 fn change(world: &mut World, group: &Group) {
     configure(world, group);
     (0..world.cores.len()).for_each(|frontend| reconfigure(world, frontend, group));
@@ -227,7 +227,7 @@ fn a_read_in_a_joint_epoch_asks_as_few_as_it_can() {
 }
 
 #[test]
-fn what_a_joining_replica_has_not_copied_is_rewritten_before_it_is_answered() {
+fn a_read_writes_back_a_version_that_a_joining_replica_lacks() {
     let mut world = world(1);
     change(&mut world, &joint(2));
     world.with(0, |core| core.peer(1, false));
@@ -344,8 +344,8 @@ fn a_flush_that_everybody_refuses_for_its_epoch_goes_in_the_next() {
     assert_eq!(flushed.lock().unwrap().take(), Some(Ok(())));
 }
 
-/// Once the answers outstanding were counted in one of the two sets only, and the flush was sent
-/// under a second ballot.
+/// Outstanding answers must be counted in both sets of a joint epoch, or the flush would be sent under a
+/// second ballot.
 #[test]
 fn a_flush_that_one_replica_of_a_joint_epoch_may_yet_store_is_uncertain() {
     let mut world = world(1);
@@ -386,7 +386,8 @@ fn a_put_of_an_earlier_epoch_that_did_not_arrive_is_missed() {
     assert_eq!(std::mem::take(&mut world.cores[0].out.missed), [(2, Missed::Key(key(K)))]);
 }
 
-/// A read finds that a joining replica lacks a row, and that replica gives `answer` to the repair.
+/// Lets a read find that a joining replica lacks a row, and that replica refuse the repair with `answer`.
+/// Returns the writes that are then recorded as missed.
 fn repair_of_a_joining_replica(answer: Refusal) -> Vec<(WorkerIx, Missed)> {
     let mut world = world(1);
     change(&mut world, &joint(2));
@@ -401,17 +402,17 @@ fn repair_of_a_joining_replica(answer: Refusal) -> Vec<(WorkerIx, Missed)> {
     std::mem::take(&mut world.cores[0].out.missed)
 }
 
-/// It refuses repairs of keys that its copy has not passed yet. They were tried again until then,
-/// five times a second.
+/// A joining replica refuses repairs of keys that its copy has not passed yet. They need no retry, because
+/// the copy brings those keys.
 #[test]
 fn a_joining_replica_waits_for_its_copy_and_not_for_repairs() {
     assert_eq!(repair_of_a_joining_replica(Refusal::Unavailable), []);
 }
 
-/// Its copy may have passed the key before the put that it missed. The repair was tried once, and
-/// then forgotten.
+/// A busy joining replica's copy may have passed the key before the put that it missed, so the repair must be
+/// tried again.
 #[test]
-fn a_joining_replica_that_is_busy_is_given_what_it_lacks_later() {
+fn a_repair_refused_by_a_busy_joining_replica_is_recorded_as_missed() {
     assert_eq!(repair_of_a_joining_replica(Refusal::Busy), [(3, Missed::Key(key(K)))]);
 }
 

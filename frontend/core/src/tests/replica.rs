@@ -16,25 +16,29 @@ use super::super::{Group, WorkerIx};
 pub(super) struct Replica {
     me: WorkerIx,
     pub(super) promises: HashMap<PartitionId, Promise>,
-    /// How many times a promise was raised, and which time it was for each.
+    /// The number of times that any promise was raised. `raised_at` has that count at each partition's latest
+    /// raise.
     raised: u64,
     raised_at: HashMap<PartitionId, u64>,
     pub(super) rows: HashMap<Key, Row>,
-    /// The logs of collections. Those of large strings it takes for granted.
+    /// The stored bodies that hold collections' logs. The model assumes that the bodies of large strings are
+    /// present.
     pub(super) files: HashMap<(Key, BodyId), Bytes>,
-    /// Tombstones up to it may be collected.
+    /// The ballot up to which tombstones may have been collected.
     pub(super) gc_threshold: Ballot,
-    /// Highest ballot stored, and its clock.
+    /// Each partition's highest stored ballot, and the vector clock of that version.
     pub(super) vectors: HashMap<PartitionId, (Ballot, VectorClock)>,
     flushes: HashMap<PartitionId, Ballot>,
-    /// The configuration that it holds. A partition without one may be spoken of in any epoch.
+    /// The configuration that the replica holds for each partition. A partition without one takes requests of
+    /// any epoch.
     groups: HashMap<PartitionId, Group>,
     joining: HashMap<PartitionId, Joining>,
-    /// Refuse everything so, while set.
+    /// A refusal with which the replica answers every request, while this is set.
     pub(super) refusing: Option<Refusal>,
 }
 
-/// A joining replica may show its rows from before the joint epoch only where its copy has passed.
+/// The progress of the copy to a joining replica, which may show its rows from before the joint epoch only
+/// where the copy has passed.
 struct Joining {
     epoch: Epoch,
     flush: bool,
@@ -70,7 +74,7 @@ impl Replica {
         Self { me, ..Self::default() }
     }
 
-    /// The configuration says this of the partition: from now on older epochs are refused.
+    /// Gives the replica a partition's new configuration, after which it refuses older epochs.
     pub(super) fn configure(&mut self, partition: PartitionId, group: Group) {
         let epoch = group.epoch;
         if self.epoch(partition).is_some_and(|held| held >= epoch) {
@@ -85,7 +89,7 @@ impl Replica {
         self.groups.insert(partition, group);
     }
 
-    /// The epoch of the configuration that it holds.
+    /// The epoch of the configuration that the replica holds for this partition.
     pub(super) fn epoch(&self, partition: PartitionId) -> Option<Epoch> {
         self.groups.get(&partition).map(|group| group.epoch)
     }
@@ -99,8 +103,8 @@ impl Replica {
         }
     }
 
-    /// The first step of a copy: its own flush from before the joint epoch is replaced by that of the
-    /// sources.
+    /// Takes the first step of a copy: the joining replica's flush ballot from before the joint epoch is
+    /// replaced by that of the sources.
     pub(super) fn copy_flush(&mut self, partition: PartitionId, from: &Snapshot) {
         let Some(joining) = self.joining.get_mut(&partition) else { return };
         joining.flush = true;
@@ -109,8 +113,8 @@ impl Replica {
         follow(self.vectors.entry(partition).or_default(), from.vector.0, &from.vector.1);
     }
 
-    /// The copy passes a key: what it holds of it from before the joint epoch is replaced by what the
-    /// sources hold.
+    /// Copies one key to a joining replica: its row from before the joint epoch is replaced by the sources'
+    /// row.
     pub(super) fn copy_key(&mut self, key: &Key, from: &Snapshot) {
         let Some(joining) = self.joining.get_mut(&key.partition()) else { return };
         joining.keys.insert(key.clone());

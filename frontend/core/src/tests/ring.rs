@@ -1,5 +1,5 @@
-//! Ring changes of one partition, step by step and at random: who learns of a configuration when,
-//! copies, and changes that are given up.
+//! A model of one partition's ring changes, which advances in random steps: workers and frontends learn of
+//! configurations at different times, copies proceed, and some changes are given up.
 
 use tercet_common::quorum::majority;
 use tercet_common::{Epoch, Key, PartitionId};
@@ -15,7 +15,8 @@ pub(super) struct Ring {
     /// All configurations that were decided; the last one stands.
     decided: Vec<Group>,
     copies: Vec<Copy>,
-    /// The last change was told to the frontends beforehand, and waits for their puts to end.
+    /// Whether the frontends have been told to hold their puts, and the next change waits for those under way
+    /// to end.
     holding: bool,
     pub(super) changes: usize,
 }
@@ -25,12 +26,13 @@ struct Copy {
     joining: WorkerIx,
     sources: Replicas,
     joined: Snapshot,
-    /// Steps taken at the joining replica: the flush, then the keys.
+    /// The number of steps that the copy has taken at the joining replica: first the flush ballot, then one
+    /// for each key.
     passed: usize,
 }
 
 impl Ring {
-    /// The first three replicas hold the partition.
+    /// Creates the model with the keys' partition on the first three replicas.
     pub(super) fn new(world: &mut World, keys: &[&str]) -> Self {
         let keys: Vec<Key> = keys.iter().map(|name| key(name)).collect();
         let (partition, first) = (keys[0].partition(), Group::stable(Epoch(1), 0..3));
@@ -52,9 +54,10 @@ impl Ring {
         self.holding = false;
     }
 
-    /// One thing happens.
+    /// Takes one random step, such as delivering a configuration, advancing a copy, or starting or abandoning
+    /// a change.
     pub(super) fn step(&mut self, world: &mut World, random: &mut Random) {
-        // The last configuration, or the one before it, to somebody.
+        // A worker or frontend may be told the last configuration, or the one before it.
         let nth = self.decided.len() - 1 - random.below(self.decided.len().min(2));
         match random.below(100) {
             0..=29 => {
@@ -93,7 +96,7 @@ impl Ring {
         world.with(frontend, |core| core.reconfigure(self.partition, group));
     }
 
-    /// Replaces one replica, or two.
+    /// Starts a ring change that replaces one replica, or sometimes two.
     fn start(&mut self, world: &World, random: &mut Random) {
         let old = self.group().replicas.clone();
         let mut new = old.clone();
@@ -109,7 +112,7 @@ impl Ring {
         self.decide(old, Some(new));
     }
 
-    /// The next step of a copy. When all copies are complete the change is, too.
+    /// Takes the next step of a copy, and completes the ring change once all copies are complete.
     fn go_on(&mut self, world: &mut World, copy: usize, source: usize) {
         let group = self.group().clone();
         let fenced = |world: &World, w: WorkerIx| {

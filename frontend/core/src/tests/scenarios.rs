@@ -27,7 +27,7 @@ fn play(scenario: &str) -> String {
 }
 
 #[test]
-fn the_traces_are_what_the_core_does() {
+fn the_recorded_traces_match_the_core() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/protocol/scenarios");
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let paths: Vec<_> = paths.filter(|path| path.extension().is_some_and(|end| end == "txt")).collect();

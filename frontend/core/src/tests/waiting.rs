@@ -1,5 +1,4 @@
-//! Whatever keeps a write from its partition for a while costs it time, and no error before its
-//! deadline.
+//! Tests that a temporary obstacle only delays a write, and causes no error before the write's deadline.
 
 use std::time::Duration;
 
@@ -14,17 +13,17 @@ const REPLICAS: [WorkerIx; 3] = [0, 1, 2];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Obstacle {
-    /// Workers open their databases.
+    /// The workers refuse requests, as while they open their databases.
     Unavailable,
     /// Workers lack the bytes of a large value.
     NoBody,
-    /// Somebody else has promises of higher terms.
+    /// Another frontend has the workers' promises for a higher term.
     Rival,
     /// Workers know of a ring change before the frontend does.
     LateFrontend,
-    /// The frontend knows of it first.
+    /// The frontend knows of a ring change before the workers do.
     LateWorkers,
-    /// A ring change is being decided.
+    /// The partition's puts are held while a ring change is being decided.
     Held,
     /// Two workers are out of reach.
     Away,
@@ -35,7 +34,7 @@ use Obstacle::{Away, Held, LateFrontend, LateWorkers, NoBody, Rival, Unavailable
 const ALL: [Obstacle; 7] = [Unavailable, NoBody, Rival, LateFrontend, LateWorkers, Held, Away];
 
 impl Obstacle {
-    /// Two of them, one after the other, leave time before the deadline.
+    /// How long the obstacle lasts in a test. Two obstacles in a row still end before a write's deadline.
     fn lasts(self) -> Duration {
         if self == Away { TUNING.quorum_grace * 4 / 5 } else { Duration::from_millis(1_500) }
     }
@@ -74,7 +73,7 @@ fn tell_frontend(world: &mut World, epoch: u64) {
     world.with(0, |core| core.reconfigure(key(K).partition(), Group::stable(Epoch(epoch), REPLICAS)));
 }
 
-/// The key is at 1.
+/// Builds a world with one frontend, in which the key has the value 1.
 fn world() -> World {
     let mut world = World::new(1);
     tell_workers(&mut world, 1);
@@ -144,7 +143,7 @@ fn an_error_speaks_of_too_few_replicas_only_where_there_are_too_few() {
                 }
                 Some(Err(OpError::NotTaken)) => assert_ne!(obstacle, Away, "{case}"),
                 Some(Err(OpError::Uncertain)) => assert!(put_is_sent, "{case}"),
-                // It had been sent already.
+                // The put had been sent already.
                 Some(Ok(_)) => assert!(put_is_sent && matches!(obstacle, Held | Away), "{case}"),
                 other => panic!("{case}: {other:?}"),
             }

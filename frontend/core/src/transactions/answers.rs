@@ -17,10 +17,11 @@ use super::{Caller, Cores, Transactions};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
 
-/// Where the versions that a transaction was shown come from.
+/// A summary of the versions that a transaction has read, which decides what its answer has to wait for.
 #[derive(Default)]
 pub(super) struct Seen {
-    /// The latest batch that changed one of them.
+    /// The latest batch of the log that changed a version which the transaction has read. The answer waits
+    /// until that batch is durable.
     pub(super) batch: BatchNumber,
     partitions: SmallVec<[PartitionId; 8]>,
 }
@@ -57,25 +58,26 @@ impl Waiting {
     }
 }
 
-/// Reads that wait for the same probes.
+/// Read-only transactions that wait for the same probes, which prove that this frontend is still active.
 struct Round {
     reads: Vec<Waiting>,
     missing: usize,
-    /// Set if the log's partition is probed: when to probe each read's own partitions instead.
+    /// The time at which to stop waiting for the probe of the log's partition, and probe each read's own
+    /// partitions instead. `None` if the round probes those already.
     hedge_at: Option<Duration>,
 }
 
 #[derive(Default)]
 pub(super) struct Answers {
-    /// Sorted by the batch that they wait for.
+    /// The transactions whose answers wait for a batch to become durable, sorted by that batch.
     awaiting_batch: VecDeque<Waiting>,
-    /// Reads for the next round of probes.
+    /// The read-only transactions that wait for the next round of probes to begin.
     unproven: Vec<Waiting>,
     rounds: BTreeMap<u64, Round>,
 }
 
 impl Answers {
-    /// A round of probes counts as one.
+    /// The number of transactions whose answers are held. All reads in one round of probes count as one.
     pub(super) fn len(&self) -> usize {
         self.awaiting_batch.len() + self.unproven.len() + self.rounds.len()
     }
@@ -150,7 +152,8 @@ impl Transactions {
         }
     }
 
-    /// Proves reads without the log: a successor fences a partition before it uses any of its keys.
+    /// Probes the partitions of each read's own keys, instead of the log's partition. That is a proof too,
+    /// because a successor fences a partition before it uses any of its keys.
     fn probe_each(&mut self, cores: &mut impl Cores, reads: Vec<Waiting>) {
         for read in reads {
             Branch::ReadProvenWithoutLog.reached();

@@ -1,4 +1,8 @@
-//! A key's steps: merging them, and putting them to the key's replicas.
+//! Brings a key's logged redo steps to the key's own replicas.
+//!
+//! The steps of one segment are merged as they are logged. Once they are durable, all of them are applied
+//! with one put, usually for a checkpoint. A key that was recovered from a predecessor's log may first need
+//! its exit marker and its overflow row read.
 
 use std::sync::Arc;
 
@@ -14,8 +18,9 @@ use crate::op::{CommitError, Written};
 use crate::rare::Branch;
 
 impl Entry {
-    /// The next register operation on the way to applying the steps up to a position. All of them go
-    /// into one put, so the replicas never hold a part of a replay.
+    /// Returns the next read or put that is needed to apply the key's steps up to the position `durable`, or
+    /// `None` if it has no such steps. All steps go into one put, so the replicas never hold a part of a
+    /// replay.
     fn next_operation(&self, at: EntryId, durable: Position) -> Option<(Key, Write, Purpose)> {
         let mut steps = &self.steps[..self.steps.partition_point(|step| step.position <= durable)];
         if mutants::on(Mutant::ReplayInParts) && self.is_recovered() && steps[0].redo.replaces() {
@@ -124,7 +129,8 @@ impl Transactions {
         self.start(cores, key, write, purpose);
     }
 
-    /// Ends an operation of [`Self::work_on`].
+    /// Records that an operation started by [`Self::work_on`] has ended, and queues the entry for further
+    /// work. After a failure, the next attempt waits for one tick.
     pub(super) fn apply_ended(&mut self, at: EntryId, succeeded: bool) -> &mut Entry {
         self.due.push_back(at);
         let entry = &mut self.entries[at];
@@ -173,7 +179,7 @@ impl Transactions {
         let entry = &mut self.entries[at];
         let Logged::Recovered { segment, ref marker } = entry.logged else { return };
         if *marker != Marker::Absent {
-            // No later segment has a step that it voids.
+            // No later segment has a step that the marker voids.
             self.segment.hidden_keys.push(names::exit_marker(&entry.key));
             self.segment.grow(0, self.now);
             entry.replayed = None;

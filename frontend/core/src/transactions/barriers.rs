@@ -1,4 +1,8 @@
-//! Admitting transactions, and waiting for all of them: listings and flushes bypass the locks.
+//! Admits transactions, and lets other work wait for them.
+//!
+//! New transactions are held back during recovery and while checkpoints are far behind. Listings and flushes
+//! bypass the locks, so they use two barriers instead: a *pause* keeps transactions out of database 0 and
+//! waits until none of its keys is pinned, and the other barrier waits until all logged steps are applied.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,22 +14,26 @@ use super::{Cores, Lock, Transactions};
 use crate::FlushDone;
 use crate::op::{Busy, OpError};
 
-/// New transactions wait while the open segment is this many times overdue for its checkpoint.
+/// The weight of the open segment, in multiples of the weight that starts a checkpoint, above which new
+/// transactions wait.
 const BACKLOG_SEGMENTS_MAX: usize = 3;
 
-/// Each queue is in the order of the deadlines, which come first in its items.
+/// The transactions that wait for admission, and the callers that wait for transactions. Each queue is sorted
+/// by deadline, which is the first member of its items.
 #[derive(Default)]
 pub(super) struct Barriers {
     /// Transactions that have not been admitted yet.
     pub(super) held_back: VecDeque<(Duration, Lock)>,
-    /// Transactions that wait for the end of all pauses.
+    /// Transactions with keys in database 0 that wait until no flush pauses that database any more.
     pub(super) paused: VecDeque<(Duration, Lock)>,
     /// Keys whose parked operations have not been admitted yet.
     parked: Vec<Key>,
-    /// Pauses that have not been resumed.
+    /// The number of pauses that have been requested and not yet resumed. While there is one, no transaction
+    /// begins in database 0.
     pauses: usize,
     awaiting_pause: VecDeque<(Duration, FlushDone)>,
-    /// Each waits for all segments before a number.
+    /// The callers that wait for a checkpoint: each has a deadline, the segment before which all steps must
+    /// be applied, and a callback.
     awaiting_applied: VecDeque<(Duration, u64, FlushDone)>,
 }
 
@@ -41,7 +49,8 @@ impl Barriers {
         !self.awaiting_pause.is_empty() || !self.awaiting_applied.is_empty()
     }
 
-    /// All steps of the segments before this one are applied and trimmed.
+    /// Answers the callers that wait for the segments before `segment`. All steps of those segments must be
+    /// applied and trimmed.
     pub(super) fn applied_before(&mut self, segment: u64) {
         while let Some((.., done)) = self.awaiting_applied.pop_front_if(|(_, end, _)| *end <= segment) {
             done(Ok(()));
@@ -74,7 +83,8 @@ impl Transactions {
         if self.log.has_failed { 0.0 } else { (segments - 1.0).clamp(0.0, 1.0) }
     }
 
-    /// A log that has failed takes no more steps, so its length is no reason to wait.
+    /// Whether new transactions may begin: the log is recovered, and its open segment is not too long. A log
+    /// that has failed takes no more steps, so its length is then no reason to wait.
     pub(super) fn is_admitting(&self) -> bool {
         let has_capacity =
             self.segment.weight <= BACKLOG_SEGMENTS_MAX * self.limits.segment_max || self.log.has_failed;

@@ -18,31 +18,36 @@ use crate::rare::Branch;
 
 /// The bytes of values that a checkpoint has in flight. Clients' puts wait behind them.
 const WINDOW_BYTES: usize = 512 * 1024;
-/// The same while clients wait for the checkpoint itself. Larger commits cost the workers less for each key.
+/// The bytes of values that a checkpoint has in flight while clients wait for it, or while the next one is
+/// due already. Larger commits cost the workers less for each key.
 const HURRIED_WINDOW_BYTES: usize = 4 * WINDOW_BYTES;
 
-/// The bounds of one key's share of the window.
+/// The fewest bytes of a checkpoint's window that one key's put counts for. [`SHARE_MAX`] is the most.
 const SHARE_MIN: usize = WINDOW_BYTES / 192;
 const SHARE_MAX: usize = WINDOW_BYTES / 8;
-/// Of a value in pages, only the changes are written.
+/// The bytes of a checkpoint's window that the put of a paged value counts for. The value's size does not
+/// matter, because only its changes are written.
 const PAGED_SHARE: usize = WINDOW_BYTES / 32;
 
+/// The part of the transaction log between two checkpoints, with everything that must be kept until it is
+/// trimmed.
 #[derive(Default)]
 pub(super) struct Segment {
     pub(super) number: u64,
-    /// Has every entry whose last segment this is.
+    /// The entries of the keys that the segment names. Every entry whose last segment this is appears here.
     pub(super) keys: Vec<EntryId>,
     /// Overflow rows and exit markers, to be deleted when the segment is trimmed.
     pub(super) hidden_keys: Vec<Key>,
-    /// The versions whose roots it names. They pin their pages, which a replay would need.
+    /// The paged versions whose roots the segment names. Holding them pins their pages, which a replay would
+    /// need.
     pub(super) roots: Vec<Arc<Row>>,
-    /// Its last batch with changes for the archive.
+    /// The position of the segment's last batch that has changes for the archive.
     pub(super) last_tapped: Position,
-    /// Roughly the memory that it holds, and the work of recovering it.
+    /// An estimate, in bytes, of the memory that the segment holds and of the work of recovering it.
     pub(super) weight: usize,
     began_at: Option<Duration>,
     grew_at: Duration,
-    /// It holds steps that the previous checkpoint could not apply.
+    /// Whether the segment holds steps that the previous checkpoint could not apply, and has logged again.
     has_carried: bool,
 }
 
@@ -57,15 +62,17 @@ impl Segment {
     }
 }
 
+/// A checkpoint that is under way. It puts the keys of one segment, trims that segment from the log, and
+/// unpins the keys.
 pub(super) struct Checkpoint {
-    /// The one before the open segment.
+    /// The segment that the checkpoint applies and trims. It is the one before the open segment.
     pub(super) segment: Segment,
     stage: Stage,
-    /// The stage waits until this batch is durable.
+    /// The batch that must be durable before the checkpoint's present stage goes on.
     after: BatchNumber,
     /// The number of the segment's keys whose puts have begun.
     begun: usize,
-    /// The sum of the entries' shares.
+    /// The bytes of the window that are in use: the sum of the `checkpoint_share` of all entries.
     pub(super) in_flight: usize,
     failed: Vec<EntryId>,
     pub(super) progress_at: Duration,
@@ -98,7 +105,8 @@ impl Transactions {
         }
     }
 
-    /// Opens the next segment. `last` is the batch that ends the present one.
+    /// Begins a checkpoint of the open segment, and opens the next segment. `last` is the batch that ends the
+    /// checkpointed one.
     pub(super) fn begin_checkpoint(&mut self, last: BatchNumber) {
         let next = Segment { number: self.segment.number + 1, grew_at: self.now, ..Segment::default() };
         let segment = std::mem::replace(&mut self.segment, next);
@@ -132,7 +140,7 @@ impl Transactions {
         if is_next_due || self.barriers.want_checkpoint() { HURRIED_WINDOW_BYTES } else { WINDOW_BYTES }
     }
 
-    /// Whether [`Self::drive_checkpoint`] has work that waits for nothing.
+    /// Whether [`Self::drive_checkpoint`] can begin or advance a checkpoint at once.
     pub(super) fn checkpoint_can_go_on(&self) -> bool {
         // The steps of a large transaction reach their entries some turns after the log.
         if !self.log.is_stored || !self.unlocking.is_empty() {
@@ -148,8 +156,8 @@ impl Transactions {
             && checkpoint.in_flight <= in_flight_max
     }
 
-    /// A checkpoint may take longer than a command's deadline. Waiting for it is pointless only if
-    /// it makes no progress. Its puts end by themselves.
+    /// Whether checkpoints make no progress, so that waiting for one is pointless. A checkpoint may take
+    /// longer than a command's deadline, and its puts end by themselves, so being slow is not enough.
     fn is_checkpoint_stuck(&self) -> bool {
         match &self.checkpoint {
             None => self.unlocking.is_empty() && !self.checkpoint_can_go_on(),
@@ -160,7 +168,8 @@ impl Transactions {
         }
     }
 
-    /// Commands that wait for a checkpoint fail if their deadline is not after this time.
+    /// Returns the time up to which commands that wait for a checkpoint have run out of time: those whose
+    /// deadline is not after it fail. Returns `None` while checkpoints make progress.
     pub(super) fn overdue_by(&self) -> Option<Duration> {
         let oldest = self.checkpoint.as_ref().map_or(&self.segment, |checkpoint| &checkpoint.segment);
         let overtime = if oldest.has_carried { Duration::ZERO } else { self.log_overtime };
@@ -239,7 +248,8 @@ impl Transactions {
         }
     }
 
-    /// Goes on with a key that the checkpoint waits for.
+    /// Advances a key that the checkpoint waits for: starts to apply its steps, or else releases its share of
+    /// the window. A key whose steps cannot be applied is noted, to be carried over.
     pub(super) fn checkpoint_entry(&mut self, cores: &mut impl Cores, at: EntryId) {
         let entry = &mut self.entries[at];
         let (Some(share), Some(checkpoint)) = (entry.checkpoint_share, &mut self.checkpoint) else { return };
@@ -255,7 +265,8 @@ impl Transactions {
         (checkpoint.in_flight, checkpoint.progress_at) = (checkpoint.in_flight - share, self.now);
     }
 
-    /// Logs all steps of a key again, in one batch.
+    /// Logs all steps of a key again, in one batch of the open segment, because the checkpoint could not
+    /// apply them. The old segment can then be trimmed.
     fn carry_over(&mut self, at: EntryId, checkpoint: &mut Checkpoint) {
         if !self.entries.contains(at) || !self.entries[at].needs_segment(checkpoint.segment.number) {
             return;

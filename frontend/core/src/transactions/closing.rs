@@ -7,12 +7,13 @@ use crate::key_queue::Queued;
 use crate::op::{CommitError, OpError};
 
 impl Transactions {
-    /// Begins no more transactions, and empties the log. A turn must follow soon.
+    /// Starts to close the log: no more transactions begin, and checkpoints empty it. The caller must run a
+    /// turn of the transactions soon afterwards.
     pub fn close(&mut self) {
         self.is_closing = true;
     }
 
-    /// Whether the stored log names no key, and this frontend will never add one.
+    /// Whether closing has finished: the stored log names no key, and this frontend will never add one.
     pub fn is_closed(&self) -> bool {
         // A key stays pinned until the head that trims its last segment is on a quorum.
         let is_empty = self.entries.is_empty() && self.checkpoint.is_none() && self.segment.is_empty()
@@ -23,7 +24,9 @@ impl Transactions {
         self.is_closing && is_recovered && is_empty && self.in_flight() == 0
     }
 
-    /// Refuses an event that would bring a key into the log which does not belong there. Returns any other.
+    /// Refuses an event that would begin a transaction while the log is closing, or lock a key of another
+    /// shard. Returns the event that is left to handle: the same one if it is allowed, or the abort of a
+    /// refused transaction.
     pub(super) fn screen(&self, cores: &mut impl Cores, event: Event) -> Option<Event> {
         let is_closing = self.is_closing && !mutants::on(Mutant::BeginAfterClose);
         match event {

@@ -30,20 +30,21 @@ pub(super) enum Marker {
     Unread,
     Absent,
     Found(Box<ExitMarker>),
-    /// Nobody can tell which steps are void, so the key counts as damaged.
+    /// The marker cannot be decoded. It is unknown which steps are void, so the key counts as damaged.
     Undecodable,
-    /// It is undecodable, and the key has been quarantined. It must be replaced before the key is used,
-    /// or the next recovery would quarantine what clients have written since.
+    /// The marker cannot be decoded, and the key has been quarantined. The marker must be replaced before the
+    /// key is used, or the next recovery would quarantine what clients have written since.
     Quarantined,
 }
 
-/// A marker that voids a key's steps up to this position.
+/// Returns the content of an exit marker that voids a key's steps up to this position.
 pub(super) fn voiding(upto: Position) -> Content {
     Content::string(v1::ExitMarker { applied: Some(upto.into()), ..Default::default() }.encode_to_vec(), None)
 }
 
 impl ExitMarker {
-    /// The steps that are not void, and the ballot from which on a stored version has their edits.
+    /// Returns the steps that this marker does not void, and possibly a ballot: a stored version at or above
+    /// it has their edits already.
     pub(super) fn remaining<'a>(&self, steps: &'a [Step]) -> (&'a [Step], Option<Ballot>) {
         let (applied, unless) = match self.applying.filter(|_| !mutants::on(Mutant::ExitBallotIgnored)) {
             _ if mutants::on(Mutant::ExitMarkerIgnored) => (None, None),

@@ -13,7 +13,7 @@ use super::working_set::Entry;
 /// The times by which an observer without locks judges expiry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExpiryTimes {
-    /// The present. It decides for every key that no running transaction holds.
+    /// The present time, which decides the expiry of every key that no running transaction holds.
     pub now: UnixMillis,
     /// The time of the oldest running transaction, or else `now`. An expiry that is over by then is final.
     pub horizon: UnixMillis,
@@ -29,11 +29,13 @@ impl ExpiryTimes {
 /// The expiries that a transaction has met among its keys.
 #[derive(Default)]
 pub(super) struct SeenExpiries {
-    /// The live versions with an expiry that it was shown. The working set drops a version during a direct put.
+    /// The live versions with an expiry that the transaction was shown. They are kept here because the
+    /// working set drops a version during a direct put.
     rows: SmallVec<[Arc<Row>; 1]>,
     /// The earliest expiry among `rows`.
     first: Option<UnixMillis>,
-    /// The latest time at which one of the keys may have expired that it asked for while running, and found absent.
+    /// The latest time at which an absent key may have expired, among the keys that the transaction asked for
+    /// while it was running.
     last_absent: Option<UnixMillis>,
 }
 
@@ -54,8 +56,8 @@ impl SeenExpiries {
         self.first.is_some_and(|at| at.is_over(now))
     }
 
-    /// Whether no single moment fits what the transaction has seen: one key is alive for it, and another one is gone
-    /// that has expired no earlier.
+    /// Whether no single moment fits the transaction's view: it has seen one key alive, and another one gone
+    /// that expired no earlier than the first.
     pub(super) fn are_contradictory(&self, now: UnixMillis) -> bool {
         self.has_outlived_a_key(now)
             && self.first <= self.last_absent
@@ -63,15 +65,17 @@ impl SeenExpiries {
     }
 }
 
-/// The latest time at which a value may have expired that is deleted at `now`. A hash also ends with its last field.
+/// Returns the latest time at which a value that is deleted at `now` may have expired, or `None` if it cannot
+/// have expired. A hash also ends with its last field.
 pub(super) fn expiry_of_deleted(content: &Content, now: UnixMillis) -> Option<UnixMillis> {
     let is_hash = content.data_type() == Some(DataType::Hash);
     content.expires_at().filter(|at| at.is_over(now)).or(is_hash.then_some(now))
 }
 
 impl Transactions {
-    /// Takes the moment of an observer without locks. From here on, no transaction is given a key that has expired
-    /// by that moment, so only the keys that are held already can still be renewed.
+    /// Returns the times by which an observer without locks, such as a listing, judges expiry. From here on,
+    /// no transaction is given a key that has expired by that moment, so only the keys that are held already
+    /// can still be renewed.
     pub fn observe_expiry(&mut self) -> ExpiryTimes {
         self.observed_at = self.wall;
         let now = self.time_of_day;
@@ -105,13 +109,16 @@ impl Transactions {
         self.open.get(&entry.first_in_queue().filter(|_| entry.is_granted)?)?.wall
     }
 
-    /// The time by which observers without locks may have left keys out.
+    /// The latest time by which an observer without locks may have treated keys as expired. No transaction
+    /// may be shown such a key alive.
     pub(super) fn observed_until(&self) -> UnixMillis {
         // The clock may have gone back, or expiry may have been suspended.
         if mutants::on(Mutant::RevivedAfterListing) { UnixMillis(0) } else { self.observed_at.min(self.wall) }
     }
 
-    /// See [`super::Event::Peek`]. The key's holder may yet renew it, so that transaction's time decides.
+    /// Returns a pinned key's live version for [`super::Event::Peek`], or `None` unless that version is in
+    /// memory and durable. The key's holder may yet renew it, so that transaction's time decides whether it
+    /// has expired.
     pub(super) fn peek(&mut self, key: &Key) -> Option<Option<Arc<Row>>> {
         let entry = &self.entries[self.entries.find(key)?];
         let is_durable = entry.changed_in <= self.log.durable;

@@ -6,7 +6,8 @@ use super::working_set::{Entry, EntryId, LoadFailure, Logged};
 use super::{Cores, Phase, Transactions};
 
 impl Transactions {
-    /// Panics unless the whole state is sound. It looks at every key, so it is for tests.
+    /// Panics if an invariant of the transactions' state is broken. The check visits every pinned key, so it
+    /// is meant for tests.
     pub fn check_invariants(&self, cores: &mut impl Cores) {
         self.log.check_invariants();
         self.answers.check_invariants();

@@ -18,16 +18,19 @@ use crate::key_queue::{Item, Queued};
 use crate::op::{Busy, Change, CommitError, Need, OpError, Versions};
 use crate::rare::Branch;
 
-/// A read of this many keys overlaps the CPU cache misses of their lookups.
+/// The number of keys from which on a read prefetches their cache entries, so that the CPU cache misses of
+/// the lookups overlap.
 const PREFETCHED_KEYS_MIN: usize = 4;
 
-/// Whether a version shows as much as is needed.
+/// Whether a loaded version gives a transaction all that it needs. That is so unless it needs the whole
+/// value, and the bytes of a live large value are missing.
 pub(super) fn suffices(row: Option<&Arc<Row>>, need: Need, wall: UnixMillis) -> bool {
     need != Need::Whole || row.is_none_or(|row| row.content.body().is_none() || row.content.is_expired(wall))
 }
 
 impl Entry {
-    /// Takes the version from the owner cache, if the key is settled. It must have no steps.
+    /// Loads the key's version from the owner cache, if its partition is owned and no operation on the key is
+    /// under way. The entry must have no steps.
     pub(super) fn load_from_cache(&mut self, cores: &mut impl Cores, need: Need) {
         cores.with(self.partition, |core| {
             if core.is_settled(&self.key) {
@@ -50,7 +53,8 @@ impl Entry {
 }
 
 impl Caller {
-    /// See [`crate::op::Update::needs_ballots`].
+    /// Whether the caller is a write of one key that relies on stored ballots. See
+    /// [`crate::op::Update::needs_ballots`].
     pub(super) fn needs_ballots(&self) -> bool {
         matches!(self, Self::Single(op) if matches!(&op.item, Item::Write { update, .. } if update.needs_ballots()))
     }
@@ -112,7 +116,9 @@ impl Transactions {
         (lock.granted)(Ok(Versions { now: self.wall, rows }));
     }
 
-    /// The live version of a key, if it is in memory and no write of it is on its way.
+    /// Returns a key's live version for a read without locks, and adds it to `seen`. The outer `None` means
+    /// that the read needs locks after all, because the key is not in memory, has expired, or has a write on
+    /// its way.
     pub(super) fn committed_version(
         &self,
         cores: &mut impl Cores,
@@ -145,8 +151,8 @@ impl Transactions {
         })
     }
 
-    /// A running transaction goes ahead of all that have not begun to run. It never waits for one
-    /// that is waiting for more keys itself, so waits cannot form a circle.
+    /// Locks further keys for a running transaction, which goes ahead of all transactions that have not begun
+    /// to run. It never waits for one that is waiting for more keys itself, so waits cannot form a circle.
     pub(super) fn extend(&mut self, cores: &mut impl Cores, Lock { id, keys, need, granted, .. }: Lock) {
         let deadline = self.deadline();
         let Some(transaction) = self.open.get_mut(&id) else { return granted(Err(CommitError::Again)) };
@@ -170,7 +176,8 @@ impl Transactions {
         }
     }
 
-    /// As [`Self::join_queues`], for a transaction that is not among the open ones.
+    /// Adds a transaction to the open ones, and queues it at its next slice of keys. If waiting for them
+    /// could deadlock, the transaction ends with [`CommitError::Again`] instead.
     fn open_and_queue(&mut self, cores: &mut impl Cores, id: TransactionId, mut transaction: Transaction) {
         let mut must_restart = false;
         if let Phase::Locking { missing, rest, rank, .. } = &mut transaction.phase {
@@ -300,7 +307,8 @@ impl Transactions {
         }
     }
 
-    /// Whether the entry shows what is needed. If not, the key is being read.
+    /// Returns whether the entry's version satisfies `need`, after trying the owner cache. If it does not, an
+    /// operation on the key is under way, which this starts if need be.
     fn load(&mut self, cores: &mut impl Cores, at: EntryId, need: Need, wall: UnixMillis) -> bool {
         let (entry, whole) = (&mut self.entries[at], need == Need::Whole);
         if entry.is_working || entry.satisfies(need, wall) {
@@ -337,7 +345,8 @@ impl Transactions {
         }
     }
 
-    /// Shows a transaction its keys once it has them all.
+    /// Lets a transaction run once it holds all its keys: hands it their versions, or applies and commits an
+    /// operation on one key. It must begin again if the keys' expiries fit no single moment.
     fn run_if_ready(&mut self, cores: &mut impl Cores, id: TransactionId) {
         let (deadline, observed_until) = (self.deadline(), self.observed_until());
         let Some(transaction) = self.open.get_mut(&id) else { return };
@@ -389,8 +398,8 @@ impl Transactions {
         }
     }
 
-    /// Whether waiting for the key is pointless. The transfer of a large value may take longer than
-    /// a command's deadline, and ends by itself if it makes no progress.
+    /// Whether the key makes no progress, so that waiting for it is pointless. The transfer of a large value
+    /// counts as progress: it may take longer than a command's deadline, and ends by itself if it stalls.
     pub(super) fn is_stalled(&self, entry: &Entry) -> bool {
         let holder = entry.first_in_queue().map(|id| self.open.get(&id).map(|holder| &holder.phase));
         let is_moving = entry.is_working
@@ -411,8 +420,9 @@ impl Transactions {
         }
     }
 
-    /// Lets a transaction wait as long as those that hold its keys may. A script's deadline begins again whenever
-    /// it asks for more keys, so nobody gives up behind one that makes progress, or behind its waiters.
+    /// Extends a waiting transaction's deadline to the latest deadline among the holders of its keys. A
+    /// script's deadline begins again whenever it asks for more keys, so no transaction gives up behind a
+    /// script that makes progress, or behind its waiters.
     fn inherit_deadline(&mut self, id: TransactionId) {
         let Transaction { keys, phase: Phase::Locking { .. }, .. } = &self.open[&id] else { return };
         let entries = keys.iter().rev().take(self.limits.slice_keys).map(|at| &self.entries[*at]);

@@ -18,7 +18,7 @@ use super::{Cores, Transactions};
 use crate::op::{OpError, Written};
 use crate::rare::Branch;
 
-/// Counts the batches of this frontend, from 1.
+/// The number of a batch of the transaction log. Each active frontend counts its batches from 1.
 pub(super) type BatchNumber = u64;
 
 const IN_FLIGHT_MAX: usize = 8;
@@ -34,28 +34,35 @@ const LINGER: Duration = Duration::from_micros(300);
 /// The weight that a batch adds to its segment beside its bytes: a successor has to read each one.
 const BATCH_WEIGHT: usize = 2 * 1024;
 
+/// The active frontend's end of the transaction log: its head, the open batch, and the batches that are not
+/// durable yet.
 #[derive(Default)]
 pub(super) struct Log {
     names: Names,
-    /// Whether the head names this frontend.
+    /// Whether a quorum has stored the head that names this frontend's tenure. No batch is appended before
+    /// that.
     pub(super) is_stored: bool,
     pub(super) head: Head,
     /// Steps that a frontend of format 2 kept in the head. They belong to the first segment.
     pub(super) head_steps: Vec<u8>,
     pub(super) head_put: Put,
-    /// The records of the open batch, if anything waits for it, and its slot.
+    /// The encoded records of the open batch, which is going to be stored in `slot`. `None` while no
+    /// transaction waits for that batch.
     open: Option<Vec<u8>>,
     pub(super) slot: Slot,
-    /// The closed batches after `durable`, in consecutive slots. The first is not stored.
+    /// The batches after `durable` that have been closed, in consecutive slots. The first of them is not
+    /// stored yet.
     closed: VecDeque<Batch>,
     closed_at: Duration,
-    /// When the last batch became durable, and how many transactions are worth lingering for.
+    /// The time at which the last batch became durable. From then on, the next batch lingers briefly for
+    /// `expected` transactions.
     pub(super) durable_at: Duration,
     expected: usize,
     pub(super) durable: BatchNumber,
-    /// The latest put has failed.
+    /// Whether the latest put of a batch or of the head has failed.
     pub(super) has_failed: bool,
-    /// The latest put that succeeded.
+    /// The result of the log's latest successful put. It is reported to the writes of single keys that went
+    /// through the log.
     pub(super) written: Written,
 }
 
@@ -75,7 +82,8 @@ pub(super) enum Put {
 }
 
 impl Put {
-    /// Whether to send it in this turn. If so, it counts as sent.
+    /// Whether the put is to be sent in this turn; if so, it is marked as sent. A failed put is repeated only
+    /// at a tick.
     fn take_due(&mut self, is_tick: bool) -> bool {
         let is_due = *self == Self::Due || *self == Self::Failed && is_tick;
         if is_due {
@@ -110,7 +118,8 @@ impl Log {
             && cores.with(self.names.partition(), |core| core.is_reachable(self.names.partition()))
     }
 
-    /// Why no more transactions are logged for the time being.
+    /// Returns the error with which commits to the log are refused for the time being, or `None` if the log
+    /// takes them.
     pub(super) fn refusal(&self, cores: &mut impl Cores) -> Option<OpError> {
         cores.with(self.names.partition(), |core| {
             (self.has_failed || !core.has_quorum(self.names.partition()))
@@ -142,8 +151,8 @@ impl Transactions {
         self.log.is_up(cores)
     }
 
-    /// Adds records that become durable together, and returns the position of their batch. `weight`
-    /// is the memory that they stand for beside their bytes.
+    /// Adds records to the open batch, where they become durable together, and returns that batch's position.
+    /// `weight` is the memory that they stand for beside their own bytes.
     pub(super) fn append(&mut self, records: &[u8], weight: usize) -> Position {
         assert!(self.log.is_stored, "batches follow the head that seals the log");
         let position = self.log.open_position();
@@ -170,7 +179,8 @@ impl Transactions {
         position.batch
     }
 
-    /// When the open batch is to be sent.
+    /// The time at which the open batch is to be closed and sent. `None` if there is no open batch, or too
+    /// many are in flight.
     pub(super) fn batch_due_at(&self) -> Option<Duration> {
         let Log { open, closed, closed_at, expected, durable_at, .. } = &self.log;
         open.as_ref()?;

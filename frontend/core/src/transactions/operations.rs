@@ -1,4 +1,7 @@
-//! The register operations that transactions start, and the way of their outcomes back in.
+//! The reads and puts of single keys ("register operations") that transactions start in the cores.
+//!
+//! Each operation carries a [`Purpose`]. When it ends, its [`Outcome`] comes back as an event through the
+//! transactions' inbox, and the purpose selects the code that handles it.
 
 use std::sync::Arc;
 
@@ -11,7 +14,7 @@ use super::{Cores, Event, Inbox, TransactionId, Transactions, names};
 use crate::op::{Change, CommitError, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
 use crate::{Packing, Waiter};
 
-/// How a register operation has ended.
+/// The result of a read or put that the transactions have started in a core, together with its purpose.
 pub struct Outcome {
     purpose: Purpose,
     result: Result<Box<Written>, CommitError>,
@@ -24,26 +27,27 @@ pub(super) enum Purpose {
     Head,
     Batch(BatchNumber),
     Load(EntryId),
-    /// A seal, an overflow row or a direct put.
+    /// A put that this transaction's commit waits for: a seal, an overflow row or a direct put of its key.
     Commit(TransactionId),
     Pages(TransactionId),
     /// The put of a key's steps up to this position, or of the marker that voids them.
     Apply(EntryId, Position),
     OverflowRow(EntryId),
     ReadMarker(EntryId),
-    /// A probe of this round.
+    /// A read that proves that this frontend is still active, for the round of probes with this id.
     Probe(u64),
     Cleanup,
 }
 
-/// The write to perform.
+/// The change that an operation of the transactions makes to its key, if any.
 pub(super) enum Write {
     /// A read by get-for-write, which fences off the puts of earlier owners.
     Nothing {
         whole: bool,
     },
     Put(Content),
-    /// A version at or above the ballot `unless` has these edits, and is only put again.
+    /// Applies logged edits and an expiry to the key. A version at or above the ballot `unless` has these
+    /// edits already, and is only put again.
     Edit {
         /// The version to edit in place of the stored one.
         base: Option<Box<Row>>,
@@ -51,9 +55,11 @@ pub(super) enum Write {
         expires_at: Option<UnixMillis>,
         unless: Option<Ballot>,
     },
-    /// A damaged value that keeps the stored one and these steps.
+    /// Replaces the value by a quarantined one, which keeps the stored bytes together with these encoded
+    /// steps.
     Quarantine(Vec<u8>),
-    /// The present content again. Fails with [`CommitError::Again`] unless it has this ballot.
+    /// Puts the key's present content again, and fails with [`CommitError::Again`] unless the present version
+    /// has this ballot.
     Seal {
         ballot: Ballot,
         is_open: bool,
@@ -64,7 +70,7 @@ struct Operation {
     write: Write,
     /// The version that a read has found, and whether it had expired.
     seen: Option<(Row, bool)>,
-    /// The base was not the expected one, so nothing was written.
+    /// Whether the base was not the expected one, so that nothing was written.
     is_refused: bool,
     purpose: Purpose,
     inbox: Inbox,
@@ -161,7 +167,8 @@ impl Transactions {
         WriteOp { key, blind, update }
     }
 
-    /// Stores the pages of a version. The outcome has it with its root, or no row after a failure.
+    /// Has the shell store the pages of a version. The operation's outcome carries the version with its root,
+    /// or no row after a failure.
     pub(super) fn write_pages(&self, cores: &mut impl Cores, row: Arc<Row>, purpose: Purpose) {
         let Some(open) = row.content.open().cloned() else { return };
         let (key, inbox) = (row.key.clone(), self.inbox.clone());
@@ -178,8 +185,8 @@ impl Transactions {
         self.start(cores, name, Write::Put(Content::Tombstone), Purpose::Cleanup);
     }
 
-    /// Proves that the partition still belongs to this frontend. It is an ordinary read, so that it
-    /// shares the rounds of read-index checks with all others.
+    /// Starts a read whose success proves that the partition still belongs to this frontend. It is an
+    /// ordinary read, so that it shares the rounds of read-index checks with all others.
     pub(super) fn probe(&self, cores: &mut impl Cores, partition: PartitionId, round: u64) {
         let inbox = self.inbox.clone();
         let done = Box::new(move |result: Result<_, OpError>| {

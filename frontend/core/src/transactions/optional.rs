@@ -1,4 +1,7 @@
-//! The keys that a squashed pipeline takes only if that needs no wait: `docs/protocol/transactions.md#pipelines`.
+//! The optional keys of a squashed pipeline, which its transaction takes only if that needs no wait.
+//!
+//! They are taken in order, up to the first one that is locked, expired or not in memory. The commands whose
+//! keys are left out run later. The rules: `docs/protocol/transactions.md#pipelines`.
 
 use std::sync::Arc;
 
@@ -21,7 +24,9 @@ impl Transactions {
         }
     }
 
-    /// The first of the optional keys, as far as they may join this many others.
+    /// Returns the prefix of the optional keys that a transaction with `others` keys may try to take. It ends
+    /// at the size of a slice, or at a key that is paused or in another shard, and is empty while the log is
+    /// down.
     fn eligible<'a>(&self, cores: &mut impl Cores, optional: &'a [Key], others: usize) -> &'a [Key] {
         let room = if self.log.is_up(cores) { self.limits.slice_keys.saturating_sub(others) } else { 0 };
         let is_open = |key: &&Key| self.names.partitions.has(key.partition()) && !self.is_paused([*key]);
@@ -43,7 +48,8 @@ impl Transactions {
         cores.with(self.names.partition(), |core| core.out.counts.cached += (rows.len() - required) as u64);
     }
 
-    /// Locks the optional keys of a transaction that holds all its others.
+    /// Locks as many of a transaction's optional keys, in order, as can be granted at once. The transaction
+    /// holds all its other keys already.
     pub(super) fn lock_optional(&mut self, cores: &mut impl Cores, id: TransactionId) {
         let Some(mut transaction) = self.open.remove(&id) else { return };
         let optional = transaction.optional.as_mut().map(std::mem::take).unwrap_or_default();
@@ -62,7 +68,8 @@ impl Transactions {
         self.open.insert(id, transaction);
     }
 
-    /// An expired key is left out, because its event must follow those of the earlier commands.
+    /// Whether a transaction can take this key without waiting, because it is free and in memory. An expired
+    /// key is left out, because its event must follow those of the earlier commands.
     fn can_grant_at_once(&mut self, cores: &mut impl Cores, at: EntryId, need: Need) -> bool {
         let (entry, wall) = (&mut self.entries[at], self.wall);
         let is_free = entry.queue.is_empty()

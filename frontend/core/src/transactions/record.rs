@@ -11,7 +11,7 @@ use tercet_proto::v1::redo_step::Action;
 /// been applied already.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Redo {
-    /// A whole value, or a tombstone.
+    /// Replaces the key's content by a whole value or a tombstone.
     Put(Content),
     /// A whole value that is stored under another key until it is applied. `content` is `None`
     /// after a recovery, until the overflow row has been read.
@@ -20,16 +20,19 @@ pub enum Redo {
     Edit { edits: Vec<u8>, expires_at: Option<UnixMillis> },
 }
 
-/// Orders all batches that were ever written.
+/// The position of a batch in the transaction log. Positions order all batches that any frontend has ever
+/// written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Position {
-    /// Higher for each active frontend. Steps of format 2 have 0.
+    /// The number of the tenure that wrote the batch, which is higher for each active frontend. Steps of
+    /// format 2 have 0.
     pub tenure: u64,
-    /// Counts the batches of a tenure, from 1.
+    /// The number of the batch within its tenure, counted from 1.
     pub batch: u64,
 }
 
-/// Where a batch is stored.
+/// The place of a batch in the log: its segment and its index there, which select the hidden key that stores
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Slot {
     pub segment: u64,
@@ -45,22 +48,26 @@ impl Slot {
     }
 }
 
-/// Says which batches belong to the log.
+/// The head of the transaction log, a hidden key that says which batches belong to the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Head {
     pub tenure: u64,
     pub first_segment: u64,
-    /// Batches before this slot are sealed. From here on only those of `tenure` count.
+    /// The slot at which the batches of the head's own `tenure` begin. Earlier batches are sealed, and from
+    /// here on only those of that tenure count.
     pub own_from: Slot,
-    /// Trimmed segments have left batches in no slot from this index on.
+    /// An upper bound on the slots that need clearing: trimmed segments have left batches in no slot from
+    /// this index on.
     pub slots_used: u64,
-    /// The log holds every write after this position. `None` if writes may go past the log.
+    /// The position after which the log holds every write, as the archive needs. `None` if writes may bypass
+    /// the log.
     pub complete_after: Option<Position>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// `origin` is set if the step was carried over from an earlier batch.
+    /// A redo step for one key. `origin` is the position at which it was first logged, if it was carried over
+    /// from an earlier batch.
     Step {
         key: Key,
         redo: Redo,
@@ -71,7 +78,8 @@ pub enum Record {
     Head(Head),
 }
 
-/// The value of any key of the log. Only a batch has more than records.
+/// The decoded value of any hidden key of the transaction log. The fields other than `records` are set only
+/// for a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stored {
     pub records: Vec<Record>,
@@ -82,17 +90,18 @@ pub struct Stored {
     pub time: UnixMillis,
 }
 
-/// See [`super::exit`].
+/// A decoded exit marker, which says which of a key's logged steps must not be replayed. See [`super::exit`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct ExitMarker {
-    /// The key's steps up to here are applied.
+    /// The position up to which the key's steps are known to be applied.
     pub(super) applied: Option<Position>,
-    /// So are those up to here, if the key has a version at or above this ballot.
+    /// A position and a ballot: the key's steps up to that position are applied if the key has a version at
+    /// or above that ballot.
     pub(super) applying: Option<(Position, Ballot)>,
 }
 
 impl Redo {
-    /// Whether it makes the key's earlier steps irrelevant.
+    /// Whether the step replaces the whole value, which makes the key's earlier steps irrelevant.
     pub(super) fn replaces(&self) -> bool {
         !matches!(self, Self::Edit { .. })
     }
@@ -122,12 +131,13 @@ impl Redo {
     }
 }
 
-/// Concatenated messages decode as one, so the log's values are built piece by piece.
+/// Appends an encoded message to `out`. Concatenated Protobuf messages decode as one, so the log's values are
+/// built piece by piece.
 fn append(piece: &v1::TransactionLog, out: &mut Vec<u8>) {
     piece.encode(out).expect("a vector grows");
 }
 
-/// Appends a piece that has only this step.
+/// Appends the encoding of a `TransactionLog` message that has only this step.
 fn append_step(step: &v1::RedoStep, out: &mut Vec<u8>) {
     const STEPS_FIELD: u32 = 1;
     prost::encoding::message::encode(STEPS_FIELD, step, out);
@@ -158,7 +168,7 @@ pub(super) fn encode_head(head: Head, out: &mut Vec<u8>) {
     );
 }
 
-/// Makes a batch of the records in `out`.
+/// Turns the encoded records in `out` into a batch, by appending the batch's position, segment and time.
 pub(super) fn encode_batch(
     position: Position,
     segment: u64,

@@ -22,15 +22,18 @@ use crate::CallId;
 use crate::arena::Arena;
 pub(super) use crate::arena::Id as EntryId;
 
-/// The index is split, so that growing it never takes long.
+/// The number of hash maps over which the working set's index is split, so that growing one never takes long.
 const INDEX_PARTS: usize = 32;
 
+/// The state of one pinned key: its lock queue, its latest version, and the logged steps that its replicas
+/// may lack.
 pub(super) struct Entry {
     pub(super) key: Key,
     pub(super) partition: PartitionId,
-    /// The transaction that holds the lock, and those that wait for it. Each is there once.
+    /// The key's lock queue: the transaction that holds the lock, and then those that wait for it. Each
+    /// appears once.
     pub(super) queue: VecDeque<(Rank, TransactionId)>,
-    /// The first transaction in the queue has counted this key as ready. Never set while the queue is
+    /// Whether the first transaction in the queue has counted this key as ready. Never set while the queue is
     /// empty or the key is [`Logged::Recovered`].
     pub(super) is_granted: bool,
     pub(super) version: Version,
@@ -38,7 +41,7 @@ pub(super) struct Entry {
     /// log names the key, and none is in a later segment than `logged` says.
     pub(super) steps: Vec<Step>,
     pub(super) logged: Logged,
-    /// The batch of its last change. It is durable if there are no steps.
+    /// The batch that has the key's last change. That batch is durable if the entry has no steps.
     pub(super) changed_in: BatchNumber,
     /// The last segment that may have created or deleted the key, or changed its expiry.
     pub(super) recounted_in: Option<u64>,
@@ -50,9 +53,10 @@ pub(super) struct Entry {
     /// The last position that a put has covered. Every step that is added lies behind it, because the
     /// end of a put drops all steps up to its position.
     pub(super) put_upto: Position,
-    /// Its share of the checkpoint's window, while the checkpoint waits for it.
+    /// The bytes of the checkpoint's window that the key takes up, while the checkpoint waits for it.
     pub(super) checkpoint_share: Option<usize>,
-    /// A load, or an operation that applies steps, is under way. There is one at a time.
+    /// Whether a load of the key, or an operation that applies its steps, is under way. There is at most one
+    /// at a time.
     pub(super) is_working: bool,
     pub(super) load_failure: Option<LoadFailure>,
     pub(super) progress_at: Duration,
@@ -60,11 +64,11 @@ pub(super) struct Entry {
 
 /// How much is known of a key's latest version.
 pub(super) enum Version {
-    /// An earlier frontend may still be able to read and write the key.
+    /// The version is unknown, and an earlier frontend may still be able to read and write the key.
     Unfenced,
-    /// The partition has been taken over, which is enough to overwrite the key.
+    /// The version is unknown, but the partition has been taken over, which is enough to overwrite the key.
     Unread,
-    /// With all steps. `None`: there is no such key.
+    /// The key's latest version, with all its logged steps applied, or `None` if there is no such key.
     Loaded(Option<Arc<Row>>),
 }
 
@@ -73,44 +77,48 @@ pub(super) enum Version {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Logged {
     No,
-    /// It has steps of earlier frontends and no others, and is not loaded. The only way out is a put
-    /// that a quorum has acknowledged.
+    /// The key has steps from the log of earlier frontends and no others, and is not loaded. It leaves this
+    /// state only through a put that a quorum has acknowledged.
     Recovered {
         segment: u64,
         marker: Marker,
     },
-    /// Edits may be logged, because no replay can start from an in-doubt write: the
-    /// log has a whole value, or a chosen put outranks all such writes.
+    /// The log names the key, and further edits may be logged, because no replay can start from an in-doubt
+    /// write: the log has a whole value, or a chosen put outranks all such writes.
     Sealed {
         segment: u64,
     },
 }
 
-/// The last operation for a key has failed. It stays set while the next attempt is under way.
+/// The way in which the last operation for a key has failed. It stays set while the next attempt is under
+/// way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LoadFailure {
-    /// The key has no steps.
+    /// Reading the key has failed. The key has no steps.
     NotLoaded,
-    /// The key has steps, and takes no more.
+    /// Applying the key's steps has failed. The key takes no further steps, and the next attempt is due at
+    /// `retry_at`.
     NotApplied { retry_at: Duration },
 }
 
-/// One or several merged changes of a key.
+/// One logged change of a key, or several merged ones, that the key's replicas may still lack.
 pub(super) struct Step {
     pub(super) redo: Redo,
-    /// The open version that it has made. It is put in place of the steps, so that later versions
-    /// share its pages. Of recovered steps, only a root has one.
+    /// The open version that the step has produced. It is put in place of the steps, so that later versions
+    /// share its pages. A recovered step has one only if it logged a root.
     pub(super) result: Option<Arc<Row>>,
-    /// The batch in which the last of them was first logged.
+    /// The position of the batch in which the last of the merged changes was first logged.
     pub(super) position: Position,
-    /// The segment that must not be trimmed before they are applied.
+    /// The segment that holds the step, and must not be trimmed before the step is applied.
     pub(super) segment: u64,
 }
 
-/// Decides the order in the queues of keys: lower ranks first, equal ones in order of arrival.
+/// A transaction's priority in the lock queues of keys: lower ranks go first, and equal ones in order of
+/// arrival.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Rank {
-    /// An operation on one key. It takes no time, and its client counts on its place.
+    /// An operation on one key. It goes first because it takes no time, and its client relies on its order
+    /// among the key's operations.
     Single,
     /// A transaction that is running and needs more keys.
     Extending,
@@ -161,11 +169,13 @@ impl Entry {
     }
 }
 
+/// The entries of all keys that transactions have locked or the log names.
 pub(super) struct WorkingSet {
     entries: Arena<Box<Entry>>,
-    /// Has the key of each entry, and no other.
+    /// Maps the key of each entry, and no other key, to the entry's id. A key's hash selects one of the maps.
     index: [HashMap<Key, EntryId>; INDEX_PARTS],
-    /// Chooses the part. The slot would not do, because all keys may have one hash tag.
+    /// The hasher that assigns keys to the parts of `index`. The hash slot would not do, because all keys may
+    /// have one hash tag.
     hasher: DefaultHashBuilder,
     /// Has exactly the entries that have a `row_id`.
     pub(super) scan_order: ScanOrder,
@@ -202,7 +212,7 @@ impl WorkingSet {
         self.index[self.part_of(key)].get(key).copied()
     }
 
-    /// Adds a key that has no entry.
+    /// Pins a key in its core, and adds an entry for it. The key must not have an entry yet.
     pub(super) fn pin(&mut self, cores: &mut impl Cores, key: Key, now: Duration) -> EntryId {
         self.flushable += usize::from(key.database() == Database::ZERO);
         let partition = key.partition();
@@ -258,7 +268,8 @@ impl WorkingSet {
     }
 }
 
-/// An entry stays while it is locked, logged or working.
+/// Looks an entry up, and panics if it is gone. An entry stays while its key is locked or logged, or has an
+/// operation under way.
 impl Index<EntryId> for WorkingSet {
     type Output = Entry;
 

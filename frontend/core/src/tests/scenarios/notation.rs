@@ -67,7 +67,8 @@ fn ballot(ballot: Ballot) -> String {
     format!("({}, {})", rank(ballot.promise()), ballot.seq)
 }
 
-/// Leaves out the hash tag of a hidden key, and the hash in the name of an exit marker.
+/// Formats a key for the trace, without the hash tag of a hidden key or the hash in the name of an exit
+/// marker.
 fn name(key: &Key) -> String {
     let name = String::from_utf8_lossy(key.as_bytes());
     match name.split_once('}').filter(|_| key.database().is_hidden()) {

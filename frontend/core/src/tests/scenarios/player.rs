@@ -19,16 +19,16 @@ use crate::{CallId, Core, Group, Replicas, WorkerIx};
 const FRONTENDS: usize = 2;
 const WORKERS: WorkerIx = 4;
 
-/// Gives the line of the trace for a client's reply, once that has come.
+/// A waiting client: it returns the trace's line for its reply, once that has come.
 type Client = Box<dyn Fn() -> Option<String>>;
 
 #[derive(Default)]
 struct Frontend {
-    /// Present once it has become active.
+    /// The frontend's transactions, which exist once it has become active.
     transactions: Option<Transactions>,
     events: Arc<Mutex<Vec<Event>>>,
     is_paused: bool,
-    /// Its requests to these workers are lost.
+    /// The workers to which this frontend's requests are lost.
     cut: HashSet<WorkerIx>,
     /// The worker from which each reply on the wire comes.
     asked: HashMap<CallId, WorkerIx>,
@@ -150,7 +150,8 @@ impl Player {
         self.frontends[nth].events.lock().push(Event::Begin(lock));
     }
 
-    /// The replicas learn of the claim's epoch from the frontend's first prepare.
+    /// Makes a frontend the active one in a new epoch. The replicas learn of that epoch from the frontend's
+    /// first prepare.
     fn claim(&mut self, nth: usize) {
         self.epoch.0 += 1;
         let group = Group::stable(self.epoch, 0..3);

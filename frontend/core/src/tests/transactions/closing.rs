@@ -6,13 +6,14 @@ use super::super::world::Recorded;
 use super::*;
 use crate::op::WriteOp;
 
-/// The log of a shard that ends with this key. `b` comes before `a`.
+/// Returns the names of the log of a shard that ends with this key's partition. The partition of `b` comes
+/// before that of `a`.
 fn up_to(name: &str) -> Names {
     Names { partitions: Partitions { first: PartitionId::MIN, last: key(name).partition() } }
 }
 
 impl Tenures {
-    /// Returns whether the log is closed without time passing.
+    /// Starts to close a frontend's log, and returns whether it is closed without time passing.
     fn close(&mut self, nth: usize) -> bool {
         self.frontends[nth].0.close();
         self.run(nth);

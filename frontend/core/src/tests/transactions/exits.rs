@@ -9,7 +9,8 @@ use super::*;
 const ALL: &[WorkerIx] = &[2, 3, 4];
 
 impl Tenures {
-    /// The log has the edit that adds `x` to the set of `o`, and perhaps that set too.
+    /// Builds a cluster whose log has the edit that adds `x` to the set `{o}` in the key `a`. With
+    /// `has_whole_value`, the log has that set too.
     fn with_logged_edit(has_whole_value: bool) -> Self {
         let mut all = Self::new();
         all.set(0, "a", content(set_of(&["o"])));
@@ -31,7 +32,7 @@ impl Tenures {
         core.promise_of(key("a").partition()).unwrap().ballot(core.next_seq())
     }
 
-    /// A put of frontend 0 that reaches these workers.
+    /// Stores a row directly on these workers, as if a put of frontend 0 had reached only them.
     fn plant(&mut self, key: Key, content: Content, workers: &[WorkerIx]) {
         let row = Row {
             key,
@@ -45,7 +46,8 @@ impl Tenures {
         }
     }
 
-    /// Announces the exit, puts these members, and confirms the exit to some workers.
+    /// Takes the key `a` out of the log as release 0.1 did: announces the exit, puts a set of these members,
+    /// and confirms the exit to some workers.
     fn exit(&mut self, members: &[&str], confirmed_to: &[WorkerIx]) {
         let (name, ballot) = (names::exit_marker(&key("a")), self.next_ballot());
         let last = Some(LogPosition { tenure: ballot.epoch.0, batch: u64::MAX });

@@ -5,7 +5,7 @@ use tercet_common::value::{Field, Hash};
 use super::*;
 use crate::transactions::{ExpiryTimes, TransactionId};
 
-/// The transaction that runs for long.
+/// The id of the transaction that plays a long-running script.
 const SCRIPT: TransactionId = 99;
 
 impl Tenures {
@@ -24,7 +24,8 @@ impl Tenures {
         self.run(0);
     }
 
-    /// Asks for one key, and keeps it. The answer says whether it exists.
+    /// Requests the lock of one key for a transaction, which keeps it. The answer says whether the key
+    /// exists.
     fn request(
         &mut self,
         id: TransactionId,

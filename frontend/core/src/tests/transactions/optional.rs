@@ -41,7 +41,7 @@ fn a_locked_key_ends_the_optional_ones_except_for_a_read() {
 }
 
 #[test]
-fn no_key_is_taken_that_could_make_trouble() {
+fn optional_keys_that_are_not_ready_are_left_out() {
     type Prepare = fn(&mut Tenures);
     let troubles: [(&str, Prepare); 6] = [
         ("not in memory", |all| all.claim(&[])),

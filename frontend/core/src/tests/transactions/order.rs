@@ -1,12 +1,12 @@
-//! What keeps the writes of one client in order.
+//! Tests that the writes of one client keep their order, also through a crash.
 
 use super::*;
 
 const LARGE: usize = 40 * 1024;
 
 impl Tenures {
-    /// Commits a string of this length to `b`, and lets one turn pass. The result is shared while the commit
-    /// can be overtaken.
+    /// Commits a string of this length to `b`, and lets one turn pass. The returned `Arc` has a second owner
+    /// for as long as the commit has no place in the order of writes.
     fn commit_in_order(&mut self, len: usize, follows_write: bool) -> Arc<()> {
         self.last_id += 1;
         let (id, unplaced) = (self.last_id, Arc::new(()));

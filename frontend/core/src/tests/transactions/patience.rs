@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn nobody_gives_up_behind_a_script_for_as_long_as_it_asks_for_keys() {
+fn waiters_do_not_time_out_while_a_script_keeps_asking_for_keys() {
     let mut all = Tenures::new();
     let ask = |all: &mut Tenures, event: fn(Lock) -> Event, id, names: &[&str]| {
         let answer = Answer::default();

@@ -3,10 +3,11 @@
 use super::*;
 use crate::op::{Op, Update, WriteOp, Written};
 
-/// Steps arrive from the last key to the first.
+/// The keys of the large transaction. Its steps reach them from the last key to the first.
 const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
-/// Has its key's steps put, and lets others pass meanwhile.
+/// An update that changes nothing but needs stored ballots. It makes its key's logged steps be put, and lets
+/// other operations pass meanwhile.
 struct BallotReader;
 
 impl Update for BallotReader {
