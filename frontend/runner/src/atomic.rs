@@ -27,30 +27,31 @@ use super::scout::{self, Experience, Scout};
 use super::thread::{Start, Thread};
 use super::{Failure, Pending, blocking, check_key_count, limits};
 
-/// How often a transaction begins again because somebody was in its way.
+/// The most times that a transaction begins again after a conflict, before it fails as busy.
 const RESTARTS_MAX: usize = 64;
 
 /// How many inline runs may miss keys before the work moves to a thread.
 const MISSES_MAX: usize = 4;
 
-/// Work on more keys than this is never tried inline.
+/// The most keys with which a program is tried inline, in its client's task. One with more keys starts on a
+/// thread.
 pub(super) const INLINE_KEYS_MAX: usize = 4_096;
 
-/// A write that [reads nothing](Keys::are_unread) gains from [`Keys::fetch_ahead`] only if a partition is
-/// unavailable. So it does without, until it has waited this long for earlier commands.
+/// How long a write that [reads nothing](Keys::are_unread) waits for earlier commands before it calls
+/// [`Keys::fetch_ahead`]. Such a write gains from that call only if a partition is unavailable.
 pub(super) const BLIND_FETCH_DELAY: Duration = Duration::from_millis(100);
 
-/// The keys of a transaction.
+/// The keys that a transaction declares in advance, and a summary of how it uses them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Keys {
-    /// A key may be named more than once.
+    /// The keys to lock. A key may be named more than once.
     pub names: Vec<Key>,
-    /// Whether anybody looks at more of a value than its type, length and expiry.
+    /// Whether any call needs more of a value than its type, length and expiry.
     pub whole: bool,
     /// Whether all keys are overwritten unseen, so that none has to be read.
     pub is_blind: bool,
     pub only_reads: bool,
-    /// Whether it may compute for long.
+    /// Whether the transaction may compute for long, so that it has to run on a thread.
     pub is_slow: bool,
 }
 
@@ -69,13 +70,15 @@ impl Keys {
         keys
     }
 
-    /// For a call that has its transaction to itself.
+    /// Returns the keys of a call that has its transaction to itself. If it only changes an expiry, no whole
+    /// value has to be read.
     pub(super) fn of_single(call: &Call) -> Self {
         let keys = Self::of([call]);
         Self { whole: keys.whole && !call.is_expiry_only, ..keys }
     }
 
-    /// These keys are needed, and nothing is known of what for.
+    /// Adds keys that must be fetched whole, because it is unknown how they will be used. The transaction
+    /// then counts as one that both reads and writes.
     pub fn extend(&mut self, names: impl IntoIterator<Item = Key>) {
         self.names.extend(names);
         (self.whole, self.is_blind, self.only_reads) = (true, false, false);
@@ -110,8 +113,8 @@ impl Keys {
         fetched.map(drop).map_err(|error| failure(error, self.only_reads))
     }
 
-    /// Fetches the keys of a command that waits for earlier ones. An error is its answer, because trying again
-    /// would add up the timeouts of a whole pipeline.
+    /// Fetches the keys of a command while it waits for earlier ones. An error that this returns becomes the
+    /// command's answer, because trying again would add up the timeouts of a whole pipeline.
     pub(super) async fn fetch_ahead(self, coordinator: &Coordinator) -> Result<(), Failure> {
         match self.fetch(coordinator).await {
             // An earlier command may have held the key.
@@ -123,17 +126,19 @@ impl Keys {
     }
 }
 
-/// See [`Keys::is_blind`].
+/// Whether a call overwrites all its keys without looking at their old values.
 pub(super) fn is_blind(call: &Call) -> bool {
     call.keys.iter().all(|used| used.access == Access::Overwrite)
 }
 
-/// Like [`Keys::are_unread`] for one call, with the result of [`Coordinator::old_version_test`].
+/// Whether a call overwrites all its keys unseen, and no observer needs their old versions.
+/// `needs_old_version` comes from [`Coordinator::old_version_test`].
 pub(super) fn reads_nothing(call: &Call, needs_old_version: &impl Fn(&Key) -> bool) -> bool {
     is_blind(call) && !call.keys.iter().any(|used| needs_old_version(&used.key))
 }
 
-/// For a commit that later commands may have followed, so that it is too late to begin again.
+/// Converts the error of a commit that later commands may have followed. It is too late to begin again then,
+/// so [`CommitError::Again`] becomes [`OpError::NotTaken`].
 pub(super) fn commit_error(error: CommitError) -> OpError {
     match error {
         CommitError::Again => OpError::NotTaken,
@@ -150,7 +155,8 @@ pub(super) fn failure(error: OpError, only_reads: bool) -> Failure {
     }
 }
 
-/// Work whose changes the next commands see. Its output counts once it is durable.
+/// A transaction that has executed, so that later commands see its changes. Its output may be given to the
+/// client only once the commit is durable.
 pub struct Executed<T> {
     output: T,
     commit: Commit,
@@ -174,33 +180,35 @@ impl<T> Executed<T> {
     }
 }
 
-/// A program on its way to a commit.
+/// The state of one program across all its runs, until one of them is committed.
 struct Execution<T> {
     coordinator: Coordinator,
     program: Program<T>,
     earlier: Option<OpenWrites>,
-    /// The same random numbers in each run.
+    /// The seed for the program's random numbers, so that each run draws the same ones.
     seed: u64,
     misses: usize,
     restarts: usize,
-    /// The keys that the last run missed are needed only by blocked clients.
+    /// Whether the keys that the last run missed are needed only by blocked clients, and not by the program
+    /// itself.
     has_missed_for_others: bool,
     serves_others: bool,
-    /// `None` once a guessed key may have caused an error.
+    /// The state that the scout passes from one run to the next. `None` turns scouting off, once a guessed
+    /// key may have caused an error.
     experience: Option<Experience>,
-    /// How many of the program's keys it had at the start. Restarts add the others.
+    /// The number of keys that the program declared at the start. Restarts append further keys after these.
     declared: usize,
-    /// Some run has tried to swap databases.
+    /// Whether some run has tried to swap databases, so that they must be locked for a swap.
     swaps: bool,
 }
 
-/// How a run has ended.
+/// The result of one run of a program: it was committed, or the reason why it must be repeated.
 enum Ran<T> {
     Executed(Executed<T>),
     Missed(Box<Draft>),
     NeedsThread(Box<Draft>),
     Outdated,
-    /// It flushes or swaps these.
+    /// The program flushes or swaps these databases, and must run again with them held exclusively.
     NeedsDatabases(Vec<Databases>),
 }
 
@@ -213,7 +221,8 @@ pub fn execute<T: Send + 'static>(
     execute_after(None, coordinator, program)
 }
 
-/// Like [`execute`], for a client whose `earlier` writes may not be durable yet.
+/// Runs a program and commits its changes like [`execute`], for a client whose `earlier` writes may not be
+/// durable yet. The commit keeps its order behind them.
 pub(super) async fn execute_after<T: Send + 'static>(
     earlier: Option<OpenWrites>,
     coordinator: Coordinator,
@@ -263,7 +272,8 @@ impl<T: Send + 'static> Execution<T> {
         locked.map(move |locked| locked.map_err(|error| failure(error, only_reads)))
     }
 
-    /// Runs the program once, and commits if that run counts.
+    /// Runs the program once on a new draft, serves blocked clients, and commits. If the run lacked keys,
+    /// time or databases, nothing is committed, and the result says what the next run needs.
     fn run(&mut self, transaction: Transaction, thread: Option<&Thread>) -> Result<Ran<T>, Failure> {
         let Keys { whole, is_blind, only_reads, is_slow, .. } = self.program.keys;
         // Keys that were not read whole may be needed whole by the calls that need more keys.
@@ -321,7 +331,8 @@ impl<T: Send + 'static> Execution<T> {
         Ok(Ran::Executed(Executed { output, commit, only_reads }))
     }
 
-    /// Repeats inline runs until one counts, or a thread is needed.
+    /// Repeats a program inline after the result `ran`, until a run is committed or the program has to move
+    /// to a thread.
     async fn go_on(mut self, mut ran: Ran<T>) -> Result<Executed<T>, Failure> {
         loop {
             let transaction = match ran {
@@ -377,7 +388,8 @@ impl<T: Send + 'static> Execution<T> {
         self.lock().await
     }
 
-    /// A key that the program does not need must not make it fail.
+    /// Turns scouting off, and drops the keys that the program did not declare. A guessed key that the
+    /// program does not need must not make it fail.
     fn stop_guessing(&mut self) {
         self.experience = None;
         self.program.keys.names.truncate(self.declared);
@@ -426,7 +438,9 @@ impl<T: Send + 'static> Execution<T> {
     }
 }
 
-/// `key_counts` has the number of keys of each command. Metrics count those with several as transactions.
+/// Commits a draft's changes, and arranges the announcements and the replies to the blocked clients that it
+/// has served. `key_counts` has the number of keys of each command: metrics count a command with several as a
+/// transaction.
 pub(super) fn commit(mut draft: Draft, key_counts: impl IntoIterator<Item = usize>) -> Commit {
     let changes = draft.take_changes();
     let Draft { mut transaction, notices, served, unblocked, tentative_hub, .. } = draft;
@@ -447,11 +461,10 @@ pub(super) fn commit(mut draft: Draft, key_counts: impl IntoIterator<Item = usiz
     })
 }
 
-/// Lets `work` run calls on a draft of these keys, and commits what it did, an error of its own or
-/// not.
+/// Lets `work` run calls on a draft of these keys, and commits its changes, even if it returns an error.
+/// Returns once the commit is durable.
 ///
-/// It runs again from the start if need be, so it must decide from its arguments and the draft
-/// alone.
+/// `work` runs again from the start if need be, so it must decide from its arguments and the draft alone.
 pub async fn transact<T: Send + 'static>(
     coordinator: Coordinator,
     keys: Keys,
@@ -461,7 +474,8 @@ pub async fn transact<T: Send + 'static>(
     Ok(Box::pin(execute(coordinator, Program { keys, run })).await?.durable().await??)
 }
 
-/// Begins at once, and goes on whether or not anybody waits for the reply.
+/// Polls a command's future at once, and spawns it if it is not ready. So the command goes on whether or not
+/// anybody waits for the reply.
 pub fn start(reply: impl Future<Output = Result<Reply, Failure>> + Send + 'static) -> Pending {
     let mut reply = Box::pin(reply);
     match reply.as_mut().now_or_never() {
@@ -472,6 +486,6 @@ pub fn start(reply: impl Future<Output = Result<Reply, Failure>> + Send + 'stati
 
 pub(super) fn spawn(reply: BoxFuture<'static, Result<Reply, Failure>>) -> Pending {
     let task = tokio::spawn(trace::carry(reply));
-    // It ends early only with the runtime.
+    // The task ends early only when the runtime shuts down.
     Pending::later(async move { task.await.unwrap_or(Err(OpError::Uncertain.into())) })
 }

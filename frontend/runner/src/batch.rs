@@ -15,30 +15,31 @@ use super::program::{Program, Scope};
 use super::watch::Watched;
 use super::{Failure, Pending, Sequence, atomic};
 
-/// One command of a batch.
+/// One command that MULTI has queued, in the form in which EXEC runs it.
 pub enum Step {
     Call(Call),
-    /// Awaited just before the transaction begins.
+    /// A program, such as a script, that has yet to be prepared. The future is awaited just before the
+    /// transaction begins.
     Program(BoxFuture<'static, Result<Program, Failure>>),
     Outside(When, Start),
-    /// Already under way, or refused.
+    /// A command that is already under way, or the error with which it was refused.
     Started(Result<Pending, CommandError>),
 }
 
-/// When a command runs that is not part of the transaction.
+/// The point at which EXEC runs a queued command that cannot be part of the transaction.
 #[derive(Clone, Copy)]
 pub enum When {
-    /// Before it, even if a watched key has changed.
+    /// The command runs before the transaction, even if a watched key has changed.
     Before,
-    /// After it has committed.
+    /// The command runs after the transaction has committed.
     After,
-    /// At its place in the queue, which splits the transaction in two.
+    /// The command runs at its place in the queue, which splits the transaction in two.
     Between,
 }
 
 pub type Start = Box<dyn FnOnce(&Coordinator) -> Result<Pending, CommandError> + Send>;
 
-/// A step inside the transaction.
+/// A queued command as the transaction sees it: a call or program to run, or a reply that is known already.
 enum Work {
     Call(Call),
     Program(Program),
@@ -46,7 +47,8 @@ enum Work {
 }
 
 impl Work {
-    /// A step outside the transaction runs here.
+    /// Prepares a queued command for the transaction. A command that is not part of the transaction runs to
+    /// its end here, and leaves only its reply.
     async fn of(coordinator: &Coordinator, step: Step) -> Self {
         match step {
             Step::Call(call) => Self::Call(call),
@@ -128,7 +130,7 @@ fn failing(failure: Failure) -> Program {
     Program { keys: Keys::default(), run: Box::new(move |_| Err(failure.clone().into())) }
 }
 
-/// The reply of a command, or its error as a reply.
+/// Awaits a started command, and returns its reply. A failure becomes an error reply.
 pub async fn finish(started: Result<Pending, CommandError>) -> Reply {
     let reply = match started {
         Ok(pending) => pending.await,
@@ -137,7 +139,8 @@ pub async fn finish(started: Result<Pending, CommandError>) -> Reply {
     reply.unwrap_or_else(|failure| Reply::Error(failure.line()))
 }
 
-/// Null if a watched key has changed. The error of a step is its reply; the others still run.
+/// Builds the one program that runs the commands of a MULTI. It replies with a null array if a watched key
+/// has changed. The error of a command becomes that command's reply, and the others still run.
 fn program(watched: Vec<Watched>, mut work: Vec<Work>) -> Program {
     let mut keys =
         Keys::of(work.iter().filter_map(|work| if let Work::Call(call) = work { Some(call) } else { None }));

@@ -1,5 +1,9 @@
 //! The state of locked keys while calls run one after the other, each seeing the changes of
 //! those before it. Every command that reads a key in order to change it runs on a draft.
+//!
+//! A draft keeps private copies of the values, so it can be thrown away without a trace. That happens when a
+//! call misses a key or a page, or needs whole databases: the draft records what was lacking, and the program
+//! runs again on a new draft. Otherwise its changes are committed together.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,48 +27,57 @@ use tokio::runtime::Handle;
 use super::scout::{self, Scout};
 use super::{check_key_count, rows};
 
-/// See the module.
+/// A transaction's private view of its locked keys. Calls run on it in order, each seeing the changes of the
+/// earlier ones, and no change is visible outside until the draft is committed.
 pub struct Draft {
     pub(super) transaction: Transaction,
-    /// The keys were not read, so one that looks absent may exist.
+    /// Whether the keys were locked without being read, so that one that looks absent may exist.
     is_blind: bool,
     may_extend: bool,
     random: Random,
     limits: Limits,
-    /// By the places of the transaction's keys.
+    /// The state of each locked key, in the order of the transaction's keys.
     cells: Vec<Cell>,
-    /// The places of changed keys, in the order of their first changes.
+    /// The indices in `cells` of the changed keys, in the order of their first changes.
     changed: SmallVec<[usize; 4]>,
-    /// Lets a call edit the collection that an earlier one has made, which saves copying its nodes.
+    /// Whether a call may edit in place the collection that an earlier call has made, which saves copying its
+    /// nodes.
     pub(super) edits_in_place: bool,
-    /// Such a call has failed halfway. Nothing of the draft counts then.
+    /// Whether a call has failed halfway through editing a collection in place. The draft must not be
+    /// committed then.
     is_spoiled: bool,
     /// How many times a call has changed a key.
     pub(super) change_count: usize,
-    /// `None` if only the keys that calls name may be locked.
+    /// The scout that predicts which keys a script will need. `None` if only the keys that calls name may be
+    /// locked.
     pub(super) scout: Option<Box<Scout>>,
-    /// Keys that calls wanted and that could not be locked without waiting. Calls go on as if these
-    /// did not exist, which finds further missing keys; but nothing of the draft counts.
+    /// Keys that calls wanted and that could not be locked without waiting. Calls go on as if these did not
+    /// exist, which finds further missing keys, but the draft must not be committed.
     pub(super) missing: Vec<Key>,
-    /// Set if the missing keys cannot be added to this transaction.
+    /// The error with which the missing keys were refused, if they cannot be added to this transaction.
     pub(super) refusal: Option<CommitError>,
-    /// Set if a call has lacked a page or time. Nothing of the draft counts then.
+    /// The reason why a call was interrupted, if it lacked a page or time. The draft must not be committed
+    /// then.
     pub(super) interrupt: Option<Interrupt>,
-    /// Set if it has to run again with these databases held exclusively.
+    /// The databases that the next run must hold exclusively. Unless this is empty, the program has to run
+    /// again.
     pub(super) wanted_databases: Vec<Databases>,
-    /// Set on a thread that may block.
+    /// The runtime on which the draft waits for futures. It is set only if the program runs on a thread that
+    /// may block.
     pub(super) runtime: Option<Handle>,
-    /// Set together with `runtime`.
+    /// The pool that limits how many slow calls compute at once. It is set together with `runtime`.
     pub(super) slow_calls: Option<Pool>,
     pub(super) waited: Duration,
     pub(super) notices: Vec<Notice>,
     /// Blocked clients whose calls have run on this draft.
     pub(super) served: Vec<(Claim, Result<Reply, CommandError>)>,
-    /// The same calls, for tracking clients.
+    /// The calls of the blocked clients that this draft has served, in the form that client-side caching
+    /// needs.
     pub(super) unblocked: Vec<Unblocked>,
-    /// See [`Self::hold_back_accesses`].
+    /// The key accesses that are held back until the commit, once [`Self::hold_back_accesses`] has been
+    /// called.
     pub(super) tentative_hub: Option<TentativeHub>,
-    /// See [`Self::defer`].
+    /// The effects that run only if this is the program's last run. See [`Self::defer`].
     pub(super) deferred: Deferred,
 }
 
@@ -83,14 +96,15 @@ struct Cell {
     /// The key's current entry, once it has been read as a whole, or changed.
     entry: Option<Option<Entry>>,
     is_changed: bool,
-    /// One of the changes counts for WATCH.
+    /// Whether at least one change of the key must make a client's WATCH of it fail.
     alerts_watchers: bool,
-    /// The entry stands in for a large value of which only the expiry is used.
+    /// Whether `entry` is only a placeholder for a large value, of which nothing but the expiry is used.
     is_stand_in: bool,
 }
 
 impl Draft {
-    /// `seed`: two drafts with the same seed draw the same random numbers.
+    /// Creates a draft without changes over a transaction's keys. Two drafts with the same `seed` draw the
+    /// same random numbers.
     pub(super) fn new(
         transaction: Transaction,
         is_blind: bool,
@@ -131,7 +145,8 @@ impl Draft {
         self.transaction
     }
 
-    /// Whether the calls so far have had all that they needed.
+    /// Whether the draft may be committed: no call so far has lacked a key, a page or a database, or failed
+    /// halfway through an edit.
     pub(super) fn counts(&self) -> bool {
         self.missing.is_empty()
             && self.interrupt.is_none()
@@ -139,7 +154,7 @@ impl Draft {
             && !self.is_spoiled
     }
 
-    /// The time for all calls.
+    /// The transaction's time, which stands still for all calls on this draft.
     pub fn now(&self) -> UnixMillis {
         self.transaction.now()
     }
@@ -174,7 +189,8 @@ impl Draft {
         reply
     }
 
-    /// Runs a call whose first `spared` keys count as absent unless they are locked already.
+    /// Runs a call, first locking its keys except the first `spared` ones. Those count as absent unless they
+    /// are locked already.
     pub(super) fn run_sparing(&mut self, call: &mut Call, spared: usize) -> Result<Reply, CommandError> {
         let mut places = self.places_of(call);
         if places[spared..].contains(&None) {
@@ -184,12 +200,14 @@ impl Draft {
         self.run_at(call, &places)
     }
 
-    /// The place of each of a call's keys, if it is locked.
+    /// Returns the index of each of a call's keys among the locked keys, or `None` for a key that is not
+    /// locked.
     pub(super) fn places_of(&self, call: &Call) -> SmallVec<[Option<usize>; 4]> {
         call.keys.iter().map(|used| self.transaction.place_of(&used.key)).collect()
     }
 
-    /// Runs a call with its [places](Self::places_of). Keys without one count as absent.
+    /// Runs a call and records its changes, given the [indices](Self::places_of) of its keys. Keys without an
+    /// index count as absent.
     pub(super) fn run_at(
         &mut self,
         call: &mut Call,
@@ -232,7 +250,8 @@ impl Draft {
         Ok(reply)
     }
 
-    /// Runs a call once. If it succeeds, `changes` has one for each of its keys.
+    /// Runs a call once, without recording its changes in the draft. If it succeeds, `changes` has one item
+    /// for each of its keys.
     fn attempt(
         &mut self,
         call: &mut Call,
@@ -277,8 +296,9 @@ impl Draft {
         Ok(reply)
     }
 
-    /// Leaves the call's slot as the only owner of its collection, if it may be edited in place. Returns the
-    /// key's place then. The draft is spoiled until the collection comes back.
+    /// Gives up the draft's reference to a changed collection, so that the call becomes its only owner and
+    /// can edit it in place. Returns the key's index if it did so. The draft is spoiled until the collection
+    /// comes back.
     fn lend(&mut self, call: &Call, places: &[Option<usize>]) -> Option<usize> {
         let (&[Some(at)], true) = (places, self.edits_in_place && !self.is_spoiled) else { return None };
         if call.keys[0].access != Access::Update || matches!(self.changed_value(at)?, Value::String(_)) {
@@ -289,8 +309,8 @@ impl Draft {
         Some(at)
     }
 
-    /// Runs work that looks into values. It must not lock keys, because an interruption would unwind
-    /// through the engine.
+    /// Runs work that looks into values, and turns a missing or damaged page into an error. A page miss
+    /// unwinds the stack, so `work` must not lock keys: the unwinding would pass through the engine.
     pub fn with_pages<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, CommandError>,
@@ -309,7 +329,8 @@ impl Draft {
         })
     }
 
-    /// Like [`Self::look_at`], with the whole value in memory.
+    /// Returns a locked key's current entry like [`Self::look_at`], with all pages of the value loaded into
+    /// memory. Fails if the value is too large for that.
     pub fn load(&mut self, key: &Key) -> Result<Option<Entry>, CommandError> {
         let Some(entry) = self.look_at(key)? else { return Ok(None) };
         tercet_coordinator::check_loadable(entry.value.stored_len())
@@ -344,7 +365,8 @@ impl Draft {
         self.wanted_databases.is_empty().then_some(output)
     }
 
-    /// The databases to be held for a swap in the next run, if this one could not swap.
+    /// The databases that the next run must hold for a swap, if this run could not swap them. Empty
+    /// otherwise.
     pub(super) fn unsettled(&self) -> &[Databases] {
         self.transaction.renaming.as_ref().map_or(&[], |renaming| &renaming.unsettled)
     }
@@ -354,22 +376,25 @@ impl Draft {
         self.transaction.renaming.as_ref().map_or(database, |renaming| renaming.names.stored(database))
     }
 
-    /// Shows the scout words from which the program may build the names of keys.
+    /// Tells the scout about words, such as a script's arguments, from which the program may build the names
+    /// of keys.
     pub fn foresee(&mut self, words: &[Bytes]) {
         self.scout.iter_mut().for_each(|scout| scout.names.see(words));
     }
 
-    /// Like [`Self::foresee`], for the strings in a reply.
+    /// Tells the scout about the strings in a reply, from which the program may build the names of keys.
     pub fn foresee_from(&mut self, reply: &Reply) {
         self.scout.iter_mut().for_each(|scout| scout.names.see_reply(reply));
     }
 
-    /// Whether the run goes on only to find the keys that it needs.
+    /// Whether this is a dry run, which goes on only to find the keys that the program needs, and is then
+    /// thrown away.
     pub fn is_dry(&self) -> bool {
         self.scout.as_ref().is_some_and(|scout| scout.is_dry())
     }
 
-    /// Locks the keys that are not locked yet, or notes them as missing.
+    /// Locks those of the keys that are not locked yet, if `may_extend` allows it. Keys that this run cannot
+    /// get are recorded as missing, so that the program runs again.
     pub(super) fn lock_if<'a>(
         &mut self,
         may_extend: bool,
@@ -384,7 +409,7 @@ impl Draft {
             if !self.scout.as_ref().is_some_and(|scout| scout.experience.has_guessed) {
                 return Err(too_many);
             }
-            // It starts again without guesses.
+            // The program starts again without guesses.
             (self.refusal, self.missing) = (Some(OpError::NotTaken.into()), keys);
             return Ok(());
         }
@@ -408,7 +433,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Adds the scout's guesses to keys that are not at hand. `None` if the run is to go on without them.
+    /// Waits on the program's thread for further keys. If they are not available at once, the scout's guesses
+    /// are added to `keys` and fetched with them. Returns `None` if the run is to go on without the keys.
     fn extend_on_thread(&mut self, keys: &mut Vec<Key>) -> Option<Result<(), CommitError>> {
         let Self { runtime: Some(runtime), transaction, scout, waited, .. } = self else { return None };
         block_on(runtime, waited, async {
@@ -446,7 +472,8 @@ impl Draft {
         Ok(Slot::whole(used.key.clone(), self.entry(at)?.cloned()))
     }
 
-    /// The key's value is decoded once for all calls.
+    /// Returns the current entry of the key at this index. Its value is decoded at the first use, once for
+    /// all calls.
     pub(super) fn entry(&mut self, at: usize) -> Result<Option<&Entry>, CommandError> {
         Ok(match &mut self.cells[at].entry {
             Some(entry) => entry.as_ref(),
@@ -465,7 +492,8 @@ impl Draft {
         self.changed.iter().map(move |at| (&self.transaction.keys()[*at], data_type(*at)))
     }
 
-    /// The value that calls have given the key at this place.
+    /// Returns the new value of the key at this index, or `None` if no call has changed the key, or it is
+    /// deleted.
     pub(super) fn changed_value(&self, at: usize) -> Option<&Value> {
         let Cell { entry: Some(Some(entry)), is_changed: true, .. } = &self.cells[at] else { return None };
         Some(&entry.value)
@@ -480,12 +508,13 @@ impl Draft {
         self.transaction.place_of(key).is_some_and(|at| matches!(self.cells[at].entry, Some(None)))
     }
 
-    /// Has a message or an event sent after the commit.
+    /// Queues a Pub/Sub message or a keyspace event, to be sent after the commit.
     pub fn add_notice(&mut self, notice: Notice) {
         self.notices.push(notice);
     }
 
-    /// Has `effect` run if this is the program's last run, even if that fails. Otherwise it is dropped.
+    /// Registers `effect` to be called if this is the program's last run, even if that run fails. If the
+    /// program runs again, the effect is dropped.
     pub fn defer(&mut self, effect: impl FnOnce() + Send + 'static) {
         self.deferred.0.push(Box::new(effect));
     }

@@ -14,10 +14,12 @@ use super::Failure;
 use super::atomic::Keys;
 use super::draft::Draft;
 
-/// Longer than a time slice of the operating system, so that being preempted rarely ends a run.
+/// How long a program may run inline, in its client's task. It is longer than a time slice of the operating
+/// system, so that being preempted rarely ends a run.
 const INLINE_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// Work that may be run several times. Only the last run counts.
+/// The work of one transaction, such as a command or a script. It may be run several times, and only the last
+/// run is committed.
 pub struct Program<T = Reply> {
     /// The keys that are known in advance. With `is_slow`, the program is not tried inline.
     pub keys: Keys,
@@ -36,7 +38,7 @@ impl From<Call> for Program<Result<Reply, CommandError>> {
 /// Why a run ended early. None of its changes count.
 #[derive(Debug)]
 pub enum Halt {
-    /// It cannot be finished inline, or not with the keys that it has.
+    /// The run cannot be finished inline, or not with the keys that it has, and must be repeated.
     NeedsThread,
     Failed(Failure),
 }
@@ -49,7 +51,7 @@ impl<E: Into<Failure>> From<E> for Halt {
 
 /// The context of one run of a program.
 pub struct Scope {
-    /// `None` once the run has ended.
+    /// The draft on which the run works. `None` once the run has ended.
     draft: Mutex<Option<Box<Draft>>>,
     started_at: Instant,
     is_inline: bool,
@@ -77,7 +79,8 @@ impl Scope {
         self.started_at.elapsed().saturating_sub(self.draft().waited)
     }
 
-    /// A program has to call this regularly while it computes.
+    /// Fails if the run has to stop, because it has used up its time inline, or its budget as a dry run. A
+    /// program has to call this regularly while it computes.
     pub fn check_time(&self) -> Result<(), Halt> {
         let may_go_on = match self.is_inline {
             true => self.started_at.elapsed() <= INLINE_TIME_MAX,
@@ -102,7 +105,8 @@ impl Scope {
         if is_refused || draft.interrupt.is_some() { Err(Halt::NeedsThread) } else { Ok(reply) }
     }
 
-    /// Waits for something that changes no key, with the program's keys still locked.
+    /// Waits for a future that changes no key, with the program's keys still locked. Fails with
+    /// [`Halt::NeedsThread`] in an inline run or a dry run, which may not wait.
     pub fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, Halt> {
         if self.draft().is_dry() {
             return Err(Halt::NeedsThread);

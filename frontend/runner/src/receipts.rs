@@ -1,4 +1,7 @@
 //! Looks for a command's receipt before it runs, and stores one with its changes.
+//!
+//! A receipt is the stored reply of a write. It is committed in the write's own transaction, so a command
+//! that is sent again after a failover takes effect only once.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -9,7 +12,8 @@ use tercet_coordinator::receipts::CommandId;
 use super::draft::Draft;
 use super::program::{Halt, Program, Scope};
 
-/// The output of a program, if it is what the client is answered.
+/// The output of a program that can be converted to and from the client's reply, so that a receipt can store
+/// it.
 pub trait Output: Send + 'static {
     fn to_reply(&self) -> Cow<'_, Reply>;
     fn from_reply(reply: Reply) -> Self;
@@ -36,12 +40,14 @@ impl Output for Result<Reply, CommandError> {
 }
 
 impl<T: Output> Program<T> {
-    /// The same program, which takes effect at most once for this id.
+    /// Wraps the program so that it takes effect at most once for this id. The wrapper returns the reply in
+    /// an existing receipt, or else runs the program and records a receipt.
     pub(super) fn with_receipt(self, id: CommandId) -> Self {
         let Self { mut keys, mut run } = self;
         if let Some(key) = id.key() {
             keys.only_reads = false;
-            // Otherwise it is locked later, so that the other keys need not be read whole.
+            // Otherwise the key of the receipts is locked later, so that the other keys need not be read
+            // whole.
             keys.names.extend((keys.whole && !keys.is_blind).then(|| key.clone()));
         }
         let run = move |scope: &Arc<Scope>| -> Result<T, Halt> {
@@ -57,17 +63,19 @@ impl<T: Output> Program<T> {
 }
 
 impl Draft {
-    /// Locks the command's receipts. See [`CommandId::find_receipt`].
+    /// Locks the key that holds the command's receipts, and returns the reply of an earlier attempt if there
+    /// was one. See [`CommandId::find_receipt`].
     pub fn find_receipt(&mut self, id: &CommandId) -> Result<Option<Reply>, CommandError> {
         let Some(key) = id.key() else { return Ok(None) };
         self.lock_if(true, [key])?;
         self.with_pages(|draft| id.find_receipt(draft.look_at(key)?.as_ref()))
     }
 
-    /// Call it after [`Self::find_receipt`] and the command.
+    /// Adds the command's receipt to the draft, if it needs one. Call it after [`Self::find_receipt`] and
+    /// after the command has run.
     pub fn record(&mut self, id: &CommandId, reply: &Reply) -> Result<(), CommandError> {
         if !self.counts() {
-            // Its reply must not be remembered.
+            // The run will be repeated, so its reply must not be remembered.
             return Ok(());
         }
         let has_effect = self.changed().len() > 0

@@ -1,4 +1,5 @@
-//! Rows, as the coordinator has them, and what commands see of them.
+//! Converts between the coordinator's stored rows and the slots, entries and changes that commands work with.
+//! A value is decoded only as far as a call needs it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,8 +12,8 @@ use tercet_common::{Content, DataType, Row, UnixMillis, Value};
 use tercet_coordinator::status::describe_key;
 use tercet_coordinator::{Change, Coordinator};
 
-/// A call's view of one of its keys. `bytes`: those of a large string that it needs, see
-/// [`slice`].
+/// Builds a call's view of one of its keys from the key's row. `bytes` is the part of a large string that the
+/// call needs, if it has been fetched: see [`slice`].
 pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> Result<Slot, CommandError> {
     let key = used.key.clone();
     let Some((row, outline)) = row.and_then(|row| Some((row, outline(row)?))) else {
@@ -22,7 +23,7 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
         // Only its events depend on whether the key exists.
         return Ok(Slot::outline(key, outline));
     }
-    // Not even their types and lengths are known. The root of an intact string would be open.
+    // Not even the type and length of such a value are known. The root of an intact string would be open.
     if used.access == Access::Read
         && (row.content.is_quarantined() || outline.data_type == DataType::PagedString)
     {
@@ -47,12 +48,12 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
     })
 }
 
-/// Whether the key, or one of its fields, may be live at the first time and not at the second.
+/// Whether the key has expired by `to`, or one of its fields may expire between the two times.
 pub(super) fn may_expire_between(row: &Row, from: UnixMillis, to: UnixMillis) -> bool {
     row.content.is_expired(to) || row.content.may_lose_fields(from.min(to), from.max(to))
 }
 
-/// Whether [`entry`] costs next to nothing.
+/// Whether the row's value needs no decoding, so that [`entry`] costs next to nothing.
 pub(super) fn is_decoded(row: &Row) -> bool {
     matches!(row.content, Content::Open { .. } | Content::Value { data_type: DataType::String, .. })
 }
@@ -80,7 +81,8 @@ pub fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
     }
 }
 
-/// `None` for a tombstone. A large value without its bytes counts as damaged.
+/// Decodes stored content into the entry that commands use, or `None` for a tombstone. A large value without
+/// its bytes counts as damaged.
 #[inline]
 pub fn entry_of(content: &Content) -> Result<Option<Entry>, Damaged> {
     let (value, expires_at) = match content {

@@ -11,22 +11,24 @@ use tokio::runtime::Handle;
 
 use crate::Failure;
 
-/// How a program begins on its thread.
+/// The locks that a program holds, or has to take, when it moves to a thread.
 pub(crate) enum Start {
     Unlocked,
-    /// It keeps these locks only if a thread is free.
+    /// The program holds the locks of this transaction. It keeps them only if a thread is free at once.
     Locked(Box<Transaction>),
-    /// It has yet to take these databases exclusively.
+    /// The program has yet to take these databases exclusively, and then its keys.
     Excluding(Vec<Databases>),
 }
 
-/// Proves that its holder has a program's thread.
+/// A token that proves that its holder runs on one of the threads for programs, and so may block.
 pub(crate) struct Thread {
     runtime: Handle,
     _place: Place,
 }
 
 impl Thread {
+    /// Waits for a free thread in the pool for programs, and runs `work` on it. If it has to wait, the locks
+    /// in `start` are freed first, because the programs on those threads may be waiting for the same keys.
     pub(crate) async fn run<T: Send + 'static>(
         coordinator: Coordinator,
         mut start: Start,

@@ -10,14 +10,17 @@ use tercet_hub::watches::Watch;
 
 use super::draft::Draft;
 
-/// Larger values are not compared; they count as changed if their stored form has.
+/// The size of the largest value whose bytes WATCH compares. A larger value counts as changed if its stored
+/// form has changed.
 const COMPARED_BYTES_MAX: usize = 1024 * 1024;
 
+/// A key that a client watches, with the state from which EXEC can tell whether it has changed.
 pub struct Watched {
     pub key: Key,
-    /// Notices the writes of clients.
+    /// The registration in the hub that notices clients' writes to the key.
     watch: Watch,
-    /// Reveals expiry, flushes, swaps, and uncertain writes that take effect late.
+    /// The key's version when WATCH began. Comparing it at EXEC reveals expiry, flushes, swaps, and uncertain
+    /// writes that take effect late.
     version: Option<Arc<Row>>,
 }
 
@@ -47,8 +50,9 @@ impl Watched {
     }
 }
 
-/// Repairs and checkpoints give the same content another ballot. The put of a logged version
-/// outranks every earlier write, so none of those can take its place.
+/// Whether two versions of a watched key count as the same, although repairs and checkpoints give the same
+/// content another ballot. A logged version `then` always passes: its put outranks every earlier write, so
+/// none of those can take its place.
 fn is_same(then: &Row, now: &Row) -> bool {
     then.key == now.key
         && (then.ballot == now.ballot

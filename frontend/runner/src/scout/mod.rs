@@ -14,27 +14,32 @@ use tercet_coordinator::{CommitError, Transaction};
 
 use self::names::Names;
 
-/// About as many steps take as long as a fetch.
+/// The approximate cost of fetching a key, in steps of a script.
 const FETCH_STEPS: usize = 64;
-/// So many single fetches come before the first dry run. Most scripts need fewer.
+/// The fewest single fetches that a script makes before its first dry run. Most scripts need fewer.
 const PATIENCE_MIN: usize = 16;
-/// A script whose keys differ in each run must end too.
+/// The most dry runs for one program, so that a script whose keys differ in each run ends too.
 const DRY_RUNS_MAX: usize = 32;
-/// A dry run may take this many steps without finding a key, or as many as came before it.
+/// The steps that a dry run may always take without finding a key. If the run took more steps before it
+/// became dry, it may take that many.
 const IDLE_STEPS_MIN: usize = 1_000;
-/// It may find this many keys, and more for each step that came before it.
+/// The number of keys that a dry run may always find. Each step before the run became dry allows
+/// [`FOUND_PER_STEP`] more.
 const FOUND_MIN: usize = 4_096;
 const FOUND_PER_STEP: usize = 16;
-/// The keys in the first and in the largest request for what it has found.
+/// The number of keys in the first request for the keys that a dry run has found. The requests double up to
+/// [`REQUEST_KEYS_MAX`].
 const REQUEST_KEYS_MIN: usize = 16;
 const REQUEST_KEYS_MAX: usize = 16_384;
-/// These requests end after this many bytes, or as many as the transaction had.
+/// The bytes of values after which no more of a dry run's keys are fetched. If the transaction held more
+/// bytes already, that amount is the limit.
 const FETCHED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
-/// What the runs of one program pass on to each other.
+/// The scouting state that one run of a program passes on to the next.
 #[derive(Clone, Copy)]
 pub(crate) struct Experience {
-    /// It doubles after a dry run that did not pay, so a chain of dependent keys causes few runs.
+    /// The number of single fetches to allow before a dry run. It doubles after a dry run that did not pay,
+    /// so a chain of dependent keys causes few runs.
     patience: usize,
     dry_runs: usize,
     /// Whether the program may have asked for keys that it does not need.
@@ -47,7 +52,8 @@ impl Default for Experience {
     }
 }
 
-/// Serves one run.
+/// Predicts the keys of one run of a script, and decides when that run becomes a dry run and when a dry run
+/// ends.
 #[derive(Default)]
 pub(crate) struct Scout {
     pub(crate) experience: Experience,
@@ -55,7 +61,7 @@ pub(crate) struct Scout {
     single_fetches: usize,
     real_steps: usize,
     dry_steps: usize,
-    /// Empty until the run is dry.
+    /// The missing keys that the dry run has found. Empty until the run becomes dry.
     found: HashSet<Key>,
 }
 
@@ -64,7 +70,8 @@ impl Scout {
         Box::new(Self { experience, ..Self::default() })
     }
 
-    /// The keys to fetch together with these, which are not at hand.
+    /// Returns the keys that the script will probably need next, to be fetched together with the `missed`
+    /// ones.
     pub(crate) fn guess(&mut self, missed: &[Key]) -> Vec<Key> {
         let guesses = self.names.following(missed);
         self.experience.has_guessed |= !guesses.is_empty();
@@ -72,13 +79,15 @@ impl Scout {
         guesses
     }
 
-    /// Whether single fetches have cost more than it would to repeat the run.
+    /// Whether the run should go on as a dry run, because fetching keys one by one has cost more than
+    /// repeating the run would.
     pub(crate) fn prefers_dry_run(&self) -> bool {
         self.experience.dry_runs < DRY_RUNS_MAX
             && self.single_fetches > self.experience.patience.max(self.real_steps / FETCH_STEPS)
     }
 
-    /// The run goes on without these keys. Leaves those that are new.
+    /// Records that the run goes on without these keys, which makes it a dry run. Removes from `keys` those
+    /// that were found earlier.
     pub(crate) fn go_without(&mut self, keys: &mut Vec<Key>) {
         self.experience.has_guessed = true;
         keys.retain(|key| self.found.insert(key.clone()));
@@ -88,7 +97,8 @@ impl Scout {
         !self.found.is_empty()
     }
 
-    /// Counts a step, and returns whether the run may go on. A loop may wait for a key that it cannot see.
+    /// Counts a step of the script, and returns whether the run may go on. Dry runs are limited, because a
+    /// script may loop until it finds a key that a dry run cannot see.
     pub(crate) fn step(&mut self) -> bool {
         *if self.is_dry() { &mut self.dry_steps } else { &mut self.real_steps } += 1;
         self.found.len() <= FOUND_MIN + FOUND_PER_STEP * self.real_steps
@@ -107,7 +117,7 @@ impl Scout {
     }
 }
 
-/// The size of the transaction's values from this place on.
+/// The total size, in bytes, of the values of the transaction's keys from the index `place` on.
 pub(crate) fn bytes_from(transaction: &Transaction, place: usize) -> usize {
     transaction.rows()[place..].iter().flatten().map(|row| row.content.data_len()).sum()
 }

@@ -11,32 +11,37 @@ use hashbrown::HashMap;
 use tercet_commands::Reply;
 use tercet_common::{Database, Key};
 
-/// A shorter list is not worth remembering.
+/// The fewest elements that a list must have to be remembered for guessing.
 const LIST_LEN_MIN: usize = 4;
-/// A longer element is hardly part of a name.
+/// The length in bytes of the longest element that is remembered. A longer one is hardly part of a key's
+/// name.
 const ELEMENT_BYTES_MAX: usize = 512;
-/// The memory for elements, each with its overhead. When it is full, all are forgotten.
+/// The most memory, in bytes, for remembered elements and their overhead. When it is full, all are forgotten.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 const ELEMENT_OVERHEAD: usize = 96;
-/// Of one miss, only so many keys are looked at, and so many places in each.
+/// The most keys of one miss from which guesses are made. [`CUTS_MAX`] limits the positions at which each
+/// name is split.
 const MISSED_MAX: usize = 16;
 const CUTS_MAX: usize = 24;
 const WALKS_MAX: usize = 1_024;
 const WINDOW_MAX: usize = 1_024;
-/// How many elements a walk may skip beyond its window, because their keys were in memory.
+/// How many list elements a script may skip beyond the guessed ones, and still count as walking through the
+/// list. It skips those whose keys were in memory.
 const GAP_MAX: usize = 64;
-/// After a request that brought more than this, the windows start from nothing again.
+/// The bytes of values in one fetch above which guessing starts again with empty windows, so that few large
+/// values are fetched in vain.
 const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Default)]
 pub(crate) struct Names {
     lists: Vec<Vec<Bytes>>,
-    /// Where each element is in the longest list that has it. It covers the first `indexed` lists, so a script
-    /// without misses does not pay for it.
+    /// The position of each element in the longest list that has it. The map covers only the first `indexed`
+    /// lists, and is filled at a miss, so a script without misses does not pay for it.
     places: HashMap<Bytes, Place>,
     indexed: usize,
     bytes: usize,
-    /// By what stands before and behind the element in a name.
+    /// The script's progress through a list for each pattern of names: a database, and the text before and
+    /// after the element.
     walks: HashMap<(Database, Bytes, Bytes), Walk>,
 }
 
@@ -48,7 +53,7 @@ struct Place {
 
 struct Walk {
     missed: Place,
-    /// How many keys were guessed then.
+    /// The number of keys that were guessed at the walk's last miss.
     window: usize,
 }
 
@@ -77,7 +82,8 @@ impl Names {
         self.lists.push(list.into_iter().map(|element| Bytes::copy_from_slice(element)).collect());
     }
 
-    /// The keys that probably come after these.
+    /// Returns the keys that the script will probably use after the `missed` ones, judging by the lists that
+    /// it has seen.
     pub(super) fn following(&mut self, missed: &[Key]) -> Vec<Key> {
         self.index();
         if self.walks.len() > WALKS_MAX {
@@ -90,7 +96,7 @@ impl Names {
         guesses
     }
 
-    /// Records the size of the values that a request has brought.
+    /// Records the size of the values that a fetch has brought. After large values, guessing starts afresh.
     pub(crate) fn fetched(&mut self, bytes: usize) {
         if bytes > REQUEST_BYTES_MAX {
             self.walks.clear();
@@ -109,7 +115,8 @@ impl Names {
         self.indexed = self.lists.len();
     }
 
-    /// The next keys, if this part of the name is an element that continues a walk in either direction.
+    /// Returns the keys for the next elements of a list, if this part of the key's name is an element that
+    /// continues a walk through the list in either direction.
     fn walk(&mut self, key: &Key, part: Range<usize>) -> Option<Vec<Key>> {
         let place = *self.places.get(&key.as_bytes()[part.clone()])?;
         let (prefix, suffix) = (key.bytes().slice(..part.start), key.bytes().slice(part.end..));
@@ -139,7 +146,8 @@ fn items(reply: &Reply) -> impl Iterator<Item = &Reply> {
     single.iter().chain(pairs.iter().map(|(first, _)| first)).chain(pairs.iter().map(|(_, second)| second))
 }
 
-/// The parts of a name that may be an element. They begin and end at punctuation, or else where digits do.
+/// Returns the ranges of a key's name that may be an element of a list. They begin and end at punctuation, or
+/// else where digits do.
 fn parts(name: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let is_in_word = |at: &usize| name[at - 1..=*at].iter().all(u8::is_ascii_alphanumeric);
     let is_at_digits = |at: &usize| name[at - 1].is_ascii_digit() != name[*at].is_ascii_digit();
@@ -157,7 +165,8 @@ mod tests {
 
     use super::*;
 
-    /// The requests and the locked keys of a script that has seen 5,000 numbers, and puts these into `form`.
+    /// Simulates a script that has seen 5,000 numbers, and uses the keys made by putting the `used` ones into
+    /// `form`. Returns the number of its requests and of its locked keys.
     fn walk(form: &str, used: impl IntoIterator<Item = usize>, value_bytes: usize) -> (usize, usize) {
         let (mut names, mut locked, mut requests) = (Names::default(), HashSet::new(), 0);
         names.see_reply(&Reply::array((0..5_000).map(|number| Reply::bulk(number.to_string()))));

@@ -23,11 +23,12 @@ pub use self::replies::Ticket;
 use self::replies::{Replies, Tickets};
 use super::Pending;
 
-/// The most commands in a group, and the most bytes of their arguments. What they write then fits into the
-/// log without overflow rows.
+/// The most commands in a squashed group. Together with [`BYTES_MAX`], the limit on their arguments, it lets
+/// their writes fit into the log without overflow rows.
 const COMMANDS_MAX: usize = 256;
 const BYTES_MAX: usize = 32 * 1024;
-/// A read or a transaction takes no further command after this long, so that other clients have their turn.
+/// The time after which a squashed read or transaction takes no further command, so that other clients have
+/// their turn.
 const SLICE: Duration = Duration::from_micros(500);
 
 /// The engine's limits on a value. A commit sees only the last value of each key, so those in between
@@ -52,19 +53,20 @@ impl SizeLimits {
     }
 }
 
-/// How a group begins to run.
+/// Whether a group of pipelined commands starts as one shared read, or as transactions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Reads,
     Transactions,
 }
 
-/// Commands that have been gathered, and have not started.
+/// Neighbouring commands of a pipeline that have been gathered to run together, and have not started.
 pub(super) struct Group {
     pub(super) kind: Kind,
     coordinator: Coordinator,
     limits: SizeLimits,
-    /// Each has keys, all in one database.
+    /// The gathered calls, each with the id for its receipt if it needs one. Each call has keys, all in one
+    /// database.
     calls: Vec<(Call, Option<CommandId>)>,
     bytes: usize,
     tickets: Tickets,

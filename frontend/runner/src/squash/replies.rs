@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::Pending;
 
-/// One item for each of some consecutive commands.
+/// The replies of some consecutive commands of a group, with one item for each command.
 type Items = BoxStream<'static, Pending>;
 
 pub(super) fn channel() -> (Replies, Tickets) {
@@ -24,7 +24,8 @@ pub(super) fn channel() -> (Replies, Tickets) {
 pub(super) struct Replies(mpsc::UnboundedSender<Items>);
 
 impl Replies {
-    /// Answers the next commands. The client's task polls the future, and takes each item when it is due.
+    /// Supplies the replies of the group's next commands, as a future. The client's task polls that future,
+    /// and takes each item when it is due.
     pub(super) fn send<I>(&self, items: impl Future<Output = I> + Send + 'static)
     where
         I: IntoIterator<Item = Pending, IntoIter: Send> + 'static,
@@ -51,7 +52,8 @@ impl Tickets {
     }
 }
 
-/// A command's claim to its reply. It may be polled once the group's earlier tickets are ready.
+/// A handle from which a squashed command gets its reply. It may be polled only once the group's earlier
+/// tickets are ready.
 pub struct Ticket {
     queue: Arc<Mutex<Queue>>,
     place: usize,

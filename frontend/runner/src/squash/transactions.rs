@@ -25,16 +25,17 @@ use crate::receipts::Output;
 use crate::sequence::{Cost, Executor, reads_cold_slice};
 use crate::{Failure, Pending};
 
-/// After a transaction that ended early, the next asks for the keys of this many times as many commands.
-/// So the work on keys that go unused stays in proportion.
+/// The factor by which the next transaction may have more commands than the last one has executed. So after a
+/// transaction that ended early, the work on keys that go unused stays in proportion.
 const GROWTH: usize = 8;
 
 struct Command {
     call: Call,
     id: Option<CommandId>,
-    /// Brings its keys into memory while earlier commands wait.
+    /// The task that brings the command's keys into memory while earlier commands wait, if one was started.
     fetch: Option<JoinHandle<Result<(), Failure>>>,
-    /// It has failed to run with others.
+    /// Whether the command needs a transaction of its own, because an attempt to run it with others has
+    /// failed.
     runs_alone: bool,
 }
 
@@ -45,24 +46,25 @@ impl Command {
     }
 }
 
-/// What a command has done to a draft.
+/// The result of one command in a shared transaction, kept until the commit's outcome is known.
 struct Ran {
     reply: Result<Reply, CommandError>,
     only_reads: bool,
     has_effect: bool,
 }
 
-/// A group on its way through the locks.
+/// The state of a group of pipelined commands while it is executed, in as few transactions as possible.
 pub(crate) struct Squash {
     coordinator: Coordinator,
     limits: SizeLimits,
-    /// Those that have not executed. All earlier ones have their place in `replies`.
+    /// The commands that have not executed yet, in order. All earlier ones have their place in `replies`.
     commands: VecDeque<Command>,
     replies: Replies,
-    /// The most commands of the next transaction.
+    /// The most commands that the next transaction may take.
     len_max: usize,
     has_fetched: bool,
-    /// Held until the last command is answered.
+    /// A token by which the connection knows that it has unanswered commands. Clones of it are held until the
+    /// last command is answered.
     unanswered: Arc<()>,
     cost: Arc<Cost>,
     writes: Option<OpenWrites>,
@@ -105,7 +107,8 @@ impl Squash {
         }
     }
 
-    /// Awaits a future. If that takes a wait, the misses of the commands from this place on overlap with it.
+    /// Awaits a future. If it is not ready at once, the keys of the commands from index `from` on are fetched
+    /// meanwhile, so that the waits overlap.
     async fn fetching_from<T>(&mut self, from: usize, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         if let Some(output) = future.as_mut().now_or_never() {
@@ -196,7 +199,9 @@ impl Squash {
         }
     }
 
-    /// `writer` is one of the commands that need a receipt.
+    /// Runs up to `len` commands in a transaction that holds its locks, commits it, and queues their replies.
+    /// Commands that cannot share it are marked to run alone. `writer` is the id of one of the commands that
+    /// need a receipt.
     fn transact(&mut self, transaction: Transaction, is_blind: bool, writer: Option<CommandId>, len: usize) {
         let (began_at, limits) = (Instant::now(), crate::limits(&self.coordinator));
         let mut draft = Draft::new(transaction, is_blind, false, rand::random(), limits);
@@ -227,17 +232,19 @@ impl Squash {
         }));
     }
 
-    /// Has the first commands run alone.
+    /// Marks the next `count` commands to run each in a transaction of its own.
     fn separate(&mut self, count: usize) {
         self.commands.range_mut(..count).for_each(|command| command.runs_alone = true);
     }
 
-    /// Runs commands until one cannot follow. `None` if that one has made the draft useless. It then runs alone.
+    /// Runs up to `len` commands on the draft, until one cannot join or the time `until` has passed, and
+    /// returns their results. Returns `None` if a command has made the draft unusable; that command is marked
+    /// to run alone.
     fn run(&mut self, draft: &mut Draft, len: usize, until: Instant) -> Option<Vec<Ran>> {
         let mut ran = Vec::with_capacity(len);
         for Command { call, runs_alone, .. } in self.commands.range_mut(..len) {
             let places = draft.places_of(call);
-            // Clients block while they hold the key's lock, so only this look is sure.
+            // Clients block while they hold the key's lock, so only this check under the lock is reliable.
             if places.contains(&None) || is_awaited(&self.coordinator, call) {
                 break;
             }
@@ -285,7 +292,8 @@ impl Squash {
     }
 }
 
-/// A blocked client is served right after the command that gives it something, and may need other keys.
+/// Whether a blocked client waits for one of the call's keys. Such a call is not squashed, because the client
+/// is served right after it, and may need other keys.
 fn is_awaited(coordinator: &Coordinator, call: &Call) -> bool {
     call.keys.iter().any(|used| coordinator.waiters().has(&used.key))
 }
