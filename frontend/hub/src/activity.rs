@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 use metrics::{Counter, Histogram};
 use tercet_common::metrics as m;
 
-/// The recorder must be installed before the first use.
+/// The process's metrics of transactions, scripts, Pub/Sub and eviction. The metrics recorder must be
+/// installed before the first use.
 pub static ACTIVITY: LazyLock<Activity> = LazyLock::new(|| Activity {
     committed: m::TRANSACTIONS.counter(&["committed"]),
     restarted: m::TRANSACTIONS.counter(&["restarted"]),

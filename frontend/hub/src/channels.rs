@@ -1,4 +1,8 @@
-//! The subscriptions of all clients.
+//! Pub/Sub: the subscriptions of all clients of this frontend, and the delivery of messages to their inboxes.
+//!
+//! One table under one lock maps channels, patterns and shard channels to their subscribers. After a cluster
+//! is divided or merged, a short backlog keeps the messages for subscribers that are still moving to this
+//! frontend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +19,8 @@ use super::inbox::{Inbox, Push};
 /// A subscription's approximate memory overhead beside its name.
 const SUBSCRIPTION_OVERHEAD_BYTES: usize = 320;
 
-/// Limits on the [`Backlog`].
+/// How long the [`Backlog`] keeps messages for subscribers that are moving here. [`BACKLOG_BYTES_MAX`] limits
+/// its size.
 const BACKLOG_TIME_MAX: Duration = Duration::from_secs(5);
 const BACKLOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -75,7 +80,7 @@ impl Subscriptions {
         self.bytes() == 0
     }
 
-    /// Their size in memory.
+    /// The approximate memory that the client's subscriptions take, in bytes.
     pub fn bytes(&self) -> usize {
         self.0.lock().bytes
     }
@@ -86,7 +91,7 @@ impl Subscriptions {
     }
 }
 
-/// By client id.
+/// The inboxes of the clients that subscribe to one channel or pattern, by client id.
 type Subscribers = BTreeMap<u64, Arc<Inbox>>;
 
 /// The first messages after a cluster was divided or merged, for subscribers that are still moving here.
@@ -94,11 +99,13 @@ struct Backlog {
     messages: Vec<Message>,
     bytes: usize,
     since: Instant,
-    /// By address. A client comes again if its standby has to open a new relay stream.
+    /// The addresses of the clients that have been given the backlog, so that none gets it twice. A client
+    /// comes again if its standby has to open a new relay stream.
     arrived: BTreeSet<String>,
 }
 
-/// A queued message must not keep the whole read buffer of its sender alive.
+/// Copies a message into buffers of its own, so that queueing it does not keep the sender's whole read buffer
+/// alive.
 pub(super) fn detached(message: &Message) -> Message {
     let (channel, payload) =
         (Bytes::copy_from_slice(&message.channel), Bytes::copy_from_slice(&message.payload));
@@ -158,7 +165,8 @@ impl Table {
     }
 }
 
-/// Messages are handed out under one lock, so all subscribers see them in the same order.
+/// The Pub/Sub subscriptions of all clients of this frontend. Messages are handed out under one lock, so all
+/// subscribers see them in the same order.
 #[derive(Default)]
 pub struct Channels(Mutex<Table>);
 
@@ -195,7 +203,7 @@ impl Channels {
         }
     }
 
-    /// To this frontend's subscribers.
+    /// Delivers a message to the inboxes of this frontend's subscribers. Other frontends are not told.
     pub fn publish(&self, message: &Message) {
         let (mut table, mut copy) = (self.0.lock(), None);
         let mut copy = || copy.get_or_insert_with(|| detached(message)).clone();
@@ -213,14 +221,16 @@ impl Channels {
         }
     }
 
-    /// Begins the [`Backlog`].
+    /// Starts a [`Backlog`] of the published messages, for subscribers that are about to move to this
+    /// frontend.
     pub fn expect_arrivals(&self) {
         self.0.lock().backlog =
             Some(Backlog { messages: Vec::new(), bytes: 0, since: Instant::now(), arrived: BTreeSet::new() });
     }
 
-    /// Continues the subscriptions of a client from another gateway. It gets those of the backlog's messages,
-    /// or else of the `announced` ones, that it has subscribed to.
+    /// Restores the subscriptions of a client that comes from another gateway, and delivers the matching
+    /// messages that it has missed. These come from the backlog if there is one and the client is new to it,
+    /// and otherwise from `announced`.
     pub fn arrive(&self, inbox: &Arc<Inbox>, address: &str, names: &[(Kind, &Bytes)], announced: &[Message]) {
         let mut table = self.0.lock();
         names.iter().for_each(|(kind, name)| table.subscribe(inbox, *kind, name));
@@ -239,12 +249,12 @@ impl Channels {
         self.0.lock().matching(message).map(|(_, subscribers)| subscribers.len()).sum()
     }
 
-    /// The names that have a subscriber, in no order.
+    /// Returns the channels or patterns of this kind that have a subscriber, in no particular order.
     pub fn names(&self, kind: Kind) -> Vec<Bytes> {
         self.0.lock().by_kind[kind as usize].keys().cloned().collect()
     }
 
-    /// How many names have a subscriber.
+    /// The number of channels or patterns of this kind that have a subscriber.
     pub fn count(&self, kind: Kind) -> usize {
         self.0.lock().by_kind[kind as usize].len()
     }

@@ -1,8 +1,8 @@
-//! Hashes by the time at which their expired fields are to be removed.
+//! A schedule of the hashes whose expired fields have to be removed, ordered by time.
 //!
-//! Workers do not look into values, so the sweeper cannot find these keys. Every command that meets
-//! such a hash reports it here, for `tercet_runner::reaper`. A hash is due when its last field
-//! expires, or with each field while clients may be waiting for an event or an invalidation.
+//! Workers do not look into values, so the sweeper cannot find these keys. Every command that meets such a
+//! hash reports it here, for `tercet_runner::reaper`. A hash is due when its last field expires, or with each
+//! field while clients may be waiting for an event or an invalidation.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,8 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tercet_common::{Key, UnixMillis};
 
-/// About a million short keys. Beyond it, a hash is deleted once a command meets it again.
+/// The most memory for the schedule of hashes, enough for about a million short keys. A hash that does not
+/// fit is deleted only once a command meets it again.
 const BYTES_MAX: usize = 256 << 20;
 
 #[derive(Default)]
@@ -28,8 +29,8 @@ fn weight(key: &Key) -> usize {
 }
 
 impl EndingHashes {
-    /// The earliest time for a key counts, because the write that set a later one may yet fail.
-    /// Returns `false` if there is no room.
+    /// Schedules the removal of a hash's expired fields at `end`, and returns `false` if the schedule is
+    /// full. The earliest time for a key counts, because the write that set a later one may yet fail.
     pub fn note(&self, key: &Key, end: UnixMillis) -> bool {
         let mut schedule = self.0.lock();
         match schedule.by_key.get(key).copied() {
@@ -48,7 +49,7 @@ impl EndingHashes {
         self.0.lock().by_key.is_empty()
     }
 
-    /// Takes out a key whose time is over.
+    /// Removes and returns the hash that is due first, if its time is over at `now`.
     pub fn pop_due(&self, now: UnixMillis) -> Option<Key> {
         let mut schedule = self.0.lock();
         schedule.by_time.first().filter(|(end, _)| end.is_over(now))?;

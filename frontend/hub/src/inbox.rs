@@ -1,4 +1,9 @@
-//! The queue of what one client has yet to be told.
+//! A client's inbox: the queue of Pub/Sub messages, invalidations and MONITOR lines that it has yet to be
+//! sent.
+//!
+//! Any task may append to an inbox, and wakes the client's connection, which takes the pushes out. If the
+//! client falls too far behind, its invalidations are merged into one, or else the inbox is closed and the
+//! client disconnected.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,14 +20,15 @@ use super::channels::Subscriptions;
 /// The overhead of each push beside its text, so that empty ones are bounded too.
 const PUSH_OVERHEAD_BYTES: usize = 64;
 
-/// Something that is sent between replies. All of its receivers share one copy.
+/// A message that the server sends to a client unasked, between replies. All of its receivers share one copy.
 #[derive(Debug, PartialEq)]
 pub enum Push {
-    /// With the pattern that has matched, if it was one.
+    /// A Pub/Sub message, with the pattern that it has matched if the subscription was to a pattern.
     Message(Message, Option<Bytes>),
     Invalidate(Vec<Bytes>),
     InvalidateAll,
-    /// The client with this id, which received the invalidations, is gone.
+    /// Tells a tracking client that the client with this id, to which its invalidations were redirected, is
+    /// gone.
     RedirectBroken(u64),
     Monitor(String),
     /// Confirms a change of subscriptions, at its exact place among the messages.
@@ -54,7 +60,8 @@ impl Push {
 /// How far a client may fall behind: the `pubsub` class of `client-output-buffer-limit`.
 pub struct InboxLimits {
     pub hard_bytes: AtomicUsize,
-    /// May be exceeded for `soft_seconds`. 0 turns it off.
+    /// The soft limit on an inbox's size, in bytes. It may be exceeded for `soft_seconds`, and 0 turns it
+    /// off.
     pub soft_bytes: AtomicUsize,
     pub soft_seconds: AtomicU64,
 }
@@ -66,11 +73,12 @@ impl Default for InboxLimits {
     }
 }
 
-/// Anybody appends; the client's connection takes out.
+/// The bounded queue of pushes for one client. Any task may append to it, and the client's connection takes
+/// them out.
 pub struct Inbox {
     /// The id of the client.
     pub id: u64,
-    /// Wakes the connection.
+    /// Wakes the client's connection when a push is appended.
     pub waker: AtomicWaker,
     pub subscriptions: Subscriptions,
     /// Whether the client has connected to the Sentinel port, where patterns match only Sentinel's events.
@@ -134,7 +142,8 @@ impl Inbox {
         }
     }
 
-    /// Sets [`Self::is_at_sentinel`].
+    /// Returns the inbox with [`Self::is_at_sentinel`] set as given, which says whether its client uses the
+    /// Sentinel port.
     pub fn at_sentinel(self, is_at_sentinel: bool) -> Self {
         Self { is_at_sentinel, ..self }
     }
@@ -162,7 +171,8 @@ impl Inbox {
         self.take_while(count, bytes, |_| true)
     }
 
-    /// As [`Self::take`], but stops at [`Push::Unblocked`].
+    /// Takes the oldest pushes within the limits of [`Self::take`], but stops before [`Push::Unblocked`],
+    /// which marks the place of a blocked command's reply.
     pub fn take_before_reply(&self, count: usize, bytes: usize) -> Vec<Arc<Push>> {
         self.take_while(count, bytes, |push| *push != Push::Unblocked)
     }
@@ -206,7 +216,7 @@ impl Inbox {
         self.queue.lock().bytes
     }
 
-    /// Later pushes are dropped.
+    /// Closes the inbox, so that later pushes are dropped.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! The clients that have sent MONITOR.
+//! The clients that have sent MONITOR. Each command is formatted once, and appended to all their inboxes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,12 +34,13 @@ impl Monitors {
         self.is_active() && self.by_id.lock().contains_key(&id)
     }
 
-    /// Whether anybody is monitoring. Takes no lock.
+    /// Whether any client has sent MONITOR. The check takes no lock.
     pub fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)
     }
 
-    /// Shows a command. `source` is the client's address, or a word such as `lua`.
+    /// Sends a line that describes a command to all monitoring clients. `source` is the address of the
+    /// command's client, or a word such as `lua`.
     pub fn show(&self, database: Database, source: &str, words: &[Bytes]) {
         if !self.is_active() {
             return;

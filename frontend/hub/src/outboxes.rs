@@ -1,4 +1,7 @@
 //! Published messages on their way to the other frontends of a sharded cluster.
+//!
+//! Each other frontend has a bounded outbox, from which messages are taken in batches. A frontend that falls
+//! behind misses messages, and does not hold up the publishers or the other frontends.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -9,15 +12,16 @@ use tokio::sync::Notify;
 
 use super::channels::{detached, weight};
 
-/// A frontend that is this far behind misses further messages.
+/// The size in bytes at which an outbox is full. Its frontend misses further messages until it catches up.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Only a single message makes a larger batch.
+/// The most bytes in one batch of messages for another frontend. A single larger message makes a batch of its
+/// own.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Default)]
 pub struct Outboxes(Mutex<Vec<Weak<Outbox>>>);
 
-/// The queue for one frontend.
+/// The queue of published messages that have yet to be sent to one other frontend.
 #[derive(Default)]
 pub struct Outbox {
     queue: Mutex<Queue>,
@@ -32,7 +36,7 @@ struct Queue {
 }
 
 impl Outboxes {
-    /// It gets all messages until it is dropped.
+    /// Creates an outbox, which receives every published message until it is dropped.
     pub fn open(&self) -> Arc<Outbox> {
         let (outbox, mut all) = (Arc::default(), self.0.lock());
         all.retain(|other| other.strong_count() > 0);
@@ -56,7 +60,8 @@ impl Outboxes {
 }
 
 impl Outbox {
-    /// Waits for the oldest messages. Also says how many were dropped since the last call.
+    /// Waits until the outbox has messages, and takes a batch of the oldest. Also returns how many messages
+    /// were dropped since the last call.
     pub async fn take(&self) -> (Vec<Message>, u64) {
         while self.queue.lock().messages.is_empty() {
             self.filled.notified().await;

@@ -12,7 +12,8 @@ use tercet_common::Key;
 
 const PLACES: usize = 1 << 16;
 
-/// Hashes of keys. Allocated by the first edit, so that SET pays nothing until then.
+/// A fixed table with the hashes of the keys whose strings were edited in place. The first edit allocates it,
+/// so that SET pays nothing until then.
 #[derive(Default)]
 pub(super) struct RawStrings(OnceLock<Box<[AtomicU64]>>);
 

@@ -13,26 +13,32 @@ use tercet_common::eviction::EvictionPolicy;
 use tercet_common::{Content, Key, Row};
 use tokio::sync::watch;
 
-/// Writers may be ahead of eviction by one part in this many of the limit, or by [`SLACK_BYTES_MIN`].
+/// The divisor that gives the slack: writers may exceed the limit by this fraction of it before they wait for
+/// eviction, or by [`SLACK_BYTES_MIN`] if that is more.
 const SLACK_SHARE: i64 = 16;
 const SLACK_BYTES_MIN: i64 = 256 * 1024;
 
+/// The limit `maxmemory` and the estimated size of the data, shared between writers and eviction.
 pub struct SizeLimit {
     state: watch::Sender<State>,
-    /// A copy of the limit, which commands read without a lock.
+    /// The limit `maxmemory` in bytes, or 0 for none. It is a copy of the setting, which commands read
+    /// without a lock.
     bytes_max: AtomicI64,
-    /// Of this frontend's shards.
+    /// The estimated size of the data in this frontend's shards, in bytes.
     size: AtomicI64,
-    /// The size of the other shards: the part that counts against the limit here, and the rest.
+    /// The bytes in other frontends' shards that count against the limit here. `excused` has the rest of
+    /// their size.
     elsewhere: AtomicI64,
     excused: AtomicI64,
-    /// Writers wait for news of the other shards while `size` is at least this.
+    /// The value of `size`, in bytes, from which on writers wait for fresh sizes of the other shards.
     own_ceiling: AtomicI64,
-    /// Writers wait while the size is at least this.
+    /// The size in bytes, other shards included, from which on writers wait for counting and eviction to
+    /// catch up.
     ceiling: AtomicI64,
-    /// The last count was above the limit, and found nothing to evict.
+    /// Whether the last count was above the limit and found nothing to evict. Writes are then refused while
+    /// the size is above the limit.
     is_stuck: AtomicBool,
-    /// Some partition has no quorum of workers with room on their disks.
+    /// Whether some partition has no quorum of workers with room on their disks.
     pub are_disks_short: AtomicBool,
     pub evicted_keys: AtomicU64,
     /// `maxmemory-samples`: how many keys are looked at for each that is evicted.
@@ -44,29 +50,32 @@ struct State {
     settings: Settings,
     /// The last [`Settings::version`] whose limit has been met, or found out of reach.
     enforced: u64,
-    /// The last count of this frontend's shards under these settings, unless something has failed since.
+    /// The bytes in this frontend's shards at the last count under these settings, less those evicted since.
+    /// `None` before that count, and after a failure.
     counted: Option<i64>,
-    /// It had to evict, and found nothing.
+    /// Whether this frontend had to evict in its last round, and found no key to evict.
     is_exhausted: bool,
 }
 
-/// What a frontend that enforces a limit tells the others about its shards.
+/// The size of a frontend's shards and its settings for `maxmemory`, as it reports them to the other
+/// frontends.
 #[derive(Serialize, Deserialize)]
 pub struct Holding {
     pub bytes_max: i64,
     pub policy: String,
     pub estimate: i64,
-    /// The part of the estimate that the workers have confirmed.
+    /// The bytes of `estimate` that a count by the workers has confirmed.
     pub confirmed: i64,
     pub can_evict: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Settings {
-    /// 0: no limit.
+    /// The limit `maxmemory` in bytes, or 0 for no limit.
     pub bytes_max: i64,
     pub policy: EvictionPolicy,
-    /// Rises with each change, and with each flush. Both void a count that is under way.
+    /// A number that rises with each change of the settings and with each flush. Both invalidate a count that
+    /// is under way.
     pub version: u64,
 }
 
@@ -80,11 +89,11 @@ impl Settings {
     }
 }
 
-/// The verdict on a command that may add data.
+/// The decision that `maxmemory` makes for a command that may add data: it runs, waits or is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     Proceed,
-    /// Counting or eviction has to catch up first.
+    /// The command must wait until counting or eviction has caught up.
     Wait,
     Refuse,
 }
@@ -92,11 +101,11 @@ pub enum Verdict {
 /// How a round of counting and eviction has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// This frontend has done its part.
+    /// This frontend has evicted its share of the excess, or there was none.
     Done,
-    /// It has nothing to evict, but another one may have.
+    /// This frontend has nothing to evict, but another one may have.
     Exhausted,
-    /// None has.
+    /// No frontend has anything to evict, so writes are refused while the data exceeds the limit.
     Stuck,
 }
 
@@ -136,7 +145,8 @@ impl SizeLimit {
         self.state.borrow().settings
     }
 
-    /// The estimate for the whole cluster; `None` without a limit, when none is kept.
+    /// The estimated size of the whole cluster's data, in bytes. `None` without a limit, because no estimate
+    /// is kept then.
     pub fn size(&self) -> Option<i64> {
         self.is_set().then(|| (self.limited_size() + self.excused.load(Relaxed)).max(0))
     }
@@ -145,7 +155,8 @@ impl SizeLimit {
         self.size.load(Relaxed)
     }
 
-    /// The estimate that is compared with the limit.
+    /// The estimated size in bytes that is compared with the limit: this frontend's shards, and the part of
+    /// the others that counts here.
     pub fn limited_size(&self) -> i64 {
         self.own_size() + self.elsewhere.load(Relaxed)
     }
@@ -159,7 +170,9 @@ impl SizeLimit {
         Some(Holding { bytes_max, policy: policy.to_string(), estimate, confirmed, can_evict })
     }
 
-    /// Takes news of the other shards. Writers may add `allowance` before the next.
+    /// Records the size of the other frontends' shards: `elsewhere` bytes count against the limit here, and
+    /// `excused` bytes do not. Writers may add `allowance` bytes before they wait for the next report.
+    /// Ignored if `settings` are outdated.
     pub fn hear(&self, settings: Settings, elsewhere: i64, excused: i64, allowance: i64) {
         self.if_current(settings, |_| {
             self.lower_ceiling(settings, (self.elsewhere.load(Relaxed) - elsewhere).max(0));
@@ -173,6 +186,8 @@ impl SizeLimit {
         self.is_stuck.load(Relaxed)
     }
 
+    /// Decides from the estimated size whether a command that may add data runs, waits for eviction, or is
+    /// refused. It takes no lock.
     pub fn verdict(&self) -> Verdict {
         let bytes_max = self.bytes_max.load(Relaxed);
         if bytes_max == 0 {
@@ -187,7 +202,8 @@ impl SizeLimit {
         }
     }
 
-    /// No write is refused, or waits for eviction, until the next count.
+    /// Changes the settings, invalidates the last count, and returns the new settings. No write is refused,
+    /// or waits for eviction, until the next count.
     pub(super) fn change(&self, change: impl FnOnce(&mut Settings)) -> Settings {
         let mut changed = Settings::default();
         self.state.send_modify(|State { settings, counted, is_exhausted, .. }| {
@@ -202,7 +218,8 @@ impl SizeLimit {
         changed
     }
 
-    /// Call it when any number of keys may be gone.
+    /// Invalidates the last count of the data's size. Call it when any number of keys may be gone, as after a
+    /// flush.
     pub fn flushed(&self) {
         self.change(|_| {});
     }
@@ -225,9 +242,11 @@ impl SizeLimit {
         _ = self.state.subscribe().wait_for(is_done).await;
     }
 
-    /// Call it before the workers are asked, and the result with their answer. The answer may include
-    /// any part of the writes in between. The estimate stays if that explains the difference. Otherwise
-    /// it becomes the answer plus those writes.
+    /// Begins a count of this frontend's data. Call it before the workers are asked, and call the returned
+    /// function with their answer in bytes.
+    ///
+    /// The answer may include any part of the writes in between. The estimate stays if that explains the
+    /// difference. Otherwise it becomes the answer plus those writes.
     pub fn begin_count(&self, settings: Settings) -> impl FnOnce(i64) {
         let before = self.size.load(Relaxed);
         move |counted| {
@@ -242,8 +261,9 @@ impl SizeLimit {
         }
     }
 
-    /// Far above the limit, as after it was lowered, writers get half of what eviction frees. So they
-    /// go on, and the size falls all the same.
+    /// Lowers the size at which writers wait by half of the `freed` bytes, but not below the limit plus its
+    /// slack. Far above the limit, as after it was lowered, writers thus go on, and the size falls all the
+    /// same.
     fn lower_ceiling(&self, settings: Settings, freed: i64) {
         self.ceiling.store(settings.ceiling().max(self.ceiling.load(Relaxed) - freed / 2), Relaxed);
     }

@@ -12,16 +12,18 @@ use tercet_common::{Key, UnixMillis};
 use crate::Hub;
 use crate::usage::FIRST_FREQUENCY;
 
-/// See the module.
+/// A view of the hub for one run of a script. It collects the run's accesses to keys, and passes them on only
+/// if the run is committed.
 pub struct TentativeHub {
     hub: Hub,
     traces: RefCell<HashMap<Key, Trace>>,
 }
 
-/// The marks that a run would have left on one key.
+/// The accesses and other metadata that a run has recorded for one key, to be passed on to the hub at the
+/// commit.
 #[derive(Clone, Copy, Default)]
 struct Trace {
-    /// The usage that RESTORE has given it.
+    /// The idle time or frequency that RESTORE has given the key during the run.
     usage: Option<Usage>,
     /// The number of accesses since `usage` was set, or else in the whole run.
     accesses: u32,
@@ -35,14 +37,15 @@ impl TentativeHub {
         Self { hub, traces: RefCell::default() }
     }
 
-    /// See [`Hub::track`].
+    /// Notes the keys of a reading call, so that they are tracked for the client's cache if the run is
+    /// committed. See [`Hub::track`].
     pub fn track(&self, call: &Call) {
         if self.hub.is_caching() && call.only_reads() {
             call.keys.iter().for_each(|used| self.change(&used.key, |trace| trace.is_tracked = true));
         }
     }
 
-    /// Passes everything on to the hub. The keys must still be locked.
+    /// Passes the collected accesses on to the hub, when the run is committed. The keys must still be locked.
     pub fn apply(self, now: UnixMillis) {
         for (key, Trace { usage, accesses, is_raw, is_tracked }) in self.traces.into_inner() {
             usage.into_iter().for_each(|usage| self.hub.set_usage(&key, usage, now));
@@ -82,12 +85,14 @@ impl Server for TentativeHub {
         }
     }
 
-    /// This only has the hash looked at later, which does no harm if the run does not count.
+    /// Reports a hash with expiring fields to the hub at once. That only schedules a later check of the hash,
+    /// which does no harm if the run is thrown away.
     fn fields_expire(&self, key: &Key, next: UnixMillis, last: Option<UnixMillis>) {
         self.hub.fields_expire(key, next, last);
     }
 
-    /// A frequency rises at random, so the run's own accesses raise it only to that of a new key.
+    /// Returns a key's idle time or frequency, allowing for the run's own accesses. A frequency rises at
+    /// random, so these raise it only to that of a new key.
     fn usage(&self, key: &Key, now: UnixMillis) -> Usage {
         let Trace { usage, accesses, .. } = self.trace(key);
         match (self.hub.usage(key, now), usage) {

@@ -18,21 +18,21 @@ use super::inbox::{Inbox, Push};
 
 /// The default of `tracking-table-max-keys`.
 const KEYS_MAX: usize = 1_000_000;
-/// The memory of the table, whatever `tracking-table-max-keys` allows.
+/// The most memory for the table of tracked keys, in bytes, whatever `tracking-table-max-keys` allows.
 const TABLE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A tracked key's overhead beside its name and its readers, roughly.
 const KEY_OVERHEAD_BYTES: usize = 96;
 
-/// Which keys a client hears about.
+/// The mode of CLIENT TRACKING, which selects the keys for which a client gets invalidations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
-    /// Those that it has read.
+    /// The client gets invalidations for the keys that it has read.
     Default,
-    /// Those that it has read right after CLIENT CACHING YES.
+    /// The client gets invalidations for the keys that it has read right after CLIENT CACHING YES.
     OptIn,
-    /// Those that it has read, except right after CLIENT CACHING NO.
+    /// The client gets invalidations for the keys that it has read, except right after CLIENT CACHING NO.
     OptOut,
-    /// All keys that start with one of its prefixes.
+    /// The client gets invalidations for all keys that start with one of its prefixes.
     Broadcast,
 }
 
@@ -40,10 +40,11 @@ pub enum Mode {
 #[derive(Clone)]
 pub struct Tracker {
     pub inbox: Arc<Inbox>,
-    /// The client that receives the invalidations in its place.
+    /// The inbox of the client that receives the invalidations in place of the tracking client, if REDIRECT
+    /// was given.
     pub redirect: Option<Arc<Inbox>>,
     pub mode: Mode,
-    /// It is not told of its own writes.
+    /// Whether the client gets no invalidations for its own writes, as NOLOOP asks.
     pub no_loop: bool,
     pub prefixes: Prefixes,
 }
@@ -77,7 +78,7 @@ impl Tracker {
     }
 }
 
-/// Prefixes of which none starts with another.
+/// The key prefixes of a client that tracks in broadcast mode. None of them starts with another.
 #[derive(Clone, Default)]
 pub struct Prefixes(BTreeSet<Bytes>);
 
@@ -96,7 +97,8 @@ impl Prefixes {
         self.0.iter()
     }
 
-    /// The prefix that a key has. As none overlap, it can only be the one sorted just before it.
+    /// Returns the prefix with which a key starts, if any. As no two prefixes overlap, it can only be the one
+    /// sorted just before the key.
     fn of(&self, key: &[u8]) -> Option<&Bytes> {
         self.0
             .range::<[u8], _>((Unbounded, Included(key)))
@@ -105,12 +107,12 @@ impl Prefixes {
     }
 }
 
-/// The numbers of INFO.
+/// The statistics of client-side caching that INFO reports.
 #[derive(Clone, Copy, Debug)]
 pub struct Totals {
     pub clients: usize,
     pub keys: usize,
-    /// Pairs of a key and a client.
+    /// The number of pairs of a tracked key and a client that has read it.
     pub items: usize,
     pub prefixes: usize,
     pub bytes: usize,
@@ -119,13 +121,14 @@ pub struct Totals {
 #[derive(Default)]
 struct Table {
     trackers: HashMap<u64, Arc<Tracker>>,
-    /// The trackers in broadcast mode, once more.
+    /// The trackers in broadcast mode, by client id. They are in `trackers` too.
     broadcasts: BTreeMap<u64, Arc<Tracker>>,
-    /// Sorted client ids by key. Ids of clients that have stopped tracking are removed lazily.
+    /// The sorted ids of the clients that may have cached each key. Ids of clients that have stopped tracking
+    /// are removed lazily.
     readers: BTreeMap<Bytes, SmallVec<[u64; 2]>>,
     items: usize,
     key_bytes: usize,
-    /// 0 means no limit.
+    /// The most keys that are tracked (`tracking-table-max-keys`), or 0 for no limit.
     keys_max: usize,
 }
 
@@ -151,7 +154,7 @@ impl Table {
         let push = Arc::new(Push::Invalidate(vec![name]));
         for id in readers {
             match self.trackers.get(&id) {
-                // It keeps a value in its cache, so it has to hear of the next write.
+                // The writer keeps a value in its cache, so it has to hear of the next write.
                 Some(tracker) if tracker.ignores(writer) => self.remember(id, key),
                 Some(tracker) if tracker.mode != Mode::Broadcast => tracker.send(push.clone()),
                 _ => {}
@@ -178,9 +181,10 @@ impl Table {
     }
 }
 
-/// See the module.
+/// The state of client-side caching: the clients that have tracking on, and the keys that each may have
+/// cached.
 pub struct Tracking {
-    /// Whether there is any tracker. Without one, a write takes no lock here.
+    /// Whether any client has tracking on. Otherwise a write takes no lock here.
     is_active: AtomicBool,
     table: Mutex<Table>,
 }

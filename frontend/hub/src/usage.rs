@@ -14,10 +14,11 @@ use hashbrown::DefaultHashBuilder;
 use tercet_commands::Usage;
 use tercet_common::{Key, UnixMillis};
 
-/// The buckets of one section. The hash chooses the bucket, and the owner's print the section. So a
-/// cell tells its place in a larger table, although the key is not known.
+/// The number of buckets in one section of the usage table. A key's hash chooses the bucket, and the
+/// fingerprint in its cell chooses the section. So a cell can be moved to a larger table, although its key is
+/// not known.
 const BUCKETS: usize = 1 << 17;
-/// Sections and cells to a bucket, for each size: 1, 8, 32 and 128 MiB.
+/// The number of sections, and of cells in a bucket, for each size of the usage table: 1, 8, 32 and 128 MiB.
 const SIZES: [(usize, usize); 4] = [(1, 1), (1, 8), (4, 8), (16, 8)];
 /// A table has this many cells for each key, so that few buckets overflow.
 const CELLS_PER_KEY: u64 = 3;
@@ -27,14 +28,16 @@ const PRINT_BITS: u32 = 20;
 /// The frequency after a first access, as in Redis.
 pub(super) const FIRST_FREQUENCY: u8 = 5;
 
+/// An approximate record of each key's last access and access frequency, in bounded memory and without locks.
 pub struct UsageTable {
-    /// By size. Outgrown ones stay, because commands use them without a lock.
+    /// The table of each of the [`SIZES`], allocated at its first use. Outgrown tables stay, because commands
+    /// use them without a lock.
     tables: [OnceLock<Box<[AtomicU64]>>; SIZES.len()],
     size: AtomicUsize,
     hasher: DefaultHashBuilder,
     /// Whether `maxmemory-policy` names LFU.
     pub(super) counts_frequency: AtomicBool,
-    /// Whether it names LRM, for which a read is no access.
+    /// Whether `maxmemory-policy` names LRM (least recently modified), for which a read is no access.
     pub(super) ignores_reads: AtomicBool,
     /// `lfu-log-factor`: the higher, the more slowly a frequency rises.
     pub log_factor: AtomicU32,
@@ -44,9 +47,9 @@ pub struct UsageTable {
 
 #[derive(Clone, Copy)]
 struct Cell {
-    /// Ticks since 1970.
+    /// The time of the key's last access, in ticks since 1970. A second has [`TICKS_PER_SECOND`].
     accessed_at: u64,
-    /// A part of the hash of the key that owns the cell; 0: none.
+    /// The fingerprint of the key that owns the cell, which is a part of its hash, or 0 if the cell is free.
     owner: u32,
     frequency: u8,
 }
@@ -110,7 +113,8 @@ impl UsageTable {
         place.store(Cell { accessed_at: ticks(now), owner, frequency }.pack(), Ordering::Relaxed);
     }
 
-    /// For a key without a cell, the idle time is that of the least used key in its bucket.
+    /// Returns a key's access frequency under an LFU policy, and otherwise its idle time. A key without a
+    /// cell has frequency 0, or the idle time of the least used key in its bucket.
     pub(super) fn get(&self, key: &Key, now: UnixMillis) -> Usage {
         let (place, owner) = self.locate(key, now);
         let cell = Cell::load(place);
@@ -130,18 +134,21 @@ impl UsageTable {
         place.store(Cell { accessed_at, owner, frequency }.pack(), Ordering::Relaxed);
     }
 
-    /// The lower, the less the key is used. 0 if it has no cell.
+    /// Returns a key's rank for eviction: the lower it is, the less the key is used. A key without a cell has
+    /// rank 0.
     pub fn rank(&self, key: &Key, now: UnixMillis) -> u64 {
         let (place, owner) = self.locate(key, now);
         Some(Cell::load(place)).filter(|cell| cell.owner == owner).map_or(0, |cell| self.rank_of(cell, now))
     }
 
-    /// Whether [`Self::grow_for`] would do nothing.
+    /// Whether the table is large enough for this many keys, or as large as it gets, so that
+    /// [`Self::grow_for`] would do nothing.
     pub fn suits(&self, keys: u64) -> bool {
         self.size.load(Ordering::Relaxed) >= size_for(keys)
     }
 
-    /// Moves to a table for this many keys. It takes a while, and accesses meanwhile may be lost.
+    /// Copies the usage into a larger table, if this many keys need one. That takes a while, and accesses
+    /// meanwhile may be lost.
     pub fn grow_for(&self, keys: u64) {
         let (old, new) = (self.size.load(Ordering::Acquire), size_for(keys));
         if new <= old {
@@ -179,7 +186,7 @@ impl UsageTable {
         &self.cells(size)[bucket * ways..][..ways]
     }
 
-    /// The key's cell or the one that it would take, and its print.
+    /// Returns the key's cell, or else the cell that it would take, together with the key's fingerprint.
     fn locate(&self, key: &Key, now: UnixMillis) -> (&AtomicU64, u32) {
         let hash = self.hasher.hash_one(key);
         let owner = ((hash >> (u64::BITS - PRINT_BITS)) as u32).max(1);
