@@ -19,34 +19,35 @@ use tercet_common::{KeyFilter, ListedKey};
 
 use super::api::{KeyPage, RowId};
 
-/// Older pages are too stale to use.
+/// The age after which a page that was read ahead is too stale to use.
 pub const AGE_MAX: Duration = Duration::from_secs(2);
-/// The limit for all pages together.
+/// The most memory, in bytes, for the read-ahead pages of all scans together.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Bounds on the keys read per page, unless the client asks for more.
+/// The fewest keys that are read for one page. [`KEYS_MAX`] is the most, unless the client asks for more.
 const KEYS_MIN: usize = 200;
 const KEYS_MAX: usize = 10_000;
-/// How many times more may be read than the last time.
+/// The largest factor by which a scan's next page may have more keys than its last one.
 const GROWTH_MAX: usize = 8;
 
-/// The number of a scan, below [`NUMBERS`]. 0: it has none.
+/// The number in a scan's cursor under which its read-ahead page is kept. It is below [`NUMBERS`], and 0
+/// means that the scan has none.
 pub type ScanNumber = u16;
 pub const NUMBER_BITS: u32 = 12;
 const NUMBERS: ScanNumber = 1 << NUMBER_BITS;
 
-/// The remainder of a page.
+/// The keys of a page that a scan has read ahead, and has not yet returned to its client.
 #[derive(Debug, Clone)]
 pub struct Ahead {
     keys: std::vec::IntoIter<ListedKey>,
-    /// Where the next page begins; `None` at the end.
+    /// The position at which the scan's next page begins, or `None` if this is the last page.
     pub next: Option<RowId>,
     filter: KeyFilter,
-    /// When reading began.
+    /// The time at which the reading of this page began.
     since: Instant,
-    /// How many keys it had.
+    /// The number of keys that the page had when it was read.
     len: usize,
-    /// The size of the whole page, whose buffer the remaining keys share.
+    /// The size in bytes of the whole page, whose buffer the remaining keys share.
     bytes: usize,
 }
 
@@ -66,7 +67,8 @@ impl Ahead {
         self.keys.next()
     }
 
-    /// Where the scan continues.
+    /// The position at which the scan continues: that of the first remaining key, or else the start of the
+    /// next page.
     fn begins_at(&self) -> Option<RowId> {
         let place = self.peek().map(|key| RowId { partition: key.place.0, hash: key.place.1 });
         place.or(self.next)
@@ -89,7 +91,8 @@ pub fn keys_to_read(count: usize, last: Option<&Ahead>, now: Instant) -> usize {
 pub struct ReadAhead(Arc<Mutex<ScanCache>>);
 
 impl ReadAhead {
-    /// A number for a scan that has begun at `began`.
+    /// Assigns a number to a scan that has begun at `began`. Numbers are reused in turn, and any older page
+    /// under this one is dropped.
     pub fn begin(&self, began: Instant) -> ScanNumber {
         self.0.lock().begin(began)
     }
@@ -113,7 +116,7 @@ impl ReadAhead {
         Some(page).filter(|_| is_fresh && fits)
     }
 
-    /// Voids all pages read so far.
+    /// Drops all pages that were read ahead, and refuses any page whose reading began before `now`.
     pub fn forget(&self, now: Instant) {
         self.0.lock().forget(now);
     }
@@ -121,19 +124,21 @@ impl ReadAhead {
 
 #[derive(Default)]
 struct ScanCache {
-    /// By number.
+    /// The state of each scan, indexed by its number.
     scans: Vec<Scan>,
     last: ScanNumber,
     bytes: usize,
-    /// The next page to evict.
+    /// The number of the scan whose page was evicted last. Eviction goes round the scans from here.
     hand: usize,
-    /// Pages read before this are void for every scan.
+    /// The time of the last flush or similar change. Pages whose reading began earlier are invalid for every
+    /// scan.
     flushed: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Scan {
-    /// Pages read before this are void. `None` if the scan began before this process did.
+    /// The time at which the scan began; pages read earlier are invalid for it. `None` if the scan began
+    /// before this process did.
     since: Option<Instant>,
     page: Option<Ahead>,
 }
@@ -207,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_finds_what_was_read_for_it_once_and_not_for_long() {
+    fn a_page_serves_only_its_scan_once_and_until_it_is_stale() {
         let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let (one, two) = (scan_cache.begin(now), scan_cache.begin(now));
         assert_eq!((one, two), (1, 2));
@@ -220,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_for_its_place_and_filter() {
+    fn a_page_is_used_only_for_its_position_and_filter() {
         let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let any = KeyFilter::default();
         let number = scan_cache.begin(now);
@@ -232,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_is_never_answered_what_was_read_before_it_began() {
+    fn a_scan_never_gets_a_page_from_before_it_began() {
         let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let later = now + Duration::from_millis(10);
         let old = scan_cache.begin(now);
@@ -248,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_flushed_is_forgotten_also_where_it_was_just_being_read() {
+    fn a_page_read_before_a_flush_is_not_kept() {
         let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let number = scan_cache.begin(now);
         let later = now + Duration::from_millis(1);
@@ -258,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn the_cached_pages_stay_within_their_memory_limit() {
         let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let long = "k".repeat(60_000);
         for _ in 0..2 * BYTES_MAX / long.len() {
@@ -271,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn as_much_is_read_as_the_client_takes_in_time() {
+    fn the_page_size_follows_the_pace_of_the_client() {
         let now = Instant::now();
         let names = ["k"; 1_000];
         let after = |millis| {

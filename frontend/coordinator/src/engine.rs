@@ -24,7 +24,8 @@ use super::status::ClusterStatus;
 use super::transaction::{Intent, Locked, Need};
 use crate::scrub::ScrubState;
 
-/// The parts are usually one object. A test may replace some of them.
+/// The storage engine behind a coordinator, with one trait object for each kind of caller. They are usually
+/// all the same object, but a test may replace some of them.
 #[derive(Clone)]
 pub struct Engine {
     pub operations: Arc<dyn Operations>,
@@ -48,7 +49,7 @@ impl<T: Operations + Values + Listings + Flushes + Admin + Properties + 'static>
     }
 }
 
-/// Reads, writes and transactions, for every command.
+/// The part of an engine that runs the reads, writes and transactions of commands.
 pub trait Operations: Send + Sync {
     /// Starts an operation. Within one frontend, operations on a key take effect in the order of
     /// submission, which pipelining relies on. The exception: a read may see a later write that is
@@ -61,14 +62,15 @@ pub trait Operations: Send + Sync {
         need: Need,
         intent: Intent,
     ) -> BoxFuture<'static, Result<Locked, OpError>>;
-    /// For each key, whether a transaction that has its lock would need no worker to read it. It is a hint,
-    /// and `false` is always safe.
+    /// Returns for each key whether a transaction that has its lock could read it without asking a worker.
+    /// This is a hint, and `false` is always safe.
     fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
         vec![false; keys.len()]
     }
-    /// For statistics: so many more commands have shared the transaction of another.
+    /// Adds to the statistics that this many further commands have shared another command's transaction.
     fn count_squashed(&self, _commands: usize) {}
-    /// Rises while large values move to or from workers.
+    /// Returns a counter that rises while pieces of large values move to or from workers. Callers watch it to
+    /// tell a slow transfer from a stalled one.
     fn pieces_moved(&self) -> u64;
 }
 
@@ -81,9 +83,10 @@ pub trait Values: Send + Sync {
     /// Whether this frontend remembers that there is no such key, and is not writing it. Unlike a
     /// read, this asks no worker, and so does not prove that the frontend is still the active one.
     fn remembers_absence(&self, key: &Key) -> bool;
-    /// Has a deleted key's pages removed soon, without waiting for the slow round over all pages.
+    /// Schedules the removal of a deleted key's pages soon, without waiting for the slow sweep over all
+    /// pages.
     fn reclaim_pages(&self, key: Key);
-    /// Has a key checked, and shown in the status if it is damaged.
+    /// Schedules a check of a key that seems damaged. If it is, the status shows it.
     fn suspect(&self, key: Key);
 }
 
@@ -92,11 +95,12 @@ pub type Fence = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Pages and counts of keys, for SCAN, DBSIZE, snapshots and background sweeps.
 pub trait Listings: Send + Sync {
-    /// A page of the keys at or after `from`. Weak: a key that lives through the whole scan is seen
-    /// at least once.
+    /// Returns a page of the rows at or after `from` that match the filter. A scan is no snapshot: it only
+    /// guarantees that a key which lives through the whole scan is seen at least once.
     fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>>;
-    /// A page of about `limit` live keys at or after `from`. It may come short, even empty,
-    /// although more follow. Weak in the same way, also for a key that is renewed just before it expires.
+    /// Returns a page of about `limit` live keys at or after `from`. The page may be short, or even empty,
+    /// although more follow. A key that lives through the whole listing is seen at least once, even if it is
+    /// renewed just before it expires.
     fn keys(
         &self,
         from: RowId,
@@ -114,18 +118,20 @@ pub trait Listings: Send + Sync {
     /// Makes sure that no put which has ended, of any frontend, can still land on a replica that is in reach.
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>>;
     fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
-    /// Takes the moment of a search. A key that has expired by then can be renewed only by a transaction that
-    /// holds it already.
+    /// Returns the times by which a search judges expiry. A key that has expired by that moment can be
+    /// renewed only by a transaction that holds it already.
     fn observe_expiry(&self) -> ExpiryTimes;
-    /// For each key, the time of the running transaction that holds it.
+    /// Returns for each key the time of the running transaction that holds it, or `None` if there is none.
     fn holder_times(&self, keys: &[Key]) -> Vec<Option<UnixMillis>>;
 }
 
-/// The argument of [`Flushes::settle`].
+/// A request to settle the in-doubt writes of some databases, so that each has taken effect or never will.
+/// See [`Flushes::settle`].
 #[derive(Clone, Debug)]
 pub struct Settling {
     pub databases: Vec<Databases>,
-    /// If false, it fails rather than compare replicas that will be compared in the background.
+    /// Whether settling may compare the replicas itself. If not, it fails where a comparison is needed, and
+    /// leaves that to the background.
     pub may_compare: bool,
 }
 
@@ -147,8 +153,9 @@ pub trait Flushes: Send + Sync {
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
     /// Takes these stored databases out of the last count, because they were flushed.
     fn emptied(&self, databases: Databases);
-    /// Like a scan without data, but it shows every key that [may have a value](super::databases::copies)
-    /// on the workers, even an outdated or expired one. `level` says which of them must answer.
+    /// Returns a page of rows without their data, with every key that [may have a
+    /// value](super::databases::copies) on the workers, even an outdated or expired one. `level` says how
+    /// many replicas must answer.
     fn copies(
         &self,
         from: RowId,
@@ -169,8 +176,8 @@ pub trait Admin: Send + Sync {
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>>;
-    /// Orders a scrub, or joins the one that is ordered, and waits a moment for its result. Once that has been
-    /// returned, the next call orders another.
+    /// Orders a scrub of the partition, or joins the one that is ordered, and waits a moment for its result.
+    /// Once a finished scrub's result has been returned, the next call orders another.
     fn scrub(&self, partition: PartitionId) -> BoxFuture<'static, ScrubState>;
     /// Starts (`leaving`) or cancels draining a worker. Returns once that is decided;
     /// [`ClusterStatus`] shows the progress.
@@ -185,9 +192,10 @@ pub trait Admin: Send + Sync {
 
 /// The limits of an engine, and the state that it shares with its coordinator.
 pub trait Properties: Send + Sync {
-    /// Where the engine reports changes that no command has made, such as expiry.
+    /// Returns the hub to which the engine reports changes that no command has made, such as expiry.
     fn hub(&self) -> Hub;
-    /// Which databases have been swapped. The engine itself only knows stored numbers.
+    /// Returns the shared mapping from clients' database numbers to stored ones, which swaps change. The
+    /// engine itself knows only stored numbers.
     fn numbering(&self) -> CurrentNumbering;
     fn value_bytes_max(&self) -> usize;
     /// How many numbered databases clients have.

@@ -14,7 +14,7 @@ use crate::memory::MemoryEngine;
 use crate::transaction::{Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
 use crate::{CommitError, Coordinator, Op, OpError};
 
-/// A wait that ends only when a test has failed.
+/// The timeout for waits in tests, which is reached only when a test has failed.
 pub const HANG: Duration = Duration::from_secs(30);
 
 type Start = Box<dyn FnOnce(&MemoryEngine) + Send>;
@@ -27,14 +27,17 @@ pub struct GatedEngine {
     pub obstacles: Arc<Mutex<Obstacles>>,
 }
 
-/// What transactions meet once they have begun.
+/// The delays and errors that a test imposes on transactions after they have begun.
 #[derive(Default)]
 pub struct Obstacles {
-    /// While this is set, commits with changes wait in it. Each takes effect when its function is called.
+    /// The held commits. While this is set, each commit with changes is added to it, and takes effect only
+    /// when its function is called.
     pub commits: Option<Vec<(Order, Finish)>>,
-    /// While this is set, each request for further keys has to wait, and is counted in it.
+    /// The number of requests for further keys. While this is set, each such request is counted, and is not
+    /// ready at its first poll.
     pub fetches: Option<usize>,
-    /// A request for further keys fails if this gives an error for one of them.
+    /// A function that is asked about each key of a request for further keys. The request fails with the
+    /// first error that it gives.
     pub refusal: Option<fn(&Key) -> Option<CommitError>>,
 }
 
@@ -82,7 +85,7 @@ impl GatedEngine {
         self.held.lock().get_or_insert_default();
     }
 
-    /// Lets the oldest operation through.
+    /// Starts the oldest held operation, and keeps holding the others. Panics if none is held.
     pub fn release_one(&self) {
         let op = self.held.lock().as_mut().and_then(VecDeque::pop_front);
         op.expect("an operation is held")(&self.inner);

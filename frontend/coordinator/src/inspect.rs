@@ -12,20 +12,23 @@ use tercet_core::transactions::LoggedKey;
 
 use crate::OpError;
 
-/// Enough for the names of about 200,000 short keys.
+/// The most memory, in bytes, for the cache of key names. It is enough for about 200,000 short keys.
 const NAMES_BYTES_MAX: usize = 32 << 20;
 
-/// The workers of a cluster, one by one. `None` means that the worker did not answer.
+/// Read-only access to each single worker of a cluster, without quorums. A method that asks a worker returns
+/// `None` if that worker did not answer.
 pub trait Inspect: Send + Sync {
-    /// `None` before the cluster has formed.
+    /// The current ring configuration, or `None` before the cluster has formed.
     fn ring(&self) -> Option<Arc<RingConfig>>;
     /// The last seq of a worker's journal that this frontend has heard of. Sends no request.
     fn journal_end(&self, worker: &Member) -> Option<u64>;
-    /// The last seq that was durable at the worker's latest answer on the present connection.
+    /// The last seq of a worker's journal that was durable at the worker's latest answer on the present
+    /// connection.
     fn answered_end(&self, worker: &Member) -> Option<u64>;
     /// One page of a worker's journal after `since`.
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>>;
-    /// The worker's rows for the first of these hashes: at least one, and few if values are large.
+    /// Fetches the worker's rows for a prefix of these key hashes: at least one, and few if values are large.
+    /// An item is `None` if the worker has no such row.
     fn rows<'a>(
         &'a self,
         worker: &'a Member,
@@ -83,7 +86,8 @@ impl KeyNames {
         self.0.lock().get(&hash).map(|name| name.0.clone())
     }
 
-    /// Returns the copy that is kept, which does not hold on to the buffer that `key` came in.
+    /// Remembers a key under its hash. Returns the copy that is kept, which does not hold on to the buffer
+    /// that `key` came in.
     pub fn keep(&self, key: &Key) -> Key {
         let (hash, key) = (key.hash(), key.detached());
         self.0.lock().insert(hash, Name(key.clone()));

@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 use super::api::OpError;
 use super::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
 
-/// Makes a request at once, and awaits what its callback is told; `lost` if the callback is dropped.
+/// Calls `request` at once with a callback, and returns a future of the result that the callback is given. If
+/// the callback is dropped, the result is the error `lost`.
 pub fn ask<T: Send + 'static, E: Send + 'static>(
     lost: E,
     request: impl FnOnce(Box<dyn FnOnce(Result<T, E>) + Send>),

@@ -1,7 +1,7 @@
-//! An engine of one map, for tests of the gateways.
+//! An engine that keeps all keys in one map in memory, for tests of the gateways.
 //!
-//! It keeps the contract of [`super::engine`] (order per key, expiry, scans in hash order)
-//! without replicas. Time can be moved by hand.
+//! It keeps the contract of [`super::engine`] (order per key, expiry, scans in hash order) without replicas.
+//! Tests can set its time, and inject failures.
 
 mod locks;
 
@@ -39,7 +39,8 @@ use crate::scrub::{Findings, ScrubState};
 pub struct MemoryEngine {
     this: Weak<Self>,
     state: Mutex<State>,
-    /// Zero: the machine's clock.
+    /// The time at which a test has stopped the engine's clock, in Unix milliseconds. Zero means that the
+    /// machine's clock is used.
     frozen_now: AtomicI64,
     failure: Mutex<Option<OpError>>,
     value_bytes_max: usize,
@@ -53,15 +54,15 @@ struct State {
     seq: u64,
     flushes: u64,
     late_puts: u64,
-    /// The next commit takes effect, but is reported as uncertain.
+    /// Whether the next commit is reported as uncertain, although it takes effect.
     loses_answer: bool,
     refusal: Option<CommitError>,
     damaged: Vec<Key>,
-    /// How many more writes, commits and flushes succeed. `None`: all.
+    /// How many more writes, commits and flushes succeed, or `None` for no limit.
     writes_left: Option<usize>,
     /// Uncertain writes, which take effect when they are settled, each with the time that this takes.
     in_doubt: Vec<(Key, Content, Option<Duration>)>,
-    /// Keys of transactions, and who waits for each.
+    /// The keys that transactions have locked, each with the operations that wait for it.
     locked: HashMap<Key, VecDeque<Waiting>>,
     /// The time at which each locked key was shown to its transaction.
     held_since: HashMap<Key, UnixMillis>,
@@ -93,7 +94,7 @@ impl MemoryEngine {
         Self::with_value_bytes_max(64 * 1024 * 1024)
     }
 
-    /// An engine that refuses longer values.
+    /// Creates an engine that refuses values longer than `value_bytes_max` bytes.
     pub fn with_value_bytes_max(value_bytes_max: usize) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
@@ -122,8 +123,8 @@ impl MemoryEngine {
         self.frozen_now.store(now.0, Ordering::SeqCst);
     }
 
-    /// Makes all later operations fail with this error, or with `None` succeed again. As with real
-    /// workers, [`OpError::Abstained`] spares a transaction that reads nothing.
+    /// Makes all later operations fail with this error, or succeed again if it is `None`. As with real
+    /// workers, [`OpError::Abstained`] does not affect a transaction that reads nothing.
     pub fn fail_with(&self, failure: Option<OpError>) {
         *self.failure.lock() = failure;
     }

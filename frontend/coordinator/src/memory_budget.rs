@@ -14,7 +14,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::PollSemaphore;
 
-/// Smaller commands need no room.
+/// The size in bytes from which on a command counts against the budget for large values.
 const LARGE_BYTES: usize = 64 * 1024;
 const UNIT_BYTES: usize = 1024;
 
@@ -25,7 +25,7 @@ pub struct MemoryBudget {
     bytes: usize,
 }
 
-/// Held while a large value is under way.
+/// A command's share of the budget for large values. It is released when its last clone is dropped.
 pub type Reservation = Arc<OwnedSemaphorePermit>;
 
 impl MemoryBudget {
@@ -33,35 +33,38 @@ impl MemoryBudget {
         Self { room: Arc::new(Semaphore::new(bytes.div_ceil(UNIT_BYTES))), bytes }
     }
 
-    /// Capped at half of the budget, so that one command never blocks all others.
+    /// Returns the units of the budget that a command of this size reserves, or `None` for a small command.
+    /// They are capped at half of the budget, so that one command never blocks all others.
     fn units(&self, bytes: usize) -> Option<u32> {
         let units = (bytes.min(self.bytes / 2) / UNIT_BYTES).max(1);
         (bytes >= LARGE_BYTES).then_some(units as u32)
     }
 
-    /// Waits for room for a command of this size, which takes at most half of the total. `None` if
-    /// it needs none. Cancel-safe.
+    /// Waits until the budget has room for a command of this size, and reserves it: at most half of the
+    /// total. Returns `None` at once for a small command, which needs no reservation. Cancel-safe.
     pub async fn enter(&self, bytes: usize) -> Option<Reservation> {
         let units = self.units(bytes)?;
-        // Never closed.
+        // The semaphore is never closed.
         self.room.clone().acquire_many_owned(units).await.ok().map(Arc::new)
     }
 
-    /// A place in the queue, for callers that poll.
+    /// Returns a handle with which a caller can wait for the budget by polling, instead of awaiting
+    /// [`Self::enter`].
     pub fn queue(&self) -> BudgetQueue {
         BudgetQueue { budget: self.clone(), place: None }
     }
 }
 
-/// One connection's place in the queue for room.
+/// One connection's place in the queue for the budget of large values.
 pub struct BudgetQueue {
     budget: MemoryBudget,
     place: Option<PollSemaphore>,
 }
 
 impl BudgetQueue {
-    /// Like [`MemoryBudget::enter`]. After `Pending`, room is reserved for the caller as it frees up, so a
-    /// caller that stops polling must call [`Self::leave`].
+    /// Polls for a reservation for a command of this size, like [`MemoryBudget::enter`]. After `Pending`,
+    /// room is reserved for the caller as it frees up, so a caller that stops polling must call
+    /// [`Self::leave`].
     pub fn poll_enter(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<Option<Reservation>> {
         let Some(units) = self.budget.units(bytes) else { return Poll::Ready(None) };
         let place = self.place.get_or_insert_with(|| PollSemaphore::new(self.budget.room.clone()));
@@ -115,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_the_line_keeps_nobody_waiting() {
+    fn leaving_the_queue_releases_the_reserved_budget() {
         let budget = MemoryBudget::new(BUDGET_BYTES);
         let full = [(); 2].map(|()| budget.enter(BUDGET_BYTES).now_or_never().unwrap());
         let (mut queue, mut cx) = (budget.queue(), Context::from_waker(std::task::Waker::noop()));

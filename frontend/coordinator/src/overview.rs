@@ -27,7 +27,7 @@ pub fn worker_state(worker: &WorkerStatus) -> &'static str {
 
 /// The worst that the failure of one more worker or frontend would do to clients.
 pub struct FailureCost {
-    /// Whether clients would lose nothing.
+    /// Whether clients would lose nothing if any one more worker or frontend failed.
     pub is_nothing: bool,
     /// Whether another frontend is ready to take over from one that fails.
     pub has_standby: bool,

@@ -1,4 +1,5 @@
-//! What the commands of a frontend take turns at. Each has its place in `docs/protocol/transactions.md#the-order-of-waits`.
+//! The pools of threads and memory that all commands of a frontend share, and may have to wait for. Each has
+//! its rank in `docs/protocol/transactions.md#the-order-of-waits`.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::memory_budget::MemoryBudget;
 
-/// One for each field of [`PoolSizes`].
+/// The limited resources that a frontend's commands share: one pool for each field of [`PoolSizes`].
 pub struct Pools {
     pub programs: Pool,
     pub readers: Pool,
@@ -32,11 +33,12 @@ impl Default for Pools {
     }
 }
 
-/// A number of places, which are given out first come, first served.
+/// A semaphore that limits how many commands use a resource at once. Its places are given out first come,
+/// first served.
 #[derive(Clone)]
 pub struct Pool(Arc<Semaphore>);
 
-/// It is given back when it is dropped.
+/// One place in a [`Pool`], which is given back when it is dropped.
 pub type Place = OwnedSemaphorePermit;
 
 impl Pool {

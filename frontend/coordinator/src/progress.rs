@@ -1,25 +1,29 @@
-//! Whether the operations of a shard's clients get anywhere.
+//! Tracks whether clients' operations in a shard are waiting, and whether any succeeds, so that a stalled
+//! shard can be detected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tercet_common::Database;
 
-/// Each [`Waiting`] holds a reference to the flag, which it sets when it succeeds.
+/// A flag that says that some operation of a shard has succeeded. Each [`Waiting`] operation holds a
+/// reference to it, so the count of references also tells whether any is waiting.
 #[derive(Default)]
 pub struct Progress(Arc<AtomicBool>);
 
-/// An operation without an answer. The default does not count.
+/// Marks an operation as unanswered in its shard's [`Progress`] for as long as it lives. The default value is
+/// not tracked.
 #[derive(Default)]
 pub(super) struct Waiting(Option<Arc<AtomicBool>>);
 
 impl Progress {
-    /// Tercet's own records do not count: they can be served while clients' databases are stuck.
+    /// Registers an operation on these databases as waiting. One that uses only Tercet's hidden databases is
+    /// not tracked, because those can be served while clients' databases are stuck.
     pub(super) fn begin(&self, databases: &[Database]) -> Waiting {
         Waiting(databases.iter().any(|database| !database.is_hidden()).then(|| self.0.clone()))
     }
 
-    /// A long operation has got further.
+    /// Records that a long operation has made progress, which counts like a success.
     pub(super) fn advanced(&self) {
         self.0.store(true, Ordering::Relaxed);
     }

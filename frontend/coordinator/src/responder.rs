@@ -1,4 +1,7 @@
-//! The one answer that every operation owes its caller.
+//! Guarantees that the caller of an operation gets exactly one answer.
+//!
+//! Each operation holds a [`Responder`]. If the operation is dropped, as at the end of a tenure, the
+//! responder answers for it: uncertain if a change was handed to the engine, and otherwise not applied.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -8,7 +11,7 @@ use tokio::sync::oneshot;
 use super::OpError;
 use super::progress::Waiting;
 
-/// Takes an outcome.
+/// The receiver of an operation's outcome: a callback, or the sender of a one-shot channel.
 pub(super) trait Recipient<T, E> {
     fn receive(self, outcome: Result<T, E>);
 }
@@ -26,11 +29,12 @@ impl<T, E> Recipient<T, E> for oneshot::Sender<Result<T, E>> {
     }
 }
 
-/// Tells its recipient exactly one outcome. If it is dropped, as all operations are at the end of a tenure,
-/// that is "not applied" or, after [`Self::may_take_effect`], "uncertain".
+/// Gives its recipient exactly one outcome of an operation. If the responder is dropped, as all operations
+/// are at the end of a tenure, that outcome is "not applied" or, after [`Self::may_take_effect`],
+/// "uncertain".
 pub(super) struct Responder<T, E: From<OpError> = OpError, R: Recipient<T, E> = oneshot::Sender<Result<T, E>>>
 {
-    /// `None` once it has responded.
+    /// The receiver of the outcome, or `None` once it has been answered.
     recipient: Option<R>,
     if_dropped: fn() -> Result<T, E>,
     waiting: Waiting,
@@ -41,7 +45,8 @@ impl<T, E: From<OpError>, R: Recipient<T, E>> Responder<T, E, R> {
         Self { recipient: Some(recipient), if_dropped: || Err(OpError::MOVING.into()), waiting }
     }
 
-    /// Call it before a change is given to the engine.
+    /// Makes the outcome uncertain if the responder is dropped from here on. Call it before a change is given
+    /// to the engine.
     pub(super) fn may_take_effect(&mut self) {
         self.if_dropped = || Err(OpError::Uncertain.into());
     }

@@ -9,9 +9,9 @@ use tercet_common::WorkerId;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum ScrubState {
-    /// Or waiting for other healing.
+    /// The scrub is running, or waits for other healing work.
     Running,
-    /// It goes on by itself once the reason has passed.
+    /// The scrub cannot proceed for the given reason, and goes on by itself once that has passed.
     Blocked {
         reason: String,
     },
@@ -20,11 +20,11 @@ pub enum ScrubState {
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Findings {
-    /// Each was read on all its replicas.
+    /// The number of rows that the scrub has checked, each on all its replicas.
     pub rows: u64,
-    /// Damaged copies and holes.
+    /// The number of damaged copies and holes that the scrub has found on each worker.
     pub found: BTreeMap<WorkerId, u64>,
-    /// Those that could not be repaired.
+    /// The number of damaged copies and holes that could not be repaired.
     pub left: u64,
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Awaits `work`, unless `progress` stays the same for a whole period of `timeout`.
+/// Awaits `work`, or gives up and returns `None` once the counter `progress` has stayed the same for a whole
+/// period of `timeout`.
 pub async fn unless_stalled<F: Future>(
     timeout: Duration,
     progress: impl Fn() -> u64,

@@ -1,4 +1,5 @@
-//! Which keys a flush has to delete. Pure.
+//! Decides from the replicas' copies and the transaction log which keys a flush has to delete. The module is
+//! pure.
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Key, Row};

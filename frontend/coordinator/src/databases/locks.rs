@@ -18,11 +18,13 @@ use tokio::time::timeout;
 
 use crate::api::{Busy, OpError};
 
-/// How long an exclusive lock waits for those before it, and then for the commands under way.
+/// How long a flush or a swap waits for earlier holders of the exclusive lock. It then waits up to
+/// [`DRAIN_TIMEOUT`] for the commands under way.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The channel carries nothing. It closes with the last holder.
+/// A shared lock on one database. The channel carries no values: it closes when the last holder drops its
+/// share, which wakes an exclusive locker.
 type Share = Arc<watch::Sender<()>>;
 pub(crate) type Shares = SmallVec<[Share; 1]>;
 pub(crate) type DatabaseSet = SmallVec<[Database; 4]>;
@@ -50,9 +52,10 @@ struct State {
     shares: HashMap<Database, Share>,
     /// Shares that are no longer given out, but may still be held.
     draining: Vec<(Database, watch::Receiver<()>)>,
-    /// The databases of the exclusive holder.
+    /// The databases that are locked exclusively, and so closed to other commands.
     closed: Vec<Databases>,
-    /// The mutex only makes it `Sync`. Clients' limits on commands in flight bound its length.
+    /// The commands that wait for closed databases, in order of arrival. Clients' limits on commands in
+    /// flight bound their number. The mutex only makes the state `Sync`.
     waiting: parking_lot::Mutex<Vec<(DatabaseSet, Start)>>,
     is_refusing: bool,
 }
@@ -71,7 +74,8 @@ impl State {
         databases.iter().map(|database| self.shares.entry(*database).or_default().clone()).collect()
     }
 
-    /// Ends the exclusive lock if no command waits.
+    /// Ends the exclusive lock, unless commands wait that have to be started first. Returns whether it has
+    /// ended.
     fn try_open(&mut self) -> bool {
         let is_idle = self.waiting.get_mut().is_empty();
         if is_idle {
@@ -107,7 +111,9 @@ impl DatabaseLocks {
         start(shares);
     }
 
-    /// The caller must hold no share.
+    /// Locks these databases exclusively: waits for earlier exclusive holders, closes the databases, and
+    /// waits for the commands under way in them. Fails as busy if either wait times out. The caller must hold
+    /// no share.
     pub(crate) async fn exclude(self: &Arc<Self>, databases: Vec<Databases>) -> Result<Exclusive, OpError> {
         let turn = match self.turn.clone().try_lock_owned() {
             Ok(turn) => turn,
@@ -135,7 +141,8 @@ impl DatabaseLocks {
         Ok(exclusive)
     }
 
-    /// Starts the waiting commands. New ones queue behind them until none is left.
+    /// Ends an exclusive lock by starting the waiting commands. New ones queue behind them until none is
+    /// left.
     fn reopen(&self) {
         loop {
             let mut state = self.state.write();
@@ -156,7 +163,8 @@ impl DatabaseLocks {
 pub struct Exclusive {
     locks: Arc<DatabaseLocks>,
     turn: Option<OwnedMutexGuard<()>>,
-    /// No earlier write can still take effect in its databases. Set before its holder reads a key.
+    /// Whether it is established that no earlier write can still take effect in the locked databases. It is
+    /// set before the lock's holder reads a key.
     pub(super) is_settled: AtomicBool,
 }
 
@@ -169,7 +177,8 @@ impl Exclusive {
         self.locks.state.read().closed.iter().any(|range| range.has(first) && range.has(last))
     }
 
-    /// Refuses commands instead of keeping them waiting, because the end is not in sight.
+    /// Makes commands on the locked databases fail as busy instead of waiting, including those that wait
+    /// already. This is for a lock that may be held for an unknown time.
     pub(super) fn refuse_others(&self) {
         let mut state = self.locks.state.write();
         state.is_refusing = true;

@@ -1,4 +1,8 @@
 //! Empties the stored databases that flushes have retired, and makes them spares again.
+//!
+//! A flush of a large database only replaces it by an empty spare, and marks the old one as retired. A
+//! background task then deletes the retired keys page by page. The database becomes a spare once its in-doubt
+//! writes are settled, or as soon as it is empty if clients are waiting for it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +23,7 @@ use crate::transaction::CommitError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PAGE_KEYS: usize = 2_000;
-/// Deletions under way at once.
+/// The most deletions that are under way at once while a database is emptied.
 const AT_ONCE: usize = 500;
 /// The pause after each page in the background, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 2;
@@ -39,7 +43,8 @@ impl Update for Delete {
 }
 
 impl Coordinator {
-    /// Deletes keys by their stored names. It returns only when no deletion is under way.
+    /// Deletes keys that are given with their stored database numbers. Even after an error, this returns only
+    /// when no deletion is under way any more.
     async fn delete_stored(&self, keys: Vec<Key>) -> Result<(), OpError> {
         let delete = |key| {
             let (tell, told) = oneshot::channel();
@@ -115,7 +120,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Works for as long as it is polled.
+    /// Runs the background loop that empties retired databases and makes them spares again. It never returns.
     pub async fn keep_reclaiming(&self) {
         let mut emptied = BTreeSet::new();
         loop {
@@ -124,7 +129,8 @@ impl Coordinator {
         }
     }
 
-    /// Settles the in-doubt writes of retired databases, since any client database may get a spare.
+    /// Settles the in-doubt writes of retired databases, and returns whether that has succeeded. Otherwise
+    /// such a write could appear in whichever client database gets the spare.
     async fn try_settle(&self, retired: &BTreeSet<Database>) -> bool {
         let job = Settling {
             databases: retired.iter().map(|stored| (*stored).into()).collect(),
@@ -133,7 +139,9 @@ impl Coordinator {
         mutants::on(Mutant::SpareUnsettled) || self.engine.stored.flushes.settle(job).await.is_ok()
     }
 
-    /// `emptied` keeps the databases that were emptied while a worker was away. It may hold the only
+    /// Empties the retired databases, and makes them spares if that is safe.
+    ///
+    /// `emptied` keeps the databases that were emptied while a worker was away. That worker may hold the only
     /// copy of an uncertain write, so they are gone through again before they become spares.
     pub(super) async fn reclaim(&self, emptied: &mut BTreeSet<Database>) -> Result<(), OpError> {
         if self.engine.numbering.layout().retired.is_empty() {

@@ -25,7 +25,7 @@ fn value() -> Content {
     Content::string("v", None)
 }
 
-/// Database 1 is large.
+/// Builds an engine and a coordinator whose database 1 has too many keys to count as small in a flush.
 async fn filled() -> (Arc<MemoryEngine>, Coordinator) {
     let engine = MemoryEngine::new();
     let coordinator = Coordinator::new(engine.clone());
@@ -69,7 +69,7 @@ async fn a_successor_empties_a_flushed_database_and_its_number_is_used_again() {
 }
 
 #[tokio::test]
-async fn a_database_that_clients_wait_for_takes_no_other_retired_one_along() {
+async fn freeing_an_awaited_database_leaves_other_retired_ones_retired() {
     let (_, coordinator) = filled().await;
     coordinator.flush(ONE.into()).await.unwrap();
     let mut layout = coordinator.engine.numbering.layout();

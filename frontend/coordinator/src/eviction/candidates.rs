@@ -15,12 +15,13 @@ use tercet_hub::Hub;
 use crate::api::{Coordinator, KeyCount, KeyCounts, OpError, RowId, ScanFilter};
 
 const POOL_KEYS_MAX: usize = 16_384;
-/// Limits the pool where keys are long.
+/// The most bytes for the names of the keys in the eviction pool. It limits the pool where keys are long.
 const POOL_KEY_BYTES_MAX: usize = 16 * 1024 * 1024;
 const PAGE_KEYS: usize = 4_096;
-/// More samples than this change little, and would make batches small.
+/// The cap on `maxmemory-samples`. More samples change little, and would make the batches of evictions small.
 const SAMPLES_MAX: usize = 32;
-/// Keys with an expiry are listed through their index if they are fewer than one in this many.
+/// The threshold for sparse expiries: if fewer than one in this many keys have an expiry, a volatile policy
+/// lists them through the index of expiries.
 const SPARSE_SHARE: u64 = 8;
 
 /// Keys with their expiries.
@@ -33,7 +34,8 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Whether the policy still allows its eviction, and it has not been used since it was chosen.
+    /// Whether this candidate may still be evicted: the policy allows it, and its key has not been used since
+    /// it was chosen.
     pub(super) fn is_still_due(
         &self,
         hub: &Hub,
@@ -49,7 +51,7 @@ impl Candidate {
     }
 }
 
-/// The lowest go first.
+/// Returns a key's rank under an eviction policy. Keys with lower ranks are evicted first.
 fn rank(
     hub: &Hub,
     policy: EvictionPolicy,
@@ -66,20 +68,23 @@ fn rank(
 
 #[derive(Default)]
 pub(super) struct Candidates {
-    /// The lowest first, as of the last [`Self::add`].
+    /// The candidates for eviction, sorted with the lowest rank first as of the last [`Self::add`].
     pool: Vec<Candidate>,
     cursors: HashMap<Database, RowId>,
-    /// Keys that were listed, less the samples of the victims so far.
+    /// The number of listed keys that evictions have not used up yet. Each victim uses up `maxmemory-samples`
+    /// of them, and more keys are listed when too few are left.
     credit: usize,
 }
 
 impl Candidates {
-    /// Empties the pool. The cursors stay, or the first partitions would lose more keys than others.
+    /// Empties the pool of candidates. The cursors stay, or the first partitions would lose more keys than
+    /// others.
     pub(super) fn clear(&mut self) {
         (self.pool, self.credit) = (Vec::new(), 0);
     }
 
-    /// Up to `wanted` keys to evict. None if the policy allows none.
+    /// Removes and returns up to `wanted` keys to evict, and first lists more candidates if need be. The
+    /// result is empty if the policy allows no key to be evicted.
     pub(super) async fn take(
         &mut self,
         coordinator: &Coordinator,
@@ -101,7 +106,8 @@ impl Candidates {
         Ok(self.pool.drain(..count).collect())
     }
 
-    /// Lists about this many keys, from each database in proportion, and at most all of them.
+    /// Lists about `wanted` keys into the pool of candidates, from each database in proportion to its
+    /// eligible keys, and at most all of them.
     async fn sample(
         &mut self,
         coordinator: &Coordinator,
@@ -135,7 +141,7 @@ impl Candidates {
         Ok(())
     }
 
-    /// Ranks the pool and these keys afresh, and keeps the lowest.
+    /// Adds listed keys to the pool, ranks all candidates afresh, and keeps those with the lowest ranks.
     fn add(&mut self, hub: &Hub, policy: EvictionPolicy, listed: Listed) {
         let mut keys: HashMap<_, _> = self.pool.drain(..).map(|old| (old.key, old.expires_at)).collect();
         keys.extend(listed.into_iter().map(|(key, expires_at)| (key.detached(), expires_at)));
@@ -163,7 +169,8 @@ fn eligible(policy: EvictionPolicy, count: &KeyCount) -> u64 {
     }
 }
 
-/// Keys that the policy allows to evict, and where the next page begins.
+/// Lists a page of the keys that the policy allows to evict, and returns it with the position at which the
+/// next page begins.
 async fn page(
     coordinator: &Coordinator,
     policy: EvictionPolicy,

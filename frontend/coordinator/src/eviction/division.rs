@@ -1,6 +1,8 @@
-//! Divides eviction among the frontends. Pure.
+//! Computes how many bytes each frontend of a sharded cluster evicts, so that together they free the excess
+//! over `maxmemory` once. The module is pure.
 
-/// Eviction ends one part in this many below the limit, so that not every write starts a round.
+/// The divisor for eviction's margin: it ends this fraction of the limit below the limit, so that not every
+/// write starts a round.
 pub(super) const MARGIN_SHARE: i64 = 64;
 
 /// A frontend's confirmed size, and the part of the limit that corresponds to its slots.
@@ -15,9 +17,10 @@ impl Part {
         (self.bytes - self.share).max(0)
     }
 
-    /// How much it evicts while the cluster is `excess` above the limit, and `others` can evict too.
+    /// Returns how many bytes this frontend evicts while the cluster is `excess` bytes above the limit, and
+    /// the frontends in `others` can evict too.
     ///
-    /// Those above their share go first, or the frontend with the writers would lose all its keys.
+    /// Frontends above their share go first, or the one with the writers would lose all its keys.
     pub(super) fn due(self, excess: i64, others: &[Self]) -> i64 {
         let all = || others.iter().chain([&self]);
         let (own, total): (_, i64) = match all().map(Self::surplus).sum() {

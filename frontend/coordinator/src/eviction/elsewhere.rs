@@ -1,4 +1,6 @@
-//! The data in other frontends' shards. `maxmemory` limits the whole cluster, so resharding evicts nothing.
+//! Keeps track of the size of other frontends' shards, by asking those frontends regularly.
+//!
+//! `maxmemory` limits the whole cluster and not each frontend, so that resharding evicts nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,21 +17,25 @@ use crate::Coordinator;
 use crate::shards::Place;
 use crate::shards::overview::{Answer, ask};
 
-/// How often the others are asked: always, and while the size changes near the limit.
+/// How often the other frontends are asked for their sizes. While the size changes near the limit,
+/// [`BUSY_INTERVAL`] applies instead.
 const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// It is void once this frontend's shards or the settings change.
+/// This frontend's knowledge of the size of other frontends' shards. It becomes invalid once this frontend's
+/// shards or the settings change.
 pub(super) struct Elsewhere<'a> {
     coordinator: &'a Coordinator,
     settings: Settings,
-    /// The last known size of each shard, by its first slot. Locked while the others are asked.
+    /// The last known size of each shard in bytes, by its first slot. The lock is held while the other
+    /// frontends are asked.
     sizes: Mutex<BTreeMap<u16, u64>>,
 }
 
 #[derive(Default)]
 pub(super) struct Others {
-    /// Their confirmed size, as far as it counts against the limit here.
+    /// The confirmed size of the other frontends' shards in bytes, as far as it counts against the limit
+    /// here.
     pub(super) bytes: i64,
     pub(super) evicting: Vec<Part>,
 }
@@ -39,7 +45,8 @@ impl<'a> Elsewhere<'a> {
         Self { coordinator, settings, sizes: Mutex::default() }
     }
 
-    /// Keeps the estimate current until the settings change, also during long counts and evictions.
+    /// Keeps asking the other frontends for their sizes until the settings change, so that the estimate stays
+    /// current even during long counts and evictions.
     pub(super) async fn follow(&self) {
         let (limit, settings) = (self.coordinator.hub().size_limit(), self.settings);
         let (mut own, mut asked_at) = (limit.own_size(), Instant::now());
@@ -60,13 +67,15 @@ impl<'a> Elsewhere<'a> {
         }
     }
 
-    /// How much a frontend may add before it asks again: the others may have used up the room.
+    /// The bytes that this frontend's writers may add before it asks the other frontends again, since those
+    /// may have used up the room.
     fn allowance(&self) -> i64 {
         let others = self.coordinator.shards().map_or(0, |shards| shards.map().neighbours.len());
         self.settings.slack() / (others as i64 + 1)
     }
 
-    /// Also updates the estimate.
+    /// Asks the other frontends for the sizes of their shards, updates the hub's estimate, and returns the
+    /// confirmed sizes.
     pub(super) async fn ask(&self) -> Others {
         let (settings, mut others, mut estimate) = (self.settings, Others::default(), 0);
         let Some(shards) = self.coordinator.shards() else { return others };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// A round may always evict for this long before the size is counted again.
+/// The time for which a round may always evict before the size is counted again.
 const ROUND_MIN: Duration = Duration::from_secs(2);
 /// While the data is too large, a round may evict this many times longer than its count took.
 const ROUND_PER_COUNT: u32 = 4;
@@ -18,7 +18,8 @@ impl Pace {
         evicted_for > ROUND_MIN && (!seems_too_large || evicted_for > self.count_took * ROUND_PER_COUNT)
     }
 
-    /// The pause that keeps counts to half of the time.
+    /// Returns how long to pause after a round that has evicted for this long, so that counting takes at most
+    /// half of the time.
     pub(super) fn pause(self, evicted_for: Duration) -> Duration {
         self.count_took.saturating_sub(evicted_for)
     }

@@ -17,12 +17,14 @@ use super::{Changed, Cursor, Feed, Hashes};
 use crate::inspect::Inspect;
 use crate::{Coordinator, OpError};
 
-/// The limits on reading one journal.
+/// The most entries that are read from one worker's journal after a bookmark. [`TIMEOUT`] limits the time for
+/// that.
 const ENTRIES_MAX: usize = 500_000;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const COMMIT_POLL: Duration = Duration::from_millis(2);
 
-/// A place in the journals before every put that begins after this call. It sends no request.
+/// Returns a bookmark: a position in each journal that lies before every put that begins after this call. It
+/// sends no request, and returns `None` before the cluster has formed.
 pub fn place(workers: &dyn Inspect) -> Option<Cursor> {
     let (ring, mut cursor) = (workers.ring()?, Cursor::default());
     for worker in &ring.members {
@@ -34,8 +36,8 @@ pub fn place(workers: &dyn Inspect) -> Option<Cursor> {
     Some(cursor)
 }
 
-/// The keys of database 0 that may have been written after a [bookmark](place), or `None` if the journals cannot
-/// tell. Like a listing, it counts only behind a [fence](Coordinator::fence).
+/// Returns the keys of database 0 that may have been written after a [bookmark](place), or `None` if the
+/// journals cannot tell. Like a listing, the result is complete only behind a [fence](Coordinator::fence).
 pub async fn changed_since(
     coordinator: &Coordinator,
     workers: Arc<dyn Inspect>,
@@ -53,7 +55,7 @@ pub async fn changed_since(
     }
     let replicas: Vec<_> = ring.voting_members().collect();
     let reads = replicas.iter().map(|worker| timeout(TIMEOUT, read_to_end(&*workers, worker, bookmark)));
-    // So many include one of every quorum.
+    // This many journals include at least one from every quorum.
     let enough = replicas.len() + 1 - majority(ring.replicas.min(replicas.len()));
     let read = FuturesUnordered::from_iter(reads).filter_map(|read| ready(read.ok().flatten()));
     let journals: Vec<_> = read.take(enough).collect().await;
@@ -90,7 +92,8 @@ struct Journal {
     has_flush: bool,
 }
 
-/// All that the worker has committed between the bookmark and this call, or `None`.
+/// Reads all journal entries that the worker has committed between the bookmark and this call. Returns `None`
+/// if the worker does not answer, or the entries are pruned, too many, or not covered by the bookmark.
 async fn read_to_end(workers: &dyn Inspect, worker: &Member, bookmark: &Cursor) -> Option<Journal> {
     let mut page = workers.journal(worker, bookmark.position(worker)?).await?;
     // That answer has brought the end up to date, unless its connection is gone.

@@ -1,11 +1,13 @@
-//! How far a feed has come. Clients keep it as text, so any frontend can resume their feed.
+//! The cursor of a change feed, which records how far it has read each worker's journal. Clients keep it as
+//! text, so any frontend can resume their feed.
 
 use std::fmt;
 
 use tercet_common::ring::MEMBERS_MAX;
 use tercet_common::{Member, RingConfig};
 
-/// Positions kept for workers that have left the ring: most of them come back.
+/// The most journal positions that a cursor keeps for workers that have left the ring. They are kept because
+/// most such workers come back.
 const DEPARTED_MAX: usize = 4;
 
 /// A position in each worker's journal, written as `epoch.journal-seq.journal-seq…` in hexadecimal.
@@ -38,7 +40,8 @@ impl Cursor {
         parts.next().is_none().then_some(cursor)
     }
 
-    /// `None` for a journal that the feed has not read yet.
+    /// Returns the seq up to which the feed has read this worker's journal, or `None` if it has not read that
+    /// journal yet.
     pub(super) fn position(&self, worker: &Member) -> Option<u64> {
         let wanted = journal_id(worker);
         self.positions.iter().find(|(journal, _)| *journal == wanted).map(|(_, seq)| *seq)

@@ -36,34 +36,38 @@ pub use self::cursor::Cursor;
 use super::inspect::Inspect;
 use super::{Coordinator, OpError, RowId};
 
-/// Keys read at once. A read brings up to 1 MiB.
+/// The most keys that a feed reads at once. Each read brings up to 1 MiB.
 const READS_MAX: usize = 64;
-/// Larger values are left out of events.
+/// The size in bytes of the largest value that an event of the feed carries. Larger values are left out.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// Partitions whose names are looked up at once.
+/// The most partitions in which the names behind key hashes are looked up at once.
 const LOOKUPS_MAX: usize = 16;
 const SNAPSHOT_PAGE_KEYS: usize = 1_000;
-/// Versions remembered in order to leave out duplicates.
+/// The number of reported versions that a feed remembers in order to leave out duplicates. Beyond it, all are
+/// forgotten.
 const REPORTED_MAX: usize = 16_384;
 
 type Hashes = BTreeMap<PartitionId, BTreeSet<KeyHash>>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The key's current version. A large value comes without its bytes.
+    /// A key has changed, and this is its current version. A large value comes without its bytes.
     Put(Arc<Row>),
     Delete(Key),
-    /// Every key that exists follows, up to the next checkpoint. All others are gone.
+    /// The feed starts over: every key that exists follows, up to the next checkpoint, and all other keys are
+    /// gone.
     Reset,
     /// All changes up to this cursor have been reported.
     Checkpoint(Cursor),
 }
 
-/// What some journal entries are about.
+/// The keys to which some journal entries refer. Journals hold only key hashes, so the names have to be
+/// looked up.
 #[derive(Default)]
 pub struct Changed {
     pub keys: Vec<Key>,
-    /// No replica has a row for these any more. They are hashes of keys as stored, in any database.
+    /// The hashes whose keys could not be named, because no replica has a row for them any more. They are
+    /// hashes of keys as stored, in any database.
     pub nameless: BTreeSet<KeyHash>,
 }
 
@@ -72,19 +76,22 @@ pub struct Feed {
     coordinator: Coordinator,
     workers: Arc<dyn Inspect>,
     filter: KeyFilter,
-    /// Where the feed is once `unread` and `snapshot` are done.
+    /// The position in the journals that the feed will have reached once `unread` and `snapshot` are done.
     cursor: Cursor,
     unread: Vec<Key>,
-    /// Where the listing after a reset goes on.
+    /// The position at which the listing of all keys after a reset continues. `None` unless such a listing is
+    /// under way.
     snapshot: Option<RowId>,
     checkpoint_due: bool,
     is_idle: bool,
-    /// Three journals name each write, often in different rounds.
+    /// The ballot that was last reported for each recent key. It suppresses duplicates, since three journals
+    /// name each write, often in different rounds.
     reported: HashMap<KeyHash, Ballot>,
 }
 
 impl Feed {
-    /// A feed of the changes after `from`, or of those from this moment on.
+    /// Opens a feed of the changes after the cursor `from`, or without one, of the changes from this moment
+    /// on.
     pub async fn open(
         coordinator: Coordinator,
         workers: Arc<dyn Inspect>,
@@ -113,7 +120,8 @@ impl Feed {
         self.is_idle && !self.checkpoint_due
     }
 
-    /// Does a bounded piece of work. After an error nothing is lost: call it again later.
+    /// Does a bounded piece of the feed's work, and returns its events, which may be none. An error loses
+    /// nothing: call it again later.
     pub async fn step(&mut self) -> Result<Vec<Event>, OpError> {
         if !self.unread.is_empty() {
             return self.read_keys().await;
@@ -201,7 +209,8 @@ impl Feed {
         }
     }
 
-    /// [`Self::names`] in several partitions.
+    /// Looks up the keys behind hashes in several partitions with [`Self::names`], and merges the results.
+    /// Returns `None` if it does so for any partition.
     async fn all_names(&self, ring: &RingConfig, hashes: Hashes) -> Result<Option<Changed>, OpError> {
         let lookups =
             Vec::from_iter(hashes.into_iter().map(|(partition, hashes)| self.names(ring, partition, hashes)));
@@ -214,7 +223,9 @@ impl Feed {
         }))
     }
 
-    /// The keys behind these hashes that the client wants. `None` if others may have changed too.
+    /// Looks up the keys behind these hashes of one partition, and returns those that match the feed's
+    /// filter. Returns `None` if other keys may have changed too, as after a flush, or if a silent replica
+    /// may know a missing name.
     async fn names(
         &self,
         ring: &RingConfig,
@@ -283,7 +294,7 @@ async fn settled_end(workers: &dyn Inspect, worker: &Member) -> Option<u64> {
     Some(end)
 }
 
-/// A cursor before all writes that have not ended yet.
+/// Returns a cursor for the present moment, which lies before all writes that have not ended yet.
 async fn present(workers: &dyn Inspect, ring: &RingConfig) -> Result<Cursor, OpError> {
     let mut cursor = Cursor::default();
     for worker in &ring.members {

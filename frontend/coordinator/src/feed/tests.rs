@@ -24,10 +24,11 @@ struct Workers {
 
 #[derive(Default)]
 struct Disk {
-    /// `None` is a flush.
+    /// The keys in the worker's journal, in order. `None` stands for a flush.
     journal: Vec<Option<Key>>,
     pruned: u64,
-    /// Entries at the end that cannot be read yet, because the first is still being committed.
+    /// The number of entries at the journal's end that cannot be read yet, because the first of them is still
+    /// being committed.
     unsettled: usize,
     keys: HashMap<KeyHash, Key>,
     is_down: bool,

@@ -16,24 +16,29 @@ use crate::status::{
     Breaker, ChangeStatus, ClusterStatus, Health, Role, WorkerStatus, counted, shared_address,
 };
 
-/// The part of a condition that no single process is to blame for.
+/// The value of a condition's `part` when no single process is to blame for it.
 pub const CLUSTER: &str = "cluster";
 
-/// The part of a frontend's conditions. Its name alone may be that of the worker on the same machine.
+/// Returns the value of `part` for the conditions of the frontend with this name. The name alone may be that
+/// of the worker on the same machine.
 pub fn frontend_part(name: &str) -> String {
     if name.starts_with("frontend") { name.to_owned() } else { format!("frontend {name}") }
 }
 
-/// A failover of the source may cause a shorter lag.
+/// The replication lag, in milliseconds, above which a follower counts as behind. A failover of the source
+/// may cause a shorter lag.
 const LAG_MAX_MS: u64 = 30_000;
 
-/// These make a cluster unready. A full one stays ready, so that clients can reach it to delete keys.
+/// The conditions that make a cluster unready. A full cluster stays ready, so that clients can reach it to
+/// delete keys.
 const UNREADY: [Name; 4] = [Name::NotServing, Name::QuorumLost, Name::WriteQuorumLost, Name::ShardStalled];
 
-/// Something that is wrong at present. There is at most one for each name and part.
+/// A present problem of the cluster or of one of its processes. There is at most one condition for each name
+/// and part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
-    /// That of a [`Name`]. It is text, so that the command line can show those of a later release.
+    /// The condition's [`Name`] as text, so that the command line can also show the conditions of a later
+    /// release.
     pub name: String,
     pub severity: Severity,
     pub part: String,
@@ -46,9 +51,9 @@ pub struct Condition {
 pub enum Severity {
     /// Clients fail, or data is at risk.
     Critical,
-    /// A part has failed, and clients are served.
+    /// A part of the cluster has failed, but clients are still served.
     Problem,
-    /// It may become a problem.
+    /// The condition does no harm yet, but may become a problem.
     Warning,
 }
 
@@ -79,7 +84,8 @@ impl Display for Condition {
 }
 
 impl ClusterStatus {
-    /// Adds the conditions, unless it has them.
+    /// Returns the status with its conditions and readiness derived from its facts. A status that has
+    /// conditions already is unchanged.
     #[must_use]
     pub fn judged(mut self) -> Self {
         if self.conditions.is_none() {
@@ -96,7 +102,8 @@ impl ClusterStatus {
         self
     }
 
-    /// Empty unless it is [judged](Self::judged).
+    /// The status's conditions, with the worst first. Empty unless the status has been
+    /// [judged](Self::judged).
     pub fn conditions(&self) -> &[Condition] {
         self.conditions.as_deref().unwrap_or_default()
     }
@@ -111,7 +118,8 @@ impl ClusterStatus {
     }
 }
 
-/// Joins the symptoms of one name and part, and puts the worst first.
+/// Merges all symptoms with the same name and part into one condition, and sorts the conditions with the
+/// worst first.
 pub fn conditions(symptoms: Vec<Symptom>) -> Vec<Condition> {
     let mut grouped = BTreeMap::<_, Vec<_>>::new();
     for Symptom { name, part, cause } in symptoms {
@@ -165,7 +173,7 @@ impl Symptoms {
             let cause = "the cluster has not formed: workers have yet to register, or the active frontend cannot be reached";
             self.add(Name::NotServing, CLUSTER, cause);
         }
-        // What would keep the next frontend from starting need not stop this one.
+        // An obstacle that would keep the next frontend from starting need not stop this one.
         for obstacle in &status.start_obstacles {
             match status.ready {
                 true => {
@@ -213,7 +221,8 @@ impl Symptoms {
         }
     }
 
-    /// Call it once the workers' own symptoms are in.
+    /// Adds the symptoms that concern disk space. Call it after the workers' own symptoms have been added,
+    /// because it looks at them.
     fn of_room(&mut self, status: &ClusterStatus) {
         if let Some(why) = status.ring.waiting.as_ref().filter(|_| status.ring.waits_for_room) {
             self.add(Name::CopyingPaused, CLUSTER, why);

@@ -30,7 +30,7 @@ fn a_cluster_is_ready_unless_a_condition_says_why_not() {
 }
 
 #[test]
-fn a_lack_of_room_is_told_before_and_after_a_loss() {
+fn lack_of_disk_space_is_reported_before_and_after_a_loss() {
     let warned = ("LossWouldNotFit cluster".to_owned(), true);
     assert_eq!(after(|it| it.ring.unfit_losses.push("if w2 failed, …".to_owned())), warned);
     let beside_a_short_disk = |it: &mut ClusterStatus| {

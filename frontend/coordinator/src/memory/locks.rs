@@ -1,4 +1,5 @@
-//! Transactions over the one map.
+//! Locks and transactions for the in-memory test engine. Each locked key has a queue of waiting writes and
+//! transactions, and a commit applies all its changes or none.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ pub(super) enum Waiting {
     Lock(oneshot::Sender<KeyLock>),
 }
 
-/// Frees its key when it is dropped.
+/// The lock on one key of the in-memory engine. Dropping it frees the key.
 pub(super) struct KeyLock {
     engine: Arc<MemoryEngine>,
     key: Key,
@@ -32,7 +33,8 @@ impl Drop for KeyLock {
 struct Held {
     engine: Arc<MemoryEngine>,
     locks: Vec<KeyLock>,
-    /// A read is valid only until the next flush.
+    /// The engine's number of flushes when the keys were read. The commit is refused if there has been a
+    /// flush since.
     flushes: u64,
 }
 
@@ -136,7 +138,7 @@ impl MemoryEngine {
                 }
                 Some(Waiting::Lock(waiting)) => {
                     drop(state);
-                    // If it has given up, the lock comes back and is dropped.
+                    // If the waiter has given up, the lock comes back and is dropped.
                     drop(waiting.send(KeyLock { engine: self.clone(), key: key.clone() }));
                 }
             }
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_before_a_flush_is_no_base() {
+    fn a_transaction_that_read_before_a_flush_must_begin_again() {
         let engine = MemoryEngine::new();
         let coordinator = Coordinator::new(engine.clone());
         let transaction = begin(&coordinator, &["a", "b"]).unwrap();

@@ -1,4 +1,8 @@
 //! The receipts of a connection that a standby relays.
+//!
+//! One hidden list for each connection holds the replies of its writes, by their positions in the
+//! connection's input. After a failover, the list is fenced against earlier generations, and then shows which
+//! of the unanswered commands were applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,22 +15,25 @@ use tercet_core::transactions::names;
 use super::format::{self, Receipt};
 use super::{CommandId, LIFETIME_MS, REPLY_BYTES_MAX, append, change_list, last_receipt};
 
-/// The largest reply that is kept of a command without effect.
+/// The size in bytes of the largest reply that is kept for a command without effect.
 const REMEMBERED_BYTES_MAX: usize = 4 * 1024;
 
 /// A standby's description of a connection. Positions count the bytes of its input.
 #[derive(Clone, Copy)]
 pub struct Origin {
     pub id: u128,
-    /// Rises whenever a frontend is lost with unanswered input.
+    /// The connection's generation, which rises whenever a frontend is lost while the connection has
+    /// unanswered input.
     pub generation: u64,
-    /// The standby will not send the input before this position again.
+    /// The position in the input before which the standby will never send anything again, so that earlier
+    /// receipts can be dropped.
     pub confirmed: u64,
-    /// Not later than the first time that any unanswered input was sent.
+    /// A time that is not later than the first sending of any input that is still unanswered. It tells
+    /// whether that input's receipts may have expired.
     pub waiting_since: UnixMillis,
 }
 
-/// That of a new connection.
+/// The default describes a new connection, with a random id.
 impl Default for Origin {
     fn default() -> Self {
         Self { id: rand::random(), generation: 0, confirmed: 0, waiting_since: UnixMillis::now() }
@@ -37,14 +44,14 @@ impl Default for Origin {
 #[derive(Clone, PartialEq, Debug)]
 pub enum CommandOutcome {
     Answered(Reply),
-    /// It had no effect, but a later command had one.
+    /// The command had no effect, but a later command had one, so running it again would change their order.
     Passed,
-    /// Neither it nor a later command had an effect.
+    /// Neither this command nor a later one had an effect, so it can run again.
     Unapplied,
 }
 
-/// The list of one connection, as one generation uses it. Neither positions nor generations ever fall
-/// along the list.
+/// The stored list of one relayed connection's receipts, as one generation of the connection uses it. Neither
+/// positions nor generations ever fall along the list.
 pub struct ReceiptLog {
     pub(super) key: Key,
     origin: Origin,
@@ -54,7 +61,7 @@ pub struct ReceiptLog {
 #[derive(Default)]
 struct State {
     confirmed: u64,
-    /// The standby expects no receipts up to this position.
+    /// The position in the input up to which the standby expects no receipts.
     waived: u64,
     /// The position of the last command that may write.
     last_write: u64,
@@ -69,12 +76,14 @@ impl ReceiptLog {
         Arc::new(Self { key: names::receipts(origin.id), origin, state: Mutex::default() })
     }
 
-    /// The position after this many bytes of input since the connection arrived.
+    /// Converts an offset in the input since the connection arrived at this frontend into a position in the
+    /// connection's whole input.
     fn position(&self, offset: usize) -> u64 {
         self.origin.confirmed.saturating_add(offset as u64)
     }
 
-    /// See [`Origin::confirmed`].
+    /// Records that the standby will not send the input before this position again, so that the receipts up
+    /// to it can be dropped.
     pub fn confirm(&self, position: u64) {
         let mut state = self.state.lock();
         state.confirmed = state.confirmed.max(position);
@@ -111,7 +120,8 @@ impl ReceiptLog {
         Receipt { generation: self.origin.generation, position, ..Receipt::default() }
     }
 
-    /// `None` for a command without effect whose reply is too large to keep.
+    /// Builds the receipt of the command at this position. Returns `None` for a command without effect whose
+    /// reply is too large to keep.
     pub(super) fn receipt_of(&self, position: u64, reply: &Reply, has_effect: bool) -> Option<Receipt> {
         let reply = match has_effect {
             true => format::encode(reply, REPLY_BYTES_MAX).unwrap_or_default(),
@@ -127,7 +137,8 @@ impl ReceiptLog {
         remembered.extend(receipt);
     }
 
-    /// The call that adds receipts after the remembered ones, and drops those that are confirmed.
+    /// Returns the call that appends the remembered receipts and then these to the stored list, and drops
+    /// those that are confirmed.
     pub(super) fn record(self: &Arc<Self>, receipts: Vec<Receipt>) -> Call {
         let (log, position) = (self.clone(), receipts.first().map_or(0, |first| first.position));
         change_list(&self.key, move |view| {
@@ -150,8 +161,8 @@ impl ReceiptLog {
         })
     }
 
-    /// The call that shuts earlier generations out, whose commands may still be waiting to run. Its
-    /// reply is for [`Self::command_outcomes`].
+    /// Returns the call that fences the stored list against earlier generations of the connection, whose
+    /// commands may still be waiting to run. Pass its reply to [`Self::command_outcomes`].
     pub fn fence(self: &Arc<Self>) -> Call {
         let log = self.clone();
         change_list(&self.key, move |view| {
@@ -167,7 +178,8 @@ impl ReceiptLog {
         })
     }
 
-    /// The outcomes of the commands that end at these offsets. `None` if the list is damaged.
+    /// Returns the outcomes of the commands that end at these offsets, given the reply of [`Self::fence`].
+    /// Returns `None` if the list of receipts is damaged.
     pub fn command_outcomes(&self, fenced: Reply, ends: &[usize]) -> Option<Vec<CommandOutcome>> {
         let Reply::Array(items) = fenced else { return None };
         let mut receipts = BTreeMap::new();
@@ -185,7 +197,8 @@ impl ReceiptLog {
         Some(ends.iter().map(|end| command_outcome(self.position(*end))).collect())
     }
 
-    /// The call that deletes the list after the connection has left. One with a fence has to expire.
+    /// Returns the call that deletes the stored list after the connection has closed. Returns `None` if
+    /// nothing was stored, or after a failover, since a list with a fence has to stay until it expires.
     pub fn discard(&self) -> Option<Call> {
         (self.origin.generation == 0 && self.state.lock().is_stored).then(|| {
             change_list(&self.key, |view| {

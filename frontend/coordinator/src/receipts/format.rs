@@ -1,4 +1,5 @@
-//! Receipts as bytes. Other releases read them, so tags and kinds never change their meaning.
+//! The stored form of receipts and of the replies in them. Other releases read these bytes, so tags and kinds
+//! never change their meaning.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -6,20 +7,21 @@ use prost::encoding::{decode_varint, encode_varint};
 use tercet_commands::{CommandError, Reply};
 
 pub const NOT_KEPT: &str = "ERR the command was applied, but its reply was lost and was too large to keep";
-/// A reply that is nested deeper is not read, because dropping it could overflow the stack.
+/// The deepest nesting of a stored reply that is decoded. Dropping a deeper one could overflow the stack.
 const DEPTH_MAX: usize = 128;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Receipt {
-    /// Of a relayed command.
+    /// The generation of the connection in which a relayed command ran. Zero for an HTTP request.
     #[prost(uint64, tag = "1")]
     pub(super) generation: u64,
     #[prost(uint64, tag = "2")]
     pub(super) position: u64,
-    /// Of an HTTP request.
+    /// The fingerprint of an HTTP request, which shows whether its `Idempotency-Key` is reused for another
+    /// one. Empty for a relayed command.
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) fingerprint: Bytes,
-    /// From [`encode`]; empty if it was too large.
+    /// The command's reply as [`encode`] writes it. Empty if the reply was too large to keep.
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) reply: Bytes,
 }
@@ -38,8 +40,9 @@ impl Receipt {
     }
 }
 
-/// Writes each node as a kind, a number, and its text or its children. Unlike RESP, that keeps all
-/// that either version of the protocol needs. `None` if it would exceed `bytes_max`.
+/// Encodes a reply for a receipt, or returns `None` if it would exceed `bytes_max`. Each node becomes a kind,
+/// a number, and its text or its children. Unlike RESP, that keeps everything that either version of the
+/// protocol needs.
 pub fn encode(reply: &Reply, bytes_max: usize) -> Option<Bytes> {
     let (mut out, mut rest) = (Vec::new(), smallvec::SmallVec::<[_; 8]>::from_elem(reply, 1));
     while let Some(reply) = rest.pop() {

@@ -19,9 +19,10 @@ pub use self::connection::{CommandOutcome, Origin, ReceiptLog};
 use self::format::Receipt;
 pub use self::format::{NOT_KEPT, decode as decode_reply, encode as encode_reply};
 
-/// How long a list is kept after its last receipt.
+/// How long a list of receipts is kept after its last one was added, in milliseconds.
 pub const LIFETIME_MS: i64 = 24 * 60 * 60 * 1_000;
-/// A larger reply is not kept. The receipt then only says that the command was applied.
+/// The size in bytes of the largest reply that a receipt keeps. With a larger one, the receipt only says that
+/// the command was applied.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
 pub const KEY_REUSED: &str = "ERR this Idempotency-Key was used for another request";
 
@@ -39,7 +40,8 @@ impl CommandId {
         Self::Request { key, fingerprint, earlier: None }
     }
 
-    /// The list that the command's transaction has to lock. A read has none.
+    /// The hidden key with the command's receipts, which its transaction has to lock. `None` for a relayed
+    /// command that only reads.
     pub fn key(&self) -> Option<&Key> {
         match self {
             Self::Relayed { log, may_write, .. } => may_write.then_some(&log.key),
@@ -47,7 +49,9 @@ impl CommandId {
         }
     }
 
-    /// The reply of an earlier attempt, given the list. Fails if the command must not run.
+    /// Returns the reply of an earlier attempt of this command, if `stored`, its list of receipts, has one.
+    /// Fails if the command must not run: its connection has a later generation, or its `Idempotency-Key` was
+    /// used for another request.
     pub fn find_receipt(&self, stored: Option<&Entry>) -> Result<Option<Reply>, CommandError> {
         if let Self::Request { earlier: Some(reply), .. } = self {
             return Ok(Some(Reply::clone(reply)));
@@ -60,7 +64,8 @@ impl CommandId {
         }
     }
 
-    /// The call that stores the command's receipt, if it needs one now.
+    /// Returns the call that stores the command's receipt. Returns `None` for a relayed command without
+    /// effect, whose reply is only remembered until a later command stores a receipt.
     pub fn record(&self, reply: &Reply, has_effect: bool) -> Option<Call> {
         match self {
             Self::Relayed { log, position, may_write: true } if has_effect => {
@@ -87,8 +92,9 @@ pub struct Finished<'a> {
 }
 
 impl Finished<'_> {
-    /// The call that stores the receipts up to the last command with an effect, just as if each had run alone.
-    /// Also returns the commands after that one, which are to be remembered if the transaction commits.
+    /// Returns the call that stores the receipts up to the last command with an effect, just as if each had
+    /// run alone. Also returns the commands after that one, which are to be remembered if the transaction
+    /// commits.
     pub fn record_all(all: &[Self]) -> (Option<Call>, &[Self]) {
         let Some(last) = all.iter().rposition(|one| one.has_effect && one.id.key().is_some()) else {
             return (None, all);

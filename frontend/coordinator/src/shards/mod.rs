@@ -22,14 +22,16 @@ use super::{Coordinator, OpError};
 /// A shard that this frontend serves, for one tenure.
 pub struct OwnShard {
     pub coordinator: Coordinator,
-    /// Its log was recovered by then.
+    /// The time at which this frontend began to serve the shard. Its log had been recovered by then.
     pub serving_since: Instant,
     guards: TaskTracker,
-    /// Cancelled when the tenure begins to end. Whoever could hold a guard for ever must watch it.
+    /// A token that is cancelled when the shard's tenure begins to end. Any task that could hold a
+    /// [`ShardGuard`] for ever must watch it.
     pub leaving: CancellationToken,
 }
 
-/// Held while work is under way in a shard. A planned move waits until it is dropped.
+/// A guard that is held while work is under way in a shard. A planned move of the shard waits until it is
+/// dropped.
 #[derive(Clone)]
 pub struct ShardGuard {
     pub shard: Arc<OwnShard>,
@@ -52,13 +54,14 @@ impl OwnShard {
         })
     }
 
-    /// `None` once it is leaving.
+    /// Returns a guard for work in this shard, or `None` once the shard is leaving this frontend.
     pub fn enter(self: &Arc<Self>) -> Option<ShardGuard> {
         let guard = ShardGuard { shard: self.clone(), _token: self.guards.token() };
         (!self.guards.is_closed()).then_some(guard)
     }
 
-    /// Gives out no more guards. The future is ready once the last is dropped.
+    /// Begins to end the shard's tenure, so that no more guards are given out. The future is ready once the
+    /// last guard is dropped.
     pub fn leave(&self) -> impl Future<Output = ()> {
         self.guards.close();
         self.leaving.cancel();
@@ -66,12 +69,13 @@ impl OwnShard {
     }
 }
 
-/// Another frontend.
+/// Another frontend of the cluster, with the means to call it and to redirect clients to it.
 pub struct Neighbour {
     pub incarnation: Incarnation,
-    /// Where Redis clients reach it.
+    /// The address at which Redis clients reach that frontend.
     pub resp_address: String,
-    /// This frontend announces the same, so MOVED would send a client in a circle.
+    /// Whether this frontend announces the same address as the neighbour, so that MOVED would send a client
+    /// in a circle.
     pub shares_address: bool,
     pub peer: Peer,
 }
@@ -79,11 +83,11 @@ pub struct Neighbour {
 #[derive(Clone)]
 pub enum Place {
     Here(Arc<OwnShard>),
-    /// That frontend has said that it serves the shard, so it sends no client back.
+    /// Another frontend serves the shard. It has said so itself, so it sends no client back.
     There(Arc<Neighbour>),
-    /// It is this frontend's, which has yet to recover it or has ended its tenure.
+    /// The shard is assigned to this frontend, which has yet to recover it or has ended its tenure.
     Pending,
-    /// It is another frontend's, which does not serve it.
+    /// The shard is assigned to another frontend, which does not serve it at present.
     Moving,
 }
 
@@ -104,28 +108,33 @@ pub enum Destination {
     There(Arc<Neighbour>),
 }
 
+/// One frontend's view of which frontend serves each shard.
 #[derive(Clone, Default)]
 pub struct ShardMap {
-    /// Sorted, and covering all partitions. Empty once the cluster has one shard again.
+    /// Each shard's partitions and where it is served, sorted and covering all partitions. Empty once the
+    /// cluster has one shard again.
     pub places: Vec<(Partitions, Place)>,
-    /// The configuration that it shows.
+    /// The epoch of the ring configuration that this map shows.
     pub ring_epoch: u64,
-    /// The last configuration that has placed a shard.
+    /// The epoch of the last configuration that has assigned a shard to a frontend.
     pub placed_in: u64,
-    /// All shards have been served since then.
+    /// Whether all shards have been served at the same time at some point since the configuration
+    /// `placed_in`.
     pub was_served: bool,
     /// All other frontends that the leader is in touch with, standbys included.
     pub neighbours: Vec<Arc<Neighbour>>,
     /// How many tenures this frontend has begun to serve.
     pub arrivals: u64,
-    /// When clients could first learn where the slots are that this frontend has lost last.
+    /// The time at which clients could first learn the new place of the slots that this frontend has lost
+    /// most recently. `None` if it has lost none.
     pub shrank_at: Option<Instant>,
-    /// It has lost slots, and the map has not been served since.
+    /// Whether this frontend has lost slots, and some shard has been without a serving frontend ever since.
     pub is_shrinking: bool,
 }
 
 impl ShardMap {
-    /// `None` while the partition's shard is on its way.
+    /// Returns where work on this partition can be done, with a guard if that is here. Returns `None` while
+    /// no frontend serves its shard.
     pub fn find(&self, id: PartitionId) -> Option<Destination> {
         match &self.places.get(self.places.partition_point(|(range, _)| range.last < id))?.1 {
             Place::Here(shard) => shard.enter().map(Destination::Here),
@@ -139,7 +148,7 @@ impl ShardMap {
         self.places.iter().any(|(_, place)| matches!(place, Place::There(_)))
     }
 
-    /// Whether no shard is on its way.
+    /// Whether every shard is being served, by this frontend or another one.
     pub fn is_served(&self) -> bool {
         self.places.iter().all(|(_, place)| matches!(place, Place::Here(_) | Place::There(_)))
     }
@@ -163,7 +172,8 @@ impl ShardMap {
         starts.any(|id| is_own(earlier, id) && !is_own(self, id))
     }
 
-    /// Whether a flush may start: see [`Shards::enter_for_flush`].
+    /// Enters all shards of this frontend for a flush, or returns `None` while any shard of the cluster is
+    /// unserved. See [`Shards::enter_for_flush`].
     pub fn enter_for_flush(&self) -> Option<Vec<ShardGuard>> {
         self.enter_own().filter(|_| self.is_served())
     }
@@ -175,9 +185,10 @@ impl ShardMap {
     }
 }
 
+/// Holds the current [`ShardMap`], and lets work wait until a shard is served.
 pub struct Shards {
     map: watch::Sender<Arc<ShardMap>>,
-    /// How long work waits for a shard that is on its way.
+    /// How long work waits for a shard that no frontend serves at the moment, before it fails.
     pub patience: Duration,
 }
 
@@ -200,18 +211,21 @@ impl Shards {
         self.map.send_replace(Arc::new(map));
     }
 
-    /// Waits for [`ShardMap::find`].
+    /// Waits until some frontend serves the partition's shard, and returns that destination. Fails with
+    /// [`OpError::MOVING`] after `patience`.
     pub async fn find(&self, id: PartitionId) -> Result<Destination, OpError> {
         self.wait_for(|map| map.find(id)).await
     }
 
-    /// Waits for [`ShardMap::enter_own`].
+    /// Waits until none of this frontend's shards is arriving or leaving, and returns a guard for each. Fails
+    /// with [`OpError::MOVING`] after `patience`.
     pub(crate) async fn enter_own(&self) -> Result<Vec<ShardGuard>, OpError> {
         self.wait_for(ShardMap::enter_own).await
     }
 
-    /// Like [`Self::enter_own`]. Clients flush one frontend after the other, and would miss a shard that is
-    /// on its way. So this waits for any such shard, and fails if one of this frontend's has left meanwhile.
+    /// Returns a guard for each of this frontend's shards, for a flush. Clients flush one frontend after the
+    /// other, and would miss a shard that is moving. So this waits for any such shard, and fails if one of
+    /// this frontend's has left meanwhile.
     pub(super) async fn enter_for_flush(&self) -> Result<Vec<ShardGuard>, OpError> {
         let asked_at = Some(Instant::now());
         let (guards, shrank_at) = self.wait_for(|map| Some((map.enter_for_flush()?, map.shrank_at))).await?;
@@ -230,19 +244,21 @@ impl Shards {
 }
 
 impl Coordinator {
-    /// The partitions of a shard's handle.
+    /// The range of partitions of the shard to which this coordinator belongs.
     pub fn partitions(&self) -> Partitions {
         self.engine.numbering.names().partitions
     }
 
-    /// Voids what depends on which shards this frontend has.
+    /// Invalidates the state that depends on which shards this frontend has: a ticket's snapshot, the pages
+    /// read ahead for scans, and the count for `maxmemory`.
     pub fn shards_changed(&self) {
         self.snapshots().ticket().abort("a shard has moved");
         self.ahead().forget(std::time::Instant::now());
         self.hub().size_limit().flushed();
     }
 
-    /// This frontend hears of no further write to these partitions.
+    /// Records that a shard has left this frontend, which hears of no further write to these partitions.
+    /// Watches of their keys and all client-side caches are invalidated.
     pub fn shard_left(&self, partitions: Partitions) {
         self.hub().watches().lose_sight_of(partitions);
         self.hub().tracking().invalidate_all();

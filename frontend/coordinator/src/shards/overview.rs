@@ -13,16 +13,16 @@ use super::{Neighbour, Shards};
 use crate::status::ClusterStatus;
 use crate::{Coordinator, health};
 
-/// A frontend that takes longer is left out.
+/// How long another frontend has to answer a request for its status. One that takes longer is left out.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Coordinator {
-    /// Like [`Self::status`], for all shards of this frontend.
+    /// Returns the merged status of all shards that this frontend serves, or else that of [`Self::status`].
     pub fn frontend_status(&self) -> ClusterStatus {
         self.shards().and_then(|shards| shards.own_status()).unwrap_or_else(|| self.status())
     }
 
-    /// Like [`Self::status`], for the shards of all frontends.
+    /// Returns the merged status of the shards of all frontends, for which the other frontends are asked.
     pub async fn cluster_status(&self) -> ClusterStatus {
         let Some(shards) = self.shards() else { return self.status() };
         let all = shards.own_status().into_iter().chain(shards.others_status().await);
@@ -41,7 +41,8 @@ impl Shards {
         self.map().own().map(|(_, shard)| shard.coordinator.status()).reduce(merge)
     }
 
-    /// One for each other frontend that has a shard and answers. They list no workers.
+    /// Fetches the status of each other frontend that has a shard and answers in time. These statuses list no
+    /// workers.
     async fn others_status(&self) -> Vec<ClusterStatus> {
         let map = self.map();
         let answers = join_all(map.neighbours.iter().map(|neighbour| ask(neighbour))).await;
@@ -53,7 +54,8 @@ impl Shards {
 pub(crate) struct Answer {
     #[serde(flatten)]
     pub(crate) status: ClusterStatus,
-    /// Absent from 0.3.0.
+    /// The size of the frontend's shards for `maxmemory`, if it has been counted. Frontends of release 0.3.0
+    /// do not send it.
     pub(crate) holding: Option<Holding>,
 }
 
@@ -64,7 +66,7 @@ pub(crate) fn ask(Neighbour { peer, .. }: &Neighbour) -> BoxFuture<'_, Option<An
     })
 }
 
-/// The other end of [`ask`].
+/// Answers another frontend's request for the status of this frontend's shards, which [`ask`] sends.
 pub async fn serve(shards: Option<Arc<Shards>>) -> Result<StatusReply, Status> {
     let holding = shards
         .as_ref()
@@ -78,7 +80,8 @@ pub async fn serve(shards: Option<Arc<Shards>>) -> Result<StatusReply, Status> {
     Ok(StatusReply { json: json.map_err(|error| Status::internal(error.to_string()))?.into() })
 }
 
-/// The workers and the ring are shown as `all` sees them.
+/// Merges the status of a further shard or frontend into `all`. The workers and the ring are shown as `all`
+/// sees them.
 fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.ready &= more.ready;
     all.expired_keys += more.expired_keys;

@@ -16,8 +16,8 @@ use crate::api::loaded_if_intact;
 use crate::{Change, Found, Op, OpError, WriteOp, Written, loaded};
 
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-/// How long an answer may still be on its way from a frontend that has handed a shard over, and from one
-/// that counts as failed.
+/// How long to wait for an answer from a frontend whose shard is served by another one already. If that
+/// frontend counts as failed, [`GRACE_AFTER_FAILURE`] applies instead.
 const GRACE: Duration = Duration::from_secs(2);
 const GRACE_AFTER_FAILURE: Duration = Duration::from_millis(200);
 
@@ -96,7 +96,8 @@ async fn read(
     Ok(Some(Found { row: Arc::new(row), source }))
 }
 
-/// `None` if nothing was written, and the key has to be read again.
+/// Applies an update to the version `base`, and asks the neighbour to store the result if the key still has
+/// that version. Returns `None` if nothing was written, and the key has to be read again.
 async fn write(
     shards: &Shards,
     neighbour: &Arc<Neighbour>,
@@ -131,7 +132,7 @@ fn enter(shards: Option<Arc<Shards>>, id: PartitionId) -> Option<ShardGuard> {
     }
 }
 
-/// The other end of [`read`].
+/// Answers another frontend's request to read a key in one of this frontend's shards, which [`read`] sends.
 pub async fn serve_read(shards: Option<Arc<Shards>>, request: ReadRequest) -> Result<ReadReply, Status> {
     let key =
         Key::new(database_from_wire(request.database).map_err(malformed)?, request.key).map_err(malformed)?;
@@ -143,7 +144,7 @@ pub async fn serve_read(shards: Option<Arc<Shards>>, request: ReadRequest) -> Re
             Arc::unwrap_or_clone(loaded_if_intact(row).await.map_err(failed)?)
         }
         (false, Some(data_type)) => {
-            // Where small values come, it must not pass for an empty string.
+            // Where small values come with their bytes, a large one must not pass for an empty string.
             let is_ambiguous = data_type == DataType::String && request.small_bytes_max > 0;
             let data_type = if is_ambiguous { DataType::PagedString } else { data_type };
             let content =
@@ -155,7 +156,8 @@ pub async fn serve_read(shards: Option<Arc<Shards>>, request: ReadRequest) -> Re
     Ok(ReadReply { row: Some(row.into()), source: source.to_string() })
 }
 
-/// The other end of [`write`].
+/// Answers another frontend's request to replace a key if it still has a given ballot. The reply has the new
+/// ballot, or none if nothing was written.
 pub async fn serve_replace(
     shards: Option<Arc<Shards>>,
     request: ReplaceRequest,

@@ -33,6 +33,7 @@ use crate::{
 
 type Answer<T> = BoxFuture<'static, Result<T, OpError>>;
 
+/// An engine that passes each request on to the shard that it concerns, or to all shards of this frontend.
 pub struct Router {
     pub shards: Arc<Shards>,
     pub hub: Hub,
@@ -56,7 +57,8 @@ impl Router {
         self.own().first().map_or(&self.idle, |engine| &engine.stored).admin.clone()
     }
 
-    /// A page of the first own shard at or after `from`. At that shard's end, it leads to the next one.
+    /// Gets a page from the first of this frontend's shards at or after `from`. That shard's last page points
+    /// to the start of this frontend's next shard.
     fn page<P: Default + Send + 'static>(
         &self,
         from: RowId,
@@ -158,7 +160,7 @@ impl Listings for Router {
 
     fn count(&self, accuracy: Accuracy) -> Answer<KeyCounts> {
         if accuracy == Accuracy::Recent {
-            // It must not wait for a shard that is on its way.
+            // A recent count must not wait for a shard that is moving.
             let counts = try_join_all(self.own().iter().map(|engine| engine.count(accuracy)));
             return Box::pin(async { counts.await.map(sum) });
         }
@@ -180,7 +182,8 @@ impl Listings for Router {
     }
 }
 
-/// One log decides a flush, so [`crate::Coordinator::flush`] takes these steps in each shard.
+/// The router refuses the steps of a flush. One shard's log decides a flush, so [`crate::Coordinator::flush`]
+/// takes these steps in each shard.
 impl Flushes for Router {
     fn settle(&self, _: Settling) -> Answer<()> {
         refused()

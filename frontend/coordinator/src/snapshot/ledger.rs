@@ -1,4 +1,8 @@
-//! The bookkeeping of one snapshot: how far it is read, and what was overwritten ahead of that.
+//! The bookkeeping of one snapshot: how far it has been read, and which unread keys have been overwritten.
+//!
+//! A snapshot reads the keys in order while clients go on writing. The first write to an unread key after the
+//! snapshot's moment, the *cut*, saves the key's old version here. The next page carries that version, and
+//! the newer one is left out when the reading reaches the key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,14 +14,16 @@ use crate::RowId;
 use crate::api::data_of;
 use crate::databases::numbering::Numbering;
 
-/// A snapshot that needs more memory than this is aborted.
+/// The most memory, in bytes, for a snapshot's saved versions and overwritten keys. A snapshot that needs
+/// more is aborted.
 const BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// A larger value is read in parts of this size. So one that lies in pages counts as no more.
+/// The size in bytes of the parts in which a snapshot reads a larger value. A saved value that lies in pages
+/// therefore counts for no more memory than this.
 pub const PART_BYTES: usize = 4 * 1024 * 1024;
-/// The size of an entry in a half-full B-tree.
+/// The approximate memory, in bytes, for one overwritten key's [`Place`] in a half-full B-tree.
 const PLACE_BYTES: usize = 2 * size_of::<Place>();
 
-/// A position in the order in which keys are read.
+/// A position in the order in which a snapshot reads keys: by database, and then by row id.
 pub(super) type Place = (Database, RowId);
 
 pub(super) fn place_of(numbering: &Numbering, key: &Key) -> Place {
@@ -28,7 +34,7 @@ pub(super) fn start_of(database: Database) -> Place {
     (database, RowId::start_of(PartitionId::MIN))
 }
 
-/// Every key of a snapshot is on exactly one page. A page may be empty.
+/// One batch of a snapshot's rows. Every key of a snapshot is on exactly one page, and a page may be empty.
 #[derive(Debug)]
 pub struct Page {
     pub rows: Vec<Arc<Row>>,
@@ -38,23 +44,26 @@ pub struct Page {
 }
 
 impl Page {
-    /// The content types as files hold them.
+    /// Returns the page's records of `Content-Type`s, encoded as files hold them.
     pub fn media_type_records(&self) -> impl Iterator<Item = Vec<u8>> {
         self.media_types.iter().map(|row| media_types::encode(&row.key, &data_of(row)))
     }
 }
 
 pub(super) struct Ledger {
-    /// A frontend also passes writes on to the shards of others.
+    /// The partitions that the snapshot covers. Writes to others are ignored, since a frontend also passes
+    /// writes on to other frontends' shards.
     partitions: Vec<Partitions>,
-    /// A swap of databases aborts the snapshot.
+    /// The numbering of databases at the snapshot's moment. It stays valid, because a swap of databases
+    /// aborts the snapshot.
     numbering: Numbering,
     is_cut: bool,
-    /// Where unread keys start; `None` once all are read.
+    /// The position of the first key that the snapshot has not read, or `None` once all are read. An error
+    /// says why the snapshot was aborted.
     unread: Result<Option<Place>, SnapshotError>,
-    /// Unread keys that were written after the cut.
+    /// The positions of the unread keys that were written after the snapshot's moment.
     overwritten: BTreeSet<Place>,
-    /// Their old values, until the next page takes them.
+    /// The versions that overwritten keys had at the snapshot's moment, until the next page takes them.
     saved: Vec<Arc<Row>>,
     saved_bytes: usize,
 }
@@ -86,7 +95,8 @@ impl Ledger {
         self.unread.clone()
     }
 
-    /// Once this is false for a key it stays false.
+    /// Whether a write of this key must save its old version: the snapshot covers the key, and has neither
+    /// read nor saved it. Once this is false for a key, it stays false.
     pub(super) fn needs(&self, key: &Key) -> bool {
         let Ok(Some(unread)) = self.unread else { return false };
         let place = place_of(&self.numbering, key);
@@ -116,7 +126,9 @@ impl Ledger {
         *self = Self { unread: Err(SnapshotError::Gone(reason)), ..Self::new(Vec::new()) };
     }
 
-    /// Makes a page of the live `rows` before `next`, which were read since the last page.
+    /// Makes the snapshot's next page from the live `rows` before `next`, which were read since the last
+    /// page. Rows that were written after the snapshot's moment are dropped, and the saved old versions are
+    /// added.
     pub(super) fn page(
         &mut self,
         mut rows: Vec<Arc<Row>>,

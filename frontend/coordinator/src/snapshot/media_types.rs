@@ -19,7 +19,7 @@ struct Described {
     key: String,
 }
 
-/// The key whose type a stored record holds.
+/// Returns the key whose `Content-Type` a stored record holds, or `None` if the record is malformed.
 pub fn described_key(record: &[u8]) -> Option<Key> {
     let Described { db, key } = serde_json::from_slice(record).ok()?;
     let name = match key.strip_prefix(DATA_URL) {
@@ -33,7 +33,8 @@ pub fn encode(name: &Key, record: &[u8]) -> Vec<u8> {
     [names::described_hash(name.as_bytes()), record].concat()
 }
 
-/// The row to store: see [`names::media_type`].
+/// Turns a file's record of a `Content-Type` into the hidden key and content to store, or returns `None` if
+/// it is malformed. The key's form depends on `was_resharded`: see [`names::media_type`].
 pub fn decode(bytes: &[u8], was_resharded: bool) -> Option<(Key, Content)> {
     let (hash, record) = bytes.split_at_checked(size_of::<KeyHash>())?;
     let name = match was_resharded {
@@ -43,7 +44,8 @@ pub fn decode(bytes: &[u8], was_resharded: bool) -> Option<(Key, Content)> {
     Some((name, Content::string(record.to_vec(), None)))
 }
 
-/// Also deletes the key's record from before the first resharding, because a file could not tell the two apart.
+/// Stores the record of a key's `Content-Type` under `name`. It also deletes that key's record from before
+/// the first resharding, because a file could not tell the two apart.
 pub fn store(
     coordinator: Coordinator,
     name: Key,

@@ -29,7 +29,7 @@ impl Coordinator {
         self.engine.numbering.resharding().is_some()
     }
 
-    /// Where a listing goes on after this handle's partitions.
+    /// The position at which a listing continues after this shard's partitions, or `None` for the last shard.
     pub fn next_shard(&self) -> Option<RowId> {
         PartitionId::new(self.partitions().last.get() + 1).map(RowId::start_of)
     }
@@ -62,7 +62,8 @@ impl Coordinator {
         Err(OpError::ReadUnavailable)
     }
 
-    /// As [`Self::keys`] on a shard's handle, whose last page leads to the next shard.
+    /// Lists a page of this shard's keys like [`Self::keys`], except that the shard's last page points to the
+    /// start of the next shard.
     pub async fn keys_onward(
         &self,
         from: RowId,
@@ -73,7 +74,8 @@ impl Coordinator {
         Ok(KeyPage { next: page.next.or(self.next_shard()), ..page })
     }
 
-    /// As [`Self::keys`], over all shards.
+    /// Lists a page of keys like [`Self::keys`], from whichever frontend serves the position `from`.
+    /// Following the pages covers all shards.
     pub fn keys_anywhere<'a>(
         &'a self,
         from: RowId,
@@ -102,7 +104,8 @@ impl Coordinator {
         })
     }
 
-    /// As [`Self::read_stored`], in any shard. A value above `bytes_max` may come without its bytes.
+    /// Reads a key like [`Self::read_stored`], from whichever frontend serves its shard. A value above
+    /// `bytes_max` may come without its bytes.
     pub fn read_anywhere<'a>(
         &'a self,
         key: &'a Key,
@@ -124,7 +127,8 @@ impl Coordinator {
         })
     }
 
-    /// Those of these keys whose stored names the partition's shard has kept.
+    /// Returns the stored keys behind these hashes, as far as the frontend that serves the partition has
+    /// their names in its cache.
     pub(crate) fn names_anywhere<'a>(
         &'a self,
         id: PartitionId,
@@ -159,7 +163,7 @@ fn kept_names(shard: &Coordinator, hashes: impl Iterator<Item = KeyHash>) -> imp
     hashes.filter_map(move |hash| workers.as_ref()?.names().get(hash))
 }
 
-/// The other end of [`Coordinator::keys_anywhere`].
+/// Answers another frontend's request for a page of keys, which [`Coordinator::keys_anywhere`] sends.
 pub async fn serve_keys(shards: Option<Arc<Shards>>, request: ScanRequest) -> Result<ScanReply, Status> {
     let (filter, limit) =
         (filter_of(&request).map_err(malformed)?, PAGE_KEYS_MAX.min(request.limit as usize));
@@ -176,7 +180,8 @@ pub async fn serve_keys(shards: Option<Arc<Shards>>, request: ScanRequest) -> Re
     })
 }
 
-/// The other end of [`Coordinator::names_anywhere`].
+/// Answers another frontend's request for the cached keys behind some hashes, which
+/// [`Coordinator::names_anywhere`] sends.
 pub async fn serve_names(
     shards: Option<Arc<Shards>>,
     request: NameKeysRequest,
