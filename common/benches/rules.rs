@@ -62,7 +62,7 @@ fn quorum_of_three(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| put_to(QuorumTracker::new(black_box(&[0, 1, 3]))));
 }
 
-/// The same while one of the replicas is replaced.
+/// Measures counting the answers for one quorum in a joint epoch, while one of the replicas is replaced.
 #[divan::bench]
 fn quorum_in_a_joint_epoch(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| put_to(QuorumTracker::joint(black_box(&[0, 1, 3]), black_box(&[0, 1, 2]))));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The bounds of a backoff, checked.
+/// The validated settings of an exponential backoff: its shortest and longest wait, and its jitter.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct BackoffPolicy {
     min: Duration,
@@ -36,13 +36,14 @@ impl BackoffPolicy {
         Ok(Self { min, max, jitter })
     }
 
-    /// Starts at the shortest wait. The same seed gives the same waits.
+    /// Creates a backoff that starts at the shortest wait. `seed` determines the jitter, so equal seeds give equal
+    /// waits.
     pub fn start(self, seed: u64) -> Backoff {
         Backoff { policy: self, attempts: 0, random: seed }
     }
 }
 
-/// The state of one backoff.
+/// The state of one sequence of retries: how many waits it has taken, and the generator of its jitter.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Backoff {
     policy: BackoffPolicy,
@@ -51,7 +52,8 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The wait before the next try; each is twice as long as the one before, up to the bound.
+    /// Returns the time to wait before the next try. Before jitter, each wait is twice the previous one, up to the
+    /// policy's maximum.
     pub fn next_wait(&mut self) -> Duration {
         let factor = 1_u32.checked_shl(self.attempts).unwrap_or(u32::MAX);
         let wait = self.policy.min.saturating_mul(factor).min(self.policy.max);
@@ -64,7 +66,7 @@ impl Backoff {
         self.attempts = 0;
     }
 
-    /// Waits taken since the start or the last reset.
+    /// Returns the number of waits taken since the backoff was started or last reset.
     pub fn attempts(&self) -> u32 {
         self.attempts
     }

@@ -7,7 +7,8 @@
 
 use std::fmt;
 
-/// A partition's configuration number. A new epoch voids terms and owner state.
+/// The number of a ring configuration. A partition's epoch is the number of the configuration that last changed its
+/// replicas or began a tenure of its shard. A new epoch voids the partition's terms and its owner's state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct Epoch(pub u64);
 
@@ -22,7 +23,8 @@ pub struct Term {
     pub incarnation: Incarnation,
 }
 
-/// A replica's promise per partition: to refuse every put and prepare below it. Compared whole.
+/// A replica's promise, for one partition, to refuse every put and prepare below this epoch and term. Promises are
+/// ordered by epoch, then by term.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct Promise {
     pub epoch: Epoch,
@@ -46,8 +48,7 @@ pub struct Ballot {
 }
 
 impl Ballot {
-    /// Below every ballot that was ever issued: the ballot of a key that a replica knows nothing
-    /// of.
+    /// The ballot below every ballot that was ever issued. A replica reports it for a key that it knows nothing of.
     pub const ZERO: Self = Promise::ZERO.ballot(0);
 
     pub const fn promise(self) -> Promise {
@@ -55,7 +56,7 @@ impl Ballot {
     }
 }
 
-/// `epoch.n.incarnation.seq`, for logs and status.
+/// Formats the ballot as `epoch.n.incarnation.seq`, with the incarnation in hexadecimal, for logs and the status.
 impl fmt::Display for Ballot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{:x}.{}", self.epoch.0, self.term.n, self.term.incarnation.0, self.seq)

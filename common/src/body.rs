@@ -20,15 +20,15 @@
 
 use crate::{Ballot, Incarnation};
 
-/// The longest value that travels and is stored within its row.
+/// The maximum length, in bytes, of a value that is sent and stored inside its row. A longer value becomes a body.
 pub const INLINE_BYTES_MAX: usize = 1024 * 1024;
-/// The length of all pieces of a body but its last.
+/// The length, in bytes, of every piece of a body except the last, which may be shorter.
 pub const PIECE_BYTES: usize = 512 * 1024;
 
-/// Identifies a body among those of its key.
+/// Identifies a body, the separately stored bytes of a large value, among the bodies of its key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct BodyId {
-    /// The frontend that uploaded it.
+    /// The incarnation of the frontend that uploaded the body.
     pub incarnation: Incarnation,
     pub seq: u64,
 }
@@ -41,12 +41,14 @@ const LOG: u64 = 1 << 61;
 const COPY: u64 = 1 << 60;
 
 impl BodyId {
-    /// `seq` is a number that this frontend gives to no other body.
+    /// Creates the id of a body that is stored in pieces outside its row. The frontend `incarnation` must give `seq` to
+    /// no other body.
     pub fn new(incarnation: Incarnation, seq: u64) -> Self {
         Self { incarnation, seq: seq | APART }
     }
 
-    /// As [`Self::new`], for the log of a collection ([`crate::value`]).
+    /// Creates the id of a body that holds a collection as an append-only log ([`crate::value`]). The frontend
+    /// `incarnation` must give `seq` to no other body.
     pub fn of_log(incarnation: Incarnation, seq: u64) -> Self {
         Self { incarnation, seq: seq | APART | LOG }
     }
@@ -67,7 +69,8 @@ impl BodyId {
         Self { incarnation: ballot.term.incarnation, seq: ballot.seq }
     }
 
-    /// Whether formats 1 or 2 stored its bytes in another form than pieces. The next put gives it a new body.
+    /// Whether this body has a layout of the stored formats 1 or 2: inside its row, or as a log. The next put of its
+    /// key gives the value a new body.
     pub fn is_obsolete(self) -> bool {
         self.is_in_row() || self.is_log()
     }
@@ -81,7 +84,7 @@ impl BodyId {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Body {
     pub id: BodyId,
-    /// In bytes.
+    /// The length of the value, in bytes.
     pub len: u64,
     /// The first body in the file that holds this one, on the node that reported it. A body made by
     /// appending shares its predecessor's file. Equals `id` if it has its own.
@@ -89,27 +92,28 @@ pub struct Body {
 }
 
 impl Body {
-    /// A body in a file of its own.
+    /// Creates a reference to a body of `len` bytes that has a file of its own.
     pub fn new(id: BodyId, len: u64) -> Self {
         Self { id, len, root: id }
     }
 
-    /// Whether it was made by appending to another one that lies in the same file.
+    /// Whether this body was made by appending to an earlier body, whose file it shares.
     pub fn is_grown(self) -> bool {
         self.root != self.id && self.root != self.id.copy()
     }
 
-    /// Whether both have the same bytes, in whichever file.
+    /// Whether both references name the same bytes (the same id and length), even if these lie in different files.
     pub fn is_same(self, other: Self) -> bool {
         (self.id, self.len) == (other.id, other.len)
     }
 
-    /// How many pieces it has.
+    /// Returns the number of pieces in which this body is sent and stored.
     pub fn pieces(self) -> u32 {
         u32::try_from(self.len.div_ceil(PIECE_BYTES as u64)).unwrap_or(u32::MAX)
     }
 
-    /// Where a piece lies in the value; empty past the last one.
+    /// Returns the range of the value's bytes that piece `nth` holds, counting from 0. The range is empty past the last
+    /// piece.
     pub fn piece(self, nth: u32) -> std::ops::Range<u64> {
         let start = u64::from(nth) * PIECE_BYTES as u64;
         start.min(self.len)..(start + PIECE_BYTES as u64).min(self.len)

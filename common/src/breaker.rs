@@ -18,21 +18,22 @@ use std::time::Duration;
 
 use crate::backoff::{Backoff, BackoffPolicy};
 
-/// When a breaker opens and how long it stays so.
+/// The settings of a circuit breaker: when it opens, and how long it stays open.
 #[derive(Clone, Copy, Debug)]
 pub struct BreakerConfig {
-    /// Failures in a row that open it; at least 1.
+    /// The number of consecutive failures that open the breaker. Zero is treated as 1.
     pub failures_to_open: u32,
-    /// How long it stays open, growing with every failed probe.
+    /// The times for which the breaker stays open. The wait grows with every failed probe.
     pub backoff: BackoffPolicy,
-    /// A probe that has not ended after this long is given up, and another may go.
+    /// The time after which an unanswered probe is given up, so that another request may be sent as the probe.
     pub probe_timeout: Duration,
 }
 
 /// The way in which a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureKind {
-    /// No answer in time. The worker may be slow only, so it takes several in a row.
+    /// The worker did not answer in time. It may only be slow, so the breaker opens only after several failures in a
+    /// row.
     Timeout,
     /// The connection is refused or gone: the next request would fail too.
     Unreachable,
@@ -55,7 +56,7 @@ enum State {
     Probing { until: Duration },
 }
 
-/// The breaker of one worker.
+/// The circuit breaker for one worker, which stops requests to that worker while it keeps failing.
 #[derive(Clone, Debug)]
 pub struct Breaker {
     failures_to_open: u32,
@@ -65,7 +66,7 @@ pub struct Breaker {
 }
 
 impl Breaker {
-    /// Closed. `seed` decides the jitter of its waits.
+    /// Creates a closed breaker, which lets requests pass. `seed` determines the jitter of its waits.
     pub fn new(config: BreakerConfig, seed: u64) -> Self {
         Self {
             failures_to_open: config.failures_to_open.max(1),
@@ -113,7 +114,8 @@ impl Breaker {
         }
     }
 
-    /// Closes it: the worker was reached by other means, such as a new connection.
+    /// Closes the breaker and resets its backoff. Call it when the worker was reached by other means, such as a new
+    /// connection.
     pub fn reset(&mut self) {
         self.backoff.reset();
         self.state = State::Closed { failures: 0 };
@@ -140,7 +142,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Opens after 3, waits 100, 200, 400, 400 ms, without jitter.
+    /// Creates a breaker that opens after 3 failures, and then waits 100, 200, 400 and 400 ms, without jitter.
     fn breaker() -> Breaker {
         let backoff = BackoffPolicy::new(ms(100), ms(400), 0.0).unwrap();
         Breaker::new(BreakerConfig { failures_to_open: 3, backoff, probe_timeout: ms(500) }, 1)
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn stragglers_change_nothing_while_it_is_open() {
+    fn late_outcomes_do_not_affect_an_open_breaker() {
         let mut breaker = open_at_zero();
         breaker.on_failure(ms(90), FailureKind::Timeout);
         breaker.on_success(ms(95));

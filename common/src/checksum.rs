@@ -7,12 +7,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::mutants::{self, Mutant};
 use crate::{Ballot, BodyId, KeyHash, Row};
 
-/// A chain of XXH3 hashes, each the seed of the next. It is stored, so its inputs never change.
+/// The checksum of a row or a piece: a chain of XXH3 hashes, each the seed of the next. Checksums are stored, so the
+/// way in which they are computed must never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Checksum(pub u64);
 
 impl Checksum {
-    /// The checksum of what this one covers, followed by `bytes`.
+    /// Extends this checksum so that it also covers `bytes`, after the data that it covers already.
     pub fn and(self, bytes: &[u8]) -> Self {
         Self(xxh3_64_with_seed(bytes, self.0))
     }
@@ -23,8 +24,8 @@ impl Checksum {
 }
 
 impl Row {
-    /// The checksum of the row as it is, which must be in its stored form. It leaves out the file of a body,
-    /// which differs between workers.
+    /// Computes the checksum of the row's present key, ballot, content and clock. The row must be in its stored form.
+    /// The file that holds its body is left out, because that differs between workers.
     pub fn sum(&self) -> Checksum {
         let (Ballot { epoch, term, seq }, content) = (self.ballot, &self.content);
         let kind = content.data_type().map_or(0, |data_type| data_type.code().into());
@@ -50,7 +51,7 @@ impl Row {
         Self { checksum: Some(self.sum()), ..self }
     }
 
-    /// Whether the row fails its checksum. One without a checksum cannot.
+    /// Whether the row fails its checksum. A row without a checksum never counts as damaged.
     pub fn is_damaged(&self) -> bool {
         self.checksum.is_some_and(|checksum| checksum != self.sum()) && !mutants::on(Mutant::RowUnverified)
     }
@@ -60,7 +61,7 @@ impl Row {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
     pub data: Bytes,
-    /// `None` if a release before 0.4 stored it.
+    /// The checksum over the piece's bytes and identity, or `None` if a release before 0.4 stored the piece.
     pub checksum: Option<Checksum>,
 }
 
@@ -71,7 +72,8 @@ impl Piece {
         Self { checksum: Some(name.and(&data)), data }
     }
 
-    /// Whether it fails its checksum as that piece.
+    /// Whether this piece fails its checksum when taken as piece `nth` of that key's body. A piece without a checksum
+    /// never counts as damaged.
     pub fn is_damaged(&self, key: KeyHash, body: BodyId, nth: u32) -> bool {
         self.checksum.is_some()
             && self.checksum != Self::new(key, body, nth, self.data.clone()).checksum

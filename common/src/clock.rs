@@ -15,12 +15,12 @@ use smallvec::SmallVec;
 
 use crate::{Ballot, Incarnation};
 
-/// The most entries of a clock, here and on the wire. Owners prune long before
+/// The maximum number of entries in a vector clock, in memory and on the wire. Owners prune their clocks to far fewer
 /// ([`VectorClock::cut`]).
 pub const CLOCK_ENTRIES_MAX: usize = 1_024;
 
-/// A clock: entries sorted by incarnation, counters above zero, never more than
-/// [`CLOCK_ENTRIES_MAX`].
+/// A vector clock: for each frontend incarnation, the highest sequence number of its puts that has been seen. The
+/// entries are sorted by incarnation, have counters above zero, and number at most [`CLOCK_ENTRIES_MAX`].
 #[derive(PartialEq, Eq, Debug, Default, Hash)]
 pub struct VectorClock(SmallVec<[(Incarnation, u64); 2]>);
 
@@ -48,7 +48,8 @@ impl VectorClock {
         Self::default()
     }
 
-    /// Takes entries from outside: checks order, duplicates, zeros and number.
+    /// Builds a clock from entries that were received or read from storage. Fails if they are unsorted or too many, or
+    /// include a duplicate or a zero counter.
     pub fn from_entries(
         entries: impl ExactSizeIterator<Item = (Incarnation, u64)>,
     ) -> Result<Self, ClockError> {
@@ -72,12 +73,14 @@ impl VectorClock {
         self.0.binary_search_by_key(&incarnation, |e| e.0).map_or(0, |i| self.0[i].1)
     }
 
-    /// Whether it has seen the version of this ballot, by its dot.
+    /// Whether this clock has seen the put with this ballot: its counter for the ballot's incarnation is at least the
+    /// ballot's `seq`.
     pub fn has_seen(&self, ballot: Ballot) -> bool {
         ballot.seq > 0 && self.get(ballot.term.incarnation) >= ballot.seq
     }
 
-    /// Raises one entry to at least `counter`. A full clock loses another entry for a new one.
+    /// Raises the counter of `incarnation` to at least `counter`. If the clock is full, another entry is dropped to
+    /// make room for a new one.
     pub fn observe(&mut self, incarnation: Incarnation, counter: u64) {
         if counter == 0 {
             return;
@@ -135,13 +138,13 @@ impl VectorClock {
         clock
     }
 
-    /// Whether this clock has seen all that `other` has.
+    /// Whether this clock has seen every put that `other` has seen.
     pub fn covers(&self, other: &Self) -> bool {
         other.0.iter().all(|(incarnation, counter)| self.get(*incarnation) >= *counter)
     }
 }
 
-/// `Some(Less)` is "older", `Some(Greater)` is "newer", `None` is "concurrent".
+/// Orders clocks causally: `Some(Less)` means older, `Some(Greater)` newer, and `None` concurrent.
 impl PartialOrd for VectorClock {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         match (self.covers(other), other.covers(self)) {
@@ -159,8 +162,7 @@ mod tests {
 
     use super::*;
 
-    /// Few incarnations and small counters, so that clocks meet, cover each other and are
-    /// concurrent, all of them often.
+    /// Generates clocks with few incarnations and small counters, so that pairs are often equal, ordered or concurrent.
     fn clocks() -> impl Strategy<Value = VectorClock> {
         prop::collection::btree_map(0_u64..4, 1_u64..4, 0..4).prop_map(|entries| {
             VectorClock::from_entries(entries.into_iter().map(|(i, c)| (Incarnation(i), c))).unwrap()
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_clock_takes_what_is_new() {
+    fn a_full_clock_accepts_a_new_entry() {
         let mut full =
             clock(&(1..=CLOCK_ENTRIES_MAX as u64).map(|i| (i * 2, 1)).collect::<Vec<_>>()).unwrap();
         for new in [1, 3, u64::MAX] {

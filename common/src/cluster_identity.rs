@@ -1,4 +1,4 @@
-//! What tells one cluster from another with the same name, secret and addresses: see
+//! Cluster identities, which distinguish clusters that have the same name, secret and addresses. See
 //! `docs/protocol/machines.md#cluster-identity`.
 
 use std::fmt;
@@ -6,8 +6,8 @@ use std::str::FromStr;
 
 use crate::RingConfig;
 
-/// A random number that is drawn when a cluster is founded or recovered. It is part of every configuration
-/// from then on.
+/// The random number that identifies a cluster. It is drawn when the cluster is founded or recovered, and is part of
+/// every ring configuration from then on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClusterIdentity(pub u64);
 

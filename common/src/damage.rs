@@ -1,4 +1,6 @@
-//! What the answer of a damaged copy is worth. The rules: `docs/protocol/damage.md#damaged-copies`.
+//! Decides how the answers of replicas with damaged copies count: which of them count towards a quorum, and whose bytes
+//! may be used. Rows and pieces without a checksum are judged by comparing their copies. The rules are in
+//! `docs/protocol/damage.md#damaged-copies`.
 
 use std::ops::RangeInclusive;
 
@@ -12,14 +14,15 @@ use crate::{Ballot, BodyId, Checksum, KeyHash, Piece, WorkerIx};
 pub enum Flaw {
     /// The ballot is known, but the value is damaged.
     Value,
-    /// Not even the ballot is known.
+    /// The row's header is damaged, so not even its ballot is known.
     Header,
     /// The key lies in a hole: the replica may have lost a later version than it shows.
     Hole,
 }
 
 impl Flaw {
-    /// The flaw of a copy that may have one of its own, and may lie in a hole.
+    /// Combines the flaw of a row itself, if any, with whether its key lies in a hole. A damaged row in a hole counts
+    /// as [`Self::Header`], since its ballot cannot be relied on.
     pub fn combined(own: Option<Self>, is_in_hole: bool) -> Option<Self> {
         match (own, is_in_hole) {
             (Some(_), true) => Some(Self::Header),
@@ -33,9 +36,10 @@ impl Flaw {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Holes {
     pub ranges: Vec<RangeInclusive<KeyHash>>,
-    /// The boot generation that loaded them, which tells them from later ones.
+    /// The worker's boot generation in which these holes were loaded. It distinguishes them from holes that are found
+    /// later.
     pub generation: u64,
-    /// No lost version is above this.
+    /// An upper bound on the ballots of the versions that may have been lost in these holes.
     pub upto: Ballot,
 }
 
@@ -55,20 +59,22 @@ impl Holes {
         self.contains(hash) && ballot <= self.upto
     }
 
-    /// If holes of several replicas overlap anywhere, they do so at one of these.
+    /// Returns the first key hash of each hole. If the holes of several replicas overlap anywhere, they overlap at one
+    /// of their starts.
     pub fn starts(&self) -> impl Iterator<Item = KeyHash> {
         self.ranges.iter().map(|range| *range.start())
     }
 }
 
-/// What a replica has found out about one of its rows.
+/// The result of a replica's check of one of its rows for damage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Condition {
-    /// Only its header was read, which is intact.
+    /// Only the row's header was read, and it is intact. The value was not checked.
     #[default]
     Unread,
     Intact,
-    /// It has no checksum. This is the sum of its present bytes.
+    /// The row has no stored checksum. The field is the checksum computed from its present bytes, for comparison with
+    /// other copies.
     Unchecked(Checksum),
     /// The row can be read, but its body has pieces without a checksum.
     UncheckedPieces,
@@ -103,23 +109,25 @@ pub struct Vote {
     pub worker: WorkerIx,
     pub ballot: Ballot,
     pub flaw: Option<Flaw>,
-    /// The sum of a row that has no checksum.
+    /// The checksum computed from the replica's row, if that row has no stored checksum.
     pub unchecked: Option<Checksum>,
-    /// The checksum of a row that came with the answer.
+    /// The stored checksum of the replica's row, if the answer included a row that has one.
     pub checksum: Option<Checksum>,
 }
 
-/// The replicas whose answers count.
+/// The replicas whose answers about one key can be used, once damage is taken into account.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tally {
-    /// Those that count towards a quorum. None of them has acknowledged a version above that of the `sources`.
+    /// The replicas that count towards a quorum. None of them has acknowledged a version above the highest one among
+    /// the `sources`.
     pub voters: SmallVec<[WorkerIx; 4]>,
-    /// Those among them whose bytes may be used.
+    /// The replicas whose copy of the value may be used. Each of them is also among the `voters`.
     pub sources: SmallVec<[WorkerIx; 4]>,
 }
 
 impl Tally {
-    /// `is_complete`: every replica has answered.
+    /// Decides which of the replicas' answers count towards a quorum, and which may supply the value. `is_complete`
+    /// says whether every replica has answered, which is required before a copy in a hole is used.
     pub fn of(votes: &[Vote], is_complete: bool) -> Self {
         let flaw = |vote: &Vote| match is_outvoted(vote, votes) {
             true => Flaw::combined(Some(Flaw::Value), vote.flaw.is_some()),
@@ -153,7 +161,8 @@ pub fn is_unconfirmed(votes: &[Vote]) -> bool {
     })
 }
 
-/// Whether a row without a checksum must not be used: a copy of its version has another one, or most copies differ.
+/// Whether a row without a stored checksum must not be used. That is so if an intact copy of the same version has a
+/// different checksum or, failing such a copy, if no majority of the unchecked copies agrees with it.
 fn is_outvoted(vote: &Vote, votes: &[Vote]) -> bool {
     if vote.unchecked.is_none() || mutants::on(Mutant::UncheckedFromOne) {
         return false;
@@ -170,10 +179,10 @@ fn is_outvoted(vote: &Vote, votes: &[Vote]) -> bool {
         <= copies().filter(|copy| copy.unchecked.is_some()).count()
 }
 
-/// The copies of one piece that replicas have sent.
+/// Collects the copies of one piece of a large value that replicas have sent, until one of them can be trusted.
 pub struct PieceCopies {
     name: (KeyHash, BodyId, u32),
-    /// Those without a checksum. No two are equal.
+    /// The copies received so far that have no checksum. No two of them are equal.
     unchecked: Vec<Piece>,
 }
 
@@ -182,7 +191,8 @@ impl PieceCopies {
         Self { name: (key, body, nth), unchecked: Vec::new() }
     }
 
-    /// Returns the piece, with a checksum, once a copy passes its own or two agree.
+    /// Adds a replica's copy of the piece. Returns the piece, with a checksum, if this copy passes its own checksum, or
+    /// has none but equals an earlier copy.
     pub fn add(&mut self, copy: Piece) -> Option<Piece> {
         let (key, body, nth) = self.name;
         if copy.checksum.is_some() {
@@ -195,7 +205,7 @@ impl PieceCopies {
         None
     }
 
-    /// A copy without a checksum that no other one confirms or contradicts.
+    /// Returns the copy without a checksum if exactly one was received, so that no other copy contradicts it.
     pub fn only(&self) -> Option<Piece> {
         self.unchecked.first().filter(|_| self.unchecked.len() == 1).cloned()
     }
@@ -238,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_value_votes_only_for_a_version_that_is_at_hand() {
+    fn a_damaged_value_votes_only_if_an_intact_copy_is_at_least_as_new() {
         assert_eq!(tally("5v 5"), (vec![0, 1], vec![1]));
         assert_eq!(tally("5v 5v 6"), (vec![0, 1, 2], vec![2]));
         assert_eq!(tally("5v 3"), (vec![1], vec![1]));

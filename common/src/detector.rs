@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use crate::WorkerId;
 
-/// Ages at which the verdict changes.
+/// The failure detector's timing: the heartbeat interval, and the silences after which a worker is suspect and dead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DetectorConfig {
     interval: Duration,
@@ -45,7 +45,9 @@ impl DetectorConfig {
     /// The default silence after which a worker is dead.
     pub const TIMEOUT: Duration = Duration::from_secs(6);
 
-    /// Suspect after two missed beats and a quarter interval for the network; dead after `timeout`.
+    /// Creates a configuration in which a worker is suspect after two missed heartbeats plus a quarter interval for the
+    /// network, and dead after `timeout`. Fails if `interval` is zero, or if `timeout` is not the longer of the two
+    /// times.
     pub fn new(interval: Duration, timeout: Duration) -> Result<Self, DetectorError> {
         if interval.is_zero() {
             return Err(DetectorError::ZeroInterval);
@@ -78,16 +80,16 @@ impl Default for DetectorConfig {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Verdict {
-    /// Never heard of since this detector started.
+    /// No heartbeat of the worker has arrived since this detector started.
     Unknown,
     Alive,
-    /// Late, or its database did not commit for the last beat.
+    /// The worker's heartbeat is late, or its last heartbeat reported that its database did not commit.
     Suspect,
-    /// Silent, or without a commit, for the whole timeout.
+    /// The worker has been silent, or has reported no commit, for the whole timeout.
     Dead,
 }
 
-/// A change of verdict.
+/// A change in the failure detector's verdict on one worker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transition {
     pub worker: WorkerId,
@@ -98,7 +100,7 @@ pub struct Transition {
 #[derive(Clone, Debug)]
 struct Beats {
     last: Duration,
-    /// The last beat that reported a commit; the first beat, until there was one.
+    /// The time of the last heartbeat that reported a commit, or of the first heartbeat if none has.
     last_commit: Duration,
     commits: bool,
     returns: u32,
@@ -165,13 +167,13 @@ impl Detector {
         self.workers.get(id).map_or(Verdict::Unknown, |beats| beats.verdict(&self.config, now))
     }
 
-    /// Time since the last beat; `None` before the first.
+    /// Returns the time since the worker's last heartbeat, or `None` if none has arrived.
     pub fn age(&self, id: &WorkerId, now: Duration) -> Option<Duration> {
         self.workers.get(id).map(|beats| now.saturating_sub(beats.last))
     }
 
-    /// How often the worker came back from the dead: a flapping worker has to wait longer before it
-    /// is trusted.
+    /// Returns how many times the worker has come back after being judged dead. A flapping worker has to wait longer
+    /// before it is trusted.
     pub fn returns(&self, id: &WorkerId) -> u32 {
         self.workers.get(id).map_or(0, |beats| beats.returns)
     }
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_told_once() {
+    fn each_change_of_verdict_is_reported_once() {
         let mut detector = beaten_at(ms(0), true);
         let change = |from, to| vec![Transition { worker: w1(), from, to }];
         assert_eq!(detector.changes(ms(0)), change(Verdict::Unknown, Verdict::Alive));
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_goes_back_kills_no_one() {
+    fn a_clock_that_goes_back_marks_no_worker_dead() {
         let mut detector = beaten_at(ms(10_000), true);
         detector.heartbeat(&w1(), ms(1_000), true);
         assert_eq!(detector.verdict(&w1(), ms(500)), Verdict::Alive);

@@ -12,7 +12,7 @@
 #[error("a stored value is damaged")]
 pub struct Damaged;
 
-/// A name and its data; `None` for a removal.
+/// A decoded record: a name and its data. The data is `None` if the record removes the name.
 pub(crate) type Record<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// Appends a number in LEB128: seven bits a byte, the lowest first.
@@ -24,7 +24,7 @@ pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Appends bytes behind their length.
+/// Appends the length of `part` as a LEB128 number, followed by its bytes.
 pub(crate) fn put_part(out: &mut Vec<u8>, part: &[u8]) {
     put_number(out, part.len() as u64);
     out.extend_from_slice(part);
@@ -98,7 +98,8 @@ pub(crate) fn parse_records(mut input: &[u8]) -> Result<Vec<Record<'_>>, Damaged
     std::iter::from_fn(|| (!input.is_empty()).then(|| take_record(&mut input))).collect()
 }
 
-/// The result of these puts and removals, sorted by name. Quick if they come in a few sorted runs.
+/// Applies a sequence of puts and removals (`None`), and returns the names that remain with their last data, sorted by
+/// name. This is fast if the records come in a few sorted runs.
 pub(crate) fn net<N: Ord, D>(mut records: Vec<(N, Option<D>)>) -> impl Iterator<Item = (N, D)> {
     // The sort is stable, so the last record of a name stays the last.
     records.sort_by(|a, b| a.0.cmp(&b.0));

@@ -3,18 +3,18 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Which keys make room once the data has reached `maxmemory`.
+/// The setting `maxmemory-policy`: which keys may be evicted once the data has reached `maxmemory`, and in which order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum EvictionPolicy {
-    /// None: writes are refused.
+    /// No key is evicted. Writes are refused instead.
     #[default]
     NoEviction,
     AllKeys(EvictionOrder),
-    /// Only keys with an expiry.
+    /// Only keys that have an expiry time are evicted, in the given order.
     Volatile(EvictionOrder),
 }
 
-/// Which keys go first.
+/// The criterion by which keys are chosen for eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionOrder {
     LeastRecentlyUsed,
@@ -25,7 +25,7 @@ pub enum EvictionOrder {
 }
 
 impl EvictionPolicy {
-    /// In Redis's order.
+    /// Every eviction policy with its name, in the order in which Redis lists them.
     const ALL: [(&str, Self); 10] = [
         ("volatile-lru", Self::Volatile(EvictionOrder::LeastRecentlyUsed)),
         ("volatile-lfu", Self::Volatile(EvictionOrder::LeastFrequentlyUsed)),

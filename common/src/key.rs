@@ -27,9 +27,10 @@ pub const PARTITIONS: u16 = if cfg!(feature = "few-partitions") { 16 } else { 1_
 /// The longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
 
-/// Takes 16 bytes at a step.
+/// The CRC16 that maps keys to Redis Cluster's hash slots, with tables that process 16 bytes at a time.
 static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
-/// Differs between processes, so that clients cannot choose keys that collide in hash tables.
+/// The hasher of keys for in-memory hash tables. Its seed differs between processes, so that clients cannot choose keys
+/// that collide.
 static HASHER: LazyLock<DefaultHashBuilder> = LazyLock::new(DefaultHashBuilder::default);
 
 /// The number of a database: a space of keys of its own, with the same partitions as all others.
@@ -46,26 +47,26 @@ impl Database {
     pub const CLIENTS_DEFAULT: u16 = 16;
     /// How many databases clients may have.
     pub const CLIENTS_MAX: u16 = 16_384;
-    /// The first of those that are Tercet's own.
+    /// The first of the internal databases, which hold Tercet's own data and are hidden from clients.
     pub const HIDDEN: Self = Self(Self::CLIENTS_MAX);
-    /// The log of transactions that are committed and not yet applied.
+    /// The internal database of the transaction log, which holds transactions that are committed and not yet applied.
     pub const TRANSACTIONS: Self = Self::HIDDEN;
-    /// Lua scripts and function libraries.
+    /// The internal database of Lua scripts and function libraries.
     pub const SCRIPTS: Self = Self(Self::CLIENTS_MAX + 1);
-    /// Data that all frontends must agree on, such as users.
+    /// The internal database of data that all frontends must agree on, such as users.
     pub const SHARED: Self = Self(Self::CLIENTS_MAX + 2);
-    /// Values that are too large for the transaction log.
+    /// The internal database of values that are too large for the transaction log.
     pub const OVERFLOW_ROWS: Self = Self(Self::CLIENTS_MAX + 3);
-    /// The pages of large values.
+    /// The internal database of the pages of large values.
     pub const PAGES: Self = Self(Self::CLIENTS_MAX + 4);
-    /// The `Content-Type` of values that were stored over REST.
+    /// The internal database that holds the `Content-Type` of values that were stored over REST.
     pub const MEDIA_TYPES: Self = Self(Self::CLIENTS_MAX + 8);
-    /// The replies of writes that may be sent again.
+    /// The internal database of receipts: the stored replies of writes that may be sent again.
     pub const RECEIPTS: Self = Self(Self::CLIENTS_MAX + 9);
-    /// The highest number. PostgreSQL's `smallint` holds it.
+    /// The highest database number. It fits PostgreSQL's `smallint`.
     pub const MAX: Self = Self(Self::CLIENTS_MAX + 255);
 
-    /// `None` above [`Self::MAX`].
+    /// Returns the database with this number, or `None` if the number is above [`Self::MAX`].
     pub const fn new(number: u16) -> Option<Self> {
         if number <= Self::MAX.0 { Some(Self(number)) } else { None }
     }
@@ -74,7 +75,7 @@ impl Database {
         self.0
     }
 
-    /// Whether it is one of Tercet's own.
+    /// Whether this is one of Tercet's internal databases, which clients cannot see.
     pub const fn is_hidden(self) -> bool {
         self.0 >= Self::HIDDEN.0
     }
@@ -156,7 +157,8 @@ pub fn hash_slot(name: &[u8]) -> u16 {
     CRC16.checksum(hash_tag(name)) % SLOTS
 }
 
-/// The slot of all keys with this prefix, if it has a whole hash tag.
+/// Returns the hash slot that all keys with this prefix share, or `None` if the prefix does not contain a complete hash
+/// tag.
 pub fn slot_of_prefix(prefix: &[u8]) -> Option<u16> {
     (hash_tag(prefix).len() < prefix.len()).then(|| hash_slot(prefix))
 }
@@ -171,7 +173,7 @@ impl Key {
         Ok(Self { database, bytes, slot, print })
     }
 
-    /// The key of the same bytes in this database.
+    /// Returns the key that has the same bytes as this one, but is in `database`.
     pub fn within(self, database: Database) -> Self {
         Self { database, ..self }
     }
@@ -194,7 +196,7 @@ impl Key {
         self.moved_to(Bytes::copy_from_slice(&self.bytes))
     }
 
-    /// The same key in another buffer, which holds a copy of its bytes.
+    /// Returns this key backed by the buffer `bytes`, which must hold a copy of the key's bytes.
     pub(crate) fn moved_to(&self, bytes: Bytes) -> Self {
         debug_assert_eq!(bytes, self.bytes);
         Self { bytes, ..*self }
@@ -208,8 +210,9 @@ impl Key {
         PartitionId::of_slot(self.slot)
     }
 
-    /// BLAKE3 of the bytes in database 0. Other databases use BLAKE3's keyed mode, with the
-    /// database number (32 bytes, big-endian) as the key.
+    /// Computes the hash that identifies the key's row within its partition: the first 128 bits of BLAKE3 of the key's
+    /// bytes. Databases other than 0 use BLAKE3's keyed mode, with the database number (32 bytes, big-endian) as the
+    /// key.
     pub fn hash(&self) -> KeyHash {
         let hash = if self.database == Database::ZERO {
             blake3::hash(&self.bytes)
@@ -257,7 +260,7 @@ impl PartitionId {
         Self(slot / (SLOTS / PARTITIONS))
     }
 
-    /// `None` when there is no such partition.
+    /// Returns the partition with this number, or `None` unless the number is below [`PARTITIONS`].
     pub const fn new(id: u16) -> Option<Self> {
         if id < PARTITIONS { Some(Self(id)) } else { None }
     }
@@ -327,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_are_as_they_are_stored() {
+    fn key_hashes_match_the_stored_format() {
         let hash = |key: Key| format!("{:032x}", u128::from_be_bytes(key.hash().0));
         assert_eq!(hash(key("greeting")), "f454281569de1efce41a86745de3a302");
         assert_eq!(hash(key("greeting").within(Database(1))), "cb3eb9d1e2369623fd5cc56ef7346f90");

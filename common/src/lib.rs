@@ -1,7 +1,11 @@
-//! The rules of Tercet as pure code.
+//! The types and rules that Tercet's frontends and workers share: keys, values, ballots, quorums, checksums, the ring
+//! and the protocol that changes it.
 //!
-//! Nothing here opens a socket, reads a clock or spawns a task: events and `now` go in, decisions
-//! come out. The shells (`frontend`, `worker`) do the input and output.
+//! Nothing here opens a socket or spawns a task. The rules take events and `now` as arguments and return decisions, and
+//! the shells (`frontend`, `worker`) do the input and output.
+//!
+//! Two modules do read clocks, on behalf of the shells. [`time`] provides the time of day and the machine's uptime, and
+//! [`symptom`] reads the monotonic clock to tell how long background work has been failing.
 
 pub mod backoff;
 pub mod ballot;

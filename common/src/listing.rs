@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use crate::{DataType, Database, Key, KeyHash, PartitionId, Row, UnixMillis};
 
-/// A key that holds a value.
+/// A key that holds a value, as a listing shows it: with its type and expiry time, but without the value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedKey {
-    /// Its row id, which orders listings.
+    /// The partition and key hash of the key's row. Listings are sorted by this pair.
     pub place: (PartitionId, KeyHash),
     pub key: Key,
     pub data_type: DataType,
@@ -15,7 +15,7 @@ pub struct ListedKey {
 }
 
 impl ListedKey {
-    /// `None`: the row is a tombstone.
+    /// Builds the listing's entry for the row stored at `place`. Returns `None` if the row is a tombstone.
     pub fn of(row: &Row, place: (PartitionId, KeyHash)) -> Option<Self> {
         let data_type = row.content.data_type()?.shown();
         Some(Self { place, key: row.key.clone(), data_type, expires_at: row.content.expires_at() })
@@ -25,20 +25,20 @@ impl ListedKey {
         self.expires_at.is_none_or(|at| !at.is_over(now))
     }
 
-    /// Roughly what it costs in memory and on the wire.
+    /// Estimates the size of this entry in memory and on the wire, in bytes.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 96;
         FIXED + self.key.as_bytes().len()
     }
 }
 
-/// Which keys a listing wants.
+/// Selects the keys that a listing returns, by database, prefix and data type.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeyFilter {
     pub database: Database,
-    /// Only keys that start with these bytes.
+    /// The bytes that a listed key must start with. An empty prefix matches every key.
     pub prefix: Bytes,
-    /// `None`: any.
+    /// The data type that a listed key must have, or `None` for any type.
     pub data_type: Option<DataType>,
 }
 

@@ -1,15 +1,17 @@
 //! The sizes of a frontend's pools.
 
-/// The sizes of what commands take turns at. They are no settings: only tests and simulations change them.
+/// The sizes of the frontend's limited resources, for which commands wait their turn. They are not settings: only tests
+/// and simulations change them.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolSizes {
-    /// Threads for transactions and scripts. This also bounds the memory of their sandboxes.
+    /// The number of threads for transactions and scripts. It also bounds the memory of their sandboxes.
     pub programs: usize,
-    /// Threads for reads that wait for pages.
+    /// The number of threads for reads that wait for pages of large values.
     pub readers: usize,
-    /// Commands that compute for long, such as LCS.
+    /// The number of long computations, such as LCS, that may run at once.
     pub slow_calls: usize,
-    /// Large values on their way to replicas. At 10 MB/s they are written within the time that an operation has.
+    /// The total bytes of large values that may be on their way to replicas at once. At 10 MB/s, the default amount is
+    /// written within an operation's timeout.
     pub large_value_bytes: usize,
 }
 

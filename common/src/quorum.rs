@@ -19,7 +19,7 @@ pub const fn majority(n: usize) -> usize {
     n / 2 + 1
 }
 
-/// One replica set and who of it has answered, as bits by position.
+/// One set of replicas and their answers. `acked` and `failed` have one bit for each position in `members`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Set {
     members: SmallVec<[u16; REPLICAS_MAX]>,
@@ -63,7 +63,7 @@ impl Set {
         self.acked.count_ones() as usize
     }
 
-    /// Replicas that have acknowledged or still may.
+    /// Returns the number of replicas that have acknowledged or may still do so.
     fn available(&self) -> usize {
         self.members.len() - self.failed.count_ones() as usize
     }
@@ -86,15 +86,19 @@ pub struct QuorumTracker {
 }
 
 impl QuorumTracker {
+    /// Creates a tracker for a stable epoch, in which a quorum is a majority of `members`.
+    ///
     /// # Panics
+    ///
     /// When there are more than [`REPLICAS_MAX`] members, which no ring has.
     pub fn new(members: &[u16]) -> Self {
         Self { set: Set::new(members), new: None }
     }
 
-    /// For a joint epoch: a majority of `old` and a majority of `new`.
+    /// Creates a tracker for a joint epoch, in which a quorum is a majority of `old` and a majority of `new`.
     ///
     /// # Panics
+    ///
     /// When a set has more than [`REPLICAS_MAX`] members, which no ring has.
     pub fn joint(old: &[u16], new: &[u16]) -> Self {
         Self { set: Set::new(old), new: Some(Set::new(new)) }
@@ -113,23 +117,24 @@ impl QuorumTracker {
         self.sets_mut().for_each(|set| set.ack(member));
     }
 
-    /// The replica refused, or is given up on. Without effect after [`QuorumTracker::ack`].
+    /// Records that a replica refused or was given up on. Has no effect if the replica has acknowledged
+    /// ([`QuorumTracker::ack`]).
     pub fn fail(&mut self, member: u16) {
         self.sets_mut().for_each(|set| set.fail(member));
     }
 
-    /// A majority (of both sets) has acknowledged. Once true, it stays true.
+    /// Whether a majority has acknowledged, in a joint epoch a majority of each set. Once true, it stays true.
     pub fn reached(&self) -> bool {
         self.sets().all(|set| set.got() >= set.needed())
     }
 
-    /// Too many have failed for a quorum. Becomes false again only if one of the failed
+    /// Whether so many replicas have failed that no quorum is possible. It becomes false again only if a failed replica
     /// acknowledges after all.
     pub fn unreachable(&self) -> bool {
         self.sets().any(|set| set.available() < set.needed())
     }
 
-    /// No answer is outstanding.
+    /// Whether every replica has either acknowledged or failed.
     pub fn all_answered(&self) -> bool {
         self.sets().all(|set| (set.acked | set.failed).count_ones() as usize == set.members.len())
     }
@@ -158,14 +163,14 @@ impl QuorumTracker {
         }
     }
 
-    /// Acknowledgements that a quorum demands; in a joint epoch those of the set that is further
-    /// from it.
+    /// Returns the number of acknowledgements that a quorum needs. In a joint epoch, the number is that of the replica
+    /// set that is further from its quorum.
     pub fn needed(&self) -> usize {
         self.worst().needed()
     }
 
-    /// Replicas that have acknowledged or still may, of the set that [`QuorumTracker::needed`]
-    /// speaks of.
+    /// Returns the number of replicas that have acknowledged or may still do so. In a joint epoch, it counts the
+    /// replica set that is further from its quorum, as [`QuorumTracker::needed`] does.
     pub fn available(&self) -> usize {
         self.worst().available()
     }
@@ -179,7 +184,8 @@ mod tests {
 
     use super::*;
 
-    /// `+1` acknowledges, `-1` fails.
+    /// Feeds answers to the tracker and returns a trace of its verdicts. `+n` means that replica `n` acknowledges, and
+    /// `-n` that it fails.
     fn play(tracker: &mut QuorumTracker, answers: &[i32]) -> String {
         let mut trace = String::new();
         for answer in answers {

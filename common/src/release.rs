@@ -1,6 +1,6 @@
 //! The upgrade window: which releases may run in one cluster with this one. Stored data has no such limit.
 
-/// A running frontend or worker is outside the window.
+/// The error that a running frontend or worker is of a release too old to run in one cluster with this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "release 0.1.0 cannot run in one cluster with releases after 0.3.0: stop all frontends and workers and \
@@ -8,7 +8,8 @@
 )]
 pub struct TooOld;
 
-/// Checks the version that a part reports, such as `0.3.0+1a2b3c4`.
+/// Checks that a frontend or worker that reports this version, such as `0.3.0+1a2b3c4`, may run in one cluster with
+/// this release.
 pub fn check(version: &str) -> Result<(), TooOld> {
     if version.starts_with("0.1.") { Err(TooOld) } else { Ok(()) }
 }

@@ -30,7 +30,7 @@ use std::collections::HashSet;
 pub use crate::ring_config::{Assignment, Member, Ownership, Replicas, RingConfig, RingError};
 use crate::{PARTITIONS, PartitionId, WorkerId};
 
-/// Copies of every partition (N).
+/// The standard number of replicas of each partition (Dynamo's N).
 pub const REPLICAS: usize = 3;
 /// The most copies that a configuration may ask for.
 pub const REPLICAS_MAX: usize = 7;
@@ -47,7 +47,9 @@ pub(crate) fn check_name(what: &'static str, name: &str) -> Result<(), RingError
     check_word(what, name, NAME_BYTES_MAX)
 }
 
-/// Cluster ids, zones and addresses go into messages, labels and files, so they are plain words.
+/// Checks that `name` consists of 1 to `bytes_max` printable ASCII characters without spaces. Cluster ids, zones and
+/// addresses must be such plain words, because they go into messages, labels and files. `what` describes the name in
+/// the error.
 pub(crate) fn check_word(what: &'static str, name: &str, bytes_max: usize) -> Result<(), RingError> {
     let ok = (1..=bytes_max).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic());
     if ok { Ok(()) } else { Err(RingError::Name { what, name: name.chars().take(80).collect(), bytes_max }) }
@@ -76,8 +78,8 @@ pub(crate) fn check_members(members: &[Member], replicas: usize) -> Result<(), R
     Ok(())
 }
 
-/// Where a virtual node stands: the first 64 bits, big-endian, of BLAKE3 of `id#n`. (An id has no
-/// `#`.)
+/// Returns the position on the ring of a worker's `n`th virtual node: the first 64 bits, big-endian, of BLAKE3 of
+/// `id#n`. (An id has no `#`.)
 pub fn virtual_node_token(id: &WorkerId, n: u32) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(id.as_str().as_bytes()).update(b"#").update(n.to_string().as_bytes());
@@ -86,17 +88,18 @@ pub fn virtual_node_token(id: &WorkerId, n: u32) -> u64 {
     u64::from_be_bytes(token)
 }
 
-/// Where a partition stands: evenly spaced, partition 0 at token 0. Keys are spread over partitions
-/// by their hash already; hashing the partitions too would only add to the unevenness.
+/// Returns a partition's position on the ring. Partitions are evenly spaced, with partition 0 at token 0. Keys are
+/// already spread over partitions by their hash, so hashing the partitions too would only add unevenness.
 pub const fn partition_token(partition: PartitionId) -> u64 {
     partition.get() as u64 * (u64::MAX / PARTITIONS as u64 + 1)
 }
 
-/// The placement that follows from a set of members. Immutable; a ring change builds another.
+/// The intended replicas of every partition, computed from a set of members by consistent hashing. A ring is immutable:
+/// a ring change builds a new one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ring {
     members: Vec<Member>,
-    /// Replicas of each partition: the smaller of what was asked for and the number of members.
+    /// The number of replicas of each partition: the smaller of the requested number and the number of members.
     copies: usize,
     /// The preference lists, one after the other, `copies` entries each.
     lists: Vec<usize>,
@@ -155,7 +158,7 @@ impl Ring {
         owned
     }
 
-    /// How uneven the placement is.
+    /// Measures how unevenly the ring spreads replicas and primaries over its members.
     pub fn skew(&self) -> Skew {
         let weights: u32 = self.members.iter().map(|m| m.virtual_nodes).sum();
         let mut skew = Skew { replicas: 0.0, primaries: 0.0 };
@@ -176,7 +179,8 @@ pub struct Skew {
     pub primaries: f64,
 }
 
-/// The zone rule.
+/// Chooses a partition's replicas from the members met clockwise on the ring, preferring members of zones that it has
+/// not used yet.
 struct Walk {
     /// The zone of each member, as a number.
     zones: Vec<usize>,
@@ -200,7 +204,8 @@ impl Walk {
         Self { zones, zone_count, copies: replicas.min(members.len()) }
     }
 
-    /// `clockwise` names every member at least once.
+    /// Returns a partition's replicas as member indexes, in order of preference. `clockwise` yields the members of the
+    /// virtual nodes from the partition's token on, and must name every member at least once.
     fn preference_list(&self, clockwise: impl Iterator<Item = usize>) -> Vec<usize> {
         let zones_wanted = self.copies.min(self.zone_count);
         let (mut list, mut skipped) = (Vec::with_capacity(self.copies), Vec::new());
@@ -241,8 +246,7 @@ mod tests {
         Ring::build(members, REPLICAS).unwrap()
     }
 
-    /// The rule as the module comment words it, without any cleverness: all tokens are compared for
-    /// every partition.
+    /// Computes a preference list by the plain rule in the module's comment, comparing all tokens for every partition.
     fn naive(members: &[Member], replicas: usize, partition: PartitionId) -> Vec<usize> {
         let from = partition_token(partition);
         let mut by_distance: Vec<(u64, usize)> = Vec::new();
@@ -322,7 +326,7 @@ mod tests {
         insta::assert_snapshot!(table);
     }
 
-    /// The stored format. If this fails, existing clusters cannot be read any more.
+    /// Tokens and placement are part of the stored format. If this test fails, existing clusters can no longer be read.
     #[test]
     fn tokens_and_placement_never_change() {
         let w1 = WorkerId::new("w1").unwrap();

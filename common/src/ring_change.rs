@@ -39,7 +39,7 @@ use crate::{Epoch, PartitionId, Ring, WorkerId};
 /// How long a worker that came back once must be alive before it gets partitions; doubles with
 /// every return.
 pub const JOIN_AFTER: Duration = Duration::from_secs(2);
-/// The most that a flapping worker has to wait.
+/// The longest time for which a worker that keeps failing and returning must wait before it gets partitions.
 pub const JOIN_AFTER_MAX: Duration = Duration::from_secs(600);
 /// A member that this frontend has never heard of counts as dead after this long.
 pub const UNHEARD_AFTER: Duration = Duration::from_secs(30);
@@ -52,18 +52,18 @@ pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sighting {
     pub id: WorkerId,
-    /// The uuid of its data.
+    /// The uuid of the worker's data, which changes if the worker loses its database.
     pub uuid: String,
     pub verdict: Verdict,
-    /// How long it has been alive without a break.
+    /// The time for which the worker has been alive without interruption.
     pub up_for: Duration,
-    /// How long calls to it have failed; zero while they get through.
+    /// The time for which calls to the worker have been failing, or zero while they succeed.
     pub unreachable_for: Duration,
-    /// How often it came back from the dead.
+    /// The number of times that the worker has come back after being judged dead.
     pub returns: u32,
     pub virtual_nodes: u32,
     pub zone: String,
-    /// The space on its disk. `None` if it cannot see the disk, or is of release 0.5 or earlier.
+    /// The space on the worker's disk. `None` if the worker cannot see its disk, or is of release 0.5 or earlier.
     pub space: Option<Space>,
 }
 
@@ -74,7 +74,7 @@ impl Sighting {
     }
 }
 
-/// The planner's input.
+/// The input of the ring-change planner: the configuration in force, and this frontend's knowledge of the workers.
 #[derive(Clone, Copy)]
 pub struct Situation<'a> {
     /// The configuration in force.
@@ -87,21 +87,21 @@ pub struct Situation<'a> {
     pub copied: &'a dyn Fn(PartitionId, u16) -> bool,
 }
 
-/// The next action.
+/// The planner's verdict on the next ring change: none is needed, one must wait, or one should be proposed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// Everything is where it belongs.
+    /// No ring change is needed: every partition is on its intended replicas.
     Rest,
     Wait(Wait),
     Change(Box<Change>),
 }
 
-/// A configuration to decide.
+/// A planned ring change: the next configuration to propose, and the reason for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
     pub next: RingConfig,
     pub what: ChangeKind,
-    /// Partitions whose row differs from the configuration before.
+    /// The number of partitions whose assignment this change alters.
     pub partitions: usize,
 }
 
@@ -111,7 +111,7 @@ pub enum ChangeKind {
     Out(WorkerId),
     /// A leaving worker's partitions are given to others.
     Drain(WorkerId),
-    /// A worker that waited gets its share.
+    /// A new or returning worker joins the ring and gets its share of the partitions.
     In(WorkerId),
     /// A worker returned with different data, and no other worker can take its place.
     Replace(WorkerId),
@@ -119,9 +119,9 @@ pub enum ChangeKind {
     Complete,
     /// Joining replicas have died or have no room, so their partitions stay with the old replicas.
     Abort,
-    /// Partitions go where they belong after a change that was given up half-way.
+    /// Misplaced partitions move to their intended replicas, after an earlier change was abandoned half-way.
     Tidy,
-    /// A worker was told to leave, or may stay after all.
+    /// A worker is marked as leaving, or that mark is removed. No partition moves in this step.
     Mark(WorkerId),
 }
 
@@ -154,14 +154,16 @@ pub enum Wait {
 enum State {
     Alive,
     Suspect,
-    /// Silent for too long, or its data is gone.
+    /// The member has been silent for too long, or its data is gone.
     Dead,
 }
 
-/// Plans one step at a time. Replacing it loses only the record of joining replicas that were given up.
+/// Plans ring changes, one step at a time. Its state is advisory, so it may be replaced: it holds cached rings, and
+/// remembers the workers that were unreachable while joining or have refused a copy.
 #[derive(Debug, Default)]
 pub struct Planner {
-    /// Joining replicas that could not be reached. No more than there are workers.
+    /// The workers that were given up as joining replicas because they could not be reached. Entries of workers that
+    /// are no longer registered are dropped.
     given_up: BTreeMap<WorkerId, GivenUp>,
     /// The last wanted ring: building one takes a hash per virtual node.
     ring: Option<Placement>,
@@ -172,9 +174,9 @@ pub struct Planner {
 #[derive(Debug)]
 struct GivenUp {
     times: u32,
-    /// By [`Situation::listening_for`].
+    /// The time at which the worker was last given up, on the clock of [`Situation::listening_for`].
     at: Duration,
-    /// The configuration in which it was a joining replica.
+    /// The number of the configuration in which the worker was last given up as a joining replica.
     epoch: Epoch,
 }
 
@@ -190,7 +192,7 @@ pub fn plan(situation: &Situation<'_>) -> Decision {
 }
 
 impl Planner {
-    /// The next step.
+    /// Decides the next step: a configuration to propose, a reason to wait, or that nothing needs to change.
     pub fn plan(&mut self, situation: &Situation<'_>) -> Decision {
         let config = situation.config;
         self.given_up.retain(|id, _| situation.workers.iter().any(|w| w.id == *id));
@@ -222,8 +224,8 @@ impl Planner {
         }
     }
 
-    /// The worker and the zone after whose loss the others would lack the most room for new copies. Empty if every
-    /// loss would fit.
+    /// Forecasts the failures that the remaining workers would have no disk space to repair. Returns at most one worker
+    /// and one zone: those whose loss would leave the largest shortfall. The result is empty if every loss would fit.
     pub fn unfit_losses(&mut self, situation: &Situation<'_>) -> Vec<(Loss, Shortfall)> {
         let disks = self.disks(situation);
         self.forecast.unfit_losses(situation, &disks)
@@ -253,7 +255,7 @@ impl Planner {
         }
     }
 
-    /// The workers that are alive.
+    /// Returns the workers that are alive, each with the time that it must still wait before it may get partitions.
     fn candidates<'a>(&self, situation: &Situation<'a>) -> Vec<Candidate<'a>> {
         let alive = situation.workers.iter().filter(|seen| seen.verdict == Verdict::Alive);
         let candidate = |seen: &'a Sighting| {
@@ -280,9 +282,9 @@ impl Planner {
 /// A worker that is alive, and may get partitions as soon as it has waited and can be reached.
 struct Candidate<'a> {
     seen: &'a Sighting,
-    /// How often it has returned after being dead or unreachable.
+    /// The number of times that the worker has returned after being dead or unreachable.
     returns: u32,
-    /// How much longer it has to wait.
+    /// The time that the worker must still wait before it may get partitions.
     left: Duration,
 }
 
@@ -340,7 +342,7 @@ fn state(situation: &Situation<'_>, member: &Member) -> State {
     }
 }
 
-/// The workers that are ready to come in, and are no members yet.
+/// Returns the workers that are ready to join the ring and are not members yet.
 fn newcomers<'a>(
     config: &'a RingConfig,
     candidates: &'a [Candidate<'a>],
@@ -349,7 +351,8 @@ fn newcomers<'a>(
     ready.filter(|seen| config.index_of_identity(&seen.id, &seen.uuid).is_none())
 }
 
-/// The members to place partitions on, and why.
+/// Returns the members that the next configuration should place partitions on, and the kind of change that this amounts
+/// to.
 fn wanted_members(
     config: &RingConfig,
     candidates: &[Candidate<'_>],
@@ -405,7 +408,7 @@ fn wait_left(times: u32, up_for: Duration) -> Duration {
     wait.saturating_sub(up_for)
 }
 
-/// Why a worker that could come in does not.
+/// Returns the reason why a live worker that could join the ring must wait, or `None` if no such worker is waiting.
 fn held_back(config: &RingConfig, candidates: &[Candidate<'_>]) -> Option<Wait> {
     let holds = config.holders();
     let could_come = |c: &&Candidate<'_>| {
@@ -526,7 +529,7 @@ fn unreachable_for(situation: &Situation<'_>, member: &Member) -> Duration {
     seen.map_or(Duration::ZERO, |seen| seen.unreachable_for)
 }
 
-/// The outcome for a joint partition.
+/// The planner's decision for a partition in a joint epoch: complete its move, abort it, or go on copying.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum JointOutcome {
     Complete,
@@ -601,8 +604,8 @@ fn go_on(
     Decision::Change(Box::new(Change { next, what, partitions: completed + aborted }))
 }
 
-/// Whether joining replicas that get a vote with some of their partitions could, by dying, leave too few
-/// voters to decide on giving up the others.
+/// Whether the joint partitions must all complete in one step. That is so if joining replicas, having gained a vote
+/// through some completed partitions, could by dying leave too few voters to abort the others.
 fn goes_together(config: &RingConfig, states: &[State]) -> bool {
     let (votes, holds) = (config.voters(), config.holders());
     let voters = votes.iter().filter(|votes| **votes).count();

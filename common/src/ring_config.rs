@@ -34,18 +34,18 @@ use crate::{ClusterIdentity, Epoch, Incarnation, PARTITIONS, PartitionId, Worker
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Member {
     pub id: WorkerId,
-    /// Identifies its data; chosen when its database was first used. Empty until known.
+    /// The uuid of the worker's data, chosen when its database was first used. Empty until it is known.
     pub uuid: String,
-    /// The worker's weight.
+    /// The number of the worker's virtual nodes on the ring, which determines its share of the partitions.
     pub virtual_nodes: u32,
-    /// Its failure zone. Empty: none is known.
+    /// The worker's failure zone, or an empty string if none is known.
     pub zone: String,
-    /// It is being drained.
+    /// Whether the worker is being drained, so that its partitions move to other workers.
     pub leaving: bool,
 }
 
 impl Member {
-    /// A member whose data is not known yet.
+    /// Creates a member whose data uuid is not known yet.
     pub fn named(id: WorkerId, virtual_nodes: u32, zone: impl Into<String>) -> Self {
         Self { id, uuid: String::new(), virtual_nodes, zone: zone.into(), leaving: false }
     }
@@ -59,12 +59,13 @@ impl Member {
 /// Replicas as indexes into [`RingConfig::members`], in preference order.
 pub type Replicas = SmallVec<[u16; 3]>;
 
-/// A partition's row of the table.
+/// One partition's entry in a ring configuration: its epoch, its replicas and, during a ring change, its next replicas.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Assignment {
     pub epoch: Epoch,
     pub replicas: Replicas,
-    /// The replicas after the change that is under way: the epoch is joint.
+    /// The replicas that the partition will have after the running ring change. The epoch is joint exactly if this is
+    /// `Some`.
     pub next: Option<Replicas>,
 }
 
@@ -85,7 +86,8 @@ impl Assignment {
         all
     }
 
-    /// The replicas that come new with the change: they have to copy the partition.
+    /// Returns the replicas that the running ring change adds, which have to copy the partition. Empty in a stable
+    /// epoch.
     pub fn joining_replicas(&self) -> Replicas {
         self.next.iter().flatten().filter(|m| !self.replicas.contains(m)).copied().collect()
     }
@@ -97,20 +99,22 @@ impl Assignment {
 pub struct RingConfig {
     /// The cluster's name, from the setting `cluster-id`.
     pub cluster_id: String,
-    /// `None` until all parts of a cluster from release 0.4 or earlier are upgraded. It never changes once it is set.
+    /// The random number that identifies the cluster, and never changes once it is set. A cluster from release 0.4 or
+    /// earlier has `None` until all its frontends and workers are upgraded.
     pub identity: Option<ClusterIdentity>,
     /// The number of the configuration.
     pub epoch: Epoch,
-    /// Copies of every partition, if there are enough workers.
+    /// The number of replicas that each partition has, provided that there are enough workers.
     pub replicas: usize,
-    /// Sorted by id, then uuid. An id appears twice while a new uuid replaces an old one.
+    /// The workers of the ring, sorted by id and then by uuid. An id appears twice while a new uuid replaces an old
+    /// one.
     pub members: Vec<Member>,
-    /// One for each of the 1024 partitions, by index.
+    /// The assignment of each of the 1024 partitions, indexed by partition.
     pub partitions: Vec<Assignment>,
-    /// The ranges of [`crate::Partitions::split`], each with the only frontend that may use its epochs.
+    /// The shards: the ranges of [`crate::Partitions::split`], each with the only frontend that may use its epochs.
     /// Empty until a frontend has claimed the cluster.
     pub shards: Vec<Shard>,
-    /// Present if there are several shards, or ever were.
+    /// The last change of the number of shards. It is present if the cluster has several shards, or ever had.
     pub resharding: Option<Resharding>,
 }
 
@@ -118,7 +122,7 @@ pub struct RingConfig {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Active {
     pub incarnation: Incarnation,
-    /// Where other frontends reach its gRPC listener, `host:port`.
+    /// The address, as `host:port`, at which other frontends reach this frontend's gRPC listener.
     pub address: String,
 }
 
@@ -149,7 +153,8 @@ pub enum RingError {
 }
 
 impl RingConfig {
-    /// Places every partition as [`Ring::build`] does, in this configuration's epoch.
+    /// Creates a stable configuration with the number `epoch`, in which every partition has that epoch and is placed as
+    /// [`Ring::build`] places it.
     pub fn new(
         cluster_id: impl Into<String>,
         epoch: Epoch,
@@ -177,7 +182,8 @@ impl RingConfig {
         })
     }
 
-    /// A whole table, as decided before. Checks every limit and every index; does not sort.
+    /// Builds a configuration from a complete table that was decided earlier. Checks every limit and every member
+    /// index. `members` must already be sorted by id and uuid.
     pub fn from_table(
         cluster_id: impl Into<String>,
         epoch: Epoch,
@@ -222,7 +228,8 @@ impl RingConfig {
         &self.partitions[partition.index()]
     }
 
-    /// The index of a worker among the members, if it is one. Of two members of one id, the first.
+    /// Returns the index in `members` of the worker with this id, or `None` if it is not a member. If two members have
+    /// the id, returns the first.
     pub fn index_of(&self, id: &WorkerId) -> Option<usize> {
         self.indexes_of(id).next()
     }
@@ -239,7 +246,7 @@ impl RingConfig {
         self.indexes_of(id).find(|index| self.members[*index].is(id, uuid))
     }
 
-    /// `w1, w2, w3`: for messages.
+    /// Formats the members' ids for messages, as in `w1, w2, w3`.
     pub fn member_list(&self) -> String {
         let ids: Vec<_> = self.members.iter().map(|m| m.id.as_str()).collect();
         ids.join(", ")
@@ -254,23 +261,25 @@ impl RingConfig {
         PartitionId::all().zip(&self.partitions).filter(|(_, row)| row.is_joint()).map(|(id, _)| id)
     }
 
-    /// Which members decide what follows, in the order of [`RingConfig::members`]: those that
-    /// replicate a partition already.
+    /// Returns a flag for each of [`RingConfig::members`] that says whether it votes on the next configuration. A
+    /// member votes if it is a full replica of some partition.
     ///
-    /// A worker that is only joining has no vote, so that its death cannot block its removal. Neither has a
-    /// member that holds nothing, since it may be stopped at any time.
+    /// A worker that is only joining has no vote, so that its death cannot block its removal. Neither has a member that
+    /// holds nothing, since it may be stopped at any time.
     pub fn voters(&self) -> Vec<bool> {
         self.mark_members(self.partitions.iter().map(|row| &row.replicas))
     }
 
-    /// Which members hold a partition, or are about to.
+    /// Returns a flag for each of [`RingConfig::members`] that says whether it is a full or joining replica of any
+    /// partition.
     pub fn holders(&self) -> Vec<bool> {
         self.mark_members(
             self.partitions.iter().flat_map(|row| std::iter::once(&row.replicas).chain(&row.next)),
         )
     }
 
-    /// Which members are in any of the sets. Usually the first few sets name them all.
+    /// Returns a flag for each member that says whether it is in any of `sets`. Stops once all are found, which usually
+    /// takes only the first few sets.
     fn mark_members<'a>(&self, sets: impl Iterator<Item = &'a Replicas>) -> Vec<bool> {
         let mut marked = vec![false; self.members.len()];
         let mut unmarked = marked.len();
@@ -290,14 +299,14 @@ impl RingConfig {
         self.members.iter().zip(self.voters()).filter_map(|(member, votes)| votes.then_some(member))
     }
 
-    /// Whether most of the [voters](Self::voters) are so.
+    /// Whether `is_so` holds for a majority of the [voting members](Self::voters).
     pub fn has_majority(&self, is_so: impl Fn(&Member) -> bool) -> bool {
         let votes: Vec<bool> = self.voting_members().map(is_so).collect();
         votes.iter().filter(|vote| **vote).count() >= majority(votes.len())
     }
 
-    /// Each member's share, in the order of [`RingConfig::members`]. Joining replicas hold what they
-    /// copy.
+    /// Returns each member's share of the partitions, in the order of [`RingConfig::members`]. A joining replica counts
+    /// as holding the partitions that it copies.
     pub fn ownership(&self) -> Vec<Ownership> {
         let mut owned = vec![Ownership::default(); self.members.len()];
         let mut total = 0;
@@ -322,13 +331,15 @@ impl RingConfig {
     }
 }
 
-/// One member's intended share.
+/// One member's share of the partitions, as counts and as fractions.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Ownership {
-    /// Partitions of which it is a replica, and of those the ones where it comes first.
+    /// The number of partitions of which the member is a replica. `primaries` counts those in whose preference list it
+    /// comes first.
     pub replicas: usize,
     pub primaries: usize,
-    /// The same as shares of all replicas and of all partitions, 0 to 1.
+    /// The member's fraction of all replicas of all partitions, from 0 to 1. `primary_share` is the fraction of
+    /// partitions in which it comes first.
     pub replica_share: f64,
     pub primary_share: f64,
 }

@@ -54,12 +54,12 @@ impl Voter {
 struct Seen {
     state: Option<RegisterState>,
     trusted: bool,
-    /// It is to be read again: see [`Proposer::revisit`].
+    /// Whether the worker's register is to be read again: see [`Proposer::revisit`].
     revisit: bool,
 }
 
-/// A configuration, and which of its members vote: [`RingConfig::voters`] walks the whole table,
-/// and is asked often.
+/// A configuration with a cached flag for each member that says whether it votes. The flags are needed often, and
+/// [`RingConfig::voters`] may walk the whole table.
 #[derive(Clone, Debug)]
 struct Electorate {
     config: Arc<RingConfig>,
@@ -83,8 +83,8 @@ impl Electorate {
 #[derive(Debug)]
 struct Proposal {
     config: Arc<RingConfig>,
-    /// A worker may have been asked to vote for it: whether it is decided is no longer up to this
-    /// frontend.
+    /// Whether a worker may have been asked to vote for this proposal. From then on it may be decided without this
+    /// frontend, and cannot be withdrawn.
     offered: bool,
 }
 
@@ -92,13 +92,14 @@ struct Proposal {
 #[derive(Debug)]
 struct Attempt {
     term: Term,
-    /// The voters: the base, or the first configuration itself.
+    /// The configuration whose voters decide this round: the newest decided one or, if there is none, the first
+    /// configuration itself.
     electors: Electorate,
-    /// `None` while promises are gathered.
+    /// The configuration that the workers are asked to vote for, or `None` while promises are still being gathered.
     accept: Option<Electorate>,
 }
 
-/// Why a configuration is not taken as a proposal.
+/// The error that a proposed configuration's number does not directly follow the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the configuration in force is number {}, and the next one cannot be number {}", current.0, proposed.0)]
 pub struct StaleProposal {
@@ -109,10 +110,10 @@ pub struct StaleProposal {
 /// How far the cluster is from having a configuration in force.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// How many voting members have done the present step, and how many must.
+    /// The number of voting members that have completed the present step. `needed` is the number that must.
     pub confirmed: usize,
     pub needed: usize,
-    /// Those that have not.
+    /// The voting members that have not completed the present step.
     pub missing: Vec<WorkerId>,
 }
 
@@ -120,27 +121,28 @@ pub struct Progress {
 #[derive(Debug)]
 pub struct Proposer {
     incarnation: Incarnation,
-    /// Number 1 as the settings say, without identities.
+    /// The first configuration as the settings describe it, without the uuids of its members.
     bootstrap: Option<Electorate>,
     grace: Duration,
     voters: BTreeMap<Voter, Seen>,
-    /// The newest that is known to be decided.
+    /// The newest configuration that is known to be decided.
     decided: Option<Electorate>,
     in_force: Option<Arc<RingConfig>>,
     proposal: Option<Proposal>,
     attempt: Option<Attempt>,
     /// The highest `n` of a term that was seen or used.
     highest: u64,
-    /// Since when a majority of the workers named in the settings has known no configuration.
+    /// The time since which a majority of the workers named in the settings has reported having no configuration.
     blank_since: Option<Duration>,
-    /// Random waits, so that two frontends do not overtake each other for ever.
+    /// The random waits after a refused attempt, which keep two frontends from overtaking each other for ever.
     backoff: Backoff,
     not_before: Duration,
 }
 
 impl Proposer {
-    /// `bootstrap` is number 1, its members without identities; `None`: only what workers know is
-    /// used. `grace` is how long a majority of its members waits for the others.
+    /// Creates a proposer. `bootstrap` is the first configuration, without its members' uuids, to be proposed if the
+    /// workers have none. With `None`, only configurations that workers know are used. `grace` is how long a majority
+    /// of the first configuration's members waits for the others.
     pub fn new(incarnation: Incarnation, bootstrap: Option<Arc<RingConfig>>, grace: Duration) -> Self {
         let waits = BackoffPolicy::new(Duration::from_millis(20), Duration::from_secs(1), 0.8)
             .expect("constants in range");
@@ -203,7 +205,8 @@ impl Proposer {
         }
     }
 
-    /// Takes a configuration that some worker knows to be decided as the base, if it is the newest.
+    /// Adopts a configuration that some worker knows to be decided as the base of further proposals, if it is newer
+    /// than the present base.
     pub fn adopt(&mut self, decided: &Arc<RingConfig>) {
         if decided.epoch > self.base() {
             self.learn(Electorate::of(decided.clone()));
@@ -261,7 +264,8 @@ impl Proposer {
         self.decided.as_ref().map(|decided| &decided.config)
     }
 
-    /// The number that a worker knows to be decided; `None` before it answered.
+    /// Returns the number of the newest configuration that this worker knows to be decided, or `None` if the worker has
+    /// not answered yet.
     pub fn knows(&self, voter: &Voter) -> Option<Epoch> {
         self.state_of(voter).map(RegisterState::number)
     }
@@ -286,12 +290,13 @@ impl Proposer {
         }
     }
 
-    /// Nothing is proposed or left to complete.
+    /// Whether no round of Paxos is running, nothing is proposed, and no unfinished vote is left to complete.
     pub fn is_idle(&self) -> bool {
         self.attempt.is_none() && !self.has_business()
     }
 
-    /// When [`Proposer::tick`] may change something although nobody answered.
+    /// Returns the time at which to call [`Proposer::tick`] even if no worker answers, because a backoff or the grace
+    /// period ends. Returns `None` if only an answer can change anything.
     pub fn wakes_at(&self) -> Option<Duration> {
         if self.attempt.is_some() {
             return None;
@@ -336,7 +341,7 @@ impl Proposer {
         self.voters.get(voter)?.state.as_ref()
     }
 
-    /// The answers of those who vote, with their indexes among the members.
+    /// Returns the last answers of the trusted voters of `electors`, each with the voter's index among the members.
     fn answers<'a>(&'a self, electors: &'a Electorate) -> impl Iterator<Item = (usize, &'a RegisterState)> {
         let all = mutants::on(Mutant::CountForgetful);
         let trusted = self.voters.iter().filter(move |(_, seen)| seen.trusted || all);
@@ -377,12 +382,12 @@ impl Proposer {
         }
     }
 
-    /// The number that is known to be decided.
+    /// Returns the number of the newest configuration that is known to be decided, or 0 if there is none.
     fn base(&self) -> Epoch {
         number(self.decided())
     }
 
-    /// The number that is decided next.
+    /// Returns the number of the next configuration to be decided.
     fn next(&self) -> Epoch {
         Epoch(self.base().0 + 1)
     }
@@ -397,7 +402,8 @@ impl Proposer {
         }
     }
 
-    /// The first configuration with the highest-term vote, if any has a vote.
+    /// Among the trusted workers' votes for configuration 1, returns the configuration of the vote with the highest
+    /// term, if there is any.
     fn begun_first(&self) -> Option<&Arc<RingConfig>> {
         let states = self.voters.values().filter(|seen| seen.trusted).filter_map(|seen| seen.state.as_ref());
         let votes = states.filter_map(|state| state.vote_for(Epoch(1)));
@@ -422,8 +428,8 @@ impl Proposer {
         self.attempt = Some(Attempt { term, electors, accept: None });
     }
 
-    /// The first configuration, with the identities of those who are there, once it may be
-    /// proposed.
+    /// Returns the first configuration, with the uuids of the workers that have answered. Returns `None` until a
+    /// majority reports having no configuration, and the others have either done so too or had their grace period.
     fn bootstrap(&mut self, now: Duration) -> Option<Arc<RingConfig>> {
         let listed = self.bootstrap.as_ref()?;
         let Progress { confirmed, needed, missing } = self.count(listed, |state| state.decided.is_none());
@@ -512,7 +518,8 @@ impl Proposer {
 }
 
 impl Attempt {
-    /// The step that the attempt needs of a worker that has promised no higher term.
+    /// Returns the request that this attempt needs to send to a worker that has promised no higher term: the term to
+    /// promise, and the configuration to vote for, if any. Returns `None` if nothing is needed of the worker.
     fn step_of(&self, voter: &Voter, state: &RegisterState) -> Option<(Term, Option<Arc<RingConfig>>)> {
         let elector = self.electors.index_of(voter).is_some();
         let Some(next) = &self.accept else {

@@ -29,15 +29,15 @@ use std::sync::Arc;
 use crate::mutants::{self, Mutant};
 use crate::{Epoch, RingConfig, Term};
 
-/// A worker's part of the register. It is also the reply to every request, and is made durable
-/// first.
+/// A worker's state as a Paxos acceptor of ring configurations. The worker replies to every request with this state,
+/// after making it durable.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RegisterState {
-    /// Lower terms are refused.
+    /// The highest term that the worker has promised. It refuses to vote in lower terms.
     pub promised: Term,
     /// The newest configuration that is known to be decided.
     pub decided: Option<Arc<RingConfig>>,
-    /// The vote for the next number.
+    /// The worker's latest vote for the configuration that follows the decided one, if it has voted.
     pub vote: Option<Vote>,
 }
 
@@ -47,18 +47,19 @@ pub struct Vote {
     pub config: Arc<RingConfig>,
 }
 
-/// One step that a frontend asks of a worker. The default only reads.
+/// A frontend's request to a worker's ring register: any combination of a prepare, an announcement and an accept. The
+/// default request only reads the state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ask {
-    /// Promise to refuse lower terms.
+    /// The term to promise: the worker is to refuse lower terms from here on.
     pub term: Term,
     /// A decided configuration, which the worker adopts regardless of the term.
     pub known: Option<Arc<RingConfig>>,
-    /// Vote for it in `term`.
+    /// A configuration that the worker is asked to vote for in `term`.
     pub accept: Option<Arc<RingConfig>>,
 }
 
-/// The number of a configuration that may not exist: 0 before the first.
+/// Returns the number of `config`, or 0 if there is no configuration yet.
 pub fn number(config: Option<&Arc<RingConfig>>) -> Epoch {
     config.map_or(Epoch(0), |config| config.epoch)
 }
@@ -96,12 +97,13 @@ impl RegisterState {
         number(self.decided.as_ref())
     }
 
-    /// The vote, if it is for the number `epoch`.
+    /// Returns the worker's vote, if it is for the configuration with the number `epoch`.
     pub fn vote_for(&self, epoch: Epoch) -> Option<&Vote> {
         self.vote.as_ref().filter(|vote| vote.config.epoch == epoch)
     }
 
-    /// Whether this answer was given before `other`, by the same worker: every part only grows.
+    /// Whether this answer of a worker is older than its answer `other`. That can be told because the promise, the
+    /// decided number and the vote's term only grow.
     pub(crate) fn is_before(&self, other: &Self) -> bool {
         let vote = |state: &Self| state.vote.as_ref().map_or(Term::default(), |vote| vote.term);
         let same = self.promised == other.promised && self.number() == other.number();
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_is_for_the_number_behind_the_one_that_is_known() {
+    fn a_worker_votes_only_for_the_next_configuration() {
         let state = RegisterState::default();
         assert_eq!(state.step(&accept(1, 2)).unwrap().vote, None, "a promise, and no vote");
         let state = state.step(&known(4)).unwrap();
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_decided_is_true_in_any_term_and_ends_the_vote() {
+    fn a_decided_configuration_is_adopted_in_any_term_and_clears_the_vote() {
         let state = RegisterState::default().step(&accept(9, 1)).unwrap();
         let state = state.step(&known(1)).unwrap();
         assert_eq!((state.promised, state.number(), state.vote.clone()), (term(9), Epoch(1), None));
@@ -178,7 +180,7 @@ mod tests {
     fn every_broken_rule_is_noticed() {
         let noticed_by: [(Mutant, fn()); 2] = [
             (Mutant::VoteBelowPromise, a_promise_refuses_lower_terms_and_the_vote_stays),
-            (Mutant::VoteOutOfTurn, a_vote_is_for_the_number_behind_the_one_that_is_known),
+            (Mutant::VoteOutOfTurn, a_worker_votes_only_for_the_next_configuration),
         ];
         for (mutant, test) in noticed_by {
             assert!(mutants::fails_without(mutant, test), "{mutant:?} goes unnoticed");

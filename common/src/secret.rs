@@ -18,7 +18,7 @@ impl Secret {
         Self(Arc::new(RwLock::new(text.into())))
     }
 
-    /// The present text.
+    /// Returns the secret's current text. Do not keep it, since the secret may be replaced.
     pub fn expose(&self) -> Arc<str> {
         self.0.read().clone()
     }
@@ -33,13 +33,13 @@ impl Secret {
         Arc::strong_count(&self.0) > 1
     }
 
-    /// The value of the header `authorization` that shows the first line.
+    /// Returns the value of an `authorization` header that presents the secret's first line as a bearer token.
     pub fn bearer(&self) -> String {
         format!("Bearer {}", self.expose().lines().next().unwrap_or_default())
     }
 
-    /// Whether this value of the header `authorization` shows any of the lines. The hashes of BLAKE3 are compared in
-    /// constant time, so the time taken does not tell how much of a guess is right.
+    /// Whether this value of an `authorization` header presents any line of the secret as a bearer token. BLAKE3 hashes
+    /// are compared in constant time, so the time taken does not reveal how much of a guess is right.
     pub fn accepts(&self, header: &[u8]) -> bool {
         let shown = header.strip_prefix(b"Bearer ").map(blake3::hash);
         shown.is_some_and(|shown| self.expose().lines().any(|line| blake3::hash(line.as_bytes()) == shown))

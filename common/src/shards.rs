@@ -23,7 +23,8 @@ pub struct Partitions {
 impl Partitions {
     pub const ALL: Self = Self { first: PartitionId::MIN, last: PartitionId::MAX };
 
-    /// The ranges of `count` shards. They are part of the stored format.
+    /// Splits all partitions into `count` consecutive ranges of nearly equal size, one for each shard. The boundaries
+    /// are part of the stored format.
     pub fn split(count: usize) -> impl Iterator<Item = Self> + Clone {
         let start = move |nth| (nth * usize::from(PARTITIONS) / count) as u16;
         let id = |number| PartitionId::new(number).expect("there are fewer shards than partitions");
@@ -48,7 +49,7 @@ impl Partitions {
     }
 }
 
-/// The hash slots, as in CLUSTER NODES.
+/// Formats the range as its first and last hash slot, as CLUSTER NODES does.
 impl fmt::Display for Partitions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.slots().start(), self.slots().end())
@@ -61,12 +62,13 @@ impl fmt::Display for Partitions {
 pub struct Shard {
     pub partitions: Partitions,
     pub active: Active,
-    /// The configuration that gave it to this frontend. 0 for the only shard, which an incarnation gets
-    /// at most once between two reshardings.
+    /// The number of the configuration that gave the shard to this frontend. It is 0 if there is only one shard, which
+    /// an incarnation gets at most once between two reshardings.
     pub since: Epoch,
 }
 
-/// Names the time for which one frontend has a shard.
+/// Identifies a tenure, the period for which one frontend is active for a shard, by the shard's first partition and the
+/// configuration that assigned it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Tenure {
     pub first: PartitionId,
@@ -74,7 +76,7 @@ pub struct Tenure {
 }
 
 impl Tenure {
-    /// Any tenure of the only shard.
+    /// The value that identifies every tenure in a cluster with only one shard.
     pub const ONLY: Self = Self { first: PartitionId::MIN, since: Epoch(0) };
 }
 
@@ -126,7 +128,8 @@ impl RingConfig {
         next
     }
 
-    /// The next configuration, in which the shards at these places begin new tenures.
+    /// Returns the next configuration, in which each shard listed in `moves` by its index begins a new tenure with the
+    /// given frontend.
     pub fn moved(&self, moves: Vec<(usize, Active)>) -> Self {
         let mut next = self.successor();
         for (nth, active) in moves {
@@ -151,7 +154,9 @@ impl RingConfig {
         Self { epoch: Epoch(self.epoch.0 + 1), ..self.clone() }
     }
 
-    /// The partitions get a new epoch, so the workers refuse their previous frontend's reads and writes.
+    /// Builds the shard that gives `partitions` to `active`, and moves these partitions to this configuration's epoch,
+    /// so that the workers refuse their previous frontend's reads and writes. `without_epochs` is the mutant that skips
+    /// the new epoch.
     fn assign(&mut self, partitions: Partitions, active: Active, without_epochs: Mutant) -> Shard {
         if !mutants::on(without_epochs) {
             let rows = self.partitions.iter_mut().skip(partitions.first.index()).take(partitions.count());

@@ -9,13 +9,13 @@ use crate::detector::Verdict;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// Heartbeats arrive and report commits.
+    /// The worker's heartbeats arrive and report commits.
     Alive,
     /// Heartbeats are late, or report that the database does not commit.
     Suspect,
-    /// No heartbeat within the timeout.
+    /// No heartbeat of the worker has arrived within the timeout, or none has reported a commit.
     Dead,
-    /// Has not registered since this frontend started.
+    /// The worker has not registered since this frontend started.
     Unknown,
 }
 
@@ -44,20 +44,22 @@ impl std::fmt::Display for RefusedWorker {
     }
 }
 
-/// The archive as its frontend sees it.
+/// The state of the continuous archive, as the frontend that uploads to it reports it.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ArchiveStatus {
     pub location: String,
-    /// The age of the last moment whose changes are all known to be uploaded.
+    /// The archive's lag, in milliseconds: the age of the last moment up to which all changes are known to be uploaded.
     pub lag_ms: u64,
     pub backlog_bytes: u64,
-    /// Without a base, the log since the start or the last gap cannot be restored.
+    /// Whether a complete base backup is known. Without one, the log since the archive's start or its last gap cannot
+    /// be restored.
     pub has_base: bool,
     pub problem: Option<String>,
 }
 
 impl ArchiveStatus {
-    /// The status of two shards together. A moment needs both, so the worse one counts. Backlogs add up.
+    /// Combines the archive statuses of two shards. Restoring a moment needs both shards, so the worse lag and any
+    /// problem count. The backlogs are added.
     pub fn worst(self, other: Self) -> Self {
         let differs = self.location != other.location;
         let elsewhere = differs.then(|| format!("a shard is archived to {}", other.location));

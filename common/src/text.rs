@@ -42,11 +42,12 @@ fn invalid(reason: &str) -> io::Error {
 
 type ByteOrder = fn([u8; 2]) -> u16;
 
-/// Fails on malformed input, since a replacement character would change a key or a password.
+/// A reader that converts UTF-16 to UTF-8. It fails on malformed input, since a replacement character would change a
+/// key or a password.
 struct Utf16<R> {
     source: io::Bytes<BufReader<R>>,
     unit: ByteOrder,
-    /// The current character.
+    /// The UTF-8 bytes of the current character, and how many of them have been read.
     decoded: Cursor<String>,
 }
 

@@ -13,10 +13,10 @@ use nix::time::ClockId;
 /// Clocks that differ by more than this many milliseconds are far apart.
 pub const SKEW_MAX_MS: u64 = 5_000;
 
-/// Unlike the clock of `Instant`, it runs while the machine is suspended.
+/// The clock behind [`uptime`]. Unlike the clock of `Instant`, it runs while the machine is suspended.
 #[cfg(target_os = "linux")]
 const UPTIME: ClockId = ClockId::CLOCK_BOOTTIME;
-/// On macOS, this one does.
+/// The clock behind [`uptime`] on macOS, where the monotonic clock runs while the machine is suspended.
 #[cfg(not(target_os = "linux"))]
 const UPTIME: ClockId = ClockId::CLOCK_MONOTONIC;
 
@@ -28,7 +28,7 @@ static REFERENCE: AtomicI64 = AtomicI64::new(Reference::NONE.0);
 pub struct Reference(i64);
 
 impl Reference {
-    /// The machine's clock counts, whatever it says.
+    /// The absence of a reference time: the machine's clock is used, whatever it says.
     pub const NONE: Self = Self(i64::MIN);
 
     /// The reference that shows `time` at this moment.
@@ -36,7 +36,7 @@ impl Reference {
         Self(time.0.saturating_mul(1_000).saturating_sub(micros(UPTIME)))
     }
 
-    /// Makes it the reference of this process, and returns the previous one.
+    /// Makes this the reference time of the whole process, and returns the previous reference.
     pub fn install(self) -> Self {
         Self(REFERENCE.swap(self.0, Ordering::Relaxed))
     }
@@ -61,14 +61,16 @@ fn machine_micros() -> i64 {
     micros(ClockId::CLOCK_REALTIME).max(0)
 }
 
-/// The reference's time, if the machine's is far from it.
+/// Returns the reference time, in microseconds since the Unix epoch, if the machine's time differs from it by more than
+/// [`SKEW_MAX_MS`]. Returns `None` if the two are close, or no reference is installed.
 fn corrected(machine_micros: i64) -> Option<i64> {
     let at_start = Some(REFERENCE.load(Ordering::Relaxed)).filter(|it| *it != Reference::NONE.0)?;
     let reference = at_start.saturating_add(micros(UPTIME));
     (reference.abs_diff(machine_micros) > SKEW_MAX_MS * 1_000).then_some(reference)
 }
 
-/// Like [`UnixMillis::now`], in microseconds.
+/// Returns the present time in microseconds since the Unix epoch: the machine's clock, or the [`Reference`] while the
+/// two are far apart.
 pub fn unix_micros() -> i64 {
     let machine = machine_micros();
     corrected(machine).unwrap_or(machine)
@@ -87,13 +89,13 @@ pub fn is_disputed() -> bool {
 pub struct UnixMillis(pub i64);
 
 impl UnixMillis {
-    /// The machine's clock, or the [`Reference`] while that is far from it. Shells call this; rules take the
-    /// result as an argument.
+    /// Returns the present time: the machine's clock, or the [`Reference`] while the two are far apart. Shells call
+    /// this, and pure rules take the result as an argument.
     pub fn now() -> Self {
         Self(unix_micros() / 1_000)
     }
 
-    /// The machine's clock, right or wrong.
+    /// Reads the machine's own clock, without correcting it by the [`Reference`].
     pub fn of_machine() -> Self {
         Self(machine_micros() / 1_000)
     }
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_is_over_from_the_next_millisecond_on() {
+    fn an_expiry_time_is_over_from_the_next_millisecond_on() {
         let now = UnixMillis(10);
         for (end, over, come) in [(9, true, true), (10, false, true), (11, false, false)] {
             let end = UnixMillis(end);

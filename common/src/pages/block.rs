@@ -9,7 +9,7 @@ use crate::encoding::{put_record, record_len, take_record};
 /// A record's key and data.
 pub(super) type Pair<'a> = (&'a [u8], &'a [u8]);
 
-/// The records of a block, or of the rest of one.
+/// An iterator over the records of a block, or of its remaining part. It yields each record's key and data.
 #[derive(Clone)]
 pub(super) struct Records<'a>(pub(super) &'a [u8]);
 
@@ -25,7 +25,7 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-/// The length of the first `count` records.
+/// Returns the length in bytes of the block's first `count` records.
 pub(super) fn offset(block: &[u8], count: usize) -> usize {
     let mut rest = Records(block);
     for _ in 0..count {
@@ -45,7 +45,7 @@ pub(super) fn join(before: &[u8], record: Option<Pair<'_>>, after: &[u8]) -> Byt
     block.into()
 }
 
-/// A record that keeps its block in memory.
+/// One record of a tree, with a key and data. It shares the buffer of its block, and so keeps the block in memory.
 pub(crate) struct Item {
     block: Bytes,
     key: Range<usize>,
@@ -53,7 +53,7 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// `key` and `data` must lie in the block.
+    /// Creates an item for a record of `block`. `key` and `data` must be slices of that block.
     pub(super) fn new(block: &Bytes, (key, data): Pair<'_>) -> Self {
         let range = |part: &[u8]| {
             let start = part.as_ptr().addr() - block.as_ptr().addr();
@@ -70,7 +70,7 @@ impl Item {
         &self.block[self.data.clone()]
     }
 
-    /// A part of the key or the data, without copying it.
+    /// Returns `part`, which must be a slice of this item's key or data, as a shared buffer without copying it.
     pub(crate) fn share(&self, part: &[u8]) -> Bytes {
         self.block.slice_ref(part)
     }

@@ -17,7 +17,7 @@ pub(super) struct PageCache {
     clock: Mutex<Clock<Weak<Node>>>,
 }
 
-/// Bytes that count against the budget until this is dropped.
+/// A number of bytes that count against the page cache's memory budget until this value is dropped.
 pub(super) struct Charge(Arc<AtomicUsize>, usize);
 
 impl Drop for Charge {

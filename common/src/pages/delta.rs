@@ -13,17 +13,18 @@ use super::sizes;
 use crate::encoding::put_record;
 
 pub(super) struct Delta {
-    /// The ancestor's pages that stay.
+    /// The pages of the segment's stored ancestor that the new version keeps using.
     pub(super) kept: Vec<PageId>,
     pub(super) lengths: Lengths,
-    /// Its other pages. [`read_merged`] puts their content before `records`.
+    /// The ancestor's pages that are not kept. [`read_merged`] puts their content in front of `records`.
     merged: Location,
-    /// The records after the kept pages.
+    /// The encoded puts and removals to store after the kept pages.
     pub(super) records: Vec<u8>,
 }
 
 impl Delta {
-    /// `None` if the segment is better written anew, as when half of its stored bytes are outdated.
+    /// Works out how to store the segment `children` as a difference from its ancestor `base`, which is stored at `at`.
+    /// Returns `None` if the segment is better written anew, as when half of its stored bytes would be outdated.
     pub(super) fn new(at: &Location, base: &Loaded, children: &[Child]) -> Option<Self> {
         let (records, bytes) = (difference(&base.children, children), totals(children).1);
         let count = pages_to_keep(&base.lengths, records.len());

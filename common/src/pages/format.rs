@@ -18,7 +18,8 @@ use crate::{DataType, Incarnation, Key};
 
 /// The first byte of a root. Collections without pages begin with 1 or 2.
 pub(super) const ROOT: u8 = 3;
-/// Far above any real tree. They bound recursion and sums.
+/// The greatest height accepted in a stored tree. Like `BYTES_MAX` for its size, it is far above any real tree, and
+/// bounds recursion and sums on damaged input.
 const HEIGHT_MAX: u8 = 32;
 const BYTES_MAX: u64 = 1 << 48;
 
@@ -29,7 +30,8 @@ pub(super) struct Location {
     pub(super) pages: Vec<PageId>,
 }
 
-/// A child as an index names it.
+/// An index node's entry for one child: the child's first key, the number and bytes of the records below it, and where
+/// it is stored.
 pub(super) struct Reference<'a> {
     first: &'a [u8],
     count: usize,
@@ -91,7 +93,7 @@ pub(super) fn parse_node(owner: &Arc<Owner>, height: u8, content: &[u8]) -> Resu
     Ok(parse_index(height, content)?.into_iter().map(child).collect())
 }
 
-/// The header and the trees of a key's root. Reads no page.
+/// Parses the root stored in a key's row into the type's header and its trees. Reads no page.
 pub(crate) fn parse_root<'a>(
     pager: &Arc<Pager>,
     key: &Key,

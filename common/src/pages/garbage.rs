@@ -19,7 +19,7 @@ use crate::{Content, Key};
 
 const INDEXES_AT_ONCE: usize = 64;
 
-/// Keeps every page that was in use at any time since it began.
+/// One search for the unused pages of a key. It keeps every page that was in use at any time since the sweep began.
 pub struct Sweep {
     owner: Arc<Owner>,
     unmarked: BTreeSet<PageId>,
@@ -49,7 +49,7 @@ impl Sweep {
         content.root().map_or(Ok(()), |root| parse_root(&self.owner.pager, &self.owner.key, root).map(drop))
     }
 
-    /// The listed pages that are not kept so far. It reads index pages, so it may block.
+    /// Returns the keys of the listed pages that nothing has kept so far. It reads index pages, so it may block.
     pub fn garbage(&mut self) -> Result<Vec<Key>, Interrupt> {
         let mut found: Vec<_> = self.owner.uses.lock().pins.keys().cloned().collect();
         // After an error, indexes count as unvisited again.

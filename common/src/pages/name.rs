@@ -14,7 +14,8 @@ use crate::{Database, Incarnation, Key, KeyHash, PARTITIONS, RowId};
 
 const TAG_BYTES: usize = 6;
 
-/// For each partition, the lowest hash tag of four hexadecimal digits that lies in it.
+/// The hash tag that places a page in each partition, by partition index: the lowest tag of four hexadecimal digits
+/// that maps to that partition.
 static TAGS: LazyLock<Vec<Bytes>> = LazyLock::new(|| {
     let (mut tags, mut missing) = (vec![Bytes::new(); PARTITIONS.into()], PARTITIONS);
     let mut candidates =
@@ -29,12 +30,12 @@ static TAGS: LazyLock<Vec<Bytes>> = LazyLock::new(|| {
     tags
 });
 
-/// Never reused.
+/// Identifies a page among those of its key. An id is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct PageId {
     /// The frontend that wrote the page.
     pub(super) incarnation: Incarnation,
-    /// Counts from 1.
+    /// The page's number among those that its frontend incarnation wrote, counting from 1.
     pub(super) number: u64,
 }
 
@@ -47,7 +48,7 @@ pub struct PageName {
 }
 
 impl PageName {
-    /// `None` unless it is the key of a page.
+    /// Parses the key of a page's row. Returns `None` if `key` is not the key of a page.
     pub fn parse(key: &Key) -> Option<Self> {
         let (hash, id) = key.as_bytes().get(TAG_BYTES..)?.split_first_chunk()?;
         let id = u128::from_be_bytes(id.try_into().ok()?);
@@ -77,7 +78,7 @@ pub(super) fn content_of(mut page: &[u8]) -> Result<&[u8], Damaged> {
     Ok(page)
 }
 
-/// The key that a page belongs to.
+/// Decodes, from the stored value of a page, the key that the page belongs to.
 pub fn owner_of(mut page: &[u8]) -> Result<Key, Damaged> {
     let database = take_number(&mut page)?.try_into().ok().and_then(Database::new).ok_or(Damaged)?;
     Key::new(database, Bytes::copy_from_slice(take_part(&mut page)?)).map_err(|_| Damaged)

@@ -18,17 +18,18 @@ use super::run::{Interrupt, interrupt, miss};
 
 /// The most siblings that are loaded along with a missing node.
 const READ_AHEAD_MAX: usize = 16;
-/// Segments loaded ahead at either end of an index, where a queue is consumed.
+/// The number of segments to load ahead on a miss at either end of an index, where a queue is consumed.
 const READ_AHEAD_AT_END: usize = 3;
-/// A command on one element misses fewer nodes than this. A run that misses more is a scan.
+/// The number of missed nodes from which a run is treated as a scan and reads ahead. A command on one element misses
+/// fewer.
 const POINT_MISSES_MAX: usize = 8;
 
-/// All are blocks, or all are nodes of one height. None is empty.
+/// The children of a node or root. Either all are blocks, or all are nodes of one height. No child is empty.
 pub(super) type Children = SmallVec<[Child; 1]>;
 
 #[derive(Clone)]
 pub(super) struct Child {
-    /// The number of records below, and their length.
+    /// The number of records in this child's subtree. `bytes` is their total length.
     pub(super) count: usize,
     pub(super) bytes: usize,
     pub(super) link: Link,
@@ -41,10 +42,10 @@ pub(super) enum Link {
 }
 
 pub(super) struct Node {
-    /// 0 for a segment.
+    /// The node's level in its tree: 0 for a segment, whose children are blocks, and 1 or more for an index.
     pub(super) height: u8,
-    /// The lowest key below. It may be left empty at the left edge of a tree, where no search
-    /// looks at it.
+    /// The lowest key in the node's subtree. It may be left empty at the left edge of a tree, where no search looks at
+    /// it.
     first: SmallVec<[u8; 32]>,
     state: Mutex<State>,
 }
@@ -57,7 +58,7 @@ enum State {
 /// The content of a stored node. It counts against the memory budget until it is dropped.
 pub(super) struct Loaded {
     pub(super) children: Arc<Children>,
-    /// Outdated records included.
+    /// The number of bytes that each of the node's pages holds, including records that are outdated.
     pub(super) lengths: Lengths,
     _charge: Charge,
 }
@@ -67,7 +68,7 @@ pub(super) struct Loaded {
 type SharedBase = Option<Arc<Mutex<Option<Base>>>>;
 pub(super) type Base = (Arc<Pin>, Arc<Loaded>);
 
-/// The height of a node with these children.
+/// Returns the height of a node that has these children: 0 above blocks, and otherwise one more than the children's.
 pub(super) fn height_above(children: &[Child]) -> u8 {
     children.first().and_then(Child::node).map_or(0, |node| node.height + 1)
 }
@@ -77,7 +78,7 @@ pub(super) fn blocks(children: &[Child]) -> impl Iterator<Item = &[u8]> {
     children.iter().map_while(|child| Some(&child.block()?[..]))
 }
 
-/// The number of records below these children, and their length.
+/// Returns the number of records below these children, and their total length in bytes.
 pub(super) fn totals(children: &[Child]) -> (usize, usize) {
     children.iter().fold((0, 0), |(count, bytes), child| (count + child.count, bytes + child.bytes))
 }
@@ -87,7 +88,7 @@ impl Child {
         Self { count, bytes: block.len(), link: Link::Block(block) }
     }
 
-    /// A new, dirty node.
+    /// Creates a new node above `children`. It is dirty, that is, not stored in pages yet.
     pub(super) fn above(children: Children) -> Self {
         let ((count, bytes), height) = (totals(&children), height_above(&children));
         let first = SmallVec::from_slice(children[0].first());
@@ -115,7 +116,7 @@ impl Child {
         }
     }
 
-    /// Whether it is a node that has to be read before it can be used.
+    /// Whether this child is a stored node that is not in memory, and so has to be read before use.
     pub(super) fn is_missing(&self) -> bool {
         self.node().is_some_and(|node| !node.is_in_memory())
     }
@@ -127,7 +128,8 @@ impl Child {
         }
     }
 
-    /// The memory that it takes and that eviction cannot free.
+    /// Returns the bytes of memory in this child's subtree that eviction cannot free, because they are not stored in
+    /// pages.
     pub(super) fn dirty_bytes(&self) -> usize {
         let Some(node) = self.node() else { return size_of::<Self>() + self.bytes };
         let below = match &*node.state.lock() {
@@ -140,12 +142,12 @@ impl Child {
 }
 
 impl Node {
-    /// Roughly its memory without its children, and with its pin.
+    /// Estimates the node's memory in bytes, including its pin but not its children.
     fn own_bytes(&self) -> usize {
         512 + self.first.len()
     }
 
-    /// `None` if it is dirty.
+    /// Returns the pin on the node's stored pages, or `None` if the node is dirty.
     pub(super) fn pin(&self) -> Option<Arc<Pin>> {
         match &*self.state.lock() {
             State::Dirty { .. } => None,
@@ -177,7 +179,8 @@ impl Node {
         pin.owner.pager.cache.admit(self);
     }
 
-    /// Keeps content that was read, unless another thread was quicker. Returns the one kept.
+    /// Installs content that was read from the node's pages, unless another thread has already done so. Returns the
+    /// content that is in place.
     fn set_loaded(self: &Arc<Self>, pin: &Pin, read: Arc<Loaded>) -> Arc<Loaded> {
         if let State::Stored { loaded, is_used, .. } = &mut *self.state.lock() {
             if let Some(loaded) = loaded {
@@ -189,7 +192,8 @@ impl Node {
         read
     }
 
-    /// Drops the content, unless it was used since the last call or has children in memory.
+    /// Drops the node's content from memory, unless the node was used since the last call or has children in memory.
+    /// Returns `false` if the content was kept for one of these reasons.
     pub(super) fn evict(&self) -> bool {
         let State::Stored { loaded, is_used, .. } = &mut *self.state.lock() else { return true };
         let mut below = loaded.iter().flat_map(|loaded| loaded.children.iter().map_while(Child::node));
@@ -203,7 +207,8 @@ impl Node {
 
 impl Loaded {
     fn new(pin: &Pin, children: Arc<Children>, lengths: Lengths) -> Arc<Self> {
-        /// The entry, the reference count and the allocator's rounding.
+        /// The memory, in bytes, that a block takes beyond its records: its entry, its reference count and the
+        /// allocator's rounding.
         const BLOCK_OVERHEAD: usize = 256;
         let bytes =
             |child: &Child| child.node().map_or(child.bytes + BLOCK_OVERHEAD, |node| node.own_bytes());
@@ -216,7 +221,8 @@ pub(super) fn node_at(siblings: &[Child], nth: usize) -> &Arc<Node> {
     siblings[nth].node().expect("the siblings are nodes")
 }
 
-/// The children of the `nth` of these nodes.
+/// Returns the children of the node `siblings[nth]`, loading them from its pages if necessary. A load interrupts an
+/// inline run.
 pub(super) fn open(siblings: &[Child], nth: usize) -> Arc<Children> {
     match &mut *node_at(siblings, nth).state.lock() {
         State::Dirty { children, .. } => return children.clone(),
@@ -229,7 +235,8 @@ pub(super) fn open(siblings: &[Child], nth: usize) -> Arc<Children> {
     load(siblings, nth).children.clone()
 }
 
-/// Changes the children of the `nth` of these nodes. It is copied first if it is shared or stored.
+/// Applies `change` to the children of the node `siblings[nth]`, and updates its totals. A node that is shared or
+/// stored is first replaced by a dirty copy.
 pub(super) fn edit<T>(siblings: &mut [Child], nth: usize, change: impl FnOnce(&mut Children) -> T) -> T {
     if let Child { count, bytes, link: Link::Node(node) } = &mut siblings[nth]
         && let Some(Node { first, state, .. }) = Arc::get_mut(node)
@@ -284,7 +291,8 @@ fn load(siblings: &[Child], nth: usize) -> Arc<Loaded> {
     read(&Vec::from_iter(wanted.map(|nth| &siblings[nth])), misses)
 }
 
-/// Reads stored nodes together, at least one, and returns the last. `misses` is from [`miss`].
+/// Loads the given stored nodes, of which there must be at least one, in one read, and returns the content of the last.
+/// `misses` is the run's count of earlier misses, from [`miss`].
 pub(super) fn read(nodes: &[&Child], misses: usize) -> Arc<Loaded> {
     let stored = |child: &&Child| child.node().and_then(|node| Some((node.clone(), node.pin()?)));
     let wanted: Vec<_> = nodes.iter().filter_map(|child| Some((child, stored(child)?))).collect();

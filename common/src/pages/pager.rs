@@ -17,13 +17,13 @@ use crate::{Incarnation, Key, RowId};
 /// The most keys that are remembered as damaged, or as possibly damaged.
 pub const SUSPECTS_MAX: usize = 256;
 
-/// How much of a node each of its pages holds.
+/// The number of bytes of a node's content that each of its pages holds, in the order of the pages.
 pub(super) type Lengths = Vec<usize>;
 
 /// Where pages are read from. Its methods may block.
 pub trait Source: Send + Sync {
-    /// The values of these rows, in order. `None` unless all could be read. A page that is certainly
-    /// lost is empty, and so counts as damaged.
+    /// Reads the values of the rows with these page keys, in order. Returns `None` unless all could be read. A page
+    /// that is certainly lost is returned empty, and so counts as damaged.
     fn read(&self, pages: Vec<Key>) -> Option<Vec<Bytes>>;
 
     /// Waits a while for edited values to be written, because they fill the memory budget.
@@ -40,7 +40,8 @@ impl Source for MemorySource {
     }
 }
 
-/// One for each incarnation of a frontend, shared by all its threads.
+/// A frontend's access to the pages of large values: it reads and caches them, numbers new ones, and tracks those in
+/// use. Each incarnation of a frontend has one pager, shared by all its threads.
 pub struct Pager {
     pub(super) me: Incarnation,
     pub(super) source: Arc<dyn Source>,
@@ -63,7 +64,7 @@ pub(super) struct Uses {
     /// The number of pins on each location. During a sweep, entries stay when that falls to 0.
     pub(super) pins: BTreeMap<Arc<Location>, usize>,
     pub(super) sweeps: usize,
-    /// For each running writer, a number below those of all its pages.
+    /// One number for each running writer of this key, which is below the numbers of all pages that the writer creates.
     pub(super) writers: Vec<u64>,
 }
 
@@ -74,7 +75,8 @@ pub(super) struct Pin {
 }
 
 impl Pager {
-    /// `bytes_max` is the memory for stored nodes.
+    /// Creates the pager of the frontend incarnation `me`, which reads pages from `source` and caches up to `bytes_max`
+    /// bytes of stored nodes.
     pub fn new(me: Incarnation, bytes_max: usize, source: Arc<dyn Source>) -> Arc<Self> {
         let cache = PageCache::new(bytes_max);
         Arc::new(Self {
@@ -87,12 +89,12 @@ impl Pager {
         })
     }
 
-    /// The memory that stored nodes take.
+    /// Returns the memory, in bytes, that the cached nodes take.
     pub fn cached_bytes(&self) -> usize {
         self.cache.bytes()
     }
 
-    /// Changes the memory for stored nodes. The next load evicts any excess.
+    /// Sets the page cache's memory budget, in bytes. The next load evicts any excess.
     pub fn resize(&self, bytes_max: usize) {
         self.cache.resize(bytes_max);
     }

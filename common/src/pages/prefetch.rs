@@ -9,8 +9,8 @@ use super::node::{Child, open, read};
 use super::run::{is_inline, miss};
 use super::{PREFETCH_NODES_MAX, Tree};
 
-/// Loaded pages must stay in memory until they are used, so they may take only one part in this many
-/// of the budget.
+/// A prefetch may fill at most the page cache's budget divided by this number, because the loaded pages must stay in
+/// memory until they are used.
 const BUDGET_PARTS: usize = 4;
 
 impl Tree {

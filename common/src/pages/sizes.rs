@@ -6,17 +6,18 @@ use crate::mutants;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// A larger record has a block of its own.
+    /// The most bytes in a block of several records. A larger record has a block of its own.
     pub(super) block_bytes_max: usize,
     pub(super) block_records_max: usize,
     pub(super) segment_bytes_max: usize,
     pub(super) segment_blocks_max: usize,
     pub(super) index_children_max: usize,
-    /// A larger tree moves its records into nodes, and takes them back at half this size.
+    /// The most bytes of records that a tree keeps in its root. A larger tree moves its records into nodes, and takes
+    /// them back at half this size.
     pub root_bytes_max: usize,
-    /// A segment's newest pages are merged rather than let it have more than this.
+    /// The most pages in which a segment's changes accumulate. Beyond that, its newest pages are merged.
     pub(super) segment_pages_max: usize,
-    /// A longer node is cut into several pages, so that no page needs a body.
+    /// The most bytes of a node in one page. A longer node is cut into several pages, so that no page needs a body.
     pub(super) page_bytes_max: usize,
 }
 
@@ -32,7 +33,7 @@ impl Sizes {
         page_bytes_max: 512 * 1024,
     };
 
-    /// A few hundred records make a tree of several levels.
+    /// Sizes for tests, with which a few hundred records make a tree of several levels.
     pub const SMALL: Self = Self {
         block_bytes_max: 128,
         block_records_max: 8,
@@ -44,7 +45,7 @@ impl Sizes {
         page_bytes_max: 600,
     };
 
-    /// Three records lie in pages, each in a block of its own.
+    /// Sizes for tests, with which even three records are stored in pages, each in a block of its own.
     pub const TINY: Self = Self {
         block_records_max: 1,
         segment_blocks_max: 2,
@@ -54,7 +55,7 @@ impl Sizes {
         ..Self::SMALL
     };
 
-    /// Has no effect in a build without [`mutants`].
+    /// Makes trees use these sizes on the current thread. Has no effect in a build without [`mutants`].
     pub fn use_on_this_thread(self) {
         CHOSEN.set(self);
     }

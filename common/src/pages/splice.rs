@@ -1,4 +1,5 @@
-//! The one edit of a tree, and the splits and merges that keep its nodes within their sizes.
+//! The splice, to which every edit of a tree is reduced, and the splits and merges that keep the tree's nodes within
+//! their sizes.
 
 use std::ops::Range;
 
@@ -19,7 +20,8 @@ enum Place {
     Back,
 }
 
-/// Replaces a range of the `len` records with `record`. With a record, the range holds one at most.
+/// Replaces the records at `ranks`, in a tree of `len` records, with `record`, or removes them if it is `None`. If a
+/// record is given, the range may hold at most one.
 pub(super) fn splice(root: &mut Children, len: usize, ranks: Range<usize>, record: Option<Pair<'_>>) {
     match record {
         None => remove(root, ranks),

@@ -332,7 +332,7 @@ fn a_sweep_keeps_pages_that_are_being_written() {
 }
 
 #[test]
-fn a_sweep_keeps_what_was_in_use_at_any_time_during_it() {
+fn a_sweep_keeps_pages_that_were_in_use_at_any_time_during_it() {
     let store = Store::new(0);
     let held = store.write(&numbers(300));
     let (sweep, before) = (store.begin_sweep(), store.bytes());
@@ -355,7 +355,10 @@ fn broken_rules_are_noticed() {
     assert!(fails_without(Mutant::StoredBeforeDurable, a_failed_write_is_repeated_whole));
     assert!(fails_without(Mutant::PagesShared, a_renamed_value_outlives_the_pages_of_its_first_key));
     assert!(fails_without(Mutant::SweepAmidWrite, a_sweep_keeps_pages_that_are_being_written));
-    assert!(fails_without(Mutant::SweepPastReaders, a_sweep_keeps_what_was_in_use_at_any_time_during_it));
+    assert!(fails_without(
+        Mutant::SweepPastReaders,
+        a_sweep_keeps_pages_that_were_in_use_at_any_time_during_it
+    ));
 }
 
 #[test]

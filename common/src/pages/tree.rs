@@ -69,17 +69,18 @@ impl Tree {
         self.len == 0
     }
 
-    /// The length of all records.
+    /// Returns the total length of the tree's records, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         totals(self.root()).1
     }
 
-    /// Whether it has nodes. A tree without any is small, and always in memory.
+    /// Whether the tree is large enough to have nodes, which are stored in pages. A tree without nodes is always in
+    /// memory.
     pub(crate) fn is_paged(&self) -> bool {
         self.root().first().is_some_and(|child| child.node().is_some())
     }
 
-    /// The memory that it takes outside the page cache.
+    /// Returns the memory, in bytes, that the tree takes outside the page cache.
     pub(crate) fn footprint(&self) -> usize {
         self.root().iter().map(Child::dirty_bytes).sum()
     }
@@ -94,7 +95,8 @@ impl Tree {
         descend(self.root(), 0, pick, found)
     }
 
-    /// The same for the last block whose first key `is_before`, or else the first block.
+    /// Calls `found` with the last block whose first key satisfies `is_before`, or else with the first block, and with
+    /// the rank of that block's first record.
     fn block_by<T>(&self, is_before: impl Fn(&[u8]) -> bool, found: impl FnOnce(&Bytes, usize) -> T) -> T {
         spend(DESCENT_WORK);
         let pick = |children: &[Child], first| {
@@ -119,20 +121,21 @@ impl Tree {
         self.at(ranks.start).zip(self.at(last))
     }
 
-    /// As [`slice::partition_point`], over the keys.
+    /// Returns the rank of the first key for which `is_before` is false, like [`slice::partition_point`]. `is_before`
+    /// must be true for a prefix of the keys only.
     pub(crate) fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         self.block_by(&is_before, |block, first| {
             first + Records(block).take_while(|(key, _)| is_before(key)).count()
         })
     }
 
-    /// The ranks of the keys from `first` to `last`.
+    /// Returns the range of ranks of the keys from `first` to `last`, both included.
     pub(crate) fn ranks(&self, first: &[u8], last: &[u8]) -> Range<usize> {
         let start = self.partition_point(|key| key < first);
         start..self.partition_point(|key| key <= last).max(start)
     }
 
-    /// The rank that a key has or would have, and its record.
+    /// Returns the rank that the key has or would have, and its record if the key exists.
     pub(crate) fn search(&self, wanted: &[u8]) -> (usize, Option<Item>) {
         let find = |block: &Bytes, mut rank| {
             for record in Records(block) {
@@ -185,7 +188,7 @@ impl Tree {
         self.range(0..self.len)
     }
 
-    /// Ranks past the end are ignored.
+    /// Iterates over the records with these ranks, in key order. Ranks past the end are ignored.
     pub(crate) fn range(&self, ranks: Range<usize>) -> Iter<'_> {
         let ranks = ranks.start..ranks.end.min(self.len);
         Iter { tree: self, ranks, block: Bytes::new(), first: 0, offsets: SmallVec::new() }
@@ -213,7 +216,8 @@ impl Tree {
         old.inspect(|_| self.splice(rank..rank + 1, None))
     }
 
-    /// Ranks past the end are ignored. Nodes that lie wholly in the range are not loaded.
+    /// Removes the records with these ranks. Ranks past the end are ignored, and nodes that lie wholly in the range are
+    /// not loaded.
     pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
         let ranks = ranks.start..ranks.end.min(self.len);
         if ranks.len() == self.len {
@@ -252,7 +256,8 @@ impl fmt::Debug for Tree {
 pub(crate) struct Iter<'a> {
     tree: &'a Tree,
     ranks: Range<usize>,
-    /// The block that was used last, its first rank, and where its records start.
+    /// The block that the iterator used last. `first` is the rank of its first record, and `offsets` says where its
+    /// records start.
     block: Bytes,
     first: usize,
     offsets: SmallVec<[u32; super::Sizes::REAL.block_records_max]>,
@@ -338,7 +343,7 @@ impl Builder {
     }
 }
 
-/// The keys must ascend.
+/// Builds a tree from pairs of key and data. The keys must be in ascending order.
 impl<K: AsRef<[u8]>, D: AsRef<[u8]>> FromIterator<(K, D)> for Tree {
     fn from_iter<I: IntoIterator<Item = (K, D)>>(records: I) -> Self {
         let mut builder = Builder::default();

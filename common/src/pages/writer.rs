@@ -15,10 +15,10 @@ use crate::Key;
 use crate::encoding::put_record;
 use crate::mutants::{self, Mutant};
 
-/// Starts to store a page. Returns `false` to give up.
+/// A callback that starts storing one page, given its key and value. It returns `false` to abandon the write.
 type Sink<'a> = &'a mut dyn FnMut(Key, Bytes) -> bool;
 
-/// The stored form of a value in pages. It keeps them from being deleted.
+/// The root of a paged value, as stored in its key's row. Holding it keeps the value's pages from being deleted.
 pub(crate) struct Root {
     pub(crate) key: Key,
     pub(crate) bytes: Bytes,
@@ -26,7 +26,8 @@ pub(crate) struct Root {
 }
 
 impl Root {
-    /// For a root whose parsed trees hold the pins.
+    /// Wraps a stored root that was just parsed. The result pins no pages itself, because the parsed trees hold the
+    /// pins.
     pub(crate) fn parsed(key: &Key, bytes: &[u8]) -> Self {
         Self { key: key.detached(), bytes: Bytes::copy_from_slice(bytes), _pins: Vec::new() }
     }
@@ -63,14 +64,15 @@ impl Writer {
         put_record(&mut self.root, &[height_above(tree.root())], Some(&content));
     }
 
-    /// Makes the written nodes evictable. All pages must be durable.
+    /// Marks the written nodes as stored, so that they can be evicted. Call it only when all written pages are durable.
     pub(crate) fn release_nodes(&mut self) {
         for (node, location, lengths) in self.written.drain(..) {
             node.set_stored(self.owner.pin(location), lengths);
         }
     }
 
-    /// All pages must be durable.
+    /// Returns the root to store in the key's row, with pins on the nodes that it names. Call it only when all written
+    /// pages are durable.
     pub(crate) fn root(&self) -> Root {
         let _pins = self.top.iter().map(|location| self.owner.pin(location.clone())).collect();
         Root { key: self.owner.key.clone(), bytes: Bytes::copy_from_slice(&self.root), _pins }
@@ -89,7 +91,8 @@ impl Writer {
         content
     }
 
-    /// Pages of another key, as after RENAME, cannot be used: they are deleted with that key.
+    /// Whether the pinned pages belong to the key that is being written. Pages of another key, as after RENAME, cannot
+    /// be reused, since they are deleted with that key.
     fn owns(&self, pin: &Pin) -> bool {
         Arc::ptr_eq(&pin.owner, &self.owner) || mutants::on(Mutant::PagesShared)
     }
@@ -126,7 +129,8 @@ impl Writer {
         location
     }
 
-    /// For each of these children, how to store it as a difference, if that is the cheaper way.
+    /// Returns, for each child node, the way to store it as a difference from its stored ancestor, or `None` if it has
+    /// none or writing it anew is cheaper.
     fn deltas(&mut self, children: &[Child]) -> Vec<Option<Delta>> {
         let mut deltas = Vec::with_capacity(children.len());
         for (nth, node) in children.iter().map_while(Child::node).enumerate() {

@@ -16,21 +16,22 @@ use crate::{PARTITIONS, Ring, WorkerId};
 /// A worker that has refused a copy gets no partitions for this long, unless its disk is enlarged. That is long
 /// enough for it to delete what the abandoned copies have left behind, provided that all their replicas are there.
 pub const RETRY_REFUSED_AFTER: Duration = Duration::from_secs(600);
-/// An estimate of the needed bytes is raised by one part in this many.
+/// The safety margin on estimates of needed disk space, as a divisor: an estimate is raised by itself divided by this
+/// number.
 const MARGIN_PARTS: u64 = 8;
 /// A disk counts as enlarged once its capacity has grown by one part in this many.
 const ENLARGED_PARTS: u64 = 16;
 
-/// What a worker reports about the space on its disk.
+/// A worker's report of the free and used space on its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Space {
-    /// The bytes that copies may still add.
+    /// The number of bytes that copies of partitions may still add to the worker's disk.
     pub room_bytes: u64,
-    /// The size of all its rows, including those of partitions that it is no replica of.
+    /// The size in bytes of all the worker's rows, including those of partitions that it no longer replicates.
     pub stored_bytes: u64,
-    /// The average size of the partitions that it is a replica of, or 0 if there are none.
+    /// The average size in bytes of the partitions that the worker replicates, or 0 if there are none.
     pub partition_bytes: u64,
-    /// It has just refused a copy, and still has no room for that copy.
+    /// Whether the worker has recently refused a copy, and still has no room for that copy.
     pub refuses_copies: bool,
 }
 
@@ -44,7 +45,8 @@ impl Space {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shortfall {
     pub worker: WorkerId,
-    /// The missing bytes. `None` if the estimate says that they fit, but the worker has refused a copy.
+    /// The number of bytes of disk space that the worker lacks. `None` if the partitions fit by the estimate, but the
+    /// worker has refused a copy.
     pub bytes: Option<u64>,
 }
 
@@ -84,7 +86,7 @@ impl Refusals {
     }
 }
 
-/// The disks of the workers that can see theirs. Any other worker is taken to have room for everything.
+/// The disk space of each worker that reports it. A worker that does not is assumed to have room for everything.
 pub(super) struct Disks {
     by_worker: BTreeMap<WorkerId, Disk>,
     /// The average size of a partition in the whole cluster.
@@ -136,7 +138,8 @@ impl Disks {
             .then(|| Shortfall { worker: worker.clone(), bytes: (missing > 0).then_some(missing) })
     }
 
-    /// Like [`Self::shortfall`], for so many partitions on top of those that the worker holds.
+    /// Returns the disk space that a worker lacks to take `more` partitions on top of those that it holds, or `None` if
+    /// they fit.
     fn shortfall_for_more(&self, worker: &WorkerId, more: usize) -> Option<Shortfall> {
         self.shortfall(worker, self.by_worker.get(worker)?.partitions + more)
     }
@@ -157,7 +160,7 @@ impl Disks {
     }
 }
 
-/// For each member of the configuration, the number of partitions that it is a full replica of.
+/// Returns the number of partitions that each member of the configuration is a full replica of, by member index.
 fn partitions_held(situation: &Situation<'_>) -> Vec<usize> {
     let mut held = vec![0; situation.config.members.len()];
     for member in situation.config.partitions.iter().flat_map(|row| &row.replicas) {
@@ -166,7 +169,8 @@ fn partitions_held(situation: &Situation<'_>) -> Vec<usize> {
     held
 }
 
-/// For each of these members, the number of partitions that it has in a ring of them. Empty if they make no ring.
+/// Returns the number of partitions that each of `members` would hold in a ring built from them. The result is empty if
+/// they do not form a valid ring.
 fn shares(members: &[Member], replicas: usize) -> Vec<usize> {
     let ownership = Ring::build(members, replicas).map(|ring| ring.ownership()).unwrap_or_default();
     ownership.iter().map(|owned| owned.replicas).collect()
@@ -183,25 +187,27 @@ pub(super) struct Budget<'a> {
     members: &'a [Member],
     /// The accounts of the wanted ring's members, by their index in `members`.
     accounts: BTreeMap<u16, Account>,
-    /// The first worker that was denied a partition.
+    /// The shortfall of the first worker that was denied a partition for lack of disk space, if any was.
     pub(super) shortfall: Option<Shortfall>,
 }
 
 struct Account {
     /// How many more partitions the worker may get in this change.
     left: usize,
-    /// How many of those it may get in place of workers without room. Never above `left`.
+    /// The number of partitions that the worker may still take in place of workers without room. It is never above
+    /// `left`.
     spare: usize,
-    /// Why it cannot get all the partitions that it should, if it cannot.
+    /// The disk space that the worker lacks for all the partitions that it should get, or `None` if they fit.
     shortfall: Option<Shortfall>,
 }
 
 impl<'a> Budget<'a> {
-    /// `places` has the index in `members` of each member of `ring`. `gains` and `reached` say, by that index, how
-    /// many partitions a member should get, and whether calls to it get through.
+    /// Works out how many partitions each member of the wanted `ring` has room for. `places` has the index in `members`
+    /// of each member of `ring`. `gains` and `reached` say, by that index, how many partitions a member should get, and
+    /// whether calls to it get through.
     ///
-    /// A worker whose whole share does not fit gets nothing, so that its room stays for clients. One whose share
-    /// fits only after it has handed other partitions on gets as many as fit meanwhile.
+    /// A worker whose whole share does not fit gets nothing, so that its room stays for clients. One whose share fits
+    /// only after it has handed other partitions on gets as many as fit meanwhile.
     pub(super) fn new(
         disks: &Disks,
         members: &'a [Member],
@@ -298,7 +304,7 @@ impl fmt::Display for Loss {
 /// Works out beforehand which losses the remaining workers would have no room to make up for.
 #[derive(Debug, Default)]
 pub(super) struct Forecast {
-    /// The members for which `shares` holds.
+    /// The members for which the cached `shares` were computed.
     members: Vec<Member>,
     /// The shares of the remaining members after a loss. They are kept because building a ring is costly.
     shares: BTreeMap<Loss, Vec<usize>>,

@@ -73,7 +73,8 @@ impl Rig {
         })
     }
 
-    /// Carries out what is planned, copies at once, and tells the steps.
+    /// Applies the planner's changes until none is left, with every copy finishing at once, and returns the kinds of
+    /// the steps.
     fn run(&mut self) -> Vec<ChangeKind> {
         let mut steps = Vec::new();
         while let Decision::Change(change) = self.plan() {
@@ -306,7 +307,7 @@ fn a_joining_replica_gets_partition_after_partition_while_enough_others_are_well
 }
 
 #[test]
-fn a_silent_member_that_holds_nothing_brakes_nothing() {
+fn a_silent_member_without_partitions_blocks_no_change() {
     let mut rig = Rig::of(&["w1", "w2", "w3", "w4"]);
     rig.config = mark(&rig.config, &id("w4"), true).unwrap().next;
     assert_eq!(rig.run(), [ChangeKind::Drain(id("w4")), ChangeKind::Complete]);
@@ -352,7 +353,7 @@ fn two_suspects_stop_everything() {
 }
 
 #[test]
-fn what_is_only_tidy_waits_until_all_are_well() {
+fn rebalancing_waits_until_no_worker_is_suspected() {
     let mut rig = Rig::of(&["w1", "w2", "w3", "w4"]);
     rig.workers.push(alive("w5"));
     rig.worker("w2").verdict = Verdict::Suspect;
@@ -468,7 +469,7 @@ proptest! {
     /// Whatever happens to workers, each configuration may follow the one before, and in the
     /// end, with all of them well, everything is where the hash ring places it.
     #[test]
-    fn every_step_may_follow(events in prop::collection::vec((0_usize..6, 0_u8..6), 1..40)) {
+    fn every_planned_step_is_a_valid_successor(events in prop::collection::vec((0_usize..6, 0_u8..6), 1..40)) {
         let mut rig = Rig::of(&["w0", "w1", "w2", "w3"]);
         let mut steps = Vec::new();
         for (n, event) in events {

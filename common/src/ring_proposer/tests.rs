@@ -18,7 +18,7 @@ fn voter(n: usize) -> Voter {
     Voter { id: WorkerId::new(&format!("w{n}")).unwrap(), uuid: format!("u{n}") }
 }
 
-/// Number `epoch`, of these workers.
+/// Builds the configuration with the number `epoch` and these workers as members.
 fn config(epoch: u64, workers: &[usize]) -> Arc<RingConfig> {
     let member = |n: &usize| Member { uuid: voter(*n).uuid, ..Member::named(voter(*n).id, 1, "") };
     Arc::new(RingConfig::new("c", Epoch(epoch), REPLICAS, workers.iter().map(member).collect()).unwrap())
@@ -59,7 +59,7 @@ impl Cluster {
         self.workers.remove(&n).unwrap()
     }
 
-    /// Asks and answers until nothing is to be asked. How many asks that took.
+    /// Delivers the proposer's requests and their answers until it has none left, and returns the number of requests.
     fn settle(&mut self) -> usize {
         let mut asks = 0;
         loop {
@@ -156,7 +156,7 @@ fn a_new_holder_of_a_nameless_seat_does_not_complete_an_old_attempt() {
 }
 
 #[test]
-fn what_any_worker_knows_is_used_instead_of_the_list() {
+fn a_known_configuration_overrides_the_configured_workers() {
     let known = RegisterState { decided: Some(config(4, &[1, 2, 5])), ..RegisterState::default() };
     let mut cluster = Cluster::new(&[1, 2, 3], &[2, 3]);
     cluster.join(9, known.clone());
@@ -182,7 +182,7 @@ fn a_restart_finds_the_configuration_with_one_question_to_each() {
 }
 
 #[test]
-fn what_another_frontend_decides_is_heard_of_by_reading_any_worker_again() {
+fn rereading_any_worker_reveals_another_frontends_decision() {
     let mut first = Cluster::new(&[1, 2, 3], &[1, 2, 3]);
     first.settle();
     let mut second = Cluster::without_workers(2, &[1, 2, 3]);
@@ -298,7 +298,7 @@ fn a_member_that_holds_nothing_has_no_vote() {
 }
 
 #[test]
-fn what_a_minority_has_voted_for_is_completed() {
+fn a_minority_vote_is_completed() {
     let mut first = Cluster::new(&[1, 2, 3], &[1, 2, 3]);
     first.settle();
     let begun = config(2, &[1, 2, 3]);
@@ -313,7 +313,7 @@ fn what_a_minority_has_voted_for_is_completed() {
 }
 
 #[test]
-fn a_vote_of_one_who_is_silent_since_is_completed_and_does_not_cost_terms_for_ever() {
+fn a_silent_workers_vote_is_completed_without_endless_retries() {
     let mut first = Cluster::new(&[1, 2, 3], &[1, 2, 3]);
     first.settle();
     let vote = Ask {
@@ -334,7 +334,7 @@ fn a_vote_of_one_who_is_silent_since_is_completed_and_does_not_cost_terms_for_ev
 }
 
 #[test]
-fn what_is_withdrawn_before_anyone_could_vote_is_not_decided_later() {
+fn a_proposal_withdrawn_before_any_vote_is_not_decided_later() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[1, 2, 3, 4]);
     cluster.settle();
     let away = [2, 3].map(|n| (n, cluster.leave(n)));
@@ -352,7 +352,7 @@ fn what_is_withdrawn_before_anyone_could_vote_is_not_decided_later() {
 }
 
 #[test]
-fn what_a_worker_was_asked_to_vote_for_is_not_withdrawn() {
+fn a_proposal_offered_for_a_vote_is_not_withdrawn() {
     let mut cluster = Cluster::new(&[1], &[1]);
     cluster.settle();
     let next = config(2, &[1, 2]);
@@ -659,7 +659,7 @@ impl World {
         state.clone()
     }
 
-    /// Never two for one number.
+    /// Asserts that no two different configurations were decided under one number.
     fn check(&mut self) {
         let frontends = self.frontends.iter().filter_map(Proposer::decided);
         let workers = self.workers.values().filter_map(|state| state.decided.as_ref());
@@ -728,7 +728,7 @@ fn every_broken_rule_is_noticed() {
     }
 }
 
-/// The same, in schedules that nobody thought of, for the rules whose break they come to soon.
+/// Random schedules also notice broken rules, for those rules whose violation they reach quickly.
 #[test]
 fn random_schedules_notice_broken_rules() {
     const SCHEDULES_MAX: u64 = 200;

@@ -8,16 +8,16 @@ use crate::RingConfig;
 use crate::mutants::{self, Mutant};
 use crate::ring_config::Active;
 
-/// How far a tenure has come. It never goes back.
+/// The stage that a frontend's tenure of a shard has reached. A tenure never returns to an earlier stage.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stage {
     Recovering,
     Serving,
-    /// It is finishing the commands that it has started.
+    /// The tenure is ending: the frontend is finishing the commands that it has started.
     Leaving,
-    /// It has ended. Its successor recovers its log.
+    /// The tenure has ended. The shard's next frontend recovers its transaction log.
     Released,
-    /// It has ended with an empty log, so its keys may go to other logs.
+    /// The tenure has ended with an empty transaction log, so the shard's keys may move to other logs.
     Closed,
 }
 
@@ -33,7 +33,7 @@ pub struct Host {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Offer {
     Takes,
-    /// It gets no more than it has.
+    /// The frontend keeps the shards that it has, but gets no more.
     Keeps,
     Leaves,
 }
@@ -44,13 +44,15 @@ pub enum Step {
     Release(Vec<Tenure>),
     /// Ask all tenures to close their logs.
     Close,
-    /// Propose [`RingConfig::moved`].
+    /// Propose the configuration from [`RingConfig::moved`], which gives the shards at these indexes to these
+    /// frontends.
     Move(Vec<(usize, Active)>),
-    /// Propose [`RingConfig::resharded`].
+    /// Propose the configuration from [`RingConfig::resharded`], with one shard for each of these frontends.
     Reshard(Vec<Active>),
 }
 
-/// `None` if the shard's frontend has failed.
+/// Returns the stage of the shard's present tenure as its frontend reports it, or `Recovering` if there is no report
+/// yet. Returns `None` if that frontend has failed, and so is not among `hosts`.
 pub fn stage_of(shard: &Shard, hosts: &[Host]) -> Option<Stage> {
     let stages = &hosts[place_of(shard, hosts)?].stages;
     let earlier = stages.iter().find(|(tenure, _)| {
@@ -64,7 +66,8 @@ fn place_of(shard: &Shard, hosts: &[Host]) -> Option<usize> {
     hosts.iter().position(|host| host.active.incarnation == shard.active.incarnation)
 }
 
-/// Among equals, earlier hosts are preferred. `count` is a number of shards that was ordered.
+/// Decides the leader's next step in spreading the shards evenly over `hosts`. Among equally loaded hosts, a shard's
+/// previous host is preferred, and then earlier ones. `count` is the new number of shards, if a resharding was ordered.
 pub fn plan(config: &RingConfig, hosts: &[Host], count: Option<usize>) -> Step {
     let takers = || (0..hosts.len()).filter(|host| hosts[*host].offer == Offer::Takes);
     if takers().next().is_none() {

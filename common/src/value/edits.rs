@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use super::{Collection, Damaged};
 use crate::encoding::{Record, put_record, record_len, take_record};
 
-/// A zero in two bytes, with which no record begins.
+/// The prefix of an edit that removes a range. It encodes the number zero in two bytes, which no record begins with.
 const RANGE: &[u8] = &[0x80, 0];
-/// Longer edits are not logged. The changed pages are stored instead.
+/// The most bytes of a value's edits that are logged. If the edits are longer, the changed pages are stored instead.
 pub const EDITS_BYTES_MAX: usize = 1024 * 1024;
-/// The edits of a replay whose pages are loaded together.
+/// The number of replayed edits whose pages are loaded together.
 const REPLAYED_AT_ONCE: usize = 256;
 
 static RECORDS_LONG_EDITS: AtomicBool = AtomicBool::new(false);
@@ -38,16 +38,17 @@ impl State {
     }
 }
 
-/// The edits since some state. All compare equal, since they are not part of a value's content.
+/// The edits made to a value since an earlier state of it. All `Edits` compare equal, since they are not part of a
+/// value's content.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Edits {
-    /// `None` for a new value, whose edits are only counted.
+    /// The state of the value that the edits start from. `None` for a new value, whose edits are only counted.
     pub(super) since: Option<State>,
     /// The edits are the first `len` bytes. Clones share the buffer, because each command of a
     /// script works on a clone.
     buffer: Option<Arc<Mutex<Vec<u8>>>>,
     pub(super) len: usize,
-    /// Beyond this length they are only counted.
+    /// The most bytes of edits that are recorded. Beyond this length, edits are only counted.
     len_max: u32,
 }
 
@@ -102,7 +103,7 @@ impl Edits {
         self.buffer = Some(Arc::new(own.into()));
     }
 
-    /// `None` if they were not recorded.
+    /// Returns the encoded edits, or `None` if they were not recorded because the value is new or they are too long.
     pub(super) fn into_bytes(self) -> Option<Vec<u8>> {
         self.since.filter(|_| self.len <= self.len_max as usize)?;
         let take = |buffer| {
@@ -129,7 +130,7 @@ pub(super) enum Edit<'a> {
     Range(&'a [u8], &'a [u8]),
 }
 
-/// Items after an error mean nothing.
+/// Iterates over encoded edits. The caller must stop at the first error, since the items after it are meaningless.
 pub(super) fn parse(mut edits: &[u8]) -> impl Iterator<Item = Result<Edit<'_>, Damaged>> {
     std::iter::from_fn(move || (!edits.is_empty()).then(|| take_edit(&mut edits)))
 }

@@ -14,11 +14,11 @@ use super::{Damaged, Edits};
 use crate::encoding::{Record, parse_records, put_part, put_record, take_part};
 use crate::pages::Tree;
 
-/// The first byte says which form it is.
+/// The first byte of a collection that is stored whole. `LOG` marks one that is stored as a log.
 const WHOLE: u8 = 1;
 const LOG: u8 = 2;
 
-/// Is given the name and data of an element. Returns `true` to stop.
+/// A callback that is given the name and data of each element. It returns `true` to stop the visit.
 pub(super) type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 pub(super) type Trees<'a> = SmallVec<[&'a Tree; 5]>;
 /// A key or the data of a record, without an allocation if it is short.
@@ -32,12 +32,13 @@ pub(super) trait Collection {
     where
         Self: Sized;
 
-    /// The inverse of [`Self::header`] and [`Self::trees`].
+    /// Rebuilds a collection from the header and trees of its stored root. It is the inverse of [`Self::header`] and
+    /// [`Self::trees`].
     fn from_root(header: &[u8], trees: Vec<Tree>) -> Result<Self, Damaged>
     where
         Self: Sized;
 
-    /// The state that lies outside the trees.
+    /// Encodes the collection's state that lies outside its trees, for storage in its root.
     fn header(&self) -> Buffer {
         Buffer::new()
     }
@@ -50,10 +51,11 @@ pub(super) trait Collection {
     /// The number of elements.
     fn count(&self) -> usize;
 
-    /// About the length of all elements.
+    /// Returns the approximate total length of the collection's elements, in bytes.
     fn stored_len(&self) -> usize;
 
-    /// Loads together what these puts and removals will need, for types whose elements lie scattered.
+    /// Loads, in one go, the pages that replaying these puts and removals will need. Only types whose elements lie
+    /// scattered implement it.
     fn prefetch_edits(&self, _edits: &[Record<'_>]) {}
 
     /// Adds or replaces an element.
@@ -76,12 +78,13 @@ pub(super) fn concat(parts: &[&[u8]]) -> Buffer {
     joined
 }
 
-/// A key that sorts by a number first.
+/// Builds a tree key that sorts by `number` first and then by `name`.
 pub(super) fn numbered(number: u64, name: &[u8]) -> Buffer {
     concat(&[&number.to_be_bytes(), name])
 }
 
-/// The inverse of [`numbered`].
+/// Splits a key built by [`numbered`] into its number and its name. A key that is too short interrupts the run as
+/// damaged.
 pub(super) fn split_number(key: &[u8]) -> (u64, &[u8]) {
     let (number, name) = crate::pages::intact(key.split_first_chunk().ok_or(Damaged));
     (u64::from_be_bytes(*number), name)
@@ -93,7 +96,7 @@ pub(super) fn encode(collection: &dyn Collection) -> Bytes {
 
 /// See [`super::Value::encode_part`].
 pub(super) fn encode_part(collection: &dyn Collection, from: usize, bytes: usize) -> (Bytes, Option<usize>) {
-    /// A damaged root may claim any length.
+    /// The most bytes to reserve in advance, since a damaged root may claim any length.
     const RESERVED_MAX: usize = 1024 * 1024;
     let mut out = Vec::with_capacity(1 + collection.stored_len().min(RESERVED_MAX));
     out.extend((from == 0).then_some(WHOLE));
@@ -108,7 +111,9 @@ pub(super) fn encode_part(collection: &dyn Collection, from: usize, bytes: usize
 }
 
 impl super::Value {
-    /// Like [`Self::encode_part`], as edits that add these elements to the value of the parts before.
+    /// Encodes about `bytes` bytes of the collection's elements, from the one with index `from` on, as edits that add
+    /// them to the value built from the earlier parts. Also returns the index of the next part, if any. Compare
+    /// [`Self::encode_part`].
     pub fn edits_part(&self, from: usize, bytes: usize) -> (Bytes, Option<usize>) {
         let (Some(collection), mut out, mut next) = (self.collection(), Vec::new(), from) else {
             return (Bytes::new(), None);
@@ -122,7 +127,7 @@ impl super::Value {
     }
 }
 
-/// Decodes either form.
+/// Decodes a collection without pages, whether it was stored whole or as a log.
 pub(super) fn decode<C: Collection>(bytes: &[u8]) -> Result<C, Damaged> {
     match bytes.split_first() {
         Some((&LOG, records)) => C::replay(parse_records(records)?),
@@ -137,7 +142,7 @@ pub(super) fn decode<C: Collection>(bytes: &[u8]) -> Result<C, Damaged> {
     }
 }
 
-/// The edits so far. Later ones are recorded from here.
+/// Returns the edits recorded in a collection so far, and starts a new recording.
 #[cfg(test)]
 pub(super) fn take_edits(collection: &mut impl Collection) -> Option<Vec<u8>> {
     std::mem::replace(collection.edits(), Edits::since(super::edits::State::new())).into_bytes()

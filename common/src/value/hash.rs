@@ -16,14 +16,14 @@ use crate::UnixMillis;
 use crate::encoding::Record;
 use crate::pages::{Item, Tree, intact};
 
-/// The default of `hash-max-listpack-entries`.
+/// The most fields of a hash that keep their insertion order. It is the default of Redis's `hash-max-listpack-entries`.
 const LISTED_FIELDS_MAX: usize = 512;
 
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Hash {
     fields: Members<LISTED_FIELDS_MAX>,
-    /// The fields that expire, by time and name: counts the expired ones without a look at the
-    /// others.
+    /// An index of the fields that have an expiry time, sorted by time and name. It lets expired fields be counted
+    /// without reading the others.
     deadlines: Tree,
     edits: Edits,
 }
@@ -50,7 +50,7 @@ impl Hash {
         self.fields.len() == 0 || self.end().is_some_and(|end| end.is_over(now))
     }
 
-    /// When the last field expires, if every field does.
+    /// Returns the expiry time of the hash's longest-lived field, or `None` unless every field has an expiry time.
     pub fn end(&self) -> Option<UnixMillis> {
         self.deadlines.at(self.fields.len().checked_sub(1)?).map(|last| time_of(last.key()))
     }
@@ -89,7 +89,7 @@ impl Hash {
         live
     }
 
-    /// The field at a place, expired or not, for drawing one at random.
+    /// Returns the `nth` field in storage order, even if it has expired. It serves to draw a field at random.
     pub fn at(&self, nth: usize) -> Option<(Bytes, Field)> {
         self.fields.tree.at(nth).map(named_field)
     }
@@ -152,7 +152,8 @@ impl Hash {
     }
 }
 
-/// The sign is flipped, so that the bytes sort as times do.
+/// Builds a field's key in the index of expiry times. The time's sign bit is flipped, so that the bytes sort as times
+/// do.
 fn deadline(at: UnixMillis, name: &[u8]) -> Buffer {
     numbered((at.0 ^ i64::MIN).cast_unsigned(), name)
 }
@@ -260,7 +261,7 @@ mod tests {
         /// Against a map that forgets a field at its time. The clock goes on by one with every
         /// step.
         #[test]
-        fn it_is_a_map_of_fields_that_expire(
+        fn a_hash_behaves_like_a_map_with_expiring_fields(
             steps in prop::collection::vec(
                 (any::<bool>(), 0_u16..200, any::<u8>(), prop::option::of(-9..200_i64)),
                 0..600,
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_expired_is_removed_with_the_next_change() {
+    fn expired_fields_are_removed_by_the_next_change() {
         let mut hash = Hash::default();
         hash.insert("a".into(), field(1, Some(10)), UnixMillis(0));
         hash.insert("b".into(), field(2, None), UnixMillis(0));

@@ -68,7 +68,7 @@ impl List {
         Some(old.into_data())
     }
 
-    /// `None` if the index is out of range.
+    /// Removes and returns the item at index `at`, or returns `None` if the index is out of range.
     pub fn remove(&mut self, at: usize) -> Option<Bytes> {
         let old = self.items.at(at)?;
         self.edits.remove(old.key());
@@ -83,7 +83,8 @@ impl List {
         }
     }
 
-    /// Where it may differ from an earlier version, in order.
+    /// Returns, in order, the runs of items in which this list may differ from its earlier version `before`, given the
+    /// edits between the two.
     pub fn splices_since(&self, before: &Self, touched: &Touched<'_>) -> Vec<Splice> {
         touched.splices(&before.items, &self.items, &[])
     }
@@ -202,7 +203,7 @@ mod tests {
 
         /// Against a vector, from positions on that leave little room.
         #[test]
-        fn it_is_a_vector_and_its_edits_make_a_copy_the_same(
+        fn a_list_behaves_like_a_vector_and_its_edits_replay(
             start in prop::collection::btree_set(crowded_position(), 0..90),
             steps in prop::collection::vec(any_step(), 0..200),
             split in any::<Index>(),
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_no_position_is_refused() {
+    fn an_element_name_of_the_wrong_length_is_refused() {
         let mut list = List::default();
         assert_eq!(list.put(b"1234567", b""), Err(Damaged));
         assert_eq!(list.put(b"123456789", b""), Err(Damaged));

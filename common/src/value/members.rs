@@ -12,13 +12,15 @@ use crate::pages::{Builder, Item, Tree};
 
 /// Up to this many members keep their insertion order, like a listpack in Redis.
 const LISTED_MAX: usize = 128;
-/// Finding a listed member reads all of them, so their length is limited too.
+/// The most bytes of members that are kept in insertion order. Finding such a member reads all of them, so their length
+/// is limited as well as their number.
 const LISTED_BYTES_MAX: usize = 256 * 1024;
-/// The same limit for more than [`LISTED_MAX`] members. The largest listpack of a hash fits.
+/// The most bytes of members that are kept in insertion order if there are more than [`LISTED_MAX`] of them. The
+/// largest listpack of a Redis hash fits.
 const LONG_LIST_BYTES_MAX: usize = 80 * 1024;
 
-/// A cursor is the first bits of a member's hash. This many survive a double, a signed 32-bit integer
-/// and the 14 digits that Lua prints, and still tell a billion members apart.
+/// The number of leading bits of a member's hash that make a scan cursor. This many survive a double, a signed 32-bit
+/// integer and the 14 digits that Lua prints, and still tell a billion members apart.
 const CURSOR_BITS: u32 = 31;
 const HASH_BITS: u32 = 63;
 
@@ -26,17 +28,17 @@ const HASH_BITS: u32 = 63;
 #[derive(Clone, Copy, Debug)]
 pub struct Scan {
     pub cursor: u64,
-    /// About how many members a page has.
+    /// The approximate number of members to return in one page.
     pub count: usize,
-    /// Redis would keep the collection in one piece, and so return all of it at once.
+    /// Whether Redis would keep the collection in a compact encoding, and so return all of it at once.
     pub is_compact: bool,
 }
 
 /// Members by name, of which up to `LISTED` keep their order. Equality ignores the order.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Members<const LISTED: usize = LISTED_MAX> {
-    /// A key is a number and the name. The number is the name's hash if members are sorted, and
-    /// else counts insertions.
+    /// The members' records. Each key is a number followed by the member's name. The number is the name's hash if the
+    /// members are sorted, and otherwise counts insertions.
     pub(super) tree: Tree,
     is_sorted: bool,
 }
@@ -56,7 +58,7 @@ impl<const LISTED: usize> Members<LISTED> {
         Buffer::from_slice(&[self.is_sorted.into()])
     }
 
-    /// The result of these insertions and removals.
+    /// Builds the members that result from applying these insertions and removals in order.
     pub(super) fn replay(records: &[Record<'_>]) -> Self {
         let sorted = Self::sorted(records.iter().copied());
         if !sorted.is_few() {
@@ -108,7 +110,8 @@ impl<const LISTED: usize> Members<LISTED> {
         found.map_or((self.len(), None), |(rank, item)| (rank, Some(item)))
     }
 
-    /// See [`Tree::prefetch`].
+    /// Loads the pages for the members with these names together, as [`Tree::prefetch`] does. Returns whether all were
+    /// reached, and `false` for members in insertion order.
     pub(super) fn prefetch(&self, names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> bool {
         let keys = names.into_iter().map(|name| numbered(print(name.as_ref()), name.as_ref()));
         self.is_sorted && self.tree.prefetch(keys)
@@ -186,7 +189,8 @@ fn cursor_of(print: u64) -> u64 {
     print >> (HASH_BITS - CURSOR_BITS)
 }
 
-/// Takes members with their cursors, which ascend. Members with the same cursor come together.
+/// Takes a page of about `count` members from pairs of cursor and member, whose cursors ascend, and returns it with the
+/// next cursor. Members with the same cursor stay on one page.
 fn page(members: impl IntoIterator<Item = (u64, Item)>, count: usize) -> (Vec<Item>, u64) {
     let (mut found, mut last) = (Vec::new(), 0);
     for (cursor, item) in members {
@@ -207,8 +211,8 @@ impl<const LISTED: usize> PartialEq for Members<LISTED> {
     }
 }
 
-/// FNV-1a with a last mix, of [`HASH_BITS`] bits. Stored pages are sorted by it, so it must never
-/// change. Names that are made to collide are sorted among themselves.
+/// Hashes a member's name to [`HASH_BITS`] bits, by FNV-1a with a final mix. Stored pages are sorted by this hash, so
+/// it must never change. Names that are made to collide are sorted among themselves.
 fn print(name: &[u8]) -> u64 {
     let fold = |print: u64, byte: &u8| (print ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     let print = name.iter().fold(0xcbf2_9ce4_8422_2325, fold);
@@ -233,7 +237,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn it_is_a_map(steps in prop::collection::vec((any::<bool>(), 0_u16..400, any::<u8>()), 0..900)) {
+        fn members_act_as_a_map(steps in prop::collection::vec((any::<bool>(), 0_u16..400, any::<u8>()), 0..900)) {
             let (mut model, mut members) = (BTreeMap::new(), Members::default());
             for (insert, name, data) in steps {
                 let name = Bytes::from(name.to_string());
@@ -249,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn many_at_once_are_the_same_as_one_after_the_other() {
+    fn bulk_replay_equals_single_edits() {
         for (names, rounds) in [(LISTED_MAX, 1), (LISTED_MAX, 2), (LISTED_MAX + 1, 2), (1_000, 2)] {
             let members: Vec<_> =
                 (0..rounds * names).map(|n| ((n * 7 % names).to_string(), n.to_string())).collect();
@@ -274,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_sees_all_who_stay() {
+    fn a_scan_returns_every_member_that_exists_throughout() {
         let mut members = Members::default();
         for n in 0..5_000 {
             members.insert(format!("stays{n}").as_bytes(), &[]);

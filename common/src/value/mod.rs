@@ -61,7 +61,7 @@ pub enum Value {
     List(List),
     Set(Set),
     SortedSet(SortedSet),
-    /// Boxed, because every command moves a value around, and a stream is by far the largest.
+    /// A stream. It is boxed because every command moves a value around, and a stream is by far the largest variant.
     Stream(Box<Stream>),
     Json(Json),
     Bloom(Bloom),
@@ -126,7 +126,7 @@ impl Value {
         }
     }
 
-    /// Whether it is large enough to be stored in pages. Any other value is wholly in memory.
+    /// Whether the value is large enough to be stored in pages. Any other value is wholly in memory.
     pub fn is_paged(&self) -> bool {
         // A sparse bitmap may be long although it has few chunks.
         matches!(self, Self::Rope(rope) if rope.len() > crate::pages::sizes().root_bytes_max)
@@ -135,7 +135,8 @@ impl Value {
                 .is_some_and(|collection| collection.trees().iter().any(|tree| tree.is_paged()))
     }
 
-    /// The same value, wholly in memory, and a string as plain bytes.
+    /// Returns this value with all its content in memory, reading its pages if it has any. A rope becomes a plain
+    /// string.
     pub fn loaded(self) -> Self {
         if !self.is_paged() && !matches!(self, Self::Rope(_)) {
             return self;
@@ -153,8 +154,8 @@ impl Value {
         self.string().or_else(|| self.collection().map(elements::encode)).unwrap_or_default()
     }
 
-    /// About `bytes` of what [`Self::encode`] gives, from the element with index `from` on, and the
-    /// index for the next part. A string is one part.
+    /// Returns about `bytes` bytes of the encoding that [`Self::encode`] gives, from the element with index `from` on,
+    /// and the index at which the next part starts, if any. A string is always one part.
     pub fn encode_part(&self, from: usize, bytes: usize) -> (Bytes, Option<usize>) {
         match self.collection().filter(|_| self.data_type() != DataType::String) {
             Some(collection) => elements::encode_part(collection, from, bytes),

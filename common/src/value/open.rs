@@ -23,27 +23,27 @@ use crate::{Content, DataType, Key};
 #[derive(Clone)]
 pub struct Open {
     value: Value,
-    /// `None` before it is settled.
+    /// The unique id of this version, which it gets when it is settled. `None` until then.
     state: Option<State>,
     origin: Origin,
     replay: Option<Arc<Replay>>,
-    /// Set once its pages are stored.
+    /// The value's stored root, once its pages are stored.
     root: Option<Arc<Root>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
-    /// A stored or an earlier version of the same key.
+    /// The value derives from a stored or an earlier version of the same key.
     SameKey,
-    /// A command built it, so it is wholly in memory.
+    /// A command built the value from nothing, so it is wholly in memory.
     New,
-    /// Another key, with which it may share nodes.
+    /// The value derives from another key's value, with which it may share nodes.
     OtherKey,
 }
 
 /// Edits from a recovered log. They may need pages, so they are applied on first use.
 struct Replay {
-    /// The stored root of the value without them, if it has one.
+    /// The stored root of the value before the recovered edits, if it has one.
     root: Option<Arc<Root>>,
     edits: Vec<Bytes>,
     result: OnceLock<Value>,
@@ -61,12 +61,12 @@ impl Open {
         Self { origin: Origin::SameKey, ..open }
     }
 
-    /// From a stored form without pages.
+    /// Opens a value from a stored form that has no pages.
     pub fn decode(data_type: DataType, data: &Bytes) -> Result<Self, Damaged> {
         Value::decode(data_type, data).map(Self::settled)
     }
 
-    /// From the root that a key holds. Reads no page.
+    /// Opens a paged value from the root that is stored in its key's row. Reads no page.
     pub fn from_root(
         pager: &Arc<Pager>,
         key: &Key,
@@ -78,7 +78,8 @@ impl Open {
         Ok(Self { root: Some(Arc::new(Root::parsed(key, root))), ..open })
     }
 
-    /// If [`Self::is_paged`], this call and any use of the value may need pages.
+    /// Returns the value, first applying any edits recovered from the log. If [`Self::is_paged`], this call and any use
+    /// of the value may need pages.
     pub fn value(&self) -> &Value {
         let Some(replay) = &self.replay else { return &self.value };
         if replay.result.get().is_none() {
@@ -98,12 +99,12 @@ impl Open {
         self.replay.as_ref().and_then(|replay| replay.result.get()).unwrap_or(&self.value)
     }
 
-    /// About how many bytes it is stored in.
+    /// Returns the approximate size of the value's stored form, in bytes.
     pub fn stored_len(&self) -> usize {
         self.loaded_value().stored_len()
     }
 
-    /// About how many elements there are.
+    /// Returns the approximate number of the value's elements. Recovered edits that are not applied yet do not count.
     pub fn count(&self) -> usize {
         self.loaded_value().collection().map_or(0, Collection::count)
     }
@@ -112,12 +113,13 @@ impl Open {
         self.value.is_paged()
     }
 
-    /// Whether a command has built it from nothing. It needs no pages until it has been stored.
+    /// Whether a command has built this value from nothing. Such a value needs no pages until it has been stored.
     pub fn is_new(&self) -> bool {
         self.origin == Origin::New
     }
 
-    /// Whether both are known to have the same content, without a look at it.
+    /// Whether the two values are known to have the same content, judging only by their version ids and stored roots.
+    /// `false` does not mean that they differ.
     pub fn is_same_version(&self, other: &Self) -> bool {
         self.is_settled() && self.state == other.state
             || self.root.as_ref().zip(other.root.as_ref()).is_some_and(|(a, b)| a.bytes == b.bytes)
@@ -157,12 +159,14 @@ impl Open {
         self.root.as_ref().or_else(|| self.replay.as_ref()?.root.as_ref())
     }
 
-    /// Its root, or else its whole encoding, without recovered edits.
+    /// Returns the value's stored root if it has one, and otherwise its whole encoding. Recovered edits are not
+    /// included.
     pub(super) fn stored_form(&self) -> Bytes {
         self.base_root().map_or_else(|| self.value.encode(), |root| root.bytes.clone())
     }
 
-    /// The content to store if applying the recovered edits meets damage. `None` if it has none.
+    /// Returns the quarantined content to store if applying the recovered edits meets damage, or `None` if there are no
+    /// recovered edits.
     pub fn quarantined(&self) -> Option<Content> {
         let edits = self.replay.as_ref()?.edits.concat();
         Some(Content::quarantined(self.data_type(), &self.stored_form(), &edits))
@@ -206,14 +210,14 @@ impl Open {
     }
 }
 
-/// Pages on their way to the replicas.
+/// A paged value whose new pages are being stored on the replicas. Call [`Self::finish`] once they are durable.
 pub struct PageWrite {
     writer: Writer,
     open: Open,
 }
 
 impl PageWrite {
-    /// To be called once all pages are durable. Returns the value with its [`Open::root`].
+    /// Completes the write, and returns the value with its [`Open::root`]. Call it only when all pages are durable.
     pub fn finish(mut self) -> Result<Open, Damaged> {
         let root = self.writer.root();
         if self.open.origin != Origin::SameKey {
@@ -267,7 +271,7 @@ impl fmt::Debug for Open {
     }
 }
 
-/// Without the nodes in the page cache, so it shrinks when the value is stored.
+/// Counts the value's memory without the nodes in the page cache, so the footprint shrinks when the value is stored.
 impl Footprint for Open {
     fn footprint(&self) -> usize {
         let trees = self.value.collection().map(Collection::trees).unwrap_or_default();
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_made_from_a_collection_is_no_edit_of_it() {
+    fn a_value_not_derived_from_a_collection_yields_no_edits_of_it() {
         let mut one = change(&Open::made(Value::Hash(Hash::default())), &[(1, Some(1))]);
         one.settle(None);
         let mut other = one.clone();

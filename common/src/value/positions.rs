@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-/// The position of the first item of all.
+/// The position of the first item that is added to an empty list or array: the middle of all positions.
 pub(super) const MIDDLE: u64 = 1 << 63;
 /// How far a new item at an end is from its neighbour. The positions last for 2^43 pushes at one
 /// end of a list that never gets empty, and for many more in smaller steps.
@@ -40,12 +40,12 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// `ranks_of` gives the ranks of the items from one position to another.
+    /// Chooses the items around the position `near` that are spread out to make room for one more. `ranks_of` gives the
+    /// ranks of the items from one position to another.
     ///
-    /// This is the smallest window of 4^k positions whose items can be 2^k apart; windows begin at
-    /// multiples of their width, so that they nest. Some 2^k items must then come before this
-    /// window is full again: an insertion moves O(log n) items on average, wherever items are
-    /// inserted.
+    /// The result is the smallest window of 4^k positions whose items can be 2^k apart. Windows begin at multiples of
+    /// their width, so that they nest. Some 2^k items must then be inserted before this window is full again, so an
+    /// insertion moves O(log n) items on average, wherever items are inserted.
     pub(super) fn around(near: u64, ranks_of: impl Fn(u64, u64) -> Range<usize>) -> Self {
         let mut bits = 2;
         loop {

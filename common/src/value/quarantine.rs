@@ -12,7 +12,8 @@ use crate::{Content, DataType};
 const QUARANTINED: u8 = 0xff;
 
 impl Content {
-    /// Keeps a stored value and the edits that could not be applied to it.
+    /// Builds quarantined content, which preserves a stored value together with the edits that could not be applied to
+    /// it.
     pub fn quarantined(data_type: DataType, stored: &[u8], edits: &[u8]) -> Self {
         let mut data = vec![QUARANTINED];
         for part in [b"type", data_type.name().as_bytes(), b"value", stored, b"edits", edits] {
@@ -21,12 +22,13 @@ impl Content {
         Self::Value { data_type: DataType::List, data: data.into(), expires_at: None }
     }
 
-    /// Stands for a value of which no intact copy is at hand.
+    /// Builds the placeholder content for a value of which no intact copy is available.
     pub fn unreadable() -> Self {
         Self::quarantined(DataType::String, b"", b"")
     }
 
-    /// `false` also if the bytes are not here.
+    /// Whether this content is a quarantined value. It is also `false` for a large value whose bytes are outside the
+    /// row.
     pub fn is_quarantined(&self) -> bool {
         matches!(self, Self::Value { data_type: DataType::List, data, .. } if data.first() == Some(&QUARANTINED))
     }
@@ -51,7 +53,8 @@ impl Content {
         })
     }
 
-    /// Whether it may name pages that cannot be told from its row.
+    /// Whether this content may refer to pages that cannot be determined from its row, as a quarantined or undecodable
+    /// root may.
     pub fn hides_pages(&self) -> bool {
         let is_undecodable = |data_type, data: &Bytes| Value::decode(data_type, data).is_err();
         match self {

@@ -13,9 +13,9 @@ use super::{Collection, Damaged, Edits};
 use crate::encoding::Record;
 use crate::pages::{Tree, spend};
 
-/// A changed bit is stored with its whole chunk, so chunks are short.
+/// The length of a rope's chunks, in bytes. Chunks are short because a changed bit is stored with its whole chunk.
 pub(super) const CHUNK_BYTES: usize = 126;
-/// Above any limit that can be set for a string.
+/// The greatest length of a rope, in bytes. It is above any limit that can be set for a string.
 const LEN_MAX: usize = 1 << 30;
 
 /// A string in which reading or writing a range takes time in proportion to that range.
@@ -44,7 +44,7 @@ impl Rope {
         self.len == 0
     }
 
-    /// Bytes past the end are left out.
+    /// Returns the string's bytes in `range`. Bytes past the end are left out.
     pub fn read(&self, range: Range<usize>) -> Bytes {
         let range = range.start.min(self.len)..range.end.min(self.len);
         spend(range.len() / CHUNK_BYTES);
@@ -163,7 +163,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn it_is_a_string(
+        fn a_rope_behaves_like_a_byte_string(
             mut model in vec(any::<u8>(), 0..500),
             steps in vec((0..5_000_usize, vec(any::<u8>(), 1..300), 0..5_000_usize, 0..600_usize), 0..30),
         ) {

@@ -39,8 +39,8 @@ impl Set {
         self.members.get(member).is_some()
     }
 
-    /// The member at a place, for drawing one at random. Places change with every insertion and
-    /// removal.
+    /// Returns the `nth` member in storage order, for drawing one at random. That order may change with every insertion
+    /// and removal.
     pub fn at(&self, nth: usize) -> Option<Bytes> {
         self.members.tree.at(nth).as_ref().map(name_of)
     }
@@ -74,7 +74,7 @@ impl Set {
         Some(integers.into_iter().map(|(_, member)| member).collect())
     }
 
-    /// Whether the member is new.
+    /// Adds a member, and returns whether it is new.
     pub fn insert(&mut self, member: Bytes) -> bool {
         if self.contains(&member) {
             return false;
@@ -95,7 +95,7 @@ impl Set {
         true
     }
 
-    /// Whether there was such a member.
+    /// Removes a member, and returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         let removed = self.members.remove(member).is_some();
         if removed {
@@ -222,7 +222,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn it_is_a_set(
+        fn a_set_behaves_like_its_model(
             steps in prop::collection::vec((any::<bool>(), -200..200_i16, prop::bool::weighted(0.01)), 0..900),
             split in any::<prop::sample::Index>(),
         ) {

@@ -24,7 +24,7 @@ const SIGN: u64 = 1 << 63;
 pub struct Score(f64);
 
 impl Score {
-    /// `None` for NaN.
+    /// Converts a double to a score, turning negative zero into zero. Returns `None` for NaN.
     pub fn new(value: f64) -> Option<Self> {
         // The sum of -0.0 and 0.0 is 0.0.
         (!value.is_nan()).then_some(Self(value + 0.0))
@@ -64,7 +64,7 @@ impl PartialOrd for Score {
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct SortedSet {
     scores: Members,
-    /// The same members, by the ordinal of the score and the name.
+    /// The members in rank order. Each key is the ordinal of the member's score, followed by its name.
     ranks: Tree,
     edits: Edits,
 }
@@ -83,7 +83,7 @@ impl SortedSet {
         self.scores.prefetch(names);
     }
 
-    /// The same for members that are about to get a score, or to be removed.
+    /// Loads, in one go, the pages needed to give these members new scores, or to remove those whose score is `None`.
     pub fn prefetch_changes<'a>(&self, changes: impl Iterator<Item = (&'a [u8], Option<Score>)> + Clone) {
         if self.scores.prefetch(changes.clone().map(|(name, _)| name)) {
             self.ranks.prefetch(changes.flat_map(|(name, new)| {
@@ -130,7 +130,8 @@ impl SortedSet {
         self.ranks_between(min, max, |(_, name), bound| name.cmp(*bound))
     }
 
-    /// `order` compares a member with a bound.
+    /// Returns the ranks of the members between `min` and `max`. `order` compares a member, given as its score's
+    /// ordinal and its name, with a bound.
     fn ranks_between<B>(
         &self,
         min: Bound<B>,
@@ -179,7 +180,7 @@ impl SortedSet {
         Some(score)
     }
 
-    /// Ranks past the end are ignored.
+    /// Removes the members with these ranks. Ranks past the end are ignored.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
         if let Some((first, last)) = self.ranks.ends(ranks.clone()) {
             self.edits.remove_range(first.key(), last.key());
@@ -187,14 +188,15 @@ impl SortedSet {
         }
     }
 
-    /// The ranks that lie in the ranges which later edits remove, in order. A member that escapes
-    /// or comes back is among [`Touched::names`].
+    /// Returns, in order, the ranks in this version of the set that lie in ranges which the later edits in `touched`
+    /// remove. A member that the edits move out of such a range, or add again, is among [`Touched::names`].
     pub fn ranks_removed(&self, touched: &Touched<'_>) -> Vec<Range<usize>> {
         let ranks = touched.removed_ranges().into_iter().map(|(first, last)| self.ranks.ranks(first, last));
         ranks.filter(|ranks| !ranks.is_empty()).collect()
     }
 
-    /// `ranks` are those of the keys from `first` to `last`.
+    /// Removes the members at `ranks` without recording an edit. `ranks` must be the ranks of the keys from `first` to
+    /// `last`.
     fn take_range(&mut self, ranks: Range<usize>, first: &[u8], last: &[u8]) {
         if ranks.len() == self.len() {
             self.scores = Members::default();
@@ -411,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_score_is_refused() {
+    fn invalid_stored_scores_are_refused() {
         let mut set = SortedSet::default();
         for data in [&b""[..], b"1234567", b"123456789", &f64::NAN.to_be_bytes()] {
             assert_eq!(set.put(b"a", data), Err(Damaged));

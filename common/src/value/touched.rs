@@ -12,7 +12,7 @@ use crate::pages::Tree;
 /// The first and the last key of a range.
 pub(super) type Span<'a> = (&'a [u8], &'a [u8]);
 
-/// The elements that edits name. They may have ended up as they were.
+/// The elements and ranges of a value that some edits name. An element among them may have ended up unchanged.
 pub struct Touched<'a> {
     edits: Vec<Edit<'a>>,
     /// The keys of all edits, sorted and disjoint.
@@ -28,7 +28,7 @@ pub struct Splice {
 }
 
 impl<'a> Touched<'a> {
-    /// `edits` come from [`super::Open::settle`].
+    /// Parses encoded edits, as [`super::Open::settle`] returns them, to find the elements that they touch.
     pub fn by(edits: &'a [u8]) -> Result<Self, Damaged> {
         let edits: Vec<_> = edits::parse(edits).collect::<Result<_, _>>()?;
         let spans = disjoint(edits.iter().map(|edit| match *edit {
@@ -56,7 +56,7 @@ impl<'a> Touched<'a> {
         self.edits.iter().map(write).collect()
     }
 
-    /// Sorted and disjoint.
+    /// Returns the key ranges that the edits remove, sorted and merged so that they are disjoint.
     pub(super) fn removed_ranges(&self) -> Vec<Span<'a>> {
         disjoint(self.edits.iter().filter_map(|edit| match *edit {
             Edit::Element(..) => None,

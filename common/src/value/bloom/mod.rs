@@ -24,14 +24,16 @@ use super::{Collection, Damaged, Edits};
 use crate::encoding::{Record, put_number, take_number};
 use crate::pages::{Tree, intact, spend};
 
-/// Tells a header from that of another server, or of another hash.
+/// The first bytes of a filter's header. They distinguish it from the header of another server's filter, or of one with
+/// another hash function.
 const MAGIC: &[u8] = b"TBF1";
 const HEADER: &[u8] = b"";
 const LEN: &[u8] = b"n";
 const NAME_BYTES: usize = size_of::<u32>();
-/// In a piece, each chunk follows its name.
+/// The length in bytes of one chunk in a dumped piece of a filter, where each chunk follows its name.
 const NAMED_CHUNK_BYTES: usize = NAME_BYTES + CHUNK_BYTES;
-/// Well below [`super::EDITS_BYTES_MAX`], so that loading a piece is logged as edits.
+/// The most bytes in one dumped piece of a filter. It is well below [`super::EDITS_BYTES_MAX`], so that loading a piece
+/// is logged as edits.
 const PIECE_BYTES_MAX: usize = 256 * 1024;
 /// Bounds the memory of a prefetch for many items in many layers.
 const PREFETCHED_CHUNKS_MAX: usize = 1 << 20;
@@ -41,9 +43,9 @@ type Chunk = [u8; CHUNK_BYTES];
 /// Why a filter cannot be created, or cannot take another item.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BloomError {
-    /// It does not scale.
+    /// The filter has reached its capacity, and was created without scaling.
     Full,
-    /// Its error rate, its size or the number of its layers would be outside the limits.
+    /// The filter's error rate, size or number of layers would be outside the limits.
     OutOfRange,
 }
 
@@ -60,7 +62,8 @@ impl Bloom {
     /// The cursor that comes with the first piece.
     pub const HEADER_CURSOR: u64 = 1;
 
-    /// Each further layer holds `expansion` times as many items as the last. With zero there is none.
+    /// Creates an empty Bloom filter whose first layer holds `capacity` items. Each further layer holds `expansion`
+    /// times as many items as the last. With an `expansion` of zero the filter never grows.
     pub fn new(error_rate: f64, capacity: u64, expansion: u16) -> Result<Self, BloomError> {
         Ok(Self::without_bits(Shape::new(error_rate, capacity, expansion)?, 0))
     }
@@ -82,7 +85,8 @@ impl Bloom {
         self.shape.error_rate
     }
 
-    /// `None` if it does not scale.
+    /// Returns the factor by which each layer's capacity exceeds the previous one's, or `None` if the filter does not
+    /// scale.
     pub fn expansion(&self) -> Option<u16> {
         Some(self.shape.expansion).filter(|expansion| *expansion > 0)
     }
@@ -121,7 +125,8 @@ impl Bloom {
         self.chunks.get(name).map_or([0; CHUNK_BYTES], |item| exactly(item.data()))
     }
 
-    /// Returns whether the item is new. Only then does the filter change.
+    /// Adds an item, and returns whether it is new. If the filter may contain the item already, nothing changes. Fails
+    /// if the filter is full and cannot grow.
     pub fn insert(&mut self, item: &[u8]) -> Result<bool, BloomError> {
         let print = Print::of(item);
         if self.has(print) {
@@ -163,8 +168,8 @@ impl Bloom {
         Ok(())
     }
 
-    /// The next cursor and the piece at this one, or `None` at the end. Cursor 0 gives the header.
-    /// Each later piece has as many chunks as fit into `bytes_max`, but at least one.
+    /// Dumps the piece of the filter at `cursor`, and returns the next cursor with it, or `None` at the end. Cursor 0
+    /// gives the header. Each later piece has as many chunks as fit into `bytes_max`, but at least one.
     pub fn piece(&self, cursor: u64, bytes_max: usize) -> Option<(u64, Vec<u8>)> {
         let Some(number) = cursor.checked_sub(Self::HEADER_CURSOR) else {
             return Some((Self::HEADER_CURSOR, self.header().into_vec()));
@@ -188,7 +193,8 @@ impl Bloom {
         std::iter::successors(self.piece(0, usize::MAX), |(cursor, _)| self.piece(*cursor, usize::MAX))
     }
 
-    /// Begins a copy from the first piece. The others go to [`Self::load`].
+    /// Creates a filter without any bits set from the header, which is the first piece of a dump. Pass the other pieces
+    /// to [`Self::load`].
     pub fn from_header(header: &[u8]) -> Result<Self, Damaged> {
         let mut rest = header.strip_prefix(MAGIC).ok_or(Damaged)?;
         let len = take_number(&mut rest)?;
@@ -196,7 +202,7 @@ impl Bloom {
         if len <= shape.capacity() { Ok(Self::without_bits(shape, len)) } else { Err(Damaged) }
     }
 
-    /// Sets the bits of a piece. One that is refused changes nothing.
+    /// Sets the bits that a dumped piece holds. A malformed piece is refused and changes nothing.
     pub fn load(&mut self, piece: &[u8]) -> Result<(), Damaged> {
         let (chunks, []) = piece.as_chunks::<NAMED_CHUNK_BYTES>() else { return Err(Damaged) };
         spend(chunks.len());
@@ -207,7 +213,7 @@ impl Bloom {
     }
 }
 
-/// Stored bytes of any other length are damaged.
+/// Converts stored bytes to an array of `N`. Any other length interrupts the run as damaged.
 fn exactly<const N: usize>(stored: &[u8]) -> [u8; N] {
     intact(stored.try_into().map_err(|_| Damaged))
 }

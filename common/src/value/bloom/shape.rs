@@ -9,16 +9,17 @@ use super::{BloomError, CHUNK_BYTES, Damaged};
 use crate::encoding::{put_number, take_number};
 
 const CHUNK_BITS: u64 = 8 * CHUNK_BYTES as u64;
-/// Just under 32 GiB.
+/// The most chunks in one filter, which comes to just under 32 GiB.
 const CHUNKS_MAX: u64 = 1 << 28;
 const LAYERS_MAX: usize = 1024;
 const REGIONS_MAX: u64 = 8;
-/// One region gives a rate of at least 2 to the minus this. Below that, its fullest chunks cause
-/// most errors, and the space of the others is wasted.
+/// The most slices in a chunk, so that one region gives an error rate of no less than 2 to the minus this number. At
+/// lower rates a region's fullest chunks would cause most errors, and the space of the others would be wasted.
 const SLICES_MAX: u64 = 20;
-/// The hash of 128 bits allows no lower rate.
+/// The lowest error rate that a filter may have. The item hash of 128 bits allows no lower one.
 const RATE_MIN: f64 = 1e-38;
-/// Above this, the items that are taken for known ones distort the count.
+/// The highest error rate that a filter is sized for. Above it, new items that are mistaken for known ones would
+/// distort the item count.
 const RATE_MAX: f64 = 0.25;
 /// The share of a rate that a layer is sized for, since its real rate varies with its items.
 const HEADROOM: f64 = 0.7;
@@ -32,7 +33,7 @@ impl Print {
         Self(xxh3_128(item).to_le_bytes())
     }
 
-    /// A number below `end`, independent of those for other seeds.
+    /// Derives from the item's hash a pseudo-random number below `end`, independent of the numbers for other seeds.
     fn draw(self, seed: u64, end: u64) -> u64 {
         let mut input = [0; 24];
         input[..16].copy_from_slice(&self.0);
@@ -92,11 +93,12 @@ fn expected_rate(load: u64, slices: u64) -> f64 {
     rate
 }
 
-/// Has at least one layer. Their sizes are stored, so the way to choose them may change.
+/// The layout of a Bloom filter: its error rate, its expansion, and at least one layer. The layers' sizes are stored,
+/// so the way to choose them may change between releases.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Shape {
     pub(super) error_rate: f64,
-    /// Zero if the filter does not scale.
+    /// The factor by which each layer's capacity exceeds the previous one's, or zero if the filter does not scale.
     pub(super) expansion: u16,
     pub(super) layers: Vec<Layer>,
 }
@@ -118,8 +120,8 @@ impl Shape {
         }
     }
 
-    /// The layers get 1/2, 1/6, 1/12 … of the error rate. These shares add up to less than one, and
-    /// shrink slowly enough for hundreds of layers.
+    /// Appends a layer for `capacity` items. The layers of a scaling filter get 1/2, 1/6, 1/12 … of its error rate.
+    /// These shares add up to less than one, and shrink slowly enough for hundreds of layers.
     fn with_capacity(self, capacity: u64) -> Result<Self, BloomError> {
         let nth = self.layers.len() + 1;
         let parts = if self.expansion == 0 { 1 } else { nth * (nth + 1) };

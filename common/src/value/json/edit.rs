@@ -40,7 +40,8 @@ impl Splitter {
         Self { next_number, waiting: VecDeque::new() }
     }
 
-    /// The text itself, or a reference to it.
+    /// Returns a value as its parent stores it: the text itself, or a reference if it is a long container. Such a
+    /// container is queued to be split.
     fn stored_form(&mut self, text: Text) -> Bytes {
         if text.0.len() <= INLINE_BYTES_MAX || !text.kind().is_container() {
             return text.0;
@@ -130,7 +131,8 @@ impl Json {
         self.set_counters(counters);
     }
 
-    /// Says in the edits that something below this reference changes. For the root that goes without saying.
+    /// Adds an unchanged element to the edits, to show that something below its reference changes. The root element is
+    /// skipped, since every change lies below it.
     fn record_reference(&mut self, Place { element, .. }: &Place) {
         if *element.key() != *TOP.key(0) {
             self.edits.put(element.key(), element.data());
@@ -210,7 +212,7 @@ impl Json {
         len
     }
 
-    /// Returns the length of their text, without commas.
+    /// Removes a range of a split container's children, and returns the length of their text, without commas.
     fn remove_children(&mut self, split: Split, range: Range<usize>) -> usize {
         let (before, mut len) = (Self { elements: self.elements.clone(), edits: Edits::default() }, 0);
         let first = self.ranks(split).start;

@@ -39,9 +39,11 @@ use crate::pages::{Item, Tree, intact, spend};
 
 /// The most containers that may lie within each other, as in Redis.
 pub const DEPTH_MAX: usize = 127;
-/// A longer container is split. Unit tests split nearly all.
+/// The most bytes of text of a container that is kept in one piece. A longer one is split. Unit tests use a low limit,
+/// to split nearly all.
 const INLINE_BYTES_MAX: usize = if cfg!(test) { 24 } else { 1024 };
-/// Above any limit that can be set for a value. It bounds the text of a damaged document.
+/// The most bytes of text that a document may yield. It is above any limit that can be set for a value, and bounds the
+/// text of a damaged document.
 const TEXT_BYTES_MAX: usize = 1 << 30;
 
 const COUNTERS: [u8; 8] = [0; 8];
@@ -50,14 +52,15 @@ const INDEX: u64 = 1 << 63;
 /// The array that holds the document.
 const TOP: Split = Split { kind: Kind::Array, number: 0 };
 
-/// See the module. Equality is that of the text.
+/// A JSON document, stored as elements so that reading or changing a part costs about as much as that part. Two
+/// documents are equal if their texts are.
 #[derive(Clone, Debug)]
 pub struct Json {
     elements: Tree,
     edits: Edits,
 }
 
-/// A value in a document. It is good until the document changes.
+/// A handle to a value in a JSON document. It is valid until the document changes.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Node {
     Text(Text),
@@ -90,7 +93,7 @@ impl Node {
         }
     }
 
-    /// `None` for an array or an object.
+    /// Returns the text of a scalar value, or `None` for an array or an object.
     pub fn scalar(&self) -> Option<&Text> {
         match self {
             Self::Text(text) if !text.kind().is_container() => Some(text),
@@ -187,7 +190,8 @@ impl Json {
         self.children(node, index).next().map(|child| child.value)
     }
 
-    /// An object's member with its index.
+    /// Looks up an object's member by name, and returns its index among the members with its value. Returns `None` if
+    /// there is no such member, or `node` is not an object.
     pub fn member(&self, node: &Node, name: &Text) -> Option<(usize, Node)> {
         match node {
             _ if node.kind() != Kind::Object => None,

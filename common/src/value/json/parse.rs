@@ -10,8 +10,8 @@ use super::text::{BYTES_PER_WORK, Text};
 use crate::pages::spend;
 
 impl Text {
-    /// Of members with the same name, the last value takes the place of the first. serde_json
-    /// refuses to go deeper than [`super::DEPTH_MAX`], which bounds the recursion.
+    /// Parses JSON into canonical text. If an object repeats a name, the last value is kept, in the place of the first.
+    /// serde_json refuses to go deeper than [`super::DEPTH_MAX`], which bounds the recursion.
     pub fn parse(json: &str) -> Result<Self, serde_json::Error> {
         spend(2 * json.len() / BYTES_PER_WORK);
         let (mut input, mut out) = (serde_json::Deserializer::from_str(json), Vec::with_capacity(json.len()));
@@ -25,7 +25,7 @@ pub(super) fn put_string(out: &mut Vec<u8>, value: &str) {
     serde_json::to_writer(out, value).expect("a vector takes all bytes");
 }
 
-/// The shortest digits that give the same number, with a fraction or an exponent: `1.0`, `1e21`.
+/// Appends a float in the shortest digits that give the same number, with a fraction or an exponent: `1.0`, `1e21`.
 pub(super) fn put_float(out: &mut Vec<u8>, value: f64) {
     let start = out.len();
     serde_json::to_writer(&mut *out, &value).expect("a vector takes all bytes");
@@ -34,7 +34,7 @@ pub(super) fn put_float(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// Appends the value that it is shown.
+/// A serde visitor that appends the canonical text of the value that it visits to a buffer.
 struct Canonical<'a>(&'a mut Vec<u8>);
 
 impl Canonical<'_> {
@@ -124,7 +124,8 @@ struct Member {
     end: usize,
 }
 
-/// `members` are all of `out` from `first` on.
+/// Rewrites an object's members so that each name occurs once, with its last value. `members` must describe all of
+/// `out` from the offset `first` on.
 fn merge_repeated_names(out: &mut Vec<u8>, first: usize, mut members: Vec<Member>) {
     let name = |member: &Member| &out[member.name.clone()];
     members.sort_by_key(name);

@@ -64,7 +64,7 @@ impl Text {
         Self(value.to_string().into())
     }
 
-    /// `None` for infinity and NaN.
+    /// Returns the JSON text of a float, or `None` for infinity and NaN, which JSON cannot express.
     pub fn from_float(value: f64) -> Option<Self> {
         let mut out = Vec::new();
         put_float(&mut out, value);
@@ -77,7 +77,7 @@ impl Text {
         Self(out.into())
     }
 
-    /// An array or an object. The names of an object's members must differ.
+    /// Builds the text of an array or an object from its children. The names of an object's members must differ.
     pub fn container(kind: Kind, children: impl IntoIterator<Item = Child>) -> Self {
         let [open, close] = kind.brackets();
         let mut out = vec![open];
@@ -113,12 +113,13 @@ impl Text {
         (self.kind() == Kind::Boolean).then(|| self.0[0] == b't')
     }
 
-    /// `None` also for a float without a fraction.
+    /// Returns the value as an `i64` if it is an integer in that range. A float gives `None`, even if it has no
+    /// fraction.
     pub fn to_integer(&self) -> Option<i64> {
         self.digits()?.parse().ok()
     }
 
-    /// Any number, rounded if need be.
+    /// Returns a number as a float, rounded if necessary, or `None` if the value is not a number.
     pub fn to_float(&self) -> Option<f64> {
         self.digits()?.parse().ok()
     }
@@ -127,7 +128,7 @@ impl Text {
         self.kind().is_number().then(|| intact(std::str::from_utf8(&self.0)))
     }
 
-    /// A string without its quotes and escapes.
+    /// Returns a string's content without its quotes and escapes, or `None` if the value is not a string.
     pub fn to_str(&self) -> Option<Cow<'_, str>> {
         let [b'"', inner @ .., b'"'] = &self.0[..] else { return None };
         spend(inner.len() / BYTES_PER_WORK);
@@ -137,7 +138,8 @@ impl Text {
         })
     }
 
-    /// Nothing for a scalar. It takes time in proportion to the text that it passes.
+    /// Iterates over the items of an array or the members of an object. A scalar has none. It takes time in proportion
+    /// to the text that it passes.
     pub fn children(&self) -> impl Iterator<Item = Child> + use<> {
         let text = self.0.clone();
         Spans::of(self.clone()).map(move |Span { name, value }| Child {

@@ -4,7 +4,8 @@ use super::super::{Splice, Touched};
 use super::codec::ElementName;
 use super::{Consumer, Group, Pending, Stream, StreamEntry};
 
-/// Each pair holds something as it was and as it is, and the two differ.
+/// The differences between two versions of a stream. Each pair holds a group, consumer or pending entry before and
+/// after its change, with `None` where it did not exist.
 #[derive(Default)]
 pub struct StreamChanges {
     pub entries: Vec<Splice>,
@@ -14,7 +15,8 @@ pub struct StreamChanges {
 }
 
 impl Stream {
-    /// Leaves out the counters and the receipts.
+    /// Compares this stream with its earlier version `before`, looking only at the elements that the edits touched.
+    /// Changes of the counters and the receipts are left out.
     pub fn changes_since(&self, before: &Self, touched: &Touched<'_>) -> StreamChanges {
         fn note<T: PartialEq>(changes: &mut Vec<[T; 2]>, pair: [T; 2]) {
             changes.extend((pair[0] != pair[1]).then_some(pair));

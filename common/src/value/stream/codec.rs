@@ -45,7 +45,7 @@ pub(super) enum ElementName<'a> {
     Pending(u64, StreamId),
     TimeIndex,
     Idempotence,
-    /// A producer and its message.
+    /// The name of a receipt, made of the producer and the producer's id for its message.
     Receipt(&'a [u8], &'a [u8]),
 }
 
@@ -86,7 +86,7 @@ impl<'a> ElementName<'a> {
 /// variants sort in this order.
 #[derive(Clone, Copy)]
 pub(super) enum IndexKey<'a> {
-    /// Exists if [`ElementName::TimeIndex`] does.
+    /// A marker that the index by time is kept. It exists if [`ElementName::TimeIndex`] does.
     HasTimes,
     /// A pending entry: its group, time of delivery and id.
     ByTime(u64, UnixMillis, StreamId),
@@ -113,7 +113,7 @@ impl<'a> IndexKey<'a> {
         .finish()
     }
 
-    /// The producer and the message.
+    /// Decodes a [`Self::ByAge`] key into the receipt's producer and message id.
     pub(super) fn decode_by_age(key: &[u8]) -> Result<(&[u8], &[u8]), Damaged> {
         let mut key = Reader(key.strip_prefix(&[2]).ok_or(Damaged)?);
         key.id()?;
@@ -204,7 +204,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The encoding of `None`.
+/// The stored number that stands for a group's unknown count of entries read.
 const UNKNOWN: u64 = u64::MAX;
 const NEVER: UnixMillis = UnixMillis(-1);
 

@@ -16,7 +16,7 @@ pub struct StreamEntry {
 }
 
 impl StreamEntry {
-    /// `words` are fields and values in turn.
+    /// Creates a stream entry from `words`, which alternate between a field and its value.
     pub fn new(id: StreamId, words: &[Bytes]) -> Self {
         let mut encoded = Vec::with_capacity(words.iter().map(|word| word.len() + 2).sum());
         for word in words {
@@ -42,12 +42,13 @@ impl StreamEntry {
         Ok(())
     }
 
-    /// Fields and values in turn.
+    /// Iterates over the entry's fields and values, alternating between a field and its value.
     pub fn words(&self) -> impl Iterator<Item = Bytes> {
         self.borrowed_words().map(|word| self.encoded.slice_ref(word))
     }
 
-    /// The same without reference counting.
+    /// Iterates over the entry's alternating fields and values as borrowed slices, which avoids the reference counting
+    /// of [`Self::words`].
     pub fn borrowed_words(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.encoded[..];
         std::iter::from_fn(move || if rest.is_empty() { None } else { take_part(&mut rest).ok() })

@@ -14,10 +14,11 @@ use crate::pages::{Item, intact};
 /// The scope of the names of groups. Numbers start at 1.
 pub(super) const GROUPS: u64 = 0;
 
-/// Consumers who share the entries of a stream.
+/// A consumer group: a named set of consumers that share out the entries of a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
-    /// Never reused within a stream, like the numbers of consumers.
+    /// The number by which the stream's elements refer to this group. Numbers of groups and consumers are never reused
+    /// within a stream.
     pub number: u64,
     pub name: Bytes,
     pub last_delivered_id: StreamId,
@@ -28,12 +29,13 @@ pub struct Group {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Consumer {
     pub number: u64,
-    /// The number of its group.
+    /// The number of the group that the consumer belongs to.
     pub group: u64,
     pub name: Bytes,
-    /// When it last asked for something.
+    /// The time of the consumer's last attempt to read or claim entries.
     pub seen_at: UnixMillis,
-    /// When it last got something.
+    /// The time at which the consumer last read or claimed entries, or `None` if it never has. Reads with NOACK do not
+    /// count.
     pub active_at: Option<UnixMillis>,
 }
 
@@ -44,7 +46,8 @@ pub struct Pending {
     pub id: StreamId,
     /// The number of the consumer that holds it, or that of the group if it is nacked.
     pub consumer: u64,
-    /// Nacked entries have times before any real one, which only keep them in order.
+    /// The time of the entry's last delivery. A nacked entry has a time before any real one, which only keeps nacked
+    /// entries in order.
     pub delivered_at: UnixMillis,
     pub deliveries: u64,
 }
@@ -80,7 +83,7 @@ impl Stream {
         Some(intact(Consumer::decode(number, item.data())))
     }
 
-    /// Sorted by name.
+    /// Iterates over the stream's consumer groups, sorted by name.
     pub fn groups(&self) -> impl Iterator<Item = Group> {
         self.names.range(self.scope(GROUPS)).filter_map(|name| self.group_by_number(number_in(&name)))
     }
@@ -93,7 +96,7 @@ impl Stream {
         self.group_by_number(number_in(&self.names.get(&numbered(GROUPS, name))?))
     }
 
-    /// `false`, and nothing changes, if there is a group of this name.
+    /// Creates a consumer group. Returns `false`, and changes nothing, if a group of this name exists.
     pub fn create_group(
         &mut self,
         name: Bytes,
@@ -123,7 +126,7 @@ impl Stream {
         self.erase(ElementName::Group(group));
     }
 
-    /// Of one group, sorted by name.
+    /// Iterates over the consumers of the group with this number, sorted by name.
     pub fn consumers(&self, group: u64) -> impl Iterator<Item = Consumer> {
         self.names.range(self.scope(group)).filter_map(|name| self.consumer_by_number(number_in(&name)))
     }
@@ -194,7 +197,7 @@ impl Stream {
         self.pending.range(self.pending.ranks(&first, &last)).map(|item| pending_in(&item))
     }
 
-    /// The ids that a consumer holds, from one on.
+    /// Iterates, in ascending order from `id` on, over the ids of the pending entries that a consumer holds.
     pub fn held_by(&self, consumer: u64, id: StreamId) -> impl ExactSizeIterator<Item = StreamId> {
         let ranks = self.held.ranks(&held_key(consumer, id), &held_key(consumer, StreamId::MAX));
         self.held.range(ranks).map(|item| id_in(item.key()))

@@ -13,7 +13,7 @@ pub struct StreamId {
 }
 
 impl StreamId {
-    /// No entry has this one.
+    /// The lowest id, `0-0`, which no entry can have.
     pub const MIN: Self = Self { ms: 0, seq: 0 };
     pub const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
 
@@ -41,7 +41,7 @@ impl StreamId {
         }
     }
 
-    /// Big-endian, so that bytes sort as ids do.
+    /// Encodes the id in big-endian order, so that the bytes sort as ids do.
     pub(super) fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }

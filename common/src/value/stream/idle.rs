@@ -9,12 +9,12 @@ use super::{Pending, Stream, StreamId};
 use crate::UnixMillis;
 
 impl Pending {
-    /// Whether it was given back with [`Stream::nack`], so that no consumer holds it.
+    /// Whether this pending entry was given back with [`Stream::nack`], so that no consumer holds it.
     pub fn is_nacked(&self) -> bool {
         self.consumer == self.group
     }
 
-    /// When it was last delivered, as Redis reports it: 0 for a nacked entry.
+    /// Returns the time of the entry's last delivery as Redis reports it, which is 0 for a nacked entry.
     pub fn shown_delivered_at(&self) -> UnixMillis {
         if self.is_nacked() { UnixMillis(0) } else { self.delivered_at }
     }
@@ -29,7 +29,8 @@ impl Stream {
         !self.indexes.is_empty() && self.indexes.get(&IndexKey::HasTimes.encode()).is_some()
     }
 
-    /// The first call takes time in proportion to the pending entries of all groups.
+    /// Gives the stream an index of its pending entries by time of delivery, unless it has one. Building it takes time
+    /// in proportion to the pending entries of all groups.
     pub fn add_time_index(&mut self) {
         if !self.has_time_index() {
             self.write(ElementName::TimeIndex, Default::default());

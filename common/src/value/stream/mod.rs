@@ -23,7 +23,8 @@ use super::elements::Buffer;
 use super::{Collection, Edits};
 use crate::pages::Tree;
 
-/// The keys of the first three trees are the names of elements.
+/// A Redis stream: entries sorted by id, with consumer groups and their pending entries. The keys of the trees
+/// `entries`, `roster` and `pending` are the names of elements, and the other trees are indexes.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Stream {
     entries: Tree,
@@ -33,9 +34,10 @@ pub struct Stream {
     /// The number of each group and consumer, by its scope and name. A consumer's scope is the
     /// number of its group, and a group's is 0.
     names: Tree,
-    /// The pending entries once more, by consumer and id.
+    /// An index of the pending entries by consumer and id.
     held: Tree,
-    /// See [`codec::IndexKey`]. Most streams have nothing here, and are stored without this tree.
+    /// The optional indexes of pending entries and receipts: see [`codec::IndexKey`]. Most streams have nothing here,
+    /// and are stored without this tree.
     indexes: Tree,
     counters: StreamCounters,
     /// The latest number that a group, a consumer or a nacked entry has got.
@@ -58,7 +60,7 @@ impl Stream {
         self.entries.len()
     }
 
-    /// Whether it has no entries. It may have groups.
+    /// Whether the stream has no entries. It may still have consumer groups.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -97,8 +99,8 @@ impl Stream {
         self.entries.range(self.entries.ranks(&key(*ids.start()), &key(*ids.end()))).map(StreamEntry::unpack)
     }
 
-    /// Adds an entry at the end. `false`, and nothing changes, if its id is not higher than all
-    /// before.
+    /// Appends an entry. Returns `false`, and changes nothing, unless its id is higher than every id that the stream
+    /// has had.
     pub fn add(&mut self, entry: StreamEntry) -> bool {
         let is_next = entry.id > self.counters.last_id;
         if is_next {
@@ -111,7 +113,7 @@ impl Stream {
         is_next
     }
 
-    /// Deletes one entry; it stays pending where it is.
+    /// Deletes the entry with this id, and returns whether it existed. Groups in which it is pending keep it pending.
     pub fn remove(&mut self, id: StreamId) -> bool {
         if self.entries.remove(&key(id)).is_none() {
             return false;

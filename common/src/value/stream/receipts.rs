@@ -13,19 +13,20 @@ use super::{Stream, StreamId};
 use crate::UnixMillis;
 use crate::pages::{Item, intact};
 
-/// More than the one receipt that an addition makes, so that a backlog shrinks.
+/// The most expired receipts that one addition removes. It is more than the one receipt that an addition makes, so that
+/// a backlog shrinks.
 const EXPIRED_REMOVED_MAX: usize = 4;
 
 /// A stream's limits for receipts, and its statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Idempotence {
-    /// How long a receipt lasts.
+    /// The time for which a receipt lasts, in seconds.
     pub duration_secs: u64,
-    /// How many are kept for each producer.
+    /// The most receipts that are kept for each producer.
     pub receipts_max: u64,
-    /// How many were ever made.
+    /// The number of receipts that the stream has ever made.
     pub added: u64,
-    /// How many messages were ever found to have one.
+    /// The number of messages that were ever recognised as duplicates by their receipts.
     pub duplicates: u64,
 }
 
@@ -35,7 +36,8 @@ impl Default for Idempotence {
     }
 }
 
-/// Says which entry a message has become. The entry itself may be deleted.
+/// The record that a producer's message was added to a stream as the entry `id`. That entry may have been deleted
+/// since.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Receipt {
     pub producer: Bytes,
@@ -52,7 +54,8 @@ impl Receipt {
 }
 
 impl Stream {
-    /// `None` if the stream has never had receipts or limits of its own.
+    /// Returns the stream's limits and statistics for receipts, or `None` if it has never had receipts or limits of its
+    /// own.
     pub fn idempotence(&self) -> Option<Idempotence> {
         let item = self.roster.get(&ElementName::Idempotence.encode())?;
         Some(intact(Idempotence::decode(item.data())))
@@ -114,7 +117,7 @@ impl Stream {
         (self.age_rank(self.first_unexpired(now))..self.ranks_by_producer().start).len()
     }
 
-    /// How many producers have such receipts. Takes a search for each producer.
+    /// Returns the number of producers that have unexpired receipts. It takes one search for each producer.
     pub fn producer_count(&self, now: UnixMillis) -> usize {
         let (first_unexpired, mut rank, mut count) =
             (self.first_unexpired(now), self.ranks_by_producer().start, 0);
@@ -136,7 +139,7 @@ impl Stream {
         self.indexes.search(&IndexKey::ByAge(id, &[], &[]).encode()).0
     }
 
-    /// The index by producer is the last one.
+    /// Returns the ranks of the receipts' index by producer, which is the last part of the tree `indexes`.
     fn ranks_by_producer(&self) -> Range<usize> {
         self.ranks_of(&[]).start..self.indexes.len()
     }
@@ -147,7 +150,7 @@ impl Stream {
         start..self.indexes.partition_point(|key| key < prefix || key.starts_with(prefix))
     }
 
-    /// `ranks` lie in the index by producer.
+    /// Removes the receipts at `ranks`, which must lie within the index by producer.
     fn remove_receipts(&mut self, ranks: Range<usize>) {
         let indexes = self.indexes.clone();
         for Receipt { producer, message, .. } in indexes.range(ranks).map(Receipt::unpack) {

@@ -237,7 +237,7 @@ fn ids_only_grow() {
 }
 
 #[test]
-fn what_refers_to_nobody_is_refused() {
+fn dangling_references_are_refused() {
     let mut whole = Stream::default();
     whole.create_group(Bytes::from("group"), id(0), None);
     whole.see_consumer(1, &Bytes::from("consumer"), UnixMillis(1));
