@@ -10,21 +10,21 @@ use tercet_tls::Tls;
 /// Everything a worker needs to know at start. Defaults are in [`Config::new`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Shown in the status. The binary adds its commit.
+    /// The version that the status shows for this worker. The binary appends its commit hash.
     pub version: &'static str,
     pub id: WorkerId,
     pub cluster_id: String,
-    /// Demanded from callers when set; must be set when `grpc_listen` is not loopback.
+    /// The secret that callers must present, if any. It must be set unless `grpc_listen` is a loopback address.
     pub cluster_secret: Option<Secret>,
-    /// Mutual TLS with frontends.
+    /// The certificates for mutual TLS with frontends, or `None` for plain connections.
     pub cluster_tls: Option<Tls>,
     /// Where the Replica service listens. Port 0 picks a free one.
     pub grpc_listen: SocketAddr,
     /// The address that frontends are told to dial, `host:port`. `None`: the address it listens on.
     pub advertise: Option<String>,
-    /// Frontends to send heartbeats to, `host:port` each.
+    /// The addresses of the frontends to send heartbeats to, each as `host:port`.
     pub frontends: Vec<String>,
-    /// Where `/metrics`, `/healthz` and `/readyz` are served. `None`: nowhere.
+    /// The address at which `/metrics`, `/healthz` and `/readyz` are served, or `None` to not serve them.
     pub metrics_listen: Option<SocketAddr>,
     /// libpq-style connection string or URL of the worker's own PostgreSQL.
     pub postgres: String,
@@ -35,19 +35,22 @@ pub struct Config {
     /// Where this worker sees the directory that PostgreSQL keeps its data in, to watch its disk.
     /// `None`: PostgreSQL is asked, if it is on this machine.
     pub postgres_data: Option<PathBuf>,
-    /// Connections that commit; one fsync overlaps the next batch.
+    /// The number of database connections that run group commits. With several, one batch's fsync overlaps the next
+    /// batch.
     pub writers: usize,
-    /// Connections for reads and scans.
+    /// The number of database connections for reads and scans.
     pub readers: usize,
     pub cache_bytes: usize,
-    /// Bytes and requests that may wait for a commit; above it the worker answers BUSY.
+    /// The most bytes of writes that may wait for a commit. `queue_len_max` limits their number. Above either limit the
+    /// worker answers BUSY.
     pub queue_bytes_max: usize,
     pub queue_len_max: usize,
     /// PostgreSQL's `statement_timeout`, which also limits how long the worker waits for a commit.
     pub statement_timeout: Duration,
     pub connect_timeout: Duration,
     pub heartbeat_interval: Duration,
-    /// The data stops growing when only this much of the disk is free, or a quarter of a small disk.
+    /// The number of bytes to keep free on the database's disk, or a quarter of a small disk. The data stops growing
+    /// when only this much is left.
     pub disk_reserve_bytes: usize,
     /// Whether a large table gets an index for listings by prefix.
     pub prefix_index: bool,
@@ -60,7 +63,8 @@ impl Config {
     pub const GRPC_PORT: u16 = 7380;
     pub const METRICS_PORT: u16 = 9380;
 
-    /// The documented defaults.
+    /// Creates the settings of worker `id` over the database at `postgres`, with the documented default for everything
+    /// else.
     pub fn new(id: WorkerId, postgres: impl Into<String>) -> Self {
         Self {
             id,

@@ -59,21 +59,23 @@ use crate::store::{
 /// The most rows of one transaction.
 const COMMIT_ROWS_MAX: usize = 4_096;
 
-/// Tasks for healing's scans and changes. There are few, because their calls can be long and share
-/// connections with client traffic.
+/// The number of tasks that run healing's scans. `CHANGERS` is that for its changes. Both are small, because these
+/// calls can be long and share connections with client traffic.
 const SCANNERS: usize = 2;
 const CHANGERS: usize = 2;
 
-/// Where a page may lack keys.
+/// The ranges of key hashes, by partition, in which a page of a scan or listing may lack keys because of damage.
 pub(crate) type Gaps = BTreeMap<PartitionId, Holes>;
 
-/// A worker's replica over its store.
+/// The driver of a worker's [`Replica`]: it feeds requests in, makes the store calls that the replica asks for, and
+/// delivers the answers to the frontends' streams.
 pub struct Engine {
     id: WorkerId,
     cluster_id: String,
     store: Arc<dyn Store>,
     replica: Mutex<Replica>,
-    /// Held shared by every store call, and exclusively while opening or closing.
+    /// The lock that keeps the store from being opened or closed during a call. Every store call holds it shared, and
+    /// opening or closing holds it exclusively.
     gate: tokio::sync::RwLock<()>,
     commits: Notify,
     reads: Notify,
@@ -85,12 +87,13 @@ pub struct Engine {
     lost: Notify,
     callers: RwLock<HashMap<u64, Arc<ReplyQueue>>>,
     last_caller: AtomicU64,
-    /// Set when the store is first opened.
+    /// The identity of the worker's data. It is `None` until the store is first opened.
     identity: Mutex<Option<Identity>>,
-    /// A change of uuid has an unknown outcome, which the next opening of the store reveals.
+    /// Whether a change of the worker's uuid is running or has an unknown outcome, which the next opening of the store
+    /// reveals.
     renewing: AtomicBool,
-    /// The database has another identity than before, or has lost commits. Nothing in memory holds for it, so the
-    /// worker has to start afresh.
+    /// Cancelled when the reopened database has another identity than before, or has lost commits. The state in memory
+    /// does not hold for such a database, so the worker has to start afresh.
     pub(crate) replaced: CancellationToken,
     journal_seq: AtomicU64,
     /// The [`Loaded::data_epoch`] of the last opening. It is set before `identity`.
@@ -99,12 +102,14 @@ pub struct Engine {
     /// The stored ring register. Requests are applied one at a time, so that the membership stays
     /// in step.
     register: tokio::sync::Mutex<RegisterState>,
-    /// That of the register's decided configuration, for callers that cannot wait for its lock.
+    /// A copy of the cluster identity in the ring register's decided configuration, for callers that cannot wait for
+    /// the register's lock.
     cluster_identity: Mutex<Option<ClusterIdentity>>,
-    /// The register holds an identity, if only in its vote. A frontend of release 0.4 would propose that vote
-    /// again without it.
+    /// Whether the ring register holds a cluster identity, even if only in its vote. Frontends of release 0.4 are then
+    /// refused, since they would propose that vote again without the identity.
     pub(crate) stores_identity: AtomicBool,
-    /// A frontend has found that this worker runs on a clone of a disk.
+    /// Whether a frontend has found that this worker runs on a clone of another worker's disk. The worker then refuses
+    /// calls.
     pub(crate) is_clone: AtomicBool,
     confirmation: Mutex<Option<leftovers::Confirmation>>,
     health: health::Health,
@@ -159,7 +164,7 @@ impl Engine {
         }
     }
 
-    /// Whether the store may be used.
+    /// Returns a receiver that tracks whether the store is open and may be used.
     pub fn watch_open(&self) -> watch::Receiver<bool> {
         self.open.subscribe()
     }
@@ -168,12 +173,12 @@ impl Engine {
         *self.open.borrow()
     }
 
-    /// `None` before the first opening.
+    /// Returns the identity of the worker's data, or `None` before the store is first opened.
     pub fn identity(&self) -> Option<Identity> {
         self.identity.lock().clone()
     }
 
-    /// `None` until the worker has joined a cluster that has one.
+    /// Returns the identity of the worker's cluster, or `None` until the worker has joined a cluster that has one.
     pub fn cluster_identity(&self) -> Option<ClusterIdentity> {
         *self.cluster_identity.lock()
     }
@@ -329,7 +334,8 @@ impl Engine {
         self.store.close().await;
     }
 
-    /// Runs `f` under the replica's lock, then delivers answers and wakes the tasks that have work.
+    /// Runs `f` under the replica's lock, then delivers the answers that became ready and wakes the tasks that have
+    /// work.
     fn with<R>(&self, f: impl FnOnce(&mut Replica) -> R) -> R {
         let (result, answers, work) = {
             let mut replica = self.replica.lock();
@@ -642,7 +648,7 @@ impl Engine {
         let _gate = self.pass()?;
         let holes = self.holes(from.partition..=options.last_partition);
         let mut listing = self.store.list(from, options).await?;
-        // As above.
+        // Hide leftovers of former partitions: those keys may have been deleted since.
         let replica = self.replica.lock();
         listing.keys.retain(|listed| replica.shows(listed.key.place.0, listed.key.place.1, listed.ballot));
         drop(replica);
@@ -650,14 +656,16 @@ impl Engine {
         Ok((listing, gaps))
     }
 
-    /// Call it before a page is read, since the holes may be filled and closed meanwhile.
+    /// Returns the present holes of these partitions. Call it before reading a page, since the holes may be filled and
+    /// closed while the page is read.
     fn holes(&self, partitions: RangeInclusive<PartitionId>) -> Gaps {
         let replica = self.replica.lock();
         let holed = PartitionId::all().filter(|id| partitions.contains(id) && !replica.holes(*id).is_empty());
         holed.map(|id| (id, replica.holes(id).clone())).collect()
     }
 
-    /// Records the damaged rows that a page up to `next` has met, and adds the nameless ones to its holes.
+    /// Returns the ranges in which a page that ends before `next` may lack keys: the holes in `gaps` that it reached,
+    /// and the hashes of damaged rows whose key is unreadable. Also records all the damaged rows with the replica.
     fn gaps(&self, mut gaps: Gaps, next: Option<Place>, damaged: &[DamagedRow]) -> Gaps {
         gaps.retain(|id, _| next.is_none_or(|next| *id <= next.0));
         for DamagedRow { id, damage, key } in damaged {
@@ -697,12 +705,14 @@ impl Drop for Registration {
     }
 }
 
-/// The error to log. Damaged rows are summed up once per heartbeat instead.
+/// Returns the error of a store call, if it should be logged. Damage is left out, because it is summed up once per
+/// heartbeat instead.
 fn failure<T>(outcome: &Result<T, StoreError>) -> Option<&StoreError> {
     outcome.as_ref().err().filter(|error| !matches!(error, StoreError::Damaged(_)))
 }
 
-/// Starts short, since most outages are restarts, then backs off to spare a struggling database.
+/// Creates the backoff between attempts to open the store. It starts short, since most outages are restarts, and grows
+/// to spare a struggling database.
 fn reopen_backoff() -> Backoff {
     let policy = BackoffPolicy::new(Duration::from_millis(50), Duration::from_secs(5), 0.5);
     policy.expect("constants in order").start(rand::random())

@@ -1,4 +1,5 @@
-//! `/metrics`, `/healthz` and `/readyz`.
+//! The worker's HTTP server. `/metrics` serves Prometheus, `/healthz` says that the process runs, and `/readyz` that
+//! its database is open. `/readyz?scope=replica` also requires that the worker stores writes, votes and has caught up.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,13 +19,13 @@ use tracing::debug;
 
 use crate::heartbeat::FrontendReports;
 
-/// Concurrent scrapers and health checks. Further connections wait.
+/// The most HTTP connections, from scrapers and health checks, that are served at once. Further connections wait.
 const CONNECTIONS_MAX: usize = 32;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The inputs of the pages. Cheap to clone.
+/// The shared state from which the worker's HTTP endpoints are answered. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Pages {
     metrics: Option<PrometheusHandle>,
@@ -91,7 +92,8 @@ fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
     response
 }
 
-/// Serves until it is dropped; connections under way end with the runtime.
+/// Serves the worker's HTTP endpoints until the future is dropped. Connections that are open by then end with the
+/// runtime.
 pub(crate) async fn serve(listener: TcpListener, pages: Pages) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(slot) = slots.clone().acquire_owned().await {

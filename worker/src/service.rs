@@ -1,4 +1,8 @@
-//! The Replica service: wire to domain, and nothing else.
+//! The worker's gRPC service, `Replica`. It checks the caller, converts between wire messages and domain types, and
+//! hands each call to the engine.
+//!
+//! The requests of the replication protocol arrive in batches on one `Exchange` stream, and are answered in any order.
+//! Scans, counts, pieces of large values and the ring register have calls of their own.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -31,15 +35,15 @@ use crate::store::{
     Count, Counts, DamagedRow, ListOptions, Listing, Page, PieceOf, Place, RowId, ScanOptions, StoreError,
 };
 
-/// Rows of one scan page.
+/// The most rows that one page of a scan may return.
 const SCAN_ROWS_MAX: u32 = 10_000;
-/// Scans and counts that may run at once. Others wait for as long as their callers do.
+/// The most scans and counts that run at once. Further ones wait until their turn comes or their caller gives up.
 const SCANS_MAX: usize = 32;
 
 pub(crate) struct Service {
     engine: Arc<Engine>,
     scans: Semaphore,
-    /// Ends each stream after its pending requests are answered.
+    /// When cancelled, ends each stream of requests after its pending requests are answered.
     stop: CancellationToken,
 }
 

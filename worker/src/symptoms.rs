@@ -12,14 +12,15 @@ use tracing::{info, warn};
 use crate::store::{Disk, StoreError, Usage};
 
 const SLOW_COMMIT: Duration = Duration::from_millis(100);
-/// One slow test commit may have met a checkpoint.
+/// The number of consecutive slow test commits after which slow commits are reported. A single one may just have met a
+/// PostgreSQL checkpoint.
 const SLOW_COMMITS_MIN: u32 = 5;
-/// A disk is filling if less than this is free, and less than a third of it.
+/// The free space, in bytes, below which a disk is reported as filling, provided that less than a third of it is free.
 const FREE_BYTES_LOW: u64 = 5 << 30;
-/// A restart of a frontend takes less.
+/// The time for which a frontend must be unreachable before it is reported as down. A restart of a frontend takes less.
 const FRONTEND_ABSENCE_MIN: Duration = Duration::from_secs(3);
 
-/// Since when each frontend that used to take heartbeats has not, by address.
+/// The frontends that used to accept heartbeats and have stopped, by address, each with the time at which it stopped.
 pub(crate) type Absences = Mutex<BTreeMap<String, Instant>>;
 
 pub(crate) struct Symptoms {
@@ -33,7 +34,8 @@ impl Symptoms {
         Self { tls, slow_commits: 0, last: Vec::new() }
     }
 
-    /// Adds to the engine's symptoms those of a test commit, the disk and the network.
+    /// Returns all the worker's symptoms: the engine's in `all`, and those of the test commit, the disk and the
+    /// network. Logs the conditions that have begun or ended since the last call.
     pub(crate) fn gather(
         &mut self,
         mut all: Vec<Symptom>,

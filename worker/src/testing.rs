@@ -27,8 +27,8 @@ pub const ROLE: &str = "tercet";
 const SUPERUSER: &str = "postgres";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `$1`: the server's directory, then the command that is the server. The shell holds the server
-/// until its own standard input ends.
+/// The shell script that supervises a test server. `$1` is the server's directory, and the other arguments are its
+/// command line. The script stops the server when its own standard input ends.
 const SUPERVISOR: &str = r#"
     top=$1; shift
     "$@" & server=$!
@@ -51,7 +51,8 @@ pub struct TestPostgres {
 struct Supervisor {
     shell: Child,
     stdin: Option<ChildStdin>,
-    /// Ends with the last process of the server, because all of them write to the one log.
+    /// The thread that reads the server's log. It ends with the server's last process, because all of them write to
+    /// that log.
     log: Option<JoinHandle<()>>,
 }
 
@@ -70,10 +71,11 @@ impl TestPostgres {
         SHARED.get_or_init(|| Self::start(&[]))
     }
 
-    /// A server of one's own, with `name=value` settings beside the defaults.
+    /// Starts a private PostgreSQL server, with these `name=value` settings on top of the defaults.
     ///
     /// # Panics
-    /// Where there is no PostgreSQL or it does not start; the message says what to do.
+    ///
+    /// If PostgreSQL is not installed or does not start. The message says what to do.
     pub fn start(settings: &[&'static str]) -> Self {
         let bin = find_binaries().unwrap_or_else(|| {
             panic!("these tests need PostgreSQL's server programs (initdb, postgres): install `postgresql`")
@@ -107,7 +109,7 @@ impl TestPostgres {
         self.top.path()
     }
 
-    /// A new database owned by [`ROLE`]; answers the connection string for it.
+    /// Creates a new database owned by [`ROLE`], and returns the connection string for it.
     pub fn create_database(&self) -> String {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let name = format!("test_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
@@ -116,7 +118,7 @@ impl TestPostgres {
         self.connection_string(ROLE, &name)
     }
 
-    /// The same database, as the superuser.
+    /// Rewrites a connection string of [`ROLE`] so that it connects to the same database as the superuser.
     pub fn as_superuser(&self, connection_string: &str) -> String {
         connection_string.replace(&format!("user={ROLE}"), &format!("user={SUPERUSER}"))
     }
@@ -185,7 +187,8 @@ impl TestPostgres {
         assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// Waits for the server's own word that it accepts connections. An error is its log.
+    /// Starts the server and waits until its log says that it accepts connections. On failure, returns the log as the
+    /// error.
     fn try_start(&self, deadline: Instant) -> Result<Supervisor, String> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", SUPERVISOR, "sh"]).arg(self.top.path());
@@ -226,7 +229,7 @@ impl TestPostgres {
         private_dir(self.user.as_ref())
     }
 
-    /// Has a command run as the server's user.
+    /// Sets `command` up to run as the server's user, in the server's directory.
     pub fn unprivileged<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         command.current_dir(self.top.path()).env("LC_ALL", "C");
         if let Some(user) = &self.user {
@@ -248,7 +251,8 @@ fn private_dir(user: Option<&User>) -> tempfile::TempDir {
     dir
 }
 
-/// PostgreSQL refuses to run as root; `None` when we are not root.
+/// Returns the user to run PostgreSQL as if this process is root, since PostgreSQL refuses to run as root. Returns
+/// `None` for any other user.
 fn unprivileged_user() -> Option<User> {
     if !geteuid().is_root() {
         return None;
@@ -257,7 +261,8 @@ fn unprivileged_user() -> Option<User> {
     Some(user.expect("root runs PostgreSQL as `postgres` or `nobody`; there is neither"))
 }
 
-/// In the directory that `TERCET_POSTGRES_BIN` names, as for `tercet up`, or else on this machine.
+/// Finds the directory with `initdb` and `postgres`. It is the one that `TERCET_POSTGRES_BIN` names, as for `tercet
+/// up`, or else is searched through `pg_config`, Debian's directories and `PATH`.
 fn find_binaries() -> Option<PathBuf> {
     let complete = |dir: &PathBuf| dir.join("initdb").is_file() && dir.join("postgres").is_file();
     if let Some(dir) = std::env::var_os("TERCET_POSTGRES_BIN").filter(|dir| !dir.is_empty()) {
@@ -279,8 +284,8 @@ fn find_binaries() -> Option<PathBuf> {
         .find(complete)
 }
 
-/// Runs one statement. A thread and runtime of its own, because callers are inside runtimes that
-/// may not block.
+/// Runs one SQL statement to completion. It uses a thread and a runtime of its own, because callers are inside runtimes
+/// that may not block.
 fn on_own_runtime(connection_string: String, sql: String) {
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

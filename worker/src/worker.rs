@@ -98,21 +98,21 @@ async fn serve(
     }
 }
 
-/// A worker that runs. Dropping it leaves tasks behind: [`Worker::stop`] it.
+/// A running worker. End it with [`Worker::stop`]: merely dropping it leaves its tasks running.
 pub struct Worker {
     local_addr: SocketAddr,
     metrics_addr: Option<SocketAddr>,
     engine: Arc<Engine>,
     server: JoinHandle<Result<(), RunError>>,
-    /// Ends the streams and the server.
+    /// When cancelled, ends the streams of requests and the gRPC server.
     stop_serving: CancellationToken,
-    /// Ends the engine's tasks and everything else.
+    /// When cancelled, ends all of the worker's tasks, including the engine's.
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl Worker {
-    /// Returns once the store is open and the worker is serving. Cancel-safe.
+    /// Starts a worker, and returns once its store is open and it is serving. Cancel-safe.
     pub async fn start(
         config: Config,
         store: Arc<dyn Store>,
@@ -181,7 +181,7 @@ impl Worker {
         Ok(Self { local_addr, metrics_addr, engine, server, stop_serving, stop, tasks })
     }
 
-    /// Where the Replica service listens; with the real port where 0 was asked for.
+    /// Returns the address at which the Replica service listens, with the real port if port 0 was configured.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
@@ -194,8 +194,8 @@ impl Worker {
         &self.engine
     }
 
-    /// Stops in order: no new requests, the last answers, the end of every commit, the database's
-    /// connections.
+    /// Shuts the worker down in order: stops taking requests, sends the last answers, waits for every commit to end,
+    /// and closes the database's connections.
     pub async fn stop(mut self) -> Result<(), RunError> {
         self.stop_serving.cancel();
         let result = match tokio::time::timeout(DRAIN_MAX, &mut self.server).await {

@@ -17,7 +17,8 @@ use super::Engine;
 use crate::replica::{Answer, Arrival};
 use crate::store::{PieceOf, Place, StoreError, place_of};
 
-/// Pieces in transfer at once, across all frontends. This bounds the memory for large values.
+/// The most pieces of large values that are stored or read at once, across all frontends. It bounds the memory for
+/// large values.
 const PIECES_MAX: usize = 8;
 /// How long an unreferenced body is kept after its last use.
 const SPARED: Duration = Duration::from_secs(10);
@@ -35,7 +36,8 @@ pub(super) struct Bodies {
     /// The bodies that pending requests refer to, by caller and request id.
     named: Mutex<HashMap<(u64, u64), Vec<Name>>>,
     named_len: AtomicUsize,
-    /// For each partition: written while a body is deleted, and read while one is looked up for a row.
+    /// One lock for each partition. It is held exclusively while a body is deleted, and shared while a body is looked
+    /// up for a row that will refer to it.
     deleting: Vec<RwLock<()>>,
 }
 
@@ -68,7 +70,8 @@ impl Bodies {
         self.named_len.store(named.len(), Ordering::Relaxed);
     }
 
-    /// Waits for the pieces in transfer first, which a slow disk may hold up for longer than [`SPARED`].
+    /// Ends the protection of bodies that were last used more than [`SPARED`] ago. It first waits for the pieces in
+    /// transfer, which a slow disk may hold up for longer than that.
     async fn forget_old_uses(&self, now: Instant) {
         let _all = self.turns.acquire_many(PIECES_MAX as u32).await;
         self.seen.lock().retain(|_, at| now.saturating_duration_since(*at) < SPARED);
@@ -83,7 +86,7 @@ impl Bodies {
         (!is_used).then_some(guard)
     }
 
-    /// Keeps bodies until the request is answered.
+    /// Protects these bodies from deletion until the request, given as its caller and id, is answered.
     fn name(&self, request: (u64, u64), names: Vec<Name>) {
         let mut named = self.named.lock();
         named.insert(request, names);
@@ -93,7 +96,7 @@ impl Bodies {
 
 impl Engine {
     pub(crate) async fn keep_piece(&self, at: PieceOf, piece: Piece) -> Result<(), StoreError> {
-        // Never closed.
+        // The semaphore is never closed, so acquiring it cannot fail.
         let _turn = self.bodies.turns.acquire().await;
         let _gate = self.pass()?;
         self.bodies.see((at.place, at.body.root));

@@ -1,4 +1,4 @@
-//! What the engine tells the heartbeats about its database.
+//! Watches the engine's calls to the database, and derives the symptoms that the worker's heartbeats report.
 
 use parking_lot::Mutex;
 use tercet_common::symptom::{BackgroundWork, Name, Symptom};
@@ -33,7 +33,8 @@ impl<T> Outcome for Result<T, StoreError> {
 }
 
 impl Engine {
-    /// Awaits a call of the store, and takes note of it. Not cancel-safe.
+    /// Awaits a call to the store, and records its start, end and any error in `work`, so that failing or hanging calls
+    /// are reported. Not cancel-safe.
     pub(super) async fn watched<T: Outcome>(&self, work: &Mutex<Work>, call: impl Future<Output = T>) -> T {
         let began = self.started.elapsed();
         work.lock().begin(began);
@@ -42,7 +43,8 @@ impl Engine {
         outcome
     }
 
-    /// The symptoms of the database, and whether frontends should do without it where they can.
+    /// Returns the database's symptoms, and whether it is failing so badly that frontends should leave this worker out
+    /// where they can.
     pub(crate) fn examine(&self) -> (Vec<Symptom>, bool) {
         let (mut symptoms, now) = (self.store.symptoms(), self.started.elapsed());
         let mut work_fails =

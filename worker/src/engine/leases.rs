@@ -24,7 +24,8 @@ impl Engine {
         }
     }
 
-    /// The caller holds the gate.
+    /// Writes the length of read leases to the store, if the replica wants a new length on record. The caller must hold
+    /// the engine's gate.
     pub(super) async fn record_lease(&self) {
         let Some(length) = self.with(Replica::next_lease_record) else { return };
         let outcome = self.store.keep_lease(length).await;

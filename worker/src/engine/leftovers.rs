@@ -15,18 +15,20 @@ use tracing::info;
 use super::Engine;
 use crate::replica::{Membership, Role};
 
-/// How long the configuration must stay unchanged.
+/// The time for which the ring configuration must stay unchanged before the rows of former partitions are deleted.
 const REST: Duration = Duration::from_secs(60);
-/// Rows per statement, and the pause after it as a multiple of its duration.
+/// The most leftover rows that one statement deletes. `PAUSE_FACTOR` is the pause after each statement, as a multiple
+/// of its duration.
 const ROWS_MAX: usize = 1_000;
 const PAUSE_FACTOR: u32 = 4;
 
-/// How long a confirmation counts. Each reply of the active frontend replaces it.
+/// The time for which a [`Confirmation`] stays valid. Each heartbeat reply of the active frontend replaces it.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The active frontend's word that all replicas of these partitions are up and hold them.
+/// The active frontend's confirmation that all present replicas of some partitions are up and hold them, so that this
+/// worker may delete its leftover rows of those partitions.
 pub(super) struct Confirmation {
-    /// The configuration that names those replicas.
+    /// The number of the ring configuration for which the confirmation holds.
     number: Epoch,
     partitions: BTreeSet<PartitionId>,
     at: Instant,
@@ -55,7 +57,8 @@ fn partitions(membership: &Membership) -> Vec<PartitionId> {
 }
 
 impl Engine {
-    /// Takes a [`Confirmation`] from a heartbeat's reply.
+    /// Records the active frontend's [`Confirmation`], from a heartbeat's reply, that these partitions are safely held
+    /// by their replicas in configuration `number`.
     pub(crate) fn confirm_partitions(&self, number: Epoch, partitions: BTreeSet<PartitionId>) {
         *self.confirmation.lock() = Some(Confirmation { number, partitions, at: Instant::now() });
     }
@@ -144,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_are_what_the_worker_is_no_replica_of_in_a_ring_at_rest() {
+    fn leftovers_are_the_partitions_of_other_workers_in_a_stable_ring() {
         let id = |name: &str| WorkerId::new(name).unwrap();
         let members = ["w1", "w2", "w3", "w4"].map(|name| Member::named(id(name), 16, ""));
         let mut config = RingConfig::new("c", Epoch(1), REPLICAS, members.to_vec()).unwrap();

@@ -1,5 +1,4 @@
-//! The engine's metric handles, looked up once. What concerns the database itself is measured by
-//! the store.
+//! The engine's metric handles, which are looked up once. The store measures the database itself.
 
 use metrics::{Counter, Gauge, Histogram};
 use tercet_common::ReplicaReply;
@@ -39,7 +38,7 @@ impl Outcome {
 }
 
 pub(super) struct EngineMetrics {
-    /// By [`Op`] and [`Outcome`].
+    /// The counters of answered requests, indexed by [`Op`] and then by [`Outcome`].
     requests: [[Counter; 3]; Op::ALL.len()],
     request_seconds: [Histogram; Op::ALL.len()],
     queued_writes: Gauge,
@@ -49,7 +48,8 @@ pub(super) struct EngineMetrics {
     cache_bytes: Gauge,
     cache_rows: Gauge,
     read_only: Gauge,
-    /// Incremented rather than set, because a frontend in the same process shares this counter.
+    /// The counter of clock conflicts. It is incremented rather than set, because a frontend in the same process shares
+    /// it.
     pub(super) clock_conflicts: Counter,
 }
 

@@ -45,7 +45,8 @@ impl Engine {
         Err(self.start_afresh(&loss))
     }
 
-    /// Asks for a new engine, and returns the error that keeps this one closed until then.
+    /// Signals that the worker must restart with a new engine, and returns the error that keeps this engine's store
+    /// closed until then.
     fn start_afresh(&self, reason: &str) -> StoreError {
         self.renewing.store(false, Ordering::Relaxed);
         self.replaced.cancel();

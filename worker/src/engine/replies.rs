@@ -15,26 +15,27 @@ use tercet_proto::convert::reply_to_wire;
 use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX, v1};
 use tokio::sync::Notify;
 
-/// Requests of one stream that may be without an answer; one more is answered BUSY.
+/// The most requests of one stream that may be unanswered. Further ones are answered BUSY.
 pub(crate) const UNANSWERED_MAX: usize = 32_768;
 /// Limits on the answers queued for a slow stream. Above them its requests are not read.
 const BACKLOG_LEN_MAX: usize = UNANSWERED_MAX;
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The assumed size of a reply without a row.
+/// The assumed size, in bytes, of a reply without a row.
 const REPLY_WEIGHT: usize = 64;
 /// The assumed size of an entry in a digest, a journal or peer progress.
 const ENTRY_WEIGHT: usize = 64;
 
-/// Well below the frontend's `replica-timeout`.
+/// The interval between keepalives on a stream with unanswered requests. It is well below the frontend's
+/// `replica-timeout`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 struct State {
     ready: VecDeque<(u64, ReplicaReply)>,
     bytes: usize,
-    /// Received requests whose answers have not been sent.
+    /// The number of received requests whose answers have not been sent.
     unanswered: usize,
-    /// No more requests will come.
+    /// Whether the stream has stopped receiving requests.
     finished: bool,
     is_sign_due: bool,
 }
@@ -48,16 +49,17 @@ impl State {
 #[derive(Default)]
 pub(crate) struct ReplyQueue {
     state: Mutex<State>,
-    /// Wakes the one sender.
+    /// Wakes the task that sends the stream's answers, when there is something to send.
     ready: AtomicWaker,
-    /// Wakes the one receiver, when answers have left.
+    /// Wakes the task that receives the stream's requests, when a full queue has handed out answers.
     capacity: Notify,
     /// Wakes [`Self::send_keepalives`].
     asked: Notify,
 }
 
 impl ReplyQueue {
-    /// Counts requests that came in, and says how many of them are within the bound.
+    /// Counts newly received requests as unanswered, and returns how many of them fit within [`UNANSWERED_MAX`]. The
+    /// caller must answer the others too, as busy.
     pub(crate) fn expect(&self, requests: usize) -> usize {
         let mut state = self.state.lock();
         let capacity = UNANSWERED_MAX.saturating_sub(state.unanswered);
@@ -66,7 +68,8 @@ impl ReplyQueue {
         capacity.min(requests)
     }
 
-    /// Has keepalives sent for as long as it is polled. An idle stream needs no timer.
+    /// Schedules keepalives while the stream has unanswered requests. The future never completes, and runs no timer
+    /// while the stream is idle.
     pub(crate) async fn send_keepalives(&self) {
         loop {
             self.asked.notified().await;
@@ -93,13 +96,14 @@ impl ReplyQueue {
         self.ready.wake();
     }
 
-    /// No more requests will come: once all are answered, [`Self::poll_batch`] ends.
+    /// Records that no more requests will come. [`Self::poll_batch`] ends the stream once all requests are answered.
     pub(crate) fn finish(&self) {
         self.state.lock().finished = true;
         self.ready.wake();
     }
 
-    /// All ready replies, up to the bounds of a batch. For one task at a time.
+    /// Takes the ready replies, up to the limits of one batch. An empty batch is a keepalive, and `None` means that the
+    /// stream is finished. Only one task may poll at a time.
     pub(crate) fn poll_batch(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<v1::Reply>>> {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_sign_due) {
@@ -127,7 +131,8 @@ impl ReplyQueue {
         Poll::Ready(Some(state.ready.drain(..n).map(|(id, reply)| reply_to_wire(id, reply)).collect()))
     }
 
-    /// Waits until the stream has taken enough of its answers. Cancel-safe. For one task at a time.
+    /// Waits until the backlog of unsent answers is within its limits, so that more requests may be read. Cancel-safe.
+    /// Only one task may wait at a time.
     pub(crate) async fn wait_for_capacity(&self) {
         while self.state.lock().is_full() {
             self.capacity.notified().await;
@@ -184,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_takes_all_that_is_ready_within_its_bounds() {
+    fn a_batch_takes_all_ready_replies_within_its_limits() {
         let queue = ReplyQueue::default();
         let n = BATCH_LEN_MAX + 3;
         assert_eq!(queue.expect(n + 3), n + 3);
@@ -209,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_may_leave_only_so_much_unanswered() {
+    fn unanswered_requests_of_a_stream_are_limited() {
         let queue = ReplyQueue::default();
         assert_eq!(queue.expect(UNANSWERED_MAX - 1), UNANSWERED_MAX - 1);
         assert_eq!(queue.expect(3), 1);

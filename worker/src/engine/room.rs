@@ -16,13 +16,15 @@ impl Engine {
         room
     }
 
-    /// Checks that so many bytes of a large value from another replica fit on the disk.
+    /// Measures the disk, and checks that it has room for `bytes` bytes of a large value that is copied from another
+    /// replica.
     pub(crate) fn check_room(&self, partition: PartitionId, bytes: u64) -> Result<(), Refusal> {
         self.measure_room();
         self.replica.lock().check_room(partition, bytes)
     }
 
-    /// The space for a heartbeat. `None` if the worker cannot see its disk, or has not measured its data yet.
+    /// Returns the worker's free and used disk space, for a heartbeat. Returns `None` if the worker cannot see its
+    /// disk, or has not measured its data yet.
     pub(crate) fn space(&self) -> Option<WorkerSpace> {
         let room = self.measure_room()?;
         let sizes = Some(self.store.partition_bytes()).filter(|sizes| !sizes.is_empty())?;

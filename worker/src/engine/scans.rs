@@ -1,4 +1,4 @@
-//! One scan of the replica as calls to the store.
+//! Carries out the replica's scan jobs by making the matching calls to the store.
 
 use super::verify;
 use crate::replica::{ScanJob, ScanResult, SummaryFold};

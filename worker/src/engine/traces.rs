@@ -12,12 +12,13 @@ pub(crate) struct Traces(Table<(u64, u64), Traced>);
 
 struct Traced {
     spans: Vec<Span>,
-    /// The version that it writes, if any.
+    /// The place and ballot of the version that the traced request writes, if it is a put.
     put: Option<(Place, Ballot)>,
 }
 
 impl Traces {
-    /// Starts a span under each parent. [`Self::answered`] must follow.
+    /// Starts a span for a newly arrived request under each of its trace parents. `name` is the request's caller and
+    /// id. [`Self::answered`] must be called for the request later.
     pub(crate) fn arrived(&self, name: (u64, u64), request: &ReplicaRequest, traceparents: &[String]) {
         let Some((kind, key)) = describe(request) else { return };
         let parents = traceparents.iter().take(BATCH_LEN_MAX).filter_map(|parent| Span::remote(parent));

@@ -6,11 +6,13 @@ use tercet_common::{KeyHash, PartitionId, Piece, Row};
 
 use crate::store::{Damage, PieceOf, Place, Store, StoreError, Stretch, digest_entry, row_id};
 
-/// One call ends after this many rows, or about this many bytes, so that clients' reads get their turn.
+/// The most rows that one call verifies. A call also ends after about `BYTES_MAX` bytes, so that clients' reads get
+/// their turn.
 const ROWS_MAX: usize = 512;
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The condition of the rows with the first of these sorted hashes.
+/// Reads the rows with these sorted hashes, including the pieces of large values, and reports each row's condition. It
+/// may stop early: the result's `next` is then the first hash that was not checked.
 pub(super) async fn rows(
     store: &dyn Store,
     partition: PartitionId,

@@ -5,19 +5,22 @@ use std::time::Duration;
 
 use crate::store::StoreError;
 
-/// One error or timeout may be about one row.
+/// The number of consecutive errors after which the database counts as failing. A single error or timeout may concern
+/// just one row.
 const ERRORS_MIN: u32 = 3;
 /// Calls count as hung if none has ended for this long, or if one has run for three times as long.
 const HUNG_AFTER: Duration = Duration::from_secs(5);
-/// Frontends leave the worker out for this long after a failure. Then the writes that it has missed test it again.
+/// The time after a failure for which frontends leave the worker out. After that, the writes that it has missed test it
+/// again.
 const LEFT_OUT: Duration = Duration::from_secs(10);
-/// The failure is shown for longer, which bridges that test.
+/// The time for which a failure is reported as a symptom. It is longer than [`LEFT_OUT`], so that the symptom stays
+/// while the worker is tested again.
 const SHOWN: Duration = Duration::from_secs(16);
 
-/// One kind of call: writes or reads.
+/// The running calls and recent failures of one kind of database call: either writes or reads.
 #[derive(Default)]
 pub(super) struct Work {
-    /// When each call began, the earliest first.
+    /// The start times of the running calls, earliest first.
     under_way: Vec<Duration>,
     /// When a call last ended, or began while none was under way.
     progressed_at: Duration,
@@ -51,7 +54,8 @@ impl Work {
         self.is_hung(now) || self.failure.as_ref().is_some_and(|(at, _)| now < *at + LEFT_OUT)
     }
 
-    /// Completes the sentence "its writes …".
+    /// Describes a recent failure or a hang, in words that complete the sentence "its writes …" or "its reads …".
+    /// Returns `None` if there is neither.
     pub(super) fn trouble(&self, now: Duration) -> Option<String> {
         let failure = self.failure.as_ref().filter(|(at, _)| now < *at + SHOWN);
         failure
@@ -103,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn one_hung_call_does_not_hide_behind_others() {
+    fn a_hung_call_is_detected_while_others_complete() {
         let mut work = Work::default();
         work.begin(Duration::ZERO);
         let fails = [1, 2, 3].map(|times| {

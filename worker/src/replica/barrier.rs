@@ -12,24 +12,25 @@
 
 use std::collections::VecDeque;
 
-/// The generation in which a write was accepted. Handed back when the write ends.
+/// The barrier generation in which a write was accepted. The write hands it to [`Barrier::leave`] when it ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Generation(u64);
 
-/// A waiter's position. It passes when every generation below it is empty.
+/// A waiter's position in a [`Barrier`]. The waiter passes once all writes of the generations below this number have
+/// ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Mark(u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Barrier {
-    /// Number of the generation at the front of `counts`; all below are empty.
+    /// The number of the generation at the front of `counts`. All writes of lower generations have ended.
     first: u64,
-    /// Writes under way per generation. The last one is open.
+    /// The number of unfinished writes in each generation, oldest first. New writes join the last generation.
     counts: VecDeque<u32>,
 }
 
 impl Barrier {
-    /// Counts an accepted write.
+    /// Counts a newly accepted write, and returns the generation to give to [`Self::leave`] when the write ends.
     pub(super) fn enter(&mut self) -> Generation {
         if self.counts.is_empty() {
             self.counts.push_back(0);
@@ -57,12 +58,12 @@ impl Barrier {
         Mark(self.first + self.counts.len().saturating_sub(1) as u64)
     }
 
-    /// Whether all that was accepted before the mark has ended.
+    /// Whether every write that was accepted before `mark` was taken has ended.
     pub(super) fn passed(&self, mark: Mark) -> bool {
         self.first >= mark.0
     }
 
-    /// Whether nothing is under way.
+    /// Whether every accepted write has ended.
     pub(super) fn is_idle(&self) -> bool {
         self.counts.iter().all(|count| *count == 0)
     }

@@ -26,11 +26,12 @@ use super::sync_job::Mutation;
 use super::{Replica, RowId, Ticket};
 use crate::store::{CommitOutcome, Damage, PartitionChange, RowOutcome, StoreError};
 
-/// Names a change between [`Replica::next_change`] and [`Replica::on_change`].
+/// Identifies a running change to a partition, from [`Replica::next_change`] until its outcome is given to
+/// [`Replica::on_change`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ChangeId(u64);
 
-/// An accepted sync job that writes.
+/// An accepted sync request that writes to one partition, and has not been sent to the store yet.
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) ticket: Ticket,
@@ -42,12 +43,13 @@ pub(super) struct Change {
     pub(super) mutation: Mutation,
 }
 
-/// A change under way.
+/// A change that has been handed to the store, with the state needed to apply its outcome.
 #[derive(Debug)]
 pub(super) struct Changing {
     end: End,
     sent: PartitionChange,
-    /// The copy's progress once this change is durable.
+    /// The progress that the partition's copy will have made once this change is durable. `None` if the worker is not
+    /// copying the partition.
     copying: Option<Copying>,
 }
 
@@ -80,7 +82,7 @@ impl Change {
 /// Why a change ends without being sent to the store.
 enum NotSent {
     Refused(Refusal),
-    /// The copy of this epoch has finished.
+    /// The partition's copy has already finished in this epoch, so no further copy may begin.
     Whole,
 }
 
@@ -110,8 +112,8 @@ impl ChangeQueue {
 }
 
 impl Replica {
-    /// The next change; `None` when none may start. Several may be under way, each on another
-    /// partition. Call [`Self::on_change`] when it has ended.
+    /// Takes the next change for the driver to write to the store, or returns `None` if none may start. Several changes
+    /// may run at once, each on a different partition. Call [`Self::on_change`] when the store's call has ended.
     pub fn next_change(&mut self) -> Option<(ChangeId, PartitionChange)> {
         while self.work().change {
             let change = self.changes.waiting.pop_front()?;
@@ -124,7 +126,8 @@ impl Replica {
                     if !knows {
                         return Some((id, sent));
                     }
-                    // Copying an empty partition thus costs only one transaction, at its end.
+                    // A change without a durable effect succeeds without the store. So copying an empty partition costs
+                    // only one transaction, at its end.
                     self.on_change(id, CommitOutcome::Committed { journal_seq: 0, rows: Vec::new() });
                 }
                 Err(not_sent) => {
@@ -216,7 +219,8 @@ impl Replica {
                 let damaged = Vec::from_iter(damaged.map(|(row, _)| RowId::of(&row.key)));
                 // A row lost to a hash collision was not copied, so the copy does not advance.
                 self.change_committed(sent, copying.filter(|_| !collided));
-                // Such a row may be a put of the joint epoch, so it is not evicted. It abstains until a scrub.
+                // A damaged row may be a put of the joint epoch, so it is not evicted. The replica abstains on its key
+                // until a scrub repairs it.
                 damaged.into_iter().for_each(|row_id| self.found(row_id, Damage::Header));
                 match collided {
                     false => ReplicaReply::Synced(Box::new(SyncReply::Done)),

@@ -13,7 +13,8 @@ use tercet_common::Row;
 use super::{Replica, RowId};
 use crate::store::Conflict;
 
-/// The most conflicts waiting to be saved. More would add no information.
+/// The maximum number of conflicts that wait to be saved. Further ones are only counted, since they would add no
+/// information.
 const WAITING_MAX: usize = 8;
 
 #[derive(Default)]
@@ -42,7 +43,8 @@ impl Replica {
         }
     }
 
-    /// Checks an incoming row against the cached one.
+    /// Compares an incoming row with the cached version of its key, if there is one. If their clocks contradict their
+    /// ballots, counts a conflict and queues both versions to be saved.
     pub(super) fn meet(&mut self, row_id: &RowId, row: &Row) {
         let Some(stored) = self.cache.peek(row_id).and_then(Option::as_deref) else { return };
         if !row.contradicts(stored) {
@@ -56,7 +58,8 @@ impl Replica {
         }
     }
 
-    /// The next conflict to save. No request waits for this.
+    /// Takes the next pair of conflicting versions for the driver to save for inspection. No request waits for the
+    /// save. While the store is not open, the pair is dropped and `None` is returned.
     pub fn next_conflict(&mut self) -> Option<Conflict> {
         self.conflicts.waiting.pop_front().filter(|_| self.is_open())
     }

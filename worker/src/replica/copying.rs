@@ -21,17 +21,19 @@ use tercet_common::{Ballot, Epoch, KeyHash};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Copying {
-    /// The joint epoch. Whatever was accepted in it is shown.
+    /// The joint epoch in which the worker joins the partition. Versions with a ballot of this epoch or a later one are
+    /// never hidden.
     pub(super) since: Epoch,
-    /// The id of the copy that began last. Once set, the flush ballot comes from its sources.
+    /// The id of the copy that began last, or `None` if none has begun. Once a copy has begun, the partition's flush
+    /// ballot comes from the copy's sources and is no longer hidden.
     pub(super) begun: Option<u64>,
     pub(super) copied: Copied,
 }
 
-/// How far the copy has come.
+/// The range of a partition's key hashes that a joining replica has copied so far.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Copied {
-    /// All hashes below this one.
+    /// The rows of all key hashes below this one have been copied.
     Below(KeyHash),
     All,
 }
@@ -41,8 +43,9 @@ impl Copied {
 }
 
 impl Copying {
-    /// The initial state for the joint epoch `since`. `finished` is the last epoch in which a copy
-    /// finished.
+    /// Creates the copy state of a replica that joins in the joint epoch `since`. `finished` is the last epoch in which
+    /// a copy of the partition finished: if it equals `since` the copy is complete, and otherwise it starts from the
+    /// beginning.
     pub(super) fn new(since: Epoch, finished: Epoch) -> Self {
         let whole = finished == since && !mutants::on(Mutant::CopyAfterFinish);
         Self { since, begun: None, copied: if whole { Copied::All } else { Copied::NOTHING } }

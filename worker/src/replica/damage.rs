@@ -1,7 +1,8 @@
-//! The damaged copies that a replica knows of. The rules: `docs/protocol/damage.md#damaged-copies`.
+//! Tracks the damaged copies of keys that a replica has found. The rules are in
+//! `docs/protocol/damage.md#damaged-copies`.
 //!
-//! Every read checks for itself, so this list only says what needs repair, and which writes may replace it.
-//! What a restart forgets is found again.
+//! Every read checks its own row for damage. So the findings only say which rows need repair, and which writes may
+//! replace them. They are kept in memory only: damage that a restart forgets is found again.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
@@ -15,36 +16,40 @@ use super::partition::Partition;
 use super::{Replica, Role};
 use crate::store::Damage;
 
-/// The most findings per partition. Repairs make room for the others.
+/// The maximum number of damaged copies that are tracked for one partition. Further ones are ignored until repairs make
+/// room.
 const FINDINGS_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Finding {
-    /// No version of the key above this was ever stored here.
+    /// An upper bound on the damaged row's ballot: this replica has never stored a higher version of the key.
     pub(super) bound: Ballot,
-    /// The ballot of the row, if that is intact and its pieces are not. Zero once it has been replaced.
+    /// The row's ballot, if the row is intact but the pieces of its large value are damaged. It becomes zero when the
+    /// row is replaced by one that may name the same pieces. `None` if the row itself is damaged.
     pub(super) pieces_of: Option<Ballot>,
 }
 
-/// For heartbeats and metrics.
+/// A summary of the damage that a replica has found, for heartbeats and metrics.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DamageReport {
-    /// Those that need a scrub.
+    /// The partitions that need a scrub because they have damaged copies or holes. Only partitions of which this worker
+    /// is a full replica are listed.
     pub partitions: Vec<PartitionId>,
-    /// The damaged copies in them.
+    /// The number of known damaged copies in the partitions that need a scrub.
     pub copies: u64,
-    /// All that were found, repaired or not.
+    /// The number of damaged copies found since the worker started, including those that have been repaired.
     pub found: u64,
 }
 
 impl Partition {
-    /// Whether no put that was accepted here can have had this ballot. That exposes a damaged row without a
-    /// checksum, which no later put would outrank.
+    /// Whether `ballot` is of a later epoch than any put that this replica can have accepted for the partition. Such a
+    /// ballot exposes a damaged row that has no checksum, and that no later put would outrank.
     pub(super) fn is_impossible(&self, ballot: Ballot) -> bool {
         ballot.epoch > self.promise.epoch.max(self.highest.epoch)
     }
 
-    /// Notes a committed row. It repairs the key's copy, unless it may name the same damaged pieces again.
+    /// Clears a key's recorded damage because `row` was committed for it. If the damage was in the pieces of a large
+    /// value and the new row also has a body, a finding remains, since the row may name the same pieces.
     pub(super) fn stored(&mut self, hash: KeyHash, row: &Row) {
         if self.damaged.remove(&hash).is_some_and(|finding| finding.pieces_of.is_some())
             && row.content.body().is_some()
@@ -62,7 +67,8 @@ impl Partition {
 }
 
 impl Replica {
-    /// Records damage that a call to the store has met.
+    /// Records that a call to the store found this row damaged, so that it gets repaired, and drops the row from the
+    /// cache.
     pub fn found(&mut self, row_id: RowId, damage: Damage) {
         self.cache.remove(&row_id);
         let partition = &mut self.partitions[row_id.partition.index()];
@@ -78,7 +84,8 @@ impl Replica {
         }
     }
 
-    /// Records what a scan has found out.
+    /// Updates a partition's recorded damage from the entries of a scan. Damaged rows are recorded, rows that were read
+    /// without finding damage are cleared, and unread rows stay as they were.
     pub(super) fn examined(&mut self, partition: PartitionId, entries: &[DigestEntry]) {
         for &DigestEntry { hash, ballot, condition, .. } in entries {
             let row_id = RowId { partition, hash };
@@ -94,7 +101,8 @@ impl Replica {
         }
     }
 
-    /// Forgets the findings of rows that a digest from `from` to `next` no longer shows.
+    /// Forgets the recorded damage of rows that no longer exist. `entries` is a digest, sorted by hash, of the hashes
+    /// from `from` up to but excluding `next`, or to the partition's end if `next` is `None`.
     pub(super) fn forget_deleted(
         &mut self,
         id: PartitionId,
@@ -130,7 +138,7 @@ impl Replica {
         &self.partitions[id.index()].holes
     }
 
-    /// The partitions that it is a full replica of.
+    /// Returns the partitions of which this worker is a full replica, or all partitions while it has no configuration.
     pub(super) fn replicated(&self) -> impl Iterator<Item = PartitionId> {
         let all = PartitionId::all().take(self.partitions.len());
         all.filter(|id| self.membership.place(*id).is_none_or(|place| place.role == Role::Replica))

@@ -18,19 +18,21 @@ const RECORD_RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Leases {
-    /// The latest time that the driver has named.
+    /// The latest time that the driver has passed in, on the driver's clock. It never goes back.
     now: Duration,
-    /// When each holder's lease ends, by partition.
+    /// The time at which each holder's lease ends on each partition. The vectors are indexed by partition.
     ends: BTreeMap<Incarnation, Vec<Duration>>,
-    /// Leases from before the store was opened may last until then. Their holders are unknown.
+    /// The time until which leases granted before the store was opened may last. Their holders are unknown, so every
+    /// frontend waits for them.
     inherited_end: Duration,
-    /// The earliest end that a request waits for.
+    /// The earliest end of a lease that a request is waiting for, or `None` if no request waits.
     timer: Option<Duration>,
-    /// The store has at least this length on record, and no lease has longer to run.
+    /// The longest lease that may be granted. The store has at least this length on record, so a restarted worker waits
+    /// long enough. No granted lease has longer to run.
     recorded: Duration,
-    /// The longest length asked for since the last lease was given back.
+    /// The lease length that should be on record: the longest one requested since the last holder gave its lease back.
     wanted: Duration,
-    /// The length that is being stored.
+    /// The lease length that is being written to the store, or `None` if no such write is running.
     recording: Option<Duration>,
     retry_at: Duration,
 }
@@ -47,7 +49,8 @@ impl Leases {
             && self.now >= self.retry_at
     }
 
-    /// Whether another frontend than `promised` may hold a lease on the partition. If so, the timer is set.
+    /// Whether a frontend other than `promised` may still hold a lease on the partition. If so, sets the lease timer to
+    /// fire no later than that lease's end.
     pub(super) fn wait_for_others(&mut self, id: PartitionId, promised: Incarnation) -> bool {
         let others = self.ends.iter().filter(|(holder, _)| **holder != promised);
         let end = others.map(|(_, ends)| ends[id.index()]).fold(self.inherited_end, Duration::max);
@@ -59,7 +62,8 @@ impl Leases {
 }
 
 impl Continuation {
-    /// Whether its answer leads to writes that the holder of a lease would not know of.
+    /// Whether this waiting request must also wait for other frontends' leases to end. It must if its answer leads to
+    /// writes that a lease's holder would not know of: a prepare, or a scan in a joint epoch.
     pub(super) fn waits_for_leases(&self, is_joint: bool) -> bool {
         match self {
             Self::AnswerPrepared => !mutants::on(Mutant::ClaimPastLease),
@@ -71,7 +75,8 @@ impl Continuation {
 }
 
 impl Replica {
-    /// Takes the length that the store has on record. Call it with each [`Self::open`].
+    /// Adopts the lease length that the store has on record, and assumes that unknown frontends hold leases for that
+    /// long from `now_us`. Call it with each [`Self::open`].
     pub fn inherit_leases(&mut self, recorded: Duration, now_us: u64) {
         self.leases.at(now_us);
         self.leases.recorded = recorded;
@@ -80,7 +85,9 @@ impl Replica {
         }
     }
 
-    /// Returns the length that is granted.
+    /// Grants or renews a read lease on the partitions that are promised to the holder, and returns the granted length.
+    /// That is at most the length on record in the store, and may be zero. A request for length zero gives the lease
+    /// back.
     pub(super) fn lease(&mut self, LeaseRequest { holder, length }: LeaseRequest) -> Duration {
         let (leases, length) = (&mut self.leases, length.min(LEASE_MAX));
         leases.ends.retain(|_, ends| ends.iter().any(|end| *end > leases.now));
@@ -108,13 +115,15 @@ impl Replica {
         self.release_lease_waiters();
     }
 
-    /// Until when other frontends would wait for this one's lease on the partition.
+    /// Returns the time, on the driver's clock, until which other frontends would wait for `holder`'s lease on the
+    /// partition. Leases inherited from before the store was opened count too.
     pub fn lease_end(&self, id: PartitionId, holder: Incarnation) -> Duration {
         let granted = self.leases.ends.get(&holder).map_or(Duration::ZERO, |ends| ends[id.index()]);
         granted.max(self.leases.inherited_end)
     }
 
-    /// When to call [`Self::on_lease_timer`]. `None`: no request waits for the end of a lease.
+    /// Returns the time, on the driver's clock, at which to call [`Self::on_lease_timer`]. Returns `None` if no request
+    /// waits for the end of a lease.
     pub fn lease_timer(&self) -> Option<Duration> {
         self.leases.timer
     }
@@ -130,7 +139,8 @@ impl Replica {
         }
     }
 
-    /// The length to put on record now, if any. Call [`Self::on_lease_record`] when that has ended.
+    /// Returns the lease length that the driver should write to the store, if a write is due. Call
+    /// [`Self::on_lease_record`] when the write has ended.
     pub fn next_lease_record(&mut self) -> Option<Duration> {
         let length = self.work().lease_record.then_some(self.leases.wanted)?;
         // From here on the store may hold either length.

@@ -5,15 +5,16 @@ use tercet_common::{Epoch, PartitionId, RingConfig, WorkerId};
 /// This worker's role in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Not one of its replicas.
+    /// The worker is neither a replica of the partition nor joining it.
     Stranger,
-    /// A full replica: it has everything that it ever acknowledged.
+    /// The worker is a full replica of the partition: it has every write that it ever acknowledged.
     Replica,
-    /// It is copying the partition during a ring change. Rows that it held before do not count.
+    /// The worker is copying the partition during a ring change. Rows that it held before joining do not count.
     Joining,
 }
 
-/// A partition in the held configuration.
+/// One partition's entry in the worker's ring configuration: its epoch, whether that epoch is joint, and this worker's
+/// role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
     pub epoch: Epoch,
@@ -29,14 +30,14 @@ pub struct Membership(Option<Held>);
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Held {
     number: Epoch,
-    /// The configuration lists this worker's id with another uuid. Its rows may be the last copy of
-    /// some data.
+    /// Whether the configuration lists this worker's id with another uuid, that is, with other data. This worker's rows
+    /// may then be the last copy of some keys.
     displaced: bool,
     places: Box<[Place]>,
 }
 
 impl Membership {
-    /// The roles of the worker with this `id` and `uuid`.
+    /// Works out the role that `config` gives, in each partition, to the worker with this `id` and data `uuid`.
     pub fn from_config(config: &RingConfig, id: &WorkerId, uuid: &str) -> Self {
         let me = config.index_of_identity(id, uuid).and_then(|index| u16::try_from(index).ok());
         let place = |partition| {
@@ -56,7 +57,8 @@ impl Membership {
         }))
     }
 
-    /// The number of the configuration.
+    /// Returns the number of the ring configuration that these roles come from, or `None` if the worker has no
+    /// configuration yet.
     pub fn number(&self) -> Option<Epoch> {
         self.0.as_ref().map(|held| held.number)
     }
@@ -69,7 +71,8 @@ impl Membership {
         self.0.as_ref().map(|held| held.places[partition.index()])
     }
 
-    /// Whether it is a replica, old or new.
+    /// Whether this worker is a full or a joining replica of the partition. A worker without a configuration counts as
+    /// a replica of every partition.
     pub fn contains(&self, partition: PartitionId) -> bool {
         self.place(partition).is_none_or(|place| place.role != Role::Stranger)
     }

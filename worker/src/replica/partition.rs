@@ -1,4 +1,8 @@
-//! The state of one partition.
+//! The state that a replica keeps in memory for one partition: its promise, GC threshold and flush ballot, the progress
+//! of a copy, known damage, and the requests that wait.
+//!
+//! The promise and the GC threshold are each kept twice. One value binds as soon as a request raises it, and the other
+//! says how much of that is known to be durable.
 
 use std::collections::BTreeMap;
 
@@ -18,40 +22,45 @@ use crate::store::{PartitionChange, PartitionRecord};
 
 #[derive(Debug, Default)]
 pub(super) struct Partition {
-    /// Binding from the moment it was seen. Set by [`Self::raise`] only.
+    /// The lowest (epoch, term) that the replica still accepts for this partition. It binds from the moment that it is
+    /// seen, before it is durable. Only [`Self::raise`] sets it.
     pub(super) promise: Promise,
-    /// The replica's count of raised promises when this one was raised.
+    /// The value of the replica's counter of raised promises when this partition's promise was last raised. It lets a
+    /// read-index check ask only for the promises raised since its last answer.
     pub(super) raised_at: u64,
     /// The highest promise known to be durable.
     pub(super) durable: Promise,
-    /// Binding from the moment it was seen.
+    /// The ballot at or below which tombstones may have been collected, so that a key without a row takes only higher
+    /// puts. It binds from the moment that it is seen, before it is durable.
     pub(super) gc_threshold: Ballot,
     /// The highest GC threshold known to be durable. Only this is reported to others.
     pub(super) durable_gc_threshold: Ballot,
     /// The committed flush ballot. Read it through [`Self::flush_of`].
     pub(super) flush: Ballot,
     pub(super) flush_clock: VectorClock,
-    /// The highest ballot that is committed, and its clock.
+    /// The highest ballot that has been committed in this partition. `vector` is the vector clock that goes with it.
     pub(super) highest: Ballot,
     pub(super) vector: VectorClock,
-    /// Set while the worker is a joining replica.
+    /// The progress of this partition's copy while the worker is a joining replica, and otherwise `None`.
     pub(super) copying: Option<Copying>,
-    /// The last epoch in which a copy finished. Durable.
+    /// The last epoch in which a copy of this partition to this worker finished. The value is durable.
     pub(super) copied: Epoch,
     pub(super) damaged: BTreeMap<KeyHash, Finding>,
     pub(super) holes: Holes,
-    /// Changes that are accepted and not ended.
+    /// The number of changes (sync requests that write) to this partition that have been accepted and have not ended.
     pub(super) changes: usize,
-    /// How many of those begin a copy.
+    /// The number of unfinished changes that begin a copy of this partition. Flushes are refused while there is one.
     pub(super) beginning: usize,
-    /// Accepted writes and changes that have not ended.
+    /// Tracks the partition's unfinished writes and changes, so that a request can wait for those accepted before it.
     pub(super) barrier: Barrier,
-    /// How many commits that concern the partition have ended.
+    /// The number of commits and changes to this partition that have ended. A read fills the cache only if this number
+    /// did not change while it ran.
     pub(super) commits_ended: u64,
-    /// The replica's count of ended changes when this partition's last one ended.
+    /// The value of the replica's counter of ended changes when this partition's last change ended. A commit uses it to
+    /// detect that it raced a change.
     pub(super) changed_at: u64,
     pub(super) waiting: Vec<PromiseWaiter>,
-    /// Whether it is queued to have its promise persisted.
+    /// Whether the partition is in the replica's queue of promises to make durable.
     pub(super) unkept: bool,
 }
 
@@ -105,7 +114,8 @@ impl Partition {
         self.copying = self.copying.map(|copying| Copying::new(copying.since, self.copied));
     }
 
-    /// Applies a new configuration. Returns whether the worker has just become a joining replica.
+    /// Applies the partition's entry in a new ring configuration: raises the promise to its epoch, and starts or drops
+    /// the copy state. Returns whether the worker has just become a joining replica.
     pub(super) fn hold(&mut self, place: Place, raised: &mut u64) -> bool {
         self.raise(fence(place.epoch), raised);
         let copying = self.copying.filter(|copying| copying.since == place.epoch);
@@ -133,7 +143,7 @@ impl Partition {
         self.vector.follow(&mut self.highest, ballot, clock);
     }
 
-    /// Whether the change would have no durable effect.
+    /// Whether everything in `change` is durable already, so that it need not be sent to the store.
     pub(super) fn knows(&self, change: &PartitionChange) -> bool {
         let PartitionChange {
             partition: _,

@@ -1,4 +1,8 @@
-//! Promises: prepare, get-for-write, and the fence of a new epoch.
+//! Handles the requests that raise a promise: prepare, get-for-write, and the first read in a new epoch.
+//!
+//! A promise binds as soon as its request arrives. The request then waits in its partition until the promise is durable
+//! and all writes accepted earlier have ended. A prepare also waits for other frontends' read leases. The driver
+//! persists the waiting promises in batches, through [`Replica::next_promises`] and [`Replica::on_promises`].
 
 use tercet_common::message::{LeaseRequest, Promises};
 use tercet_common::mutants::{self, Mutant};
@@ -70,7 +74,8 @@ impl Replica {
         if self.waiting_promises >= self.limits.queue_len_max { Err(Refusal::Busy) } else { Ok(()) }
     }
 
-    /// Waits until the promise is durable and all that was accepted so far has ended.
+    /// Raises the partition's promise to `need`, and queues the request to continue with `then` once the promise is
+    /// durable and all writes accepted so far have ended. Refuses with `Busy` if too many requests wait.
     pub(super) fn await_promise(
         &mut self,
         ticket: Ticket,
@@ -116,7 +121,8 @@ impl Replica {
         self.answer(ticket, ReplicaReply::Promises(promises));
     }
 
-    /// The refusal for a request that needs `need`, if a newer epoch or term has superseded it.
+    /// Returns the refusal for a request made under the promise `need`, if the partition has since promised a newer
+    /// epoch or term. Returns `None` if the request may still proceed.
     pub(super) fn outdated(&self, id: PartitionId, need: Promise) -> Option<Refusal> {
         let promised = self.partitions[id.index()].promise;
         if need.epoch < promised.epoch {
@@ -170,8 +176,8 @@ impl Replica {
         }
     }
 
-    /// The promises to persist now, sorted; `None` while a call is under way or nothing waits for
-    /// one. Call [`Self::on_promises`] when it has ended.
+    /// Takes the promises that the driver should make durable, sorted by partition. Returns `None` if there are none,
+    /// or while an earlier batch is being written. Call [`Self::on_promises`] when the write has ended.
     pub fn next_promises(&mut self) -> Option<Vec<(PartitionId, Promise)>> {
         if !self.work().promises {
             return None;
@@ -221,7 +227,8 @@ impl Replica {
         self.release(id);
     }
 
-    /// Refuses the matching waiters. The caller must release those behind them.
+    /// Refuses the partition's waiting requests that `which` selects. The caller must then call [`Self::release`] for
+    /// the requests behind them.
     fn refuse_waiters(
         &mut self,
         id: PartitionId,
@@ -251,7 +258,8 @@ impl Replica {
         }
     }
 
-    /// Refuses every waiter.
+    /// Refuses, as unavailable, every request that waits for a promise in any partition, and empties the queue of
+    /// promises to persist.
     pub(super) fn refuse_waiting_promises(&mut self) {
         for id in PartitionId::all().take(self.partitions.len()) {
             self.refuse_waiters(id, |_| true, &Refusal::Unavailable);

@@ -22,14 +22,14 @@ pub(super) enum Asker {
         ticket: Ticket,
         wanted: Wanted,
     },
-    /// A write at or below the partition's GC threshold: allowed only if the key has a row.
+    /// A write at or below the partition's GC threshold, which is allowed only if the look-up finds a row for its key.
     GcThresholdCheck {
         writer: Writer,
         row: Row,
     },
 }
 
-/// One key of a batch of look-ups.
+/// One key in a batch of reads from the store, with the requests that wait for its row.
 #[derive(Debug)]
 pub(super) struct LookUp {
     pub(super) row_id: RowId,
@@ -40,7 +40,8 @@ pub(super) struct LookUp {
 /// The partition's state when a lookup started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Began {
-    /// Its count of ended commits.
+    /// The partition's count of ended commits when the look-up started. If the count has changed by its end, the result
+    /// may be stale and is not cached.
     pub(super) commits_ended: u64,
     pub(super) copying: Option<Copying>,
     pub(super) has_holes: bool,
@@ -53,8 +54,8 @@ pub(super) struct ReadQueue {
     batch_keys: usize,
 }
 
-/// The target size of a batch's result. Sizes are known only afterwards, so the number of keys
-/// adapts.
+/// The number of bytes that one batch of look-ups should return. Row sizes are known only afterwards, so the number of
+/// keys in the next batch is adapted.
 const BATCH_BYTES_TARGET: usize = 4 * 1024 * 1024;
 const BATCH_KEYS_MAX: usize = 512;
 const BATCH_KEYS_AT_FIRST: usize = 32;
@@ -67,7 +68,7 @@ impl Default for ReadQueue {
 }
 
 impl ReadQueue {
-    /// Askers that wait for a look-up to start.
+    /// Returns the number of requests that wait for a look-up to start.
     pub(super) fn len(&self) -> usize {
         self.len
     }

@@ -9,15 +9,17 @@ use tercet_common::{Content, PartitionId, Refusal, ReplicaRequest};
 use super::Replica;
 use crate::store::Room;
 
-/// A row is written to the write-ahead log as well as to its table.
+/// The disk space to allow for each byte that is stored, since a row is written to the write-ahead log as well as to
+/// its table.
 const WRITE_FACTOR: u64 = 2;
-/// A refusal is reported for so long. Frontends try again several times within that time.
+/// The longest time, in microseconds, for which a refusal for lack of disk space is reported. Frontends retry several
+/// times within that time, which renews the report.
 pub(super) const REPORTED_FOR_US: u64 = 60_000_000;
 
 /// The last measurement of the disk, and the refusals that still hold.
 #[derive(Default)]
 pub(super) struct DiskRoom {
-    /// `None` if the worker cannot see its disk.
+    /// The space left for copies and repairs at the last measurement, or `None` if the worker cannot see its disk.
     room: Option<Room>,
     measured_us: u64,
     pub(super) refused_copy: Option<Refused>,
@@ -29,7 +31,7 @@ pub(super) struct Refused {
     at_us: u64,
 }
 
-/// The rows that a request brings from other replicas.
+/// The size and kind of the rows that a request brings from other replicas, as needed to check for disk space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cargo {
     bytes: u64,
@@ -37,7 +39,8 @@ pub(super) struct Cargo {
 }
 
 impl Cargo {
-    /// `None` unless the request [copies](ReplicaRequest::copies) rows.
+    /// Measures the rows in `request`. Returns `None` unless the request [copies](ReplicaRequest::copies) rows from
+    /// other replicas.
     pub(super) fn of(request: &ReplicaRequest) -> Option<Self> {
         request.copies().then(|| Self {
             bytes: request.weight() as u64,
@@ -47,7 +50,8 @@ impl Cargo {
 }
 
 impl Replica {
-    /// Takes a new measurement of the disk, and forgets the refusals that it outdates.
+    /// Records a new measurement of the free disk space. An earlier refusal for lack of space is no longer reported if
+    /// its rows would fit, or if it has expired.
     pub fn set_room(&mut self, room: Option<Room>, now_us: u64) {
         let disk = &mut self.disk;
         (disk.room, disk.measured_us) = (room, now_us);
@@ -58,8 +62,9 @@ impl Replica {
         disk.refused_repair.take_if(|refused| is_over(refused, room.map(|room| room.repair_bytes)));
     }
 
-    /// Checks that so many bytes from other replicas fit into a partition. The refusal is `Busy` if they would fit
-    /// but for the writes under way, which the last measurement may not include.
+    /// Checks that the disk has room for `bytes` bytes copied from other replicas into partition `id`. Refuses with
+    /// `NoRoom` if it has not, and with `Busy` if they would fit but for the running writes, which the last measurement
+    /// may not include.
     pub fn check_room(&mut self, id: PartitionId, bytes: u64) -> Result<(), Refusal> {
         let Some(room) = self.disk.room.filter(|_| !mutants::on(Mutant::CopyIntoReserve)) else {
             return Ok(());
@@ -77,7 +82,8 @@ impl Replica {
         if under_way * WRITE_FACTOR > left - needed_bytes { Err(Refusal::Busy) } else { Ok(()) }
     }
 
-    /// Like [`Self::check_room`]. A replica always takes the tombstones that it has missed, since they make room.
+    /// Checks that the disk has room for the rows that a copy or repair brings. A full replica always takes a request
+    /// with only tombstones, since these free space. Other requests must pass [`Self::check_room`].
     pub(super) fn check_cargo(&mut self, id: PartitionId, cargo: Cargo) -> Result<(), Refusal> {
         let makes_room = !cargo.has_values && self.partitions[id.index()].copying.is_none();
         if makes_room { Ok(()) } else { self.check_room(id, cargo.bytes) }

@@ -1,4 +1,8 @@
-//! Scans: sync jobs that only read, or that concern the worker as a whole.
+//! Queues and answers scans: the sync requests that only read a partition, or that concern the worker as a whole.
+//!
+//! The driver takes a [`ScanJob`] from [`Replica::next_scan`], runs it on the store, and gives the [`ScanResult`] to
+//! [`Replica::on_scan`]. The replica records any damage that the scan found, and adds the partition's state to digests
+//! and summaries.
 
 use std::collections::VecDeque;
 
@@ -9,30 +13,35 @@ use tercet_common::{KeyHash, PartitionId, Refusal, ReplicaReply, Row, SyncReply}
 use super::{Replica, Ticket};
 use crate::store::{Share, StoreError, Stretch};
 
-/// Names a scan between [`Replica::next_scan`] and [`Replica::on_scan`].
+/// Identifies a running scan, from [`Replica::next_scan`] until its outcome is given to [`Replica::on_scan`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ScanId(u64);
 
-/// A request to the store; each says which [`ScanResult`] answers it.
+/// The work that the driver must do on the store for one scan. Each variant names the [`ScanResult`] that answers it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScanJob {
-    /// `Store::digest` → [`ScanResult::Stretch`]
+    /// List the hashes and ballots of up to `limit` rows, starting at `from`, with `Store::digest`. The answer is
+    /// [`ScanResult::Stretch`].
     Digest { partition: PartitionId, from: KeyHash, limit: usize },
-    /// As many digests as [`super::SummaryFold`] wants → [`ScanResult::Summed`]
+    /// Compute a checksum of the rows starting at `from`, by reading as many digests as [`super::SummaryFold`] asks
+    /// for. The answer is [`ScanResult::Summed`].
     Summary { partition: PartitionId, from: KeyHash },
-    /// `Store::look` → [`ScanResult::Present`]
+    /// Look up the ballots of the rows with these hashes, with `Store::look`. The answer is [`ScanResult::Present`].
     Look { partition: PartitionId, hashes: Vec<KeyHash> },
-    /// `Store::read` → [`ScanResult::Rows`]
+    /// Read the whole rows with these hashes, with `Store::read`. The answer is [`ScanResult::Rows`].
     Fetch { partition: PartitionId, hashes: Vec<KeyHash> },
-    /// `Store::read` and `Store::read_piece` → [`ScanResult::Stretch`]
+    /// Check these rows and the pieces of their large values for damage, with `Store::read` and `Store::read_piece`.
+    /// The answer is [`ScanResult::Stretch`].
     Verify { partition: PartitionId, hashes: Vec<KeyHash> },
-    /// `Store::check_files` → [`ScanResult::Checked`]
+    /// Check one partition's share of the database's files, with `Store::check_files`. The answer is
+    /// [`ScanResult::Checked`].
     CheckFiles(Share),
-    /// `Store::changes` → [`ScanResult::Changed`]
+    /// Read the worker's journal after the position `since`, with `Store::changes`. The answer is
+    /// [`ScanResult::Changed`].
     Changes { since: u64, limit: usize },
-    /// `Store::remember` → [`ScanResult::Remembered`]
+    /// Store the worker's peer progress, with `Store::remember`. The answer is [`ScanResult::Remembered`].
     Remember { memory: PeerProgress },
-    /// `Store::recall` → [`ScanResult::Recalled`]
+    /// Load the worker's peer progress, with `Store::recall`. The answer is [`ScanResult::Recalled`].
     Recall,
 }
 
@@ -40,10 +49,11 @@ pub enum ScanJob {
 #[expect(clippy::large_enum_variant, reason = "lives for one call")]
 pub enum ScanResult {
     Stretch(Stretch),
-    /// From [`super::SummaryFold::finish`].
+    /// The checksum and row counts of a range of a partition, as [`super::SummaryFold::finish`] returns them.
     Summed(Summary),
     Present(Vec<DigestEntry>),
-    /// The rows for a non-empty prefix of the hashes, in order.
+    /// The fetched rows, in the order of the requested hashes, with `None` where there is no row. The list may end
+    /// early, but must cover at least the first hash.
     Rows(Vec<Option<Row>>),
     Checked,
     Changed(Changes),
@@ -51,7 +61,8 @@ pub enum ScanResult {
     Recalled(PeerProgress),
 }
 
-/// An accepted sync job that scans.
+/// An accepted sync request that has yet to run as a scan. Its `weight`, in bytes, counts against the limit on pending
+/// sync requests.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) ticket: Ticket,
@@ -80,19 +91,20 @@ pub(super) struct Scanning {
     ticket: Ticket,
     weight: usize,
     about: About,
-    /// Of its partition when it began: it may show what was there before they were filled.
+    /// The partition's holes when the scan began. The reply reports these rather than the current ones, because the
+    /// scan may have read the rows before the holes were filled.
     holes: Holes,
 }
 
 #[derive(Debug)]
 enum About {
-    /// With its first hash.
+    /// A digest of this partition, starting at this key hash.
     Digest(PartitionId, KeyHash),
     Verify(PartitionId),
     CheckFiles,
     Summary(PartitionId),
     Look(PartitionId, Vec<KeyHash>),
-    /// With the number of hashes.
+    /// A fetch of rows from this partition, with the number of hashes that were requested.
     Fetch(PartitionId, usize),
     Changes,
     Remember,
@@ -100,8 +112,8 @@ enum About {
 }
 
 impl Replica {
-    /// The next scan; `None` when none waits. Several may be under way. Call [`Self::on_scan`] when
-    /// it has ended.
+    /// Takes the next scan for the driver to run on the store, or returns `None` if none may start. Several scans may
+    /// run at once. Call [`Self::on_scan`] when the scan has ended.
     pub fn next_scan(&mut self) -> Option<(ScanId, ScanJob)> {
         if !self.work().scan {
             return None;
@@ -144,13 +156,14 @@ impl Replica {
         };
         match (reply, about) {
             (Some(reply), _) => self.synced(ticket, weight, reply),
-            // The notes may have been stored.
+            // The peer progress may have been stored despite the error.
             (None, About::Remember) => self.end_sync_job(ticket, weight, ReplicaReply::Unknown),
             (None, _) => self.refuse_scan(ticket, weight),
         }
     }
 
-    /// Builds the reply; `None` if the result does not match the job.
+    /// Builds the reply to a finished scan, and records any damage that it found. Returns `None` if the result does not
+    /// match the job.
     fn scanned(&mut self, about: &About, result: ScanResult, holes: Holes) -> Option<SyncReply> {
         Some(match (about, result) {
             (About::Digest(id, from), ScanResult::Stretch(Stretch { entries, next })) => {
@@ -201,7 +214,8 @@ impl Replica {
         SyncReply::Digested(Digest { state: PartitionState { holes, ..self.state(id) }, entries, next })
     }
 
-    /// Call this after the scan, so that the GC threshold covers any tombstone collected during it.
+    /// Returns the partition's state for the reply to a scan. Call it after the scan, so that the GC threshold covers
+    /// any tombstone that was collected during the scan.
     fn state(&self, id: PartitionId) -> PartitionState {
         let partition = &self.partitions[id.index()];
         PartitionState {

@@ -6,7 +6,8 @@ use tercet_common::sync::{SUMMARY_ROWS_MAX, SYNC_ENTRIES_MAX, Summary};
 
 use crate::store::Stretch;
 
-/// The most stretches per summary. This bounds the work when flushed rows make stretches short.
+/// The maximum number of digests ("stretches") that are read for one summary. It bounds the work when flushed rows make
+/// the digests short.
 const STRETCHES_MAX: usize = 4 * SUMMARY_ROWS_MAX / SYNC_ENTRIES_MAX;
 
 /// Folds the stretches that [`Self::wants`] asks for, one after the other, into a [`Summary`].
@@ -22,12 +23,12 @@ pub struct SummaryFold {
 }
 
 impl SummaryFold {
-    /// Summarises the rows at or after `from`.
+    /// Starts a summary of the rows whose key hashes are at or after `from`.
     pub fn new(from: KeyHash) -> Self {
         Self { hasher: blake3::Hasher::new(), rows: 0, tombstones: 0, stretches: 0, next: Some(from) }
     }
 
-    /// The stretch to read next: where it begins and its limit. `None`: the summary is complete.
+    /// Returns the first key hash and the row limit of the digest to read next, or `None` if the summary is complete.
     pub fn wants(&self) -> Option<(KeyHash, usize)> {
         let limit = SUMMARY_ROWS_MAX.saturating_sub(self.rows).min(SYNC_ENTRIES_MAX);
         self.next.filter(|_| limit > 0 && self.stretches < STRETCHES_MAX).map(|from| (from, limit))

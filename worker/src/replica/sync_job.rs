@@ -27,7 +27,7 @@ pub(super) struct SyncJob {
 
 #[derive(Debug)]
 enum Task {
-    /// Concerns no partition.
+    /// A scan that concerns the worker as a whole, and so waits for no partition's promise.
     Worker(ScanJob),
     Scan(PartitionId, Epoch, ScanJob),
     Change(PartitionId, Promise, Mutation),
@@ -44,7 +44,7 @@ pub(super) enum Mutation {
     Mend(Mending),
 }
 
-/// Sync jobs that are accepted and not ended.
+/// The number and the total bytes of the sync requests that have been accepted and have not ended.
 #[derive(Debug, Default)]
 pub(super) struct SyncJobs {
     len: usize,
@@ -156,7 +156,8 @@ fn sorted_rows(rows: Vec<Row>) -> Result<Vec<Row>, Refusal> {
 }
 
 impl Replica {
-    /// Accepts a sync job whose epoch is the partition's.
+    /// Queues a sync request as a scan or a change, or refuses it if the queue is full or the worker's role does not
+    /// allow it. The caller has checked that the request's epoch is the partition's.
     pub(super) fn sync_job(&mut self, ticket: Ticket, sync_job: SyncJob) -> Result<(), Refusal> {
         let SyncJob { weight, task } = sync_job;
         let full = self.sync_jobs.len >= self.limits.queue_len_max
@@ -228,7 +229,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Ends an accepted sync job.
+    /// Answers an accepted sync request, and stops counting it and its `weight` against the queue's limits.
     pub(super) fn end_sync_job(&mut self, ticket: Ticket, weight: usize, reply: ReplicaReply) {
         self.sync_jobs.len -= 1;
         self.sync_jobs.bytes -= weight;

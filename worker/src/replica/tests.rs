@@ -1,5 +1,5 @@
-//! One test per rule, each of which fails when the rule is broken; at the end random schedules
-//! against a model.
+//! Tests of the replica's rules. Each rule has a test that fails when the rule is broken, and random schedules are
+//! checked against a model of the database.
 
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -36,7 +36,7 @@ const LIMITS: Limits = Limits {
     batch_bytes_max: 10_000,
 };
 
-/// All keys of the tests share this tag, hence the partition.
+/// The hash tag that all test keys share, so that they fall into one partition.
 const TAG: &str = "{t}";
 
 fn key(name: &str) -> Key {
@@ -47,7 +47,7 @@ fn partition() -> PartitionId {
     key("").partition()
 }
 
-/// A promise of epoch 1; terms are told apart by `n`.
+/// Returns the promise of epoch 1 whose term number and incarnation are both `n`.
 fn term(n: u64) -> Promise {
     Promise { epoch: Epoch(1), term: Term { n, incarnation: Incarnation(n) } }
 }
@@ -62,7 +62,7 @@ fn put_at(name: &str, ballot: Ballot) -> ReplicaRequest {
     ReplicaRequest::Put { row: row_at(name, ballot) }
 }
 
-/// A put of term `n`.
+/// Builds a put of the key `name` at the ballot with term `n` and sequence number `seq`.
 fn put(name: &str, n: u64, seq: u64) -> ReplicaRequest {
     put_at(name, term(n).ballot(seq))
 }
@@ -120,12 +120,13 @@ fn promise_in(epoch: u64, n: u64) -> Promise {
 enum ConfiguredRole {
     Others,
     Replica,
-    /// It stays a replica while another is replaced.
+    /// The worker stays a replica while another replica is replaced.
     Stays,
     Joining,
 }
 
-/// A configuration of this number that last changed the partition.
+/// Builds the worker's roles in configuration `number`, which is also the test partition's epoch and gives the worker
+/// the role `says`.
 fn membership(number: u64, says: &ConfiguredRole) -> Membership {
     // The worker is the last member.
     let (replicas, next) = match says {
@@ -144,7 +145,7 @@ fn membership(number: u64, says: &ConfiguredRole) -> Membership {
     Membership::from_config(&config, &WorkerId::new("w5").unwrap(), "")
 }
 
-/// A replica and its requests, numbered in order from 1.
+/// A replica under test. The test plays the driver and the store, and its requests are numbered in order from 1.
 struct Rig {
     replica: Replica,
     last: u64,
@@ -157,7 +158,7 @@ impl Rig {
         rig
     }
 
-    /// Open, at the durable promise `term(1)`.
+    /// Creates a rig whose replica is open and has the durable promise `term(1)`.
     fn new() -> Self {
         let mut rig = Self::with_limits(LIMITS);
         rig.open(PartitionRecord { promise: term(1), ..Default::default() });
@@ -184,7 +185,7 @@ impl Rig {
         answers
     }
 
-    /// Submits, and takes the one answer that this gives at once.
+    /// Submits a request that must be answered at once, and returns the answer.
     fn ask(&mut self, request: ReplicaRequest) -> ReplicaReply {
         let id = self.submit(request);
         match <[_; 1]>::try_from(self.answers()) {
@@ -197,13 +198,13 @@ impl Rig {
         self.replica.next_commit().expect("something waits for a commit")
     }
 
-    /// Ends a batch, every row of which was stored.
+    /// Reports to the replica that a batch was committed and that every row of it was stored.
     fn committed(&mut self, (id, batch): (CommitId, CommitBatch)) {
         let rows = vec![RowOutcome::Stored; batch.rows.len()];
         self.replica.on_commit(id, CommitOutcome::Committed { journal_seq: 1, rows });
     }
 
-    /// Commits all that waits, in one batch.
+    /// Commits all waiting writes in one batch.
     fn commit(&mut self) {
         let batch = self.take();
         self.committed(batch);
@@ -227,13 +228,14 @@ impl Rig {
         self.replica.next_change().expect("a change waits")
     }
 
-    /// Ends a change, every row of which was stored.
+    /// Reports to the replica that a change was committed and that every row of it was stored.
     fn changed(&mut self, (id, change): (ChangeId, PartitionChange)) {
         let rows = vec![RowOutcome::Stored; change.rows.len()];
         self.replica.on_change(id, CommitOutcome::Committed { journal_seq: 1, rows });
     }
 
-    /// Ends the change that waits. One that changes nothing is not sent.
+    /// Completes the waiting change successfully. A change without a durable effect completes without being sent to the
+    /// store.
     fn make_change(&mut self) {
         assert!(self.replica.work().change, "a change waits");
         if let Some(change) = self.replica.next_change() {
@@ -241,7 +243,7 @@ impl Rig {
         }
     }
 
-    /// Ends the one look-up that waits.
+    /// Completes the only waiting look-up, with `row` as its result.
     fn read(&mut self, row: Option<Row>) {
         let (id, keys) = self.replica.next_read().expect("a read waits");
         assert_eq!(keys.len(), 1);
@@ -258,7 +260,7 @@ fn nothing_is_answered_before_the_store_is_open() {
 }
 
 #[test]
-fn older_epochs_are_refused_whatever_is_asked() {
+fn requests_of_older_epochs_are_refused() {
     let mut rig = Rig::new();
     let promise = Promise { epoch: Epoch(3), ..term(1) };
     rig.open(PartitionRecord { promise, ..Default::default() });
@@ -277,7 +279,7 @@ fn older_epochs_are_refused_whatever_is_asked() {
 }
 
 #[test]
-fn a_lost_store_refuses_what_waits_and_what_comes_until_it_is_open_again() {
+fn waiting_and_new_requests_are_refused_until_a_lost_store_is_reopened() {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 1));
     rig.submit(put("b", 1, 2));
@@ -302,7 +304,7 @@ fn a_lost_store_refuses_what_waits_and_what_comes_until_it_is_open_again() {
 }
 
 #[test]
-fn a_closed_replica_answers_what_is_under_way_and_refuses_the_rest() {
+fn a_closed_replica_answers_running_requests_and_refuses_the_rest() {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 1));
     let batch = rig.take();

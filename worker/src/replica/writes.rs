@@ -31,7 +31,7 @@ pub(super) struct Writer {
     pub(super) weight: usize,
 }
 
-/// The version to write, and the requests waiting for it or for a lower version of the key.
+/// The version of a key to commit, with the requests that wait for it or for a lower version of that key.
 #[derive(Debug)]
 pub(super) struct KeyWrite {
     pub(super) row_id: RowId,
@@ -39,7 +39,8 @@ pub(super) struct KeyWrite {
     pub(super) writers: SmallVec<[Writer; 1]>,
 }
 
-/// The same for a partition's flush.
+/// The flush ballot to commit for a partition, with the requests that wait for it or for a lower flush of that
+/// partition.
 #[derive(Debug)]
 pub(super) struct FlushWrite {
     pub(super) partition: PartitionId,
@@ -48,12 +49,12 @@ pub(super) struct FlushWrite {
     pub(super) writers: SmallVec<[Writer; 1]>,
 }
 
-/// The writes of one transaction.
+/// The writes that were taken from the queue for one group commit, which is one database transaction.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    /// Sorted by row id, without duplicates.
+    /// The rows to write, sorted by row id, each id once.
     pub(super) keys: Vec<KeyWrite>,
-    /// Sorted by partition, each once.
+    /// The flushes to write, sorted by partition, each partition once.
     pub(super) flushes: Vec<FlushWrite>,
 }
 
@@ -65,12 +66,13 @@ struct KeyState {
 
 #[derive(Default)]
 pub(super) struct WriteQueue {
-    /// Keys that wait, are in flight, or both.
+    /// The state of each key that has a write waiting, a write being committed, or both.
     keys: HashMap<RowId, KeyState>,
-    /// Keys that wait and are not in flight, oldest first.
+    /// The keys that have a waiting write and none being committed, oldest first. The next batch is taken from these.
     ready: VecDeque<RowId>,
     flushes: BTreeMap<PartitionId, FlushWrite>,
-    /// Requests accepted and not ended, waiting or in flight, and their bytes.
+    /// The number of accepted write requests that have not ended, whether waiting or being committed. `bytes` is their
+    /// total size.
     len: usize,
     bytes: usize,
 }
@@ -88,7 +90,8 @@ impl WriteQueue {
         !self.ready.is_empty() || !self.flushes.is_empty()
     }
 
-    /// Counts a write that is accepted but cannot be queued yet. [`Self::ended`] counts it off.
+    /// Counts an accepted write against the queue's limits, even if it cannot be queued yet. [`Self::ended`] counts it
+    /// off.
     pub(super) fn accepted(&mut self, writer: &Writer) {
         self.len += 1;
         self.bytes += writer.weight;
@@ -99,8 +102,8 @@ impl WriteQueue {
         self.bytes -= writer.weight;
     }
 
-    /// Queues an accepted write. Hands the writer back when another key of the same hash waits: it
-    /// cannot be merged.
+    /// Queues an accepted write, merging it with a waiting write of the same key. If a different key with the same hash
+    /// is waiting, the two cannot be merged, and the writer is returned as the error.
     pub(super) fn push(&mut self, row_id: RowId, row: Arc<Row>, writer: Writer) -> Result<(), Writer> {
         let state = self.keys.entry(row_id).or_default();
         match &mut state.waiting {
@@ -138,8 +141,8 @@ impl WriteQueue {
         }
     }
 
-    /// The next batch: all that waits, oldest first, up to the bounds. One row alone may be above
-    /// `bytes_max`.
+    /// Takes the next batch to commit: all waiting flushes, and the oldest ready rows up to `rows_max` rows and
+    /// `bytes_max` bytes. A single row may exceed `bytes_max`.
     pub(super) fn take(&mut self, rows_max: usize, bytes_max: usize) -> Taken {
         let mut keys = Vec::with_capacity(self.ready.len().min(rows_max));
         let mut bytes = 0;
@@ -159,7 +162,8 @@ impl WriteQueue {
         Taken { keys, flushes: std::mem::take(&mut self.flushes).into_values().collect() }
     }
 
-    /// Ends a key's commit and readies the write behind it.
+    /// Records that a key's commit has ended. If another write of the key is waiting, it becomes ready for the next
+    /// batch.
     pub(super) fn landed(&mut self, row_id: &RowId) {
         let Entry::Occupied(mut entry) = self.keys.entry(*row_id) else { return };
         let state = entry.get_mut();
@@ -171,7 +175,8 @@ impl WriteQueue {
         }
     }
 
-    /// Removes all waiting requests, in ticket order. Those in flight stay.
+    /// Removes and returns all write requests that wait in the queue, in ticket order. Writes that are being committed
+    /// are not affected.
     pub(super) fn drain_waiting(&mut self) -> Vec<Writer> {
         self.ready.clear();
         let mut writers: Vec<Writer> = Vec::new();

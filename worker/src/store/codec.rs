@@ -14,21 +14,22 @@ use tercet_common::{
 
 use super::{Place, StoreError};
 
-/// The version of all formats here; kept in `tercet.identity`.
+/// The version of the binary formats in the worker's `bytea` columns. It is stored in `tercet.identity`.
 pub(super) const FORMAT_VERSION: i32 = 1;
 
 /// The type byte of a tombstone.
 const TOMBSTONE: u8 = 0;
-/// Added to the type of a row whose value lies in a body.
+/// The flag in an encoded row's type byte that says that its value lies in a body.
 const APART: u8 = 0x80;
-/// Added to the type of a row whose key is in another database than 0; the number follows.
+/// The flag in an encoded row's type byte that says that its key is not in database 0. The database's number follows.
 const IN_DATABASE: u8 = 0x40;
-/// Added to the type of a row that has a checksum, which follows the database.
+/// The flag in an encoded row's type byte that says that it has a checksum, which follows the database number.
 const CHECKED: u8 = 0x20;
 const CLOCK_ENTRY_BYTES: usize = 16;
 const PLACE_BYTES: usize = 18;
 
-/// One commit's addition to one partition, beyond the state that was durable when it was sent.
+/// The highest ballot that one commit wrote to one partition, with its clock. The commit's journal row records it if it
+/// is above the state that was durable when the commit was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Advance {
     pub(super) partition: PartitionId,
@@ -65,7 +66,7 @@ fn be_u64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Places, 18 bytes each: partition and hash.
+/// Encodes the places of rows in 18 bytes each: the partition, then the key hash.
 pub(super) fn encode_places(places: impl IntoIterator<Item = Place>) -> Vec<u8> {
     let places = places.into_iter();
     let mut out = Vec::with_capacity(places.size_hint().0 * PLACE_BYTES);
@@ -194,7 +195,7 @@ fn take_advances(mut bytes: &[u8]) -> Option<Vec<Advance>> {
     Some(advances)
 }
 
-/// The rows of a commit, for the redo log.
+/// Encodes the rows of one commit as a single value for the redo log.
 pub(super) fn encode_rows<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Vec<u8> {
     const AROUND: usize = 56;
     let incarnations = Incarnations::new(rows.clone().map(|row| (&row.clock, row.ballot)));
@@ -297,7 +298,7 @@ fn take_chunk<'a, const N: usize>(input: &mut &'a [u8]) -> Option<&'a [u8; N]> {
     Some(chunk)
 }
 
-/// LEB128: seven bits per byte, lowest first, the top bit says that more follow.
+/// Appends a number in LEB128: seven bits per byte, lowest first, with the top bit set if more bytes follow.
 fn put(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);

@@ -18,18 +18,19 @@ use tercet_common::{Ballot, PartitionId, VectorClock};
 use super::codec::Advance;
 use super::{CommitBatch, PartitionChange, Write};
 
-/// The state known to be durable.
+/// The store's record in memory of its journal: the seqs that are allocated, in flight and durable, and each
+/// partition's highest committed ballot with its clock.
 #[derive(Debug)]
 pub(super) struct Ledger {
     last_seq: u64,
-    /// The highest that has committed.
+    /// The highest journal seq that is known to have committed.
     durable_seq: u64,
     in_flight: BTreeSet<u64>,
     checkpoint_seq: u64,
-    /// Committed since the journal checkpoint.
+    /// The number of advances that were committed since the last journal checkpoint.
     advances: u64,
     partitions: Vec<Seen>,
-    /// For each partition, whether it changed since the journal checkpoint.
+    /// One flag for each partition, which says whether its highest ballot changed since the last journal checkpoint.
     dirty: Vec<bool>,
 }
 
@@ -44,7 +45,7 @@ impl Seen {
         self.vector.follow(&mut self.highest, ballot, clock);
     }
 
-    /// The sums that a batch adds, partition by partition.
+    /// Returns, for each partition that the batch writes to, the batch's highest ballot there and its clock.
     pub(super) fn sums_of(batch: &CommitBatch) -> Vec<(PartitionId, Self)> {
         let rows = batch.rows.iter().map(|Write { place, row, .. }| (place.0, row.ballot, &row.clock));
         let flushes = batch.flushes.iter().map(|(partition, ballot, clock)| (*partition, *ballot, clock));
@@ -61,7 +62,8 @@ impl Seen {
         sums
     }
 
-    /// The sums that a change adds. Evicted rows were counted when they were stored.
+    /// Returns the highest ballot that a change brings to its partition, and its clock. Evicted rows are ignored,
+    /// because they were counted when they were stored.
     pub(super) fn sum_of(change: &PartitionChange) -> Vec<(PartitionId, Self)> {
         let mut sum = Self { vector: change.vector.clone(), highest: change.highest };
         change.rows.iter().for_each(|row| sum.follow(row.ballot, &row.clock));
@@ -70,7 +72,8 @@ impl Seen {
     }
 }
 
-/// Sums to write to the partition rows: they cover every commit up to `seq`.
+/// The highest ballots and clocks to write to the partition rows in a journal checkpoint. They cover every commit up to
+/// the journal seq `seq`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct JournalCheckpoint {
     pub(super) seq: u64,
@@ -78,8 +81,8 @@ pub(super) struct JournalCheckpoint {
 }
 
 impl Ledger {
-    /// From what [`super::Store::open`] read. `replayed` are the partitions that the journal moved
-    /// past the journal checkpoint.
+    /// Creates the ledger from the state that [`super::Store::open`] read. `replayed` lists the partitions whose
+    /// highest ballot the journal raised after the last journal checkpoint.
     pub(super) fn new(
         last_seq: u64,
         checkpoint_seq: u64,
@@ -91,8 +94,8 @@ impl Ledger {
         Self { last_seq, durable_seq, in_flight, checkpoint_seq, advances: 0, partitions, dirty }
     }
 
-    /// Starts a transaction that adds these sums. Returns its seq and the advances for its journal
-    /// row.
+    /// Allocates the journal seq for a transaction whose highest ballots, by partition, are `sums`. Returns the seq and
+    /// the advances to record in its journal row.
     pub(super) fn begin(&mut self, sums: Vec<(PartitionId, Seen)>) -> (u64, Vec<Advance>) {
         let advances = sums.into_iter().filter_map(|(partition, sum)| {
             let seen = &self.partitions[partition.index()];
@@ -125,7 +128,7 @@ impl Ledger {
         self.durable_seq
     }
 
-    /// Every commit up to this seq has ended.
+    /// Returns the highest journal seq up to which every commit has ended, by committing or aborting.
     pub(super) fn settled_seq(&self) -> u64 {
         self.in_flight.first().map_or(self.last_seq, |oldest| oldest - 1)
     }
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_committed_is_not_said_again() {
+    fn committed_advances_are_not_recorded_again() {
         let mut ledger = ledger();
         let (seq, advances) = ledger.begin(Seen::sums_of(&batch([5])));
         ledger.committed(seq, &advances);

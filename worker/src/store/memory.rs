@@ -33,40 +33,41 @@ use super::{
 /// A fault to inject into one commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It is rolled back, and the store is told.
+    /// The commit is rolled back, and the store reports this error.
     Abort(StoreError),
-    /// It is durable, but the answer is lost and with it the store.
+    /// The commit becomes durable, but its reply is lost, and the store is lost with it.
     UnknownApplied,
-    /// It is not applied, and the reply is lost.
+    /// The commit is not applied, and its reply is lost.
     UnknownLost,
     /// The reply is lost but the transaction lives on. [`MemoryDisk::land_orphans`] applies it,
     /// unless a store was opened first.
     Orphaned,
 }
 
-/// The durable state and its fault controls. Clones share one disk.
+/// A simulated database: the durable state behind a [`MemoryStore`], with controls that inject faults. Clones share one
+/// disk.
 #[derive(Clone)]
 pub struct MemoryDisk(Arc<Shared>);
 
 struct Shared {
     data: Mutex<Data>,
-    /// A commit was held.
+    /// Notified when a commit starts being held.
     held: Notify,
-    /// The store that was open is lost.
+    /// Notified when the open store may have been lost.
     lost: Notify,
 }
 
 struct Data {
     /// How many partitions a store is told of when it opens.
     partitions: usize,
-    /// Worker uuids begin with it.
+    /// The disk's name, with which all its worker uuids begin.
     name: String,
     /// How many uuids were generated. A restore does not reset it, so uuids never repeat.
     drawn: u64,
     durable: Durable,
-    /// How often stores were opened over it.
+    /// The number of times that a store was opened over this disk.
     opened: u64,
-    /// The opening of the store that may use the disk now.
+    /// The number of the opening whose store may use the disk, or `None` if no store may.
     live: Option<u64>,
     /// The seq of the newest commit that has begun.
     last_seq: u64,
@@ -82,9 +83,9 @@ struct Data {
 /// A disk's record of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peeked {
-    /// The row's, or the flush's where that is higher.
+    /// The key's effective ballot: that of its row, or the partition's flush ballot where that is higher.
     pub ballot: Ballot,
-    /// Unless it is below the flush.
+    /// The key's row, or `None` if it has none or the row is flushed.
     pub row: Option<Row>,
     /// The partition's GC threshold.
     pub gc_threshold: Ballot,
@@ -95,8 +96,8 @@ pub struct Peeked {
 pub struct Snapshot(Durable);
 
 impl MemoryDisk {
-    /// An empty disk; the name becomes the worker's uuid. Cheap: nothing is allocated for what is
-    /// not there.
+    /// Creates an empty disk whose data has the uuid `worker_uuid`. This is cheap, since partitions are allocated only
+    /// when written to.
     pub fn new(worker_uuid: impl Into<String>) -> Self {
         Self::with_partitions(worker_uuid, usize::from(PARTITIONS))
     }
@@ -128,14 +129,13 @@ impl MemoryDisk {
         Snapshot(self.0.data.lock().durable.clone())
     }
 
-    /// Sets the disk back to an old backup. A store that is open is lost, and what was under way
-    /// never happens.
+    /// Sets the disk back to an earlier snapshot. An open store is lost, and commits in flight are never applied.
     pub fn restore(&self, snapshot: &Snapshot) {
         self.replace(|_| snapshot.0.clone());
     }
 
-    /// Puts an empty disk in its place, whose data has a uuid of its own. A store that is open is
-    /// lost, and what was under way never happens.
+    /// Replaces the disk by an empty one whose data has a new uuid. An open store is lost, and commits in flight are
+    /// never applied.
     pub fn wipe(&self) {
         self.replace(|data| Durable::new(data.draw_uuid()));
     }
@@ -154,12 +154,12 @@ impl MemoryDisk {
         self.0.data.lock().durable.prune(keep);
     }
 
-    /// A store over this disk, to be opened.
+    /// Creates a store over this disk. The store must be opened before use.
     pub fn store(&self) -> MemoryStore {
         MemoryStore { disk: self.clone(), session: Mutex::new(None) }
     }
 
-    /// Whether commits from now on wait for [`Self::release`].
+    /// Sets whether later commits are held until [`Self::release`] ends them.
     pub fn hold_commits(&self, hold: bool) {
         self.0.data.lock().holding = hold;
     }
@@ -215,13 +215,14 @@ impl MemoryDisk {
         self.0.data.lock().room = Some(room);
     }
 
-    /// The connection breaks. Commits under way answer `Unknown` and become orphans.
+    /// Simulates a broken connection: the open store is lost, and commits in flight answer `Unknown` and become
+    /// orphans.
     pub fn lose(&self) {
         self.0.data.lock().lose();
         self.0.lost.notify_waiters();
     }
 
-    /// Orphaned commits reach the disk after all, oldest first.
+    /// Applies the orphaned commits, whose replies were lost, to the disk after all, oldest first.
     pub fn land_orphans(&self) {
         let mut data = self.0.data.lock();
         for (seq, batch) in std::mem::take(&mut data.orphans) {
@@ -288,7 +289,7 @@ impl Data {
         self.durable.note(self.last_seq);
     }
 
-    /// Every commit up to this seq has ended.
+    /// Returns the highest journal seq up to which every commit has ended.
     fn settled_seq(&self) -> u64 {
         self.held.first_key_value().map_or(self.last_seq, |(oldest, _)| oldest - 1)
     }
@@ -391,7 +392,8 @@ enum Begun {
     Held(oneshot::Receiver<CommitOutcome>),
 }
 
-/// A commit that nobody waits for any more has an unknown outcome.
+/// A guard that loses the store if a commit's future is dropped before its answer, because that commit's outcome is
+/// unknown.
 struct Unanswered<'a>(Option<&'a MemoryStore>);
 
 impl Drop for Unanswered<'_> {
@@ -638,7 +640,7 @@ impl Store for MemoryStore {
         Box::pin(async move { self.with(|data| Ok(data.durable.read_piece(at))) })
     }
 
-    /// Damage to a memory disk's own records loses the store at once.
+    /// Finds nothing, because damage to a memory disk's own records loses the store at once.
     fn check_files(&self, _: Share) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { self.with(|_| Ok(())) })
     }
@@ -863,7 +865,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wiped_disk_is_another() {
+    async fn a_wiped_disk_has_a_new_identity() {
         let disk = MemoryDisk::new("memory");
         let store = disk.store();
         let before = store.open().await.unwrap().identity;

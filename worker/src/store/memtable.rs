@@ -26,31 +26,32 @@ use tercet_common::{Ballot, Database, Databases, KeyHash, PARTITIONS, PartitionI
 
 use super::Place;
 
-/// The limit on the rows' weight. Applying starts at half of it; at the limit, new rows bypass the
-/// log. Startup must wait until all are applied.
+/// The limit on the total weight of the memtable's rows, in bytes. Applying them to the table starts at half of it, and
+/// at the limit new rows bypass the redo log. Startup must wait until all are applied.
 const MEMTABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The log size at which applying starts, to keep restarts short. At twice this, new rows bypass
 /// the log.
 const REDO_BYTES_TARGET: usize = 128 * 1024 * 1024;
 /// The target for how long a row may stay out of the table.
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// A round for old rows takes these along. Younger ones may still be overwritten.
+/// The age from which a round that applies old rows takes a row along. Younger rows stay, because they may still be
+/// overwritten.
 const AGE_MIN: Duration = Duration::from_secs(22);
-/// Everything is applied after this long without a commit.
+/// The time without a commit after which all rows of the memtable are applied to the table.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// About how many rows a batch may examine. Commits are blocked meanwhile.
 const EXAMINED_MAX: usize = 16_384;
 
-/// The unapplied rows, by partition.
+/// The rows that are committed to the redo log but not yet applied to the table, by partition.
 #[derive(Debug)]
 pub(super) struct Memtable {
     partitions: Vec<Partition>,
-    /// By seq. It has the commit of every row.
+    /// The commits in the redo log, by journal seq. Every row in the memtable has its commit here.
     log: BTreeMap<u64, Logged>,
-    /// The size of the commits in `log`.
+    /// The total size of the commits in `log`, in bytes.
     log_bytes: usize,
-    /// Weight of all rows.
+    /// The total weight of the memtable's rows, in bytes.
     bytes: usize,
     rows: usize,
     last_insert: Option<Instant>,
@@ -69,19 +70,19 @@ struct Round {
 #[derive(Debug, Default)]
 struct Partition {
     rows: HashMap<KeyHash, Held>,
-    /// How many of the rows have an expiry.
+    /// The number of this partition's memtable rows that have an expiry time.
     expiring: usize,
-    /// How many of the rows each database has; never zero.
+    /// The number of this partition's memtable rows in each database. Databases without rows have no entry.
     databases: SmallVec<[(Database, u32); 2]>,
 }
 
 #[derive(Debug)]
 struct Held {
     row: Arc<Row>,
-    /// The seq of its commit.
+    /// The journal seq of the commit that wrote the row to the redo log.
     seq: u64,
-    /// Set when a newer version went directly to the table, to the memtable's `outdated` count at
-    /// that time.
+    /// If a newer version of the key went directly to the table, the value of the memtable's `outdated` counter at that
+    /// time.
     outdated: Option<u64>,
 }
 
@@ -126,7 +127,7 @@ impl Memtable {
         }
     }
 
-    /// Whether another commit may go to the log.
+    /// Whether the memtable and the redo log are below their limits, so that another commit may go to the log.
     pub(super) fn has_capacity(&self) -> bool {
         self.bytes < MEMTABLE_BYTES_MAX && self.log_bytes < 2 * REDO_BYTES_TARGET
     }
@@ -184,7 +185,7 @@ impl Memtable {
         black_box(held.iter().map(|held| held.row.weight()).sum::<usize>());
     }
 
-    /// Whether there is so much that applying must not wait.
+    /// Whether the memtable or the redo log is so large that rows must be applied without delay.
     fn is_pressed(&self) -> bool {
         self.bytes >= MEMTABLE_BYTES_MAX / 2 || self.log_bytes >= REDO_BYTES_TARGET
     }
@@ -201,7 +202,7 @@ impl Memtable {
         self.rows -= 1;
     }
 
-    /// The newest version of a key, unless the table has it.
+    /// Returns the memtable's version of a key, or `None` if it has none or a newer one went directly to the table.
     pub(super) fn get(&self, place: &Place) -> Option<&Row> {
         self.held(place).filter(|held| held.outdated.is_none()).map(|held| &*held.row)
     }
@@ -236,8 +237,8 @@ impl Memtable {
         self.partitions[partition.index()].rows.len()
     }
 
-    /// Whether the table has all there is of a partition, and nothing is being written to it: the rows
-    /// of a batch stay here until it is applied.
+    /// Whether the table has all committed rows of a partition, and no batch is being applied to it. The second follows
+    /// from the first, since the rows of a batch stay in the memtable until it is applied.
     pub(super) fn is_settled(&self, partition: PartitionId) -> bool {
         self.len_of(partition) == 0
     }
@@ -262,7 +263,8 @@ impl Memtable {
         }
     }
 
-    /// When applying is due next, if nothing comes in between; `None`: there is nothing to apply.
+    /// Returns the time at which rows are next due to be applied to the table, unless more commits arrive. Returns
+    /// `None` if there is nothing to apply.
     pub(super) fn due_at(&self) -> Option<Instant> {
         let oldest = self.log.first_key_value()?.1.at;
         if self.is_pressed() {
@@ -272,8 +274,8 @@ impl Memtable {
         Some(quiet.min(oldest + AGE_MAX))
     }
 
-    /// The pause after applying a batch, as a multiple of its duration, to leave room for commits.
-    /// Zero under pressure.
+    /// Returns the pause to make after applying a batch, as a multiple of the batch's duration, which leaves room for
+    /// commits. It is zero while the memtable is under pressure.
     pub(super) fn rest(&self) -> u32 {
         if self.is_pressed() { 0 } else { 4 }
     }
@@ -290,8 +292,8 @@ impl Memtable {
         due.last().map_or(0, |(seq, _)| *seq)
     }
 
-    /// The next rows of the round, up to about this weight; maybe none. They are returned again until
-    /// they are [`Self::applied`].
+    /// Returns the next rows of the current round to apply to the table, up to about `bytes_max` in weight. The batch
+    /// may be empty. The same rows are returned again until they are reported as [`Self::applied`].
     pub(super) fn next_batch(&mut self, bytes_max: usize, now: Instant) -> Batch {
         let mut round = self.round.unwrap_or_else(|| Round { last_seq: self.last_due(now), next: 0 });
         let (mut batch, mut bytes, mut examined) = (Vec::new(), 0, 0);
@@ -344,7 +346,8 @@ impl Memtable {
         }
     }
 
-    /// No commit before this seq has unapplied rows.
+    /// Returns the seq of the oldest commit that may still have unapplied rows, or `None` if there is none. The redo
+    /// log before it can be deleted.
     pub(super) fn oldest_seq(&self) -> Option<u64> {
         self.log.first_key_value().map(|(seq, _)| *seq)
     }
@@ -426,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_over_while_it_is_applied_stays() {
+    fn a_row_overwritten_while_it_is_applied_stays() {
         let (mut table, now) = (Memtable::new(), Instant::now());
         table.insert(1, [row("a", 1)], 10, now);
         let batch = table.next_batch(usize::MAX, now + QUIET);
@@ -498,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn applying_is_due_when_it_is_quiet_or_old_or_much() {
+    fn applying_is_due_on_idleness_age_or_size() {
         let (mut table, now) = (Memtable::new(), Instant::now());
         assert_eq!(table.due_at(), None);
         table.insert(1, [row("a", 1)], 10, now);
@@ -515,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn applying_rests_unless_there_is_much() {
+    fn applying_pauses_except_under_pressure() {
         let (mut table, now) = (Memtable::new(), Instant::now());
         table.insert(1, [row("a", 1)], 10, now);
         assert!(table.rest() > 0);
@@ -524,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn what_expires_is_counted() {
+    fn rows_with_an_expiry_are_counted() {
         let (mut table, now) = (Memtable::new(), Instant::now());
         let mut expiring = row("a", 1);
         Arc::make_mut(&mut expiring.1).content = tercet_common::Content::string("v", Some(UnixMillis(5)));

@@ -17,11 +17,13 @@ const STEPS: u64 = 8;
 enum State {
     Unknown,
     Roomy,
-    /// With the largest size that the data has had since.
+    /// The disk is short of space, so the data must not grow. `size` is the largest size that the data has had since
+    /// the shortage began.
     Short {
         size: u64,
     },
-    /// Until the data has this size again, or less than this is free.
+    /// The data may grow into room that deletions have left, until it reaches `size` again or less than `free_min`
+    /// bytes are free.
     Reusing {
         size: u64,
         free_min: u64,
@@ -42,7 +44,7 @@ pub struct Reserve {
 }
 
 impl Reserve {
-    /// `bytes_max` is the setting `disk-reserve-bytes`.
+    /// Creates the tracker for a disk that has not been measured yet. `bytes_max` is the setting `disk-reserve-bytes`.
     pub fn new(bytes_max: u64) -> Self {
         Self { bytes_max, state: State::Unknown }
     }
@@ -76,7 +78,8 @@ impl Reserve {
         matches!(self.state, State::Short { .. })
     }
 
-    /// Whether the size of the data matters.
+    /// Whether the free space has fallen to the reserve, so that the data's size must be tracked to decide when it may
+    /// grow.
     pub(super) fn is_reached(&self) -> bool {
         !matches!(self.state, State::Unknown | State::Roomy)
     }
@@ -96,7 +99,8 @@ impl Reserve {
         };
     }
 
-    /// Returns whether enough is deleted: a tenth of the data, or as much as the reserve.
+    /// Records the data's present size, `now`, in bytes. Returns whether enough was deleted during a shortage for a
+    /// vacuum to end it: more than a tenth of the data, or more than the reserve.
     pub(super) fn see_size(&mut self, now: u64, disk: Disk) -> bool {
         let reserve = self.bytes(disk);
         match &mut self.state {
@@ -110,7 +114,8 @@ impl Reserve {
         false
     }
 
-    /// Call it after the vacuum that follows enough deletions.
+    /// Ends a shortage, so that the data may grow into the room that deletions have left. Call it after the vacuum that
+    /// [`Self::see_size`] asked for.
     pub(super) fn vacuumed(&mut self, disk: Disk) {
         if let State::Short { size } = self.state {
             let step = self.bytes(disk) / STEPS;

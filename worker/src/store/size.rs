@@ -9,7 +9,7 @@ use tercet_common::pages::{MemorySource, Pager};
 use tercet_common::value::Open;
 use tercet_common::{Incarnation, Row};
 
-/// Opening a root reads no page, so this has none.
+/// A pager without any pages, for parsing roots. Opening a root reads no page.
 static PAGER: LazyLock<Arc<Pager>> =
     LazyLock::new(|| Pager::new(Incarnation(0), 0, Arc::new(MemorySource::default())));
 

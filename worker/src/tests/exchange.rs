@@ -33,7 +33,7 @@ async fn puts_gets_and_prepares_travel_over_one_stream() {
 }
 
 #[tokio::test]
-async fn what_waits_while_a_commit_is_under_way_becomes_one_commit() {
+async fn writes_that_wait_during_a_commit_share_the_next_one() {
     let (store, mut begins) = ScriptedStore::new();
     let (go, hold) = oneshot::channel();
     store.state.lock().scripted_outcomes.push_back(ScriptedOutcome::Hold(hold));

@@ -78,7 +78,7 @@ async fn a_worker_registers_with_its_real_address_and_shows_the_secret() {
 }
 
 #[tokio::test]
-async fn a_database_that_does_not_commit_is_told_with_the_next_beat() {
+async fn a_failing_database_is_reported_in_the_next_heartbeat() {
     let (address, mut beats, ..) = frontend("127.0.0.1:0").await;
     let (store, _) = ScriptedStore::new();
     let config = Config { frontends: vec![address], advertise: Some("w1.example:7380".into()), ..config() };
@@ -119,7 +119,7 @@ async fn a_frontend_that_comes_back_hears_from_the_worker_again() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_and_ends_with_a_test_commit_that_succeeds() {
+async fn a_full_disk_is_reported_until_a_test_commit_succeeds() {
     let (address, mut beats, ..) = frontend("127.0.0.1:0").await;
     let (store, _) = ScriptedStore::new();
     let worker =

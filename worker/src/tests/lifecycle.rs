@@ -33,7 +33,7 @@ async fn a_commit_of_unknown_outcome_reopens_the_store_and_is_told_as_unknown() 
 /// Frontends compare the seq in replies with the worker's next boot. Reporting commits from after a
 /// reopening would make it look as if it had lost them.
 #[tokio::test]
-async fn answers_name_the_journal_only_of_the_start_that_the_stream_means() {
+async fn replies_carry_the_journal_seq_only_of_the_streams_boot() {
     let (store, _) = ScriptedStore::new();
     let worker = start(&store).await;
     let journal_seq = async |stream: &mut Exchange, name, seq| {
@@ -226,7 +226,7 @@ async fn a_taken_port_is_named() {
 }
 
 #[tokio::test]
-async fn stopping_answers_what_is_under_way_and_closes_the_store() {
+async fn stopping_answers_running_requests_and_closes_the_store() {
     let (store, mut begins) = ScriptedStore::new();
     let (go, hold) = oneshot::channel();
     store.state.lock().scripted_outcomes.push_back(ScriptedOutcome::Hold(hold));
@@ -243,7 +243,7 @@ async fn stopping_answers_what_is_under_way_and_closes_the_store() {
 }
 
 #[tokio::test]
-async fn run_ends_at_its_token() {
+async fn run_ends_when_its_token_is_cancelled() {
     let (store, _) = ScriptedStore::new();
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(crate::run(config(), store.clone(), None, shutdown.clone()));

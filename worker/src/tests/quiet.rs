@@ -43,7 +43,7 @@ impl Subscriber for Alarms {
 }
 
 #[tokio::test]
-async fn a_start_and_a_stop_in_order_alarm_nobody() {
+async fn a_normal_start_and_stop_log_no_warning() {
     let database = tokio::task::spawn_blocking(|| TestPostgres::shared().create_database()).await.unwrap();
     let alarms = Alarms::default();
     // This thread's only; all tasks of the test run on it.

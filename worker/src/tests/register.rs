@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 use super::*;
 use crate::store::MemoryDisk;
 
-/// Of `members`, each as id and uuid, one replica per partition, all of them since the first
-/// number.
+/// Builds configuration `number` from `members`, each given as id and uuid. Every partition has one replica, and has
+/// had it since the first configuration.
 fn config(number: u64, members: &[(&str, &str)]) -> Arc<RingConfig> {
     let member = |(id, uuid): &(&str, &str)| Member {
         uuid: (*uuid).to_owned(),
@@ -34,7 +34,7 @@ async fn decide(worker: &Worker, uuid: &str, ask: &Ask) -> Result<RegisterState,
     Ok(reply.into_inner().try_into().unwrap())
 }
 
-/// Of a hundred puts, how many the worker refuses as it is no replica.
+/// Sends a hundred puts, and returns how many the worker refuses because it is not their replica.
 async fn not_member(worker: &Worker) -> usize {
     let mut stream = Exchange::open(worker).await;
     stream.send((1..=100).map(|n| put(&n.to_string(), n))).await;
@@ -85,7 +85,7 @@ async fn a_step_that_has_begun_is_taken_although_the_caller_hangs_up() {
 }
 
 #[tokio::test]
-async fn only_what_was_decided_says_what_it_is_a_replica_of() {
+async fn only_a_decided_configuration_sets_the_workers_partitions() {
     let (store, _) = ScriptedStore::new();
     let worker = start(&store).await;
     let ours = config(1, &[("w1", "one"), ("w2", "two")]);
@@ -201,7 +201,7 @@ async fn a_renewed_worker_is_another_member_and_says_so_in_its_beats() {
 }
 
 #[tokio::test]
-async fn whose_data_it_is_after_a_renewal_of_unknown_outcome_shows_when_the_store_opens_again() {
+async fn reopening_reveals_the_uuid_after_a_renewal_of_unknown_outcome() {
     for takes_place in [false, true] {
         let (store, _) = ScriptedStore::new();
         let worker = start(&store).await;
@@ -234,7 +234,7 @@ async fn whose_data_it_is_after_a_renewal_of_unknown_outcome_shows_when_the_stor
 }
 
 #[tokio::test]
-async fn what_it_is_told_of_others_is_recalled() {
+async fn stored_peer_progress_is_recalled() {
     let worker = Worker::start(super::config(), Arc::new(MemoryDisk::new("disk").store()), None);
     let worker = worker.await.unwrap();
     let mut client = client(&worker).await;
@@ -250,7 +250,7 @@ async fn what_it_is_told_of_others_is_recalled() {
 
 /// The worker's disk may have been rolled back since the boot that the caller expects.
 #[tokio::test]
-async fn calls_for_another_life_of_the_worker_are_refused() {
+async fn calls_for_another_boot_of_the_worker_are_refused() {
     let worker = Worker::start(super::config(), Arc::new(MemoryDisk::new("disk").store()), None);
     let worker = worker.await.unwrap();
     let me = worker.engine().identity().unwrap();

@@ -22,11 +22,11 @@ use crate::store::{
 /// The outcome of the next commit.
 pub(super) enum ScriptedOutcome {
     Abort(StoreError),
-    /// The outcome is unknown; whether it happened is told.
+    /// The commit's outcome is reported as unknown. `applied` says whether it takes effect.
     Lose {
         applied: bool,
     },
-    /// Succeeds once told so.
+    /// The commit waits, and succeeds once this channel fires.
     Hold(oneshot::Receiver<()>),
 }
 
@@ -48,7 +48,7 @@ pub(super) struct State {
     pub(super) openings: VecDeque<StoreError>,
     pub(super) test_commits: VecDeque<StoreError>,
     pub(super) scripted_outcomes: VecDeque<ScriptedOutcome>,
-    /// Rows of each batch that was committed.
+    /// The number of rows in each batch that was committed.
     pub(super) batches: Vec<usize>,
     pub(super) closed: bool,
     pub(super) keys: u64,

@@ -72,7 +72,7 @@ async fn rows_are_compared_fetched_and_collected_through_the_store() {
 }
 
 #[tokio::test]
-async fn journals_are_read_and_memories_kept_through_the_store() {
+async fn journals_are_read_and_peer_progress_is_kept_through_the_store() {
     let worker = Worker::start(config(), Arc::new(MemoryDisk::new("one").store()), None).await.unwrap();
     let mut stream = Exchange::open(&worker).await;
     assert_eq!(stream.ask(put("{t}a", 1)).await, ReplicaReply::Stored);

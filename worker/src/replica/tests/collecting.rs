@@ -36,7 +36,7 @@ fn a_collection_obeys_the_promise_on_arrival_and_when_its_turn_comes() {
     let gc_threshold = term(1).ballot(1);
     assert_eq!(rig.ask(collect(2, gc_threshold, &[])), refused(Refusal::Promise { promised: term(3) }));
 
-    // Deposed while it waits for a put; and the one that deposed it waits for it in turn.
+    // The collection is deposed while it waits for a put, and the request that deposed it waits for it in turn.
     let a = rig.submit(put("a", 3, 1));
     let batch = rig.take();
     let collects = rig.submit(collect(3, gc_threshold, &[]));
@@ -73,7 +73,7 @@ fn a_prepare_waits_for_a_collection() {
 }
 
 #[test]
-fn what_would_let_an_older_put_in_is_invalid() {
+fn a_collection_that_would_admit_an_older_put_is_invalid() {
     let mut rig = Rig::new();
     let above = [("a", term(1).ballot(11))];
     assert_eq!(rig.ask(collect(1, term(1).ballot(10), &above)), refused(Refusal::Invalid));
@@ -187,7 +187,7 @@ fn a_put_that_is_there_already_is_settled_below_the_gc_threshold_without_the_que
     assert_eq!(rig.replica.stats().waiting_writes, 0);
 }
 
-/// Both concern one key, so the barrier must know the install as well as a put.
+/// The install and the collection concern the same key, so the barrier must count an install just as it counts a put.
 #[test]
 pub(super) fn a_collection_waits_for_an_install_of_the_epoch_before() {
     let mut rig = Rig::with_limits(LIMITS);
@@ -228,7 +228,7 @@ pub(super) fn a_collection_waits_for_an_install_of_the_epoch_before() {
 /// The store does not check the row under a known write, and a change may be about to replace that
 /// row.
 #[test]
-pub(super) fn a_write_beside_a_change_is_not_said_to_be_known() {
+pub(super) fn a_write_is_not_marked_known_while_a_change_is_pending() {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 1));
     rig.commit();

@@ -1,12 +1,12 @@
 use super::*;
 
-/// A version of `a` in term `n` whose owner has seen the dot (`term`, `seq`).
+/// Builds a version of key `a` in term `n` whose clock has also seen the dot (`incarnation`, `counter`).
 fn seen(n: u64, seq: u64, (incarnation, counter): (u64, u64)) -> Row {
     let row = row_at("a", term(n).ballot(seq));
     Row { clock: row.clock.with_dot(Incarnation(incarnation), counter), ..row }
 }
 
-/// A replica in which this row is stored, and known.
+/// Creates a rig whose replica has `row` stored and cached.
 fn holding(row: Row) -> Rig {
     let mut rig = Rig::new();
     rig.submit(ReplicaRequest::Put { row });
@@ -34,7 +34,7 @@ fn both_versions_of_a_conflict_are_kept() {
     }
 }
 
-/// The stored version follows the ballots all the same.
+/// Ballots decide which version is stored, even if the two versions conflict.
 #[test]
 fn a_conflict_changes_no_answer() {
     let mut rig = holding(seen(1, 1, (2, 5)));
@@ -49,15 +49,15 @@ fn a_conflict_changes_no_answer() {
 #[test]
 fn left_overs_and_pruned_clocks_are_no_conflict() {
     for (stored, arrives) in [
-        // Concurrent.
+        // The two versions are concurrent.
         (row_at("a", term(1).ballot(1)), row_at("a", term(2).ballot(5))),
-        // The lower one knows of another put of the same owner, an earlier one.
+        // The lower version has seen an earlier put of the higher version's owner.
         (seen(1, 1, (2, 4)), row_at("a", term(2).ballot(5))),
-        // The higher one has forgotten whom the lower one knew.
+        // The higher version's clock lacks an entry that the lower one has, as after pruning.
         (seen(1, 1, (9, 9)), row_at("a", term(2).ballot(5))),
-        // As it should be.
+        // The normal case: the higher version has seen the lower one.
         (row_at("a", term(1).ballot(1)), seen(2, 5, (1, 1))),
-        // The same once more.
+        // The same version arrives again.
         (seen(1, 1, (2, 5)), seen(1, 1, (2, 5))),
     ] {
         let mut rig = holding(stored);

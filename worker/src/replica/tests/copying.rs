@@ -46,7 +46,7 @@ fn joining(record: PartitionRecord) -> Rig {
     rig
 }
 
-/// The same, its copy begun with nothing flushed.
+/// Creates a joining replica in the joint epoch whose copy has begun, with no flush ballot.
 pub(super) fn begun() -> Rig {
     let mut rig = joining(PartitionRecord::default());
     let id = rig.submit(begin(Ballot::ZERO));
@@ -80,7 +80,7 @@ fn a_stale_row_of_another_key_with_the_same_hash_is_hidden_too() {
 }
 
 #[test]
-fn what_is_accepted_in_the_joint_epoch_shows_at_once() {
+fn writes_of_the_joint_epoch_are_visible_at_once() {
     let mut rig = joining(PartitionRecord::default());
     let row = row_at("a", promise_in(JOINT, 1).ballot(1));
     rig.submit(put_at("a", row.ballot));
@@ -119,7 +119,7 @@ fn rows_show_once_the_copy_has_passed_them() {
 }
 
 #[test]
-fn an_install_without_a_place_moves_nothing_and_an_earlier_place_does_not_go_back() {
+fn copy_progress_ignores_installs_with_no_position_or_an_earlier_one() {
     let mut rig = begun();
     let row = row_at("a", term(1).ballot(7));
     rig.submit(install(std::slice::from_ref(&row), &[], None));
@@ -136,7 +136,8 @@ fn an_install_without_a_place_moves_nothing_and_an_earlier_place_does_not_go_bac
     }
 }
 
-/// The read saw the stale row before the install deleted it; then the copy passed its hash.
+/// A read sees a stale row before an install deletes it, and ends after the copy has passed the row's hash. The row
+/// must stay hidden.
 #[test]
 fn a_read_from_before_the_copy_passed_does_not_show_the_stale_row_behind_it() {
     let mut rig = begun();
@@ -150,7 +151,7 @@ fn a_read_from_before_the_copy_passed_does_not_show_the_stale_row_behind_it() {
     assert_eq!(rig.replica.stats().cache_rows, 0);
 }
 
-/// The same with an end of the copy by the next configuration.
+/// A read sees a stale row, and ends after the next configuration has ended the copy. The row must stay hidden.
 #[test]
 fn a_read_from_before_the_end_of_the_copy_does_not_show_the_stale_row() {
     let mut rig = begun();
@@ -163,7 +164,8 @@ fn a_read_from_before_the_end_of_the_copy_does_not_show_the_stale_row() {
     assert_eq!(rig.answers()[0], (get, absent()));
 }
 
-/// A worker may miss configurations, and learn at once that it was out and comes in again.
+/// A worker that misses configurations may learn in one step that it was removed from a partition and is joining it
+/// again.
 #[test]
 fn a_read_of_a_former_membership_is_not_answered_as_a_joining_replica() {
     let mut rig = Rig::new();
@@ -294,7 +296,7 @@ fn only_a_joining_replica_copies() {
 }
 
 #[test]
-fn what_does_not_belong_into_an_install_is_invalid() {
+fn malformed_installs_are_invalid() {
     let mut rig = begun();
     let row = row_at("a", term(1).ballot(7));
     let elsewhere = Row { key: Key::new(Database::ZERO, "elsewhere").unwrap(), ..row.clone() };
@@ -384,7 +386,7 @@ fn other_partitions_of_later_configurations_do_not_disturb_a_copy() {
 }
 
 #[test]
-fn a_change_under_way_when_its_epoch_ends_moves_no_later_copy() {
+fn a_change_from_an_ended_epoch_does_not_advance_a_later_copy() {
     let mut rig = begun();
     let id = rig.submit(finish(Ballot::ZERO));
     let change = rig.change();
@@ -438,7 +440,7 @@ fn a_change_drops_what_it_touches_from_the_cache() {
     }
 }
 
-/// The commit came first in the database, and its outcome last to the replica.
+/// The database applies the commit before the change, but the replica learns the commit's outcome last.
 #[test]
 fn a_commit_that_raced_a_change_does_not_fill_the_cache() {
     let mut rig = begun();

@@ -15,7 +15,7 @@ fn mend(mending: Mending) -> ReplicaRequest {
     sync(SyncRequest::Mend { partition: partition(), epoch: Epoch(1), mending })
 }
 
-/// The header of `a` is damaged. It was put under term 1, with seq 5.
+/// Creates a rig in which key `a`, put in term 1 with seq 5, has a damaged header.
 fn with_damaged_header() -> Rig {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 5));

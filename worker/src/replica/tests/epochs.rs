@@ -30,7 +30,7 @@ fn a_configuration_ends_older_epochs_at_once() {
     for request in [put("a", 9, 1), get("a"), prepare(term(9)), digest_in(1), digest_in(2)] {
         assert_eq!(rig.ask(request), old);
     }
-    // Nothing is durable yet, so the first to ask in the epoch waits for that.
+    // The epoch is not durable yet, so the first request in it waits until it is.
     rig.submit(get_in(3));
     assert_eq!(rig.answers(), []);
     assert_eq!(rig.keep_promises(), [(partition(), fence(Epoch(3)))]);
@@ -60,7 +60,7 @@ fn an_outdated_configuration_changes_nothing() {
 }
 
 #[test]
-fn who_waits_for_an_epoch_that_ends_is_told_so() {
+fn waiting_requests_are_refused_when_their_epoch_ends() {
     let mut rig = Rig::new();
     rig.hold(2, &ConfiguredRole::Stays);
     rig.submit(prepare(promise_in(2, 1)));
@@ -137,7 +137,7 @@ fn a_replicated_row_of_a_later_epoch_is_invalid_chosen_or_not() {
 }
 
 #[test]
-fn another_worker_over_other_data_is_no_member() {
+fn a_worker_with_another_data_uuid_is_not_a_member() {
     let id = WorkerId::new("w1").unwrap();
     let member = Member { uuid: "one".into(), ..Member::named(id.clone(), 16, "") };
     let config = RingConfig::new("c", Epoch(1), 1, vec![member]).unwrap();

@@ -12,7 +12,7 @@ fn lease(holder: u64, length: Duration) -> ReplicaRequest {
 }
 
 impl Rig {
-    /// The owner of `term(1)` holds a lease from time 0.
+    /// Creates a rig in which the owner of `term(1)` holds a lease from time 0.
     fn leased() -> Self {
         let mut rig = Self::new();
         rig.granted(LENGTH);
@@ -74,7 +74,7 @@ fn only_its_holder_gives_a_lease_back() {
 }
 
 #[test]
-pub(super) fn no_more_is_granted_than_is_on_record() {
+pub(super) fn a_lease_is_no_longer_than_the_recorded_length() {
     let mut rig = Rig::leased();
     assert_eq!(rig.granted(Duration::MAX), LENGTH);
     assert_eq!(rig.replica.next_lease_record(), Some(LEASE_MAX));
@@ -87,7 +87,7 @@ pub(super) fn no_more_is_granted_than_is_on_record() {
 }
 
 #[test]
-pub(super) fn a_start_waits_out_the_record_and_then_clears_it() {
+pub(super) fn a_restart_waits_out_the_recorded_lease_and_clears_it() {
     let mut rig = Rig::new();
     rig.replica.inherit_leases(LENGTH, 7);
     rig.prepare_durably(term(2));

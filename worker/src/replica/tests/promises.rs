@@ -17,7 +17,7 @@ fn a_prepare_is_answered_once_its_promise_is_durable() {
     assert_eq!(rig.answers(), []);
     assert_eq!(rig.keep_promises(), [(partition(), term(2))]);
     assert_eq!(rig.answers(), [(1, prepared(Ballot::ZERO))]);
-    // Again: durable already, so it costs nothing.
+    // A repeated prepare needs no write, because its promise is durable already.
     assert_eq!(rig.ask(prepare(term(2))), prepared(Ballot::ZERO));
     assert_eq!(rig.replica.next_promises(), None);
 }
@@ -35,7 +35,7 @@ fn a_promise_binds_on_arrival() {
 /// A put under this promise may be readable in the database before the replica hears of its commit.
 /// From then on the old owner must not pass a read-index check.
 #[test]
-fn a_promise_is_told_from_its_arrival() {
+fn a_promise_is_reported_before_it_is_durable() {
     let mut rig = Rig::new();
     let asked = |rig: &mut Rig, since| match rig.ask(ReplicaRequest::Promises { since, lease: None }) {
         ReplicaReply::Promises(told) => (told.since, told.upto, told.raised),
@@ -133,7 +133,7 @@ fn a_write_of_unknown_outcome_never_lets_a_prepare_pass() {
 }
 
 #[test]
-fn a_promise_that_could_not_be_kept_is_refused_and_still_binds() {
+fn a_promise_that_fails_to_persist_is_refused_and_still_binds() {
     let mut rig = Rig::new();
     rig.submit(prepare(term(2)));
     rig.replica.next_promises().unwrap();
@@ -146,7 +146,7 @@ fn a_promise_that_could_not_be_kept_is_refused_and_still_binds() {
 }
 
 #[test]
-fn one_call_keeps_all_promises_that_wait() {
+fn one_store_call_persists_all_waiting_promises() {
     let mut rig = Rig::new();
     for partition in PartitionId::all() {
         rig.submit(ReplicaRequest::Prepare { partition, promise: term(2) });
@@ -215,7 +215,7 @@ fn a_get_waits_for_an_epoch_that_is_only_in_memory() {
 }
 
 #[test]
-fn what_is_loaded_never_lowers_a_promise() {
+fn reopening_the_store_never_lowers_a_promise() {
     let mut rig = Rig::new();
     rig.submit(prepare(term(5)));
     rig.replica.lose();

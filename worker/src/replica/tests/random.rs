@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// The contents of a database with this history.
+/// A model of the worker's database: its contents after the writes applied so far.
 #[derive(Default)]
 struct Model {
     rows: BTreeMap<KeyHash, Row>,
@@ -48,7 +48,7 @@ enum Asked {
         ballot: Ballot,
         hash: KeyHash,
     },
-    /// With the ballots acknowledged for the key before it was asked.
+    /// A read of one key, with the ballots that were acknowledged for the key before the read was submitted.
     Get {
         hash: KeyHash,
         at_least: Ballot,
@@ -204,7 +204,7 @@ impl World {
 }
 
 #[test]
-fn no_answer_lies_in_random_schedules() {
+fn answers_match_the_model_in_random_schedules() {
     for seed in 0..300 {
         let result = std::panic::catch_unwind(|| {
             let mut world = World {

@@ -100,7 +100,7 @@ struct Sources {
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Step {
     Begin,
-    /// Up to this many of the hashes.
+    /// Install the sources' rows for up to this many of the hashes.
     Install(usize),
     Finish,
     Finished,
@@ -261,7 +261,7 @@ impl World {
         self.submit(request, Asked::Get { hash, at_least });
     }
 
-    /// The next step of the copy, if the last one has been answered.
+    /// Submits the next step of the copy, if the previous step has been answered.
     fn copy(&mut self) {
         if self.copying {
             return;
@@ -322,7 +322,7 @@ impl World {
         self.submit(sync(request), Asked::Other);
     }
 
-    /// The driver asks for work.
+    /// Plays the driver: asks the replica for a call to make to the database.
     fn call(&mut self) {
         let replica = &mut self.rig.replica;
         let call = match self.rng.random_range(0..5) {
@@ -336,7 +336,7 @@ impl World {
         self.calls.extend(call);
     }
 
-    /// A call reaches the database.
+    /// Applies a randomly chosen pending call to the model database.
     fn land(&mut self) {
         let i = self.rng.random_range(0..self.calls.len());
         let fate = self.rng.random_range(0..40);
@@ -360,7 +360,7 @@ impl World {
         self.ended.push(ended);
     }
 
-    /// The replica hears of an outcome.
+    /// Reports the outcome of a randomly chosen finished call to the replica.
     fn tell(&mut self) {
         let i = self.rng.random_range(0..self.ended.len());
         let replica = &mut self.rig.replica;
@@ -410,7 +410,7 @@ impl World {
         }
     }
 
-    /// Nothing stale is ever shown, neither a row nor a flush.
+    /// Asserts that a reply shows neither a stale row nor a stale flush.
     fn check_shown(&self, hash: KeyHash, held: &Held) {
         let Held { ballot, row, .. } = held;
         if ballot.epoch >= Epoch(JOINT) {
@@ -422,7 +422,7 @@ impl World {
         }
     }
 
-    /// Lets all end, and compares what the replica says with what the database has.
+    /// Runs all pending work to its end, and compares the replica's answers with the model database.
     fn settle(&mut self) {
         for _ in 0..1_000 {
             self.reopen_if_lost();

@@ -54,7 +54,7 @@ pub(super) fn a_read_that_raced_a_commit_does_not_fill_the_cache() {
 }
 
 #[test]
-fn what_a_read_left_out_is_read_again_first() {
+fn keys_omitted_from_a_read_are_retried_first() {
     let mut rig = Rig::new();
     let rows = ["a", "b", "c"].map(|name| row_at(name, term(1).ballot(1)));
     for name in ["a", "b", "c"] {
@@ -103,7 +103,7 @@ fn readers_share_a_look_up_only_before_it_starts() {
 }
 
 #[test]
-fn a_failed_read_is_refused_and_never_called_absent() {
+fn a_failed_read_is_refused_and_not_reported_as_a_missing_key() {
     let mut rig = Rig::new();
     rig.submit(get("a"));
     let (id, _) = rig.replica.next_read().unwrap();

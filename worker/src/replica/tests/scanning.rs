@@ -74,7 +74,7 @@ impl Rig {
         self.replica.next_scan().expect("a scan waits")
     }
 
-    /// Submits, ends the scan with this, and takes the answer.
+    /// Submits a request, completes its scan with `result`, and returns the answer.
     fn scan_as(&mut self, request: ReplicaRequest, result: ScanResult) -> ReplicaReply {
         let id = self.submit(request);
         let (scan, _) = self.scan();
@@ -118,7 +118,7 @@ fn the_state_is_that_of_the_end_of_the_scan() {
 }
 
 #[test]
-fn what_a_scan_may_ask_of_the_store_is_bounded() {
+fn scan_sizes_are_bounded() {
     let mut rig = Rig::new();
     for (limit, asked) in [(0, 1), (10, 10), (u32::MAX, SYNC_ENTRIES_MAX)] {
         rig.submit(digest(limit));
@@ -132,7 +132,7 @@ fn what_a_scan_may_ask_of_the_store_is_bounded() {
 }
 
 #[test]
-fn fetched_rows_leave_out_what_is_flushed_and_may_stop_early_but_not_at_once() {
+fn a_fetch_omits_flushed_rows_and_may_be_partial_but_not_empty() {
     let (mut rig, _) = rig_with_state();
     let (old, new) = (row_at("a", term(1).ballot(3)), row_at("b", term(1).ballot(5)));
     let rows = ScanResult::Rows(vec![Some(old), Some(new.clone())]);
@@ -146,7 +146,7 @@ fn fetched_rows_leave_out_what_is_flushed_and_may_stop_early_but_not_at_once() {
 }
 
 #[test]
-fn what_concerns_the_whole_worker_asks_for_no_membership() {
+fn worker_wide_scans_need_no_membership() {
     let mut rig = Rig::new();
     rig.hold(3, &ConfiguredRole::Others);
     let changes = Changes { upto: 5, ..Default::default() };
@@ -164,7 +164,7 @@ fn what_concerns_the_whole_worker_asks_for_no_membership() {
 }
 
 #[test]
-fn a_failed_scan_is_refused_and_a_memory_may_have_been_kept() {
+fn a_failed_scan_is_refused_but_a_failed_progress_write_is_unknown() {
     let mut rig = Rig::new();
     let (first, second) = (rig.submit(digest(10)), rig.submit(remember()));
     for _ in 0..2 {

@@ -1,6 +1,6 @@
 use super::*;
 
-/// A write above all that the partition ever held.
+/// Builds a write that is marked as known to be above every version that the partition ever held.
 fn known(row: Row) -> Write {
     Write { known: true, ..row.into() }
 }
@@ -37,7 +37,7 @@ fn a_batch_holds_each_key_once_sorted_and_at_its_highest_ballot() {
 }
 
 #[test]
-fn what_a_higher_term_replaced_in_the_queue_is_refused_only_after_commit() {
+fn a_write_superseded_in_the_queue_is_refused_only_after_the_commit() {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 9));
     rig.submit(put("a", 2, 1));
@@ -153,7 +153,7 @@ pub(super) fn an_unknown_outcome_is_never_a_refusal() {
 }
 
 #[test]
-fn outcomes_that_do_not_match_the_rows_say_nothing() {
+fn outcomes_that_do_not_match_the_rows_count_as_unknown() {
     let mut rig = Rig::new();
     rig.submit(put("a", 1, 1));
     let batch = rig.take();
@@ -327,7 +327,7 @@ fn a_full_queue_is_busy_and_a_busy_write_leaves_no_trace() {
 }
 
 #[test]
-fn values_above_the_limit_and_ballots_of_nobody_are_invalid() {
+fn oversized_values_and_zero_ballots_are_invalid() {
     let mut rig = Rig::new();
     let content = Content::string(Bytes::from(vec![0; LIMITS.value_bytes_max + 1]), None);
     let large = ReplicaRequest::Put { row: Row { content, ..row_at("a", term(1).ballot(1)) } };
@@ -375,7 +375,7 @@ fn two_keys_of_one_hash_are_not_merged() {
     assert_eq!(rig.take().1.rows.len(), 1);
 }
 
-/// However many keys there are: the cache need not have them.
+/// A write is marked as known from the partition's highest ballot alone, so its key need not be cached.
 #[test]
 fn a_write_above_all_that_was_ever_stored_is_known() {
     let mut rig = Rig::new();

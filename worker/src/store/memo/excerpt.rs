@@ -1,4 +1,5 @@
-//! All rows of some small databases, without the values.
+//! An in-memory copy of all rows of some small databases, without their values, so that scanning these databases needs
+//! no query.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -8,15 +9,18 @@ use tercet_common::{Databases, PartitionId, Row};
 use super::super::Place;
 use super::Moment;
 
-/// Databases with more rows or longer keys are read from the table each time.
+/// The most rows that an excerpt holds. Databases with more rows, or with keys longer than `EXCERPT_KEY_BYTES_MAX`, are
+/// read from the table each time.
 pub(in crate::store) const EXCERPT_ROWS_MAX: usize = 4_096;
 pub(in crate::store) const EXCERPT_KEY_BYTES_MAX: usize = 512;
 
 pub(in crate::store) struct Excerpt {
     pub(super) databases: Databases,
-    /// Includes tombstones and flushed rows. Those of unknown partitions are outdated.
+    /// The databases' rows without their values, including tombstones and flushed rows. Rows of the partitions in
+    /// `unknown` are outdated.
     rows: BTreeMap<Place, Row>,
-    /// All partitions, unless the size is small.
+    /// The partitions whose rows must be read from the table again. Unless the databases are small, that is all of
+    /// them.
     unknown: BTreeSet<PartitionId>,
     changed_at: Vec<Moment>,
     size: Size,
@@ -26,7 +30,7 @@ pub(in crate::store) struct Excerpt {
 enum Size {
     Small,
     Large,
-    /// It was large, and rows were deleted since.
+    /// The databases were too large for an excerpt, but rows have been deleted since.
     Shrunk,
 }
 
@@ -63,7 +67,8 @@ impl Excerpt {
         (self.size, self.rows, self.unknown) = (Size::Large, BTreeMap::new(), PartitionId::all().collect());
     }
 
-    /// Takes the databases for small again, if they may have become so.
+    /// Treats the databases as small again if rows were deleted since they were found too large, so that an excerpt is
+    /// tried once more.
     pub(in crate::store) fn retry(&mut self) {
         if self.size == Size::Shrunk {
             self.size = Size::Small;
@@ -77,7 +82,8 @@ impl Excerpt {
         self.unknown.range(*among.start()..).copied().take_while(move |id| id <= among.end())
     }
 
-    /// Takes all rows of these partitions, and ignores those of others.
+    /// Fills the excerpt from a table read that began at `read_at`. `rows` must have all rows of `partitions`. Rows of
+    /// other partitions are ignored.
     pub(in crate::store) fn keep(
         &mut self,
         partitions: &[PartitionId],
@@ -96,7 +102,8 @@ impl Excerpt {
         }
     }
 
-    /// The rows in order. The caller must stop at the first unknown partition.
+    /// Iterates over the excerpt's rows in order of place, starting at `from`. The caller must stop at the first
+    /// unknown partition.
     pub(in crate::store) fn rows_from(&self, from: Place) -> impl Iterator<Item = (Place, &Row)> {
         self.rows.range(from..).map(|(place, row)| (*place, row))
     }

@@ -75,7 +75,7 @@ impl MemoryDisk {
 }
 
 impl Data {
-    /// Takes a new identity if promises are damaged, and returns whether they were.
+    /// Gives the disk a new worker uuid if its promises are damaged, and returns whether they were.
     pub(super) fn rebuild(&mut self) -> bool {
         let is_broken = std::mem::take(&mut self.durable.has_damaged_promises);
         if is_broken {

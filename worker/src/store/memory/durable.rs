@@ -44,9 +44,10 @@ pub(super) struct Durable {
     conflicts: Vec<Conflict>,
     /// The pieces of each body, by number.
     pub(super) pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Piece>>,
-    /// What damaged rows were. They stand in for the checksums of headers.
+    /// The original versions of rows that a test has damaged. Comparing with them stands in for the checksums of
+    /// headers.
     pub(super) originals: BTreeMap<Place, Row>,
-    /// The rows that open holes have taken.
+    /// The rows that were lost in holes that are still open.
     pub(super) lost: BTreeMap<Place, Row>,
     pub(super) has_damaged_promises: bool,
 }
@@ -80,7 +81,7 @@ impl Durable {
         }
     }
 
-    /// The body as each file that may hold it would, starting with the file that it names.
+    /// Yields `body` with each file that may hold it as its `root`, starting with the file that it names.
     fn in_each_file(body: Body) -> impl Iterator<Item = Body> {
         [body.root, body.id, body.id.copy()]
             .into_iter()
@@ -206,7 +207,7 @@ impl Durable {
         self.journal.entry(seq).or_default()
     }
 
-    /// A journal row that names nothing, for a transaction that writes no rows.
+    /// Adds an empty journal row at `seq`, for a transaction that writes no rows.
     pub(super) fn note(&mut self, seq: u64) {
         self.journal(seq);
     }
@@ -278,7 +279,7 @@ impl Durable {
         })
     }
 
-    /// The entry of a row that is not known to be flushed.
+    /// Returns the digest entry of the row at `place`, unless there is no row or it is known to be flushed.
     fn shown(&self, place: Place) -> Option<DigestEntry> {
         self.entry(place).filter(|_| self.has_damaged_header(place) || !self.flushed(&self.rows[&place]))
     }

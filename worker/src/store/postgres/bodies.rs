@@ -13,7 +13,8 @@ use super::commit::execute_or_reopen;
 use super::connect::within;
 use super::read::query;
 
-/// Intact copies of a piece are identical, so one with a checksum may replace the stored one, which repairs that.
+/// The statement that stores one piece of a large value. Intact copies of a piece are identical, so a piece with a
+/// checksum may replace the stored one, which repairs any damage to it.
 pub(super) const KEEP: &str = "INSERT INTO tercet.piece (partition, key_hash, body, nth, data, checksum) \
     VALUES ($1::smallint, $2::bytea, $3::bytea, $4::integer, $5::bytea, $6::bigint) \
     ON CONFLICT (partition, key_hash, body, nth) DO UPDATE SET data = excluded.data, checksum = excluded.checksum \
@@ -42,8 +43,8 @@ pub(super) const READ_GROWN: &str = "SELECT min(b.start), string_agg(b.data, '' 
            (SELECT max(f.start) FROM tercet.tail AS f \
             WHERE f.partition = $1 AND f.key_hash = $2 AND f.root = $3 AND f.start <= $4), 0)) AS b";
 
-/// A file of the key that holds a whole body: `$3` its name, `$4` the name of its copy, `$5` its
-/// length. The file that the key's row names comes first, because it is not about to be deleted.
+/// The query for a file of the key that holds a whole body. `$3` is the body's name, `$4` the name of its copy, and
+/// `$5` its length. The file that the key's row names comes first, because it is not about to be deleted.
 pub(super) const FILE: &str = "SELECT f.root FROM (SELECT body AS root, \
          sum(octet_length(data)) FILTER (WHERE nth >= 0 AND nth * 524288::bigint < $5::bigint) AS len \
        FROM tercet.piece WHERE partition = $1::smallint AND key_hash = $2::bytea GROUP BY body) AS f \
@@ -85,7 +86,7 @@ pub(super) async fn keep(session: &Session, at: PieceOf, piece: &Piece) -> Resul
     let statement = within(session.timeout, client.prepare_cached(KEEP)).await?;
     let (data, checksum) = (&piece.data[..], piece.checksum.map(checksum_column));
     let params: [&(dyn ToSql + Sync); 6] = [&partition, &hash, &body, &nth, &data, &checksum];
-    // Also before, in case the caller goes away.
+    // Tick before the statement too, in case the caller goes away while it runs.
     session.memo.lock().tick();
     let kept = within(session.timeout, client.execute(&statement, &params)).await;
     session.memo.lock().tick();

@@ -22,7 +22,8 @@ use super::server::{ANOTHER_SERVER, Server};
 const GROWTH_PARTS: u64 = 8;
 const RETRY_AFTER: Duration = Duration::from_secs(3_600);
 
-/// Given the disk as it is when some work begins, returns the free space at which that work is stopped.
+/// A function that is given the disk's state when some bulk work begins, and returns the free space, in bytes, at which
+/// that work must be stopped.
 pub(super) type Floor = fn(&Reserve, Disk) -> u64;
 
 /// The floor for work without which the worker cannot start. It may use half of the reserve.
@@ -55,7 +56,7 @@ impl Stopped {
 pub(super) struct Bulk<'a> {
     target: &'a Target,
     monitor: &'a Monitor,
-    /// `None` if the worker cannot see the disk.
+    /// The database's data directory, whose disk is watched. `None` if the worker cannot see the disk.
     directory: Option<PathBuf>,
     server: Server,
     backend: i32,

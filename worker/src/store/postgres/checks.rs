@@ -95,8 +95,8 @@ pub(super) async fn database(client: &Client, owner: &Owner, timeout: Duration) 
     schema(client, owner, timeout).await
 }
 
-/// The settings that "acknowledged means durable" rests on. The session overrides
-/// `synchronous_commit`, so this asks for the value that it would have otherwise.
+/// Checks the server's version, that it is a writable primary, and the settings that "acknowledged means durable" rests
+/// on. The session overrides `synchronous_commit`, so this asks for the value that it would have otherwise.
 async fn server(client: &Client, timeout: Duration) -> Result<(), StoreError> {
     const SETTINGS: &str = "SELECT current_setting('server_version_num')::int, current_setting('server_version'), \
          current_setting('fsync'), current_setting('full_page_writes'), \

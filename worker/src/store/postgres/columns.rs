@@ -22,7 +22,8 @@ use super::bodies::id_column;
 pub(super) const TOMBSTONE: i16 = 0;
 /// `entry.kind` of a placeholder, which only locks a row and is deleted in the same transaction.
 pub(super) const PLACEHOLDER: i16 = -1;
-/// PostgreSQL takes messages below 1 GiB; the rest is room for what is not weighed.
+/// The most bytes of rows in one statement. PostgreSQL takes messages below 1 GiB, and the difference is room for
+/// overhead that the rows' weight does not count.
 const BATCH_BYTES_MAX: usize = 960 * 1024 * 1024;
 
 type DriverError = Box<dyn std::error::Error + Sync + Send>;
@@ -82,29 +83,31 @@ pub(super) fn database_at(row: &Stored, column: usize) -> Result<Database, Store
     u16::try_from(row.get::<_, i16>(column)).ok().and_then(Database::new).ok_or_else(out_of_range)
 }
 
-/// A ballot as four columns.
+/// Converts a ballot to its four `bigint` columns: epoch, n, incarnation and seq. Fails if a number does not fit 63
+/// bits.
 pub(super) fn ballot_numbers(ballot: Ballot) -> Result<[i64; 4], StoreError> {
     let Ballot { epoch, term, seq } = ballot;
     Ok([signed(epoch.0)?, signed(term.n)?, signed(term.incarnation.0)?, signed(seq)?])
 }
 
-/// A promise from three columns.
+/// Reads a promise from the three columns that start at `column`: epoch, n and incarnation.
 pub(super) fn promise_at(row: &Stored, column: usize) -> Result<Promise, StoreError> {
     let number = |offset: usize| unsigned(row.get(column + offset));
     let term = Term { n: number(1)?, incarnation: Incarnation(number(2)?) };
     Ok(Promise { epoch: Epoch(number(0)?), term })
 }
 
-/// A ballot from four columns.
+/// Reads a ballot from the four columns that start at `column`: epoch, n, incarnation and seq.
 pub(super) fn ballot_at(row: &Stored, column: usize) -> Result<Ballot, StoreError> {
     Ok(promise_at(row, column)?.ballot(unsigned(row.get(column + 3))?))
 }
 
-/// The checksum that the header of the entry `e` should have.
+/// The SQL expression for the checksum that the header of the entry `e` should have.
 pub(super) const HEADER_CHECKSUM: &str = "tercet.header_checksum(e.partition, e.key_hash, e.key, e.database, e.kind, \
     e.epoch, e.n, e.incarnation, e.seq, e.expires_at)";
 
-/// Whether the header of the entry `e` fails its checksum. A statement decides nothing by such a header.
+/// Returns the SQL condition that the header of the entry `e` fails its checksum. No statement may decide anything by
+/// such a header.
 pub(super) fn has_damaged_header() -> String {
     format!("(e.header_checksum = {HEADER_CHECKSUM}) IS FALSE")
 }
@@ -189,13 +192,13 @@ pub(super) fn checksum_column(checksum: Checksum) -> i64 {
     checksum.0.cast_signed()
 }
 
-/// A place from two columns.
+/// Reads a row's place from the two columns that start at `column`: partition and key hash.
 pub(super) fn place_at(stored: &Stored, column: usize) -> Result<Place, StoreError> {
     Ok((partition_id(stored.get(column))?, KeyHash(stored.get::<_, HashColumn>(column + 1).0)))
 }
 
-/// `entry.body`: the name of the file and the length of the value; the body's own name, if it is
-/// another one.
+/// Encodes the column `entry.body`: the id of the body's file, the value's length and, if it differs from the file's,
+/// the body's own id.
 fn encode_body(body: Body) -> Vec<u8> {
     let id = id_column(body.id).0;
     let own = if body.id == body.root { &[][..] } else { &id };
@@ -257,7 +260,8 @@ pub(super) struct RowColumns<'a> {
     body: Vec<Option<Vec<u8>>>,
     outer_len: Vec<Option<i64>>,
     checksum: Vec<Option<i64>>,
-    /// The hashes of those that replace a row whose header is damaged, or has no checksum.
+    /// The key hashes of the rows that are to replace a stored row whose header is damaged or has no checksum, whatever
+    /// its ballot.
     pub(super) replacing: Vec<HashColumn>,
     bytes: usize,
 }
@@ -270,7 +274,7 @@ impl<'a> RowColumns<'a> {
         columns.weighed()
     }
 
-    /// Like [`Self::new`], computing each row's place.
+    /// Builds the column arrays for these rows, computing each row's place from its key.
     pub(super) fn of_rows(rows: impl IntoIterator<Item = &'a Row>) -> Result<Self, StoreError> {
         Self::new(rows.into_iter().map(|row| (place_of(row), row)))
     }
@@ -372,8 +376,8 @@ impl<'a> RowColumns<'a> {
         Ok(self)
     }
 
-    /// `$1` to `$15`: partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value,
-    /// expires_at, database, body, outer_len, checksum. `$16` is `replacing`.
+    /// Returns the arrays as statement parameters. `$1` to `$15` are partition, key_hash, key, epoch, n, incarnation,
+    /// seq, clock, kind, value, expires_at, database, body, outer_len and checksum. `$16` is `replacing`.
     pub(super) fn params(&self) -> Vec<&(dyn ToSql + Sync)> {
         let Ballots { epoch, n, incarnation, seq } = &self.ballot;
         vec![
@@ -397,8 +401,8 @@ impl<'a> RowColumns<'a> {
     }
 }
 
-/// The values that a batch raises on partitions, as arrays: each partition once, ascending. Zeros raise
-/// nothing.
+/// The promises and flush ballots that a batch raises, as one array per column. Each partition occurs once, in
+/// ascending order. Zeros raise nothing.
 pub(super) struct PartitionColumns {
     pub(super) id: Vec<i16>,
     promise: Ballots,
@@ -437,8 +441,8 @@ impl PartitionColumns {
         Ok(columns)
     }
 
-    /// In order: id; epoch, n, incarnation of the promise; epoch, n, incarnation, seq of the flush;
-    /// flush_clock.
+    /// Returns the arrays as statement parameters, in this order: the partition id; the promise's epoch, n and
+    /// incarnation; the flush ballot's epoch, n, incarnation and seq; the flush's clock.
     pub(super) fn params(&self) -> Vec<&(dyn ToSql + Sync)> {
         let (promise, flush) = (&self.promise, &self.flush);
         vec![

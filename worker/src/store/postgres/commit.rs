@@ -35,8 +35,9 @@ use super::journal::JournalRow;
 /// The weight up to which a row may go to the redo log. To write the bytes of large values twice
 /// costs more than it saves.
 const REDO_ROW_BYTES_MAX: usize = 2 * 1024;
-/// The same for a batch of the transaction log, which is usually replaced before it would be written a
-/// second time. Larger ones come from bulk loads, where they would fill the memtable first.
+/// The weight, in bytes, up to which a batch of the transaction log may go to the redo log. Such a row is usually
+/// replaced before it would be written a second time. Larger ones come from bulk loads, where they would fill the
+/// memtable first.
 const REDO_BATCH_BYTES_MAX: usize = 96 * 1024;
 
 /// A part of a statement that commits: a statement with parameters of its own, from `$1` on.
@@ -47,8 +48,9 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// [`JournalRow::params`]. Everything that a worker acknowledges has a journal row. Its seq is NULL while
-    /// commits are not durable, which aborts the statement from the moment that a reload reaches the backend.
+    /// Returns the part of a commit that inserts its journal row, and takes [`JournalRow::params`]. Everything that a
+    /// worker acknowledges has a journal row. Its seq is NULL while commits are not durable, which aborts the statement
+    /// from the moment that a reload reaches the backend.
     pub(super) fn journal() -> Self {
         let sql = "INSERT INTO tercet.journal (seq, places, flushed, advances, checksum) \
              VALUES (CASE WHEN current_setting('fsync') = 'on' AND current_setting('full_page_writes') = 'on' \
@@ -56,18 +58,19 @@ impl Part {
         Self { name: "journal", sql: sql.to_owned(), params: 5 }
     }
 
-    /// [`RowColumns::params`].
+    /// Returns the part of a commit that upserts rows into the table, and takes [`RowColumns::params`].
     pub(super) fn rows() -> Self {
         Self { name: WRITTEN, sql: upsert_rows(), params: 16 }
     }
 
-    /// `$1` seq, `$2` rows, `$3` checksum.
+    /// Returns the part of a commit that appends to the redo log. `$1` is the seq, `$2` the encoded rows, and `$3`
+    /// their checksum.
     fn redo() -> Self {
         let sql = "INSERT INTO tercet.redo (seq, rows, checksum) VALUES ($1::bigint, $2::bytea, $3::bigint)";
         Self { name: "redo", sql: sql.to_owned(), params: 3 }
     }
 
-    /// [`PartitionColumns::params`].
+    /// Returns the part of a commit that raises promises and flush ballots, and takes [`PartitionColumns::params`].
     pub(super) fn raised() -> Self {
         Self { name: "raised", sql: RAISE_PARTITIONS.to_owned(), params: 9 }
     }
@@ -108,7 +111,8 @@ fn commit_statement(rows: bool, redo: bool, raised: bool) -> &'static str {
 pub(super) static COMMIT_ROWS: LazyLock<String> =
     LazyLock::new(|| together(&[Part::journal(), Part::rows()]));
 
-/// Fails if a key is there. Its parameters are [`RowColumns::params`] without the last.
+/// The statement that inserts rows, and fails if any of their keys already has one. Its parameters are
+/// [`RowColumns::params`] without the last.
 pub(super) static INSERT_ROWS: LazyLock<String> = LazyLock::new(|| {
     const COLUMNS: &str = "partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, \
         database, body, outer_len, checksum";
@@ -157,7 +161,7 @@ const RAISE_PARTITIONS: &str = "INSERT INTO tercet.partition AS p (id, promised,
        flush = GREATEST(p.flush, excluded.flush), \
        flush_clock = CASE WHEN excluded.flush > p.flush THEN excluded.flush_clock ELSE p.flush_clock END";
 
-/// A statement as part of another: its `$1` becomes `$first`, and so on.
+/// Renumbers a statement's parameters so that it can be part of another: its `$1` becomes `$first`, and so on.
 fn params_from(first: usize, sql: &str) -> String {
     let mut pieces = sql.split('$');
     let mut moved = pieces.next().unwrap_or_default().to_owned();
@@ -198,13 +202,14 @@ pub(super) async fn commit(session: &Session, batch: &CommitBatch) -> CommitOutc
     outcome
 }
 
-/// Where the rows of a batch go.
+/// The division of a batch's rows into those that go to the table, those that go to the redo log, and those whose
+/// outcome is already known.
 struct Routes<'a> {
     /// Each row's outcome; `None` until the table has decided.
     outcomes: Vec<Option<RowOutcome>>,
     /// Rows to upsert.
     table: Vec<&'a Write>,
-    /// To the redo log.
+    /// The rows to append to the redo log.
     redo: Vec<&'a Write>,
     /// Upserted rows that supersede one in the memtable.
     replaced: Vec<(Place, Ballot)>,
@@ -248,7 +253,7 @@ impl<'a> Routes<'a> {
         Ok(routes)
     }
 
-    /// The outcomes of all rows, from those that the table gave.
+    /// Returns the outcomes of all the batch's rows, in order, filling in those of the upserted rows from `table`.
     fn outcomes(self, table: Vec<RowOutcome>) -> Vec<RowOutcome> {
         let mut table = table.into_iter();
         let outcome = |known: Option<RowOutcome>| known.or_else(|| table.next());
@@ -256,7 +261,7 @@ impl<'a> Routes<'a> {
     }
 }
 
-/// An error means that nothing was sent.
+/// Commits a batch in one statement, and returns its outcome. An error means that nothing was sent to the database.
 async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, StoreError> {
     debug_assert!(batch.is_sorted(), "rows must be sorted by their places, each once");
     let routes = Routes::new(session, batch)?;
@@ -390,7 +395,8 @@ pub(super) async fn execute_or_reopen(
     Err(error)
 }
 
-/// The connection is not used again: the statement may still be running on it.
+/// Reports that a commit's outcome is unknown, which loses the store. The connection is discarded, since the statement
+/// may still be running on it.
 fn unknown(client: Client, flight: InFlight<'_>, error: StoreError) -> CommitOutcome {
     let error = flight.unknown(error);
     drop(Object::take(client));

@@ -7,8 +7,8 @@ use super::Session;
 use super::columns::RowColumns;
 use super::connect::within;
 
-/// `$1` to `$12` are the [`RowColumns::params`] of two rows without their bodies, the higher ballot
-/// first. It scans the table, which is kept small.
+/// The statement that saves two conflicting versions in `tercet.conflict`. `$1` to `$12` are the [`RowColumns::params`]
+/// of the two rows without their bodies, the higher ballot first. It scans that table, which is kept small.
 static KEEP: LazyLock<String> = LazyLock::new(|| {
     let same = |copy: &str, at: usize| {
         format!(

@@ -21,7 +21,7 @@ use super::error::{connect_error, statement_error};
 use super::socket::Socket;
 use crate::Config;
 
-/// Every application name of ours begins with it: `tercet <instance> <worker id>`.
+/// The first word of the `application_name` of every worker's connection, which is `tercet <instance> <worker id>`.
 pub(super) const APPLICATION: &str = "tercet";
 /// Connections for journal checkpoints, purges, the redo log and repairs, so that commits never wait for one.
 const BACKGROUND_WRITERS: usize = 3 + REPAIRS_MAX;
@@ -63,15 +63,17 @@ const FIXED_SETTINGS: &[(&str, &str)] = &[
 pub(super) struct Target {
     pub(super) config: tokio_postgres::Config,
     tls: Option<Tls>,
-    /// As [`Config::postgres_password_file`].
+    /// The file from which the password is read for each new connection: see [`Config::postgres_password_file`].
     password_file: Option<PathBuf>,
-    /// As [`Config::postgres_data`].
+    /// The path at which the worker sees PostgreSQL's data directory, if it is configured: see
+    /// [`Config::postgres_data`].
     pub(super) data: Option<PathBuf>,
-    /// Identifies this process. It always fits PostgreSQL's 63 bytes for application names.
+    /// A random name for this process, which begins the application names of its connections. It always fits
+    /// PostgreSQL's limit of 63 bytes for them.
     pub(super) instance: String,
     pub(super) statement_timeout: Duration,
     pub(super) connect_timeout: Duration,
-    /// The sizes of the two pools.
+    /// The size of the pool of reading connections. `writers` is that of the writing ones.
     pub(super) readers: usize,
     pub(super) writers: usize,
 }
@@ -111,7 +113,7 @@ impl Target {
         config
     }
 
-    /// Both pools and the control connection.
+    /// Returns the most connections that the worker opens: those of both pools, and the control connection.
     pub(super) fn connections_max(&self) -> usize {
         self.readers + self.writers + 1
     }
@@ -129,8 +131,8 @@ fn read_password(path: &Path) -> Option<String> {
     Some(text.trim_end_matches(['\r', '\n']).to_owned()).filter(|password| !password.is_empty())
 }
 
-/// Whether the store may still be used. Once lost it stays lost; [`super::super::Store::open`]
-/// makes a new one.
+/// A shared flag that says that the store's session has been lost and may no longer be used. It is never cleared:
+/// [`super::super::Store::open`] makes a new one.
 #[derive(Clone)]
 pub(super) struct Lost {
     lost: watch::Sender<bool>,
@@ -143,7 +145,7 @@ impl Lost {
         Self { lost: watch::Sender::new(false), connected }
     }
 
-    /// Logs the first reason only: what follows is its consequence.
+    /// Marks the store as lost. Only the first reason is logged, since later errors are its consequences.
     pub(super) fn lose(&self, reason: &str) {
         if self.close() {
             tracing::warn!(reason, "lost the connection to the database");
@@ -166,7 +168,7 @@ impl Lost {
         Ok(())
     }
 
-    /// Returns once it is lost. Cancel-safe.
+    /// Waits until the store is lost. Cancel-safe.
     pub(super) async fn wait(&self) {
         // Never an error: the sender is borrowed.
         let _ = self.lost.subscribe().wait_for(|lost| *lost).await;

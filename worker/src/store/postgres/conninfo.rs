@@ -14,7 +14,8 @@ use tokio_postgres::config::{ChannelBinding, Host, SslMode, SslNegotiation, Targ
 
 use super::error::describe;
 
-/// A dead peer is noticed after about idle + retries × interval, on both sides.
+/// The idle seconds before the first TCP keepalive probe. Both sides notice a dead peer after about this time plus
+/// retries × interval.
 pub(super) const KEEPALIVE_IDLE_SECS: u32 = 5;
 pub(super) const KEEPALIVE_INTERVAL_SECS: u32 = 3;
 pub(super) const KEEPALIVE_RETRIES: u32 = 3;
@@ -69,7 +70,7 @@ pub(super) fn parse(connection: &str) -> Result<(Config, Option<Tls>), String> {
     Ok((config, tls))
 }
 
-/// The options that the driver is not given.
+/// The libpq options of a connection string that the worker handles itself, instead of passing them to the driver.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options(BTreeMap<String, String>);
 
@@ -84,12 +85,12 @@ impl Options {
         (options, rest)
     }
 
-    /// An empty value is an unset one.
+    /// Returns an option's value, or `None` if it is unset or empty.
     fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// Zero stands for the default.
+    /// Parses an option as a whole number. Returns `default` if the option is unset or zero.
     fn number(&self, key: &str, default: u32) -> Result<u32, String> {
         match self.get(key).map(str::parse) {
             None | Some(Ok(0)) => Ok(default),
@@ -157,7 +158,8 @@ impl Options {
         Tls::load_verifying(Files { identity, ca }, verify).map(Some).map_err(|error| error.to_string())
     }
 
-    /// Stores the value unless the option is left to the driver, and returns whether it did.
+    /// Stores an option's value if the worker handles that option itself, and returns whether it does. Other options
+    /// are left to the driver.
     fn take(&mut self, key: &str, value: String) -> bool {
         // JDBC's spelling, which libpq accepts.
         let (key, value) =

@@ -16,7 +16,8 @@ use super::flight::InFlight;
 use super::journal::JournalRow;
 use super::{Session, monitor};
 
-/// Prepared once, so that a prepare of the protocol costs one round trip.
+/// The statements of the control connection. They are prepared once, so that storing a promise costs only one round
+/// trip.
 pub(super) struct ControlStatements {
     prove: Statement,
     pub(super) look: Statement,
@@ -80,7 +81,7 @@ pub(super) async fn keep_register(session: &Session, register: &RingRegister) ->
     journaled(session, &session.statements.keep_register, params).await
 }
 
-/// Most clusters never run this statement, so it is not prepared ahead.
+/// Stores the length of read leases durably. Most clusters never do that, so the statement is not prepared ahead.
 pub(super) async fn keep_lease(session: &Session, length: Duration) -> Result<(), StoreError> {
     const KEEP_LEASE: &str = "UPDATE tercet.identity SET lease_micros = $1::bigint";
     let sql = with_journal_row(Part { name: "lease", sql: KEEP_LEASE.to_owned(), params: 1 });
@@ -88,7 +89,8 @@ pub(super) async fn keep_lease(session: &Session, length: Duration) -> Result<()
     journaled(session, &statement, vec![&signed(length.as_micros() as u64)?]).await
 }
 
-/// After an error other than a clean abort, only reopening the store shows which uuid it has.
+/// Gives the worker's data a new uuid, and returns it. After an error other than a clean abort, only reopening the
+/// store shows which uuid the database has.
 pub(super) async fn renew_identity(session: &Session) -> Result<String, StoreError> {
     session.lost.check()?;
     let renewed = session.control.query_one(&session.statements.renew, &[]);
@@ -102,7 +104,8 @@ pub(super) async fn renew_identity(session: &Session) -> Result<String, StoreErr
     Err(error)
 }
 
-/// A statement of [`with_journal_row`]; its row names no keys.
+/// Runs a statement built by [`with_journal_row`] on the control connection, with a journal row that names no keys.
+/// `rest` are the parameters that follow the journal row's.
 async fn journaled(
     session: &Session,
     statement: &Statement,
@@ -127,8 +130,8 @@ async fn journaled(
     }
 }
 
-/// One statement on the control connection. No answer in time means that the connection cannot be
-/// relied on.
+/// Awaits one statement on the control connection. If it times out or the connection breaks, the store is lost, since
+/// the connection cannot be relied on.
 async fn on_control<T>(
     session: &Session,
     statement: impl Future<Output = Result<T, tokio_postgres::Error>>,

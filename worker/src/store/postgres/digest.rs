@@ -13,9 +13,9 @@ use super::Session;
 use super::columns::{HashColumn, ballot_at, check_index, has_damaged_header, smallint, wrong_index};
 use super::read::{Reading, query};
 
-/// Rows that one call looks at.
+/// The most rows that one digest examines.
 const DIGEST_ROWS_MAX: usize = SUMMARY_ROWS_MAX;
-/// Hashes of one statement.
+/// The most key hashes that one statement looks up.
 const LOOKUP_HASHES_MAX: usize = 4_096;
 
 /// The columns that [`entry`] expects.
@@ -26,7 +26,8 @@ fn columns() -> String {
     )
 }
 
-/// `$1` partition, `$2` first hash, `$3` rows. Walks the primary key. No value is read.
+/// The query for a digest: the ballots of up to `$3` rows of partition `$1`, from the key hash `$2` on. It walks the
+/// primary key, and reads no value.
 pub(super) static DIGEST: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT {}, e.partition = $1::smallint AND e.key_hash >= $2::bytea FROM tercet.entry AS e \
@@ -35,7 +36,8 @@ pub(super) static DIGEST: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// `$1` partition, `$2` hashes. One index look-up per hash, as in [`super::read::READ`].
+/// The query for the ballots of the rows of partition `$1` with the key hashes `$2`. It makes one index look-up per
+/// hash, as [`super::read::READ`] does.
 pub(super) static LOOKUP: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT {}, (e.partition, e.key_hash) = ($1, k.hash) \
@@ -102,7 +104,8 @@ pub(super) async fn look(
     }))
 }
 
-/// `None` if the row is below the flush. That ballot comes from memory, where damage to the table cannot raise it.
+/// Converts a result row to a digest entry, or returns `None` if the row is flushed. The `flush` ballot comes from
+/// memory, where damage to the table cannot raise it.
 fn entry(stored: &Stored, flush: Ballot) -> Option<DigestEntry> {
     let hash = KeyHash(stored.get::<_, HashColumn>(4).0);
     let (Ok(ballot), false) = (ballot_at(stored, 0), stored.get(7)) else {

@@ -72,15 +72,15 @@ pub(super) async fn data_directory(
     Ok(row.map(|row| row.get::<_, String>(0).into()))
 }
 
-/// Space for a server with its data in `directory`. Its write-ahead log may have a disk of its own;
-/// the fuller one counts, as a server without either cannot commit.
+/// Measures the disk space of a server with its data in `directory`. Its write-ahead log may have a disk of its own.
+/// The disk with less free space counts, since the server needs both to commit.
 pub(super) fn space(directory: &Path) -> Option<Disk> {
     let log = space_at(&directory.join("pg_wal"));
     space_at(directory).into_iter().chain(log).min_by_key(|disk| disk.free_bytes)
 }
 
-/// `None` if the path is inaccessible, as the inside of the data directory is to an unprivileged
-/// worker.
+/// Measures the file system that holds `directory`. Returns `None` if the path is inaccessible, as the inside of the
+/// data directory is to an unprivileged worker.
 fn space_at(directory: &Path) -> Option<Disk> {
     let stat = statvfs(directory).ok()?;
     // Their widths differ between systems.
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_system_has_space_and_nothing_has_none() {
+    fn space_is_reported_only_for_an_existing_directory() {
         let disk = space(&std::env::temp_dir()).unwrap();
         assert!(disk.total_bytes > 0 && disk.free_bytes <= disk.total_bytes, "{disk:?}");
         assert_eq!(space(Path::new("/nowhere/at/all")), None);

@@ -7,7 +7,7 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use super::super::StoreError;
 
-/// Raised by [`super::pool`] on a new connection that finds the database taken over, or unfit for use.
+/// The SQLSTATE that [`super::pool`] raises on a new connection that finds the database taken over, or unfit for use.
 pub(super) const REFUSED: &str = "TC001";
 
 /// Classifies a failure to connect. A driver error that is not about the network means a wrong

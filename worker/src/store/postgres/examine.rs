@@ -16,12 +16,13 @@ use super::connect::{Role, set_up, within};
 use super::{Control, Opened, PostgresStore, Session, digest, open, redo};
 use crate::Config;
 
-/// The migration of release 0.4, which has every column that is read.
+/// The oldest schema version that can be examined. It is that of release 0.4, which has every column that is read.
 const SCHEMA_VERSION_MIN: i32 = 16;
 const DEFAULT_PORT: u16 = 5432;
 
 pub struct Examined {
-    /// It keeps workers out of the database, and refuses writes until [`Store::open`].
+    /// A read-only store over the database. It keeps workers out of the database, and refuses writes until
+    /// [`Store::open`].
     pub store: Box<dyn Store>,
     pub worker: WorkerId,
     pub cluster_id: String,
@@ -32,8 +33,8 @@ pub struct Examined {
     pub data_directory: Option<PathBuf>,
 }
 
-/// Fails while a worker uses the database. The ids in `config` do not count: the database says whose it is.
-/// `None` if no worker has ever used it.
+/// Opens a stopped worker's database for reading only. Fails while a worker uses it, and returns `None` if none ever
+/// has. The ids in `config` are ignored: the database says whose it is.
 pub async fn examine(config: &Config) -> Result<Option<Examined>, StoreError> {
     const LAST_RAN: &str = "SELECT (extract(epoch FROM max(proved_at)) * 1000)::bigint FROM tercet.proof";
     let mut store = PostgresStore::new(config)?;
@@ -106,7 +107,8 @@ async fn owner(client: &Client, timeout: Duration) -> Result<Option<Owner>, Stor
     Ok(Some(Owner { worker_id: row.get(0), cluster_id: row.get(1) }))
 }
 
-/// Reads prefer the memtable, so it gets only the rows that no direct write to the table has overtaken.
+/// Loads the redo log's rows into the memtable without applying them. Reads prefer the memtable, so it gets only the
+/// rows that no direct write to the table has overtaken.
 async fn fill_memtable(session: &Session, applied: &[u64]) -> Result<(), StoreError> {
     let log = redo::read(&session.control, applied, session.timeout).await?;
     let mut newer = Vec::new();

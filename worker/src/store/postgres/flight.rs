@@ -9,7 +9,8 @@ use super::Session;
 use super::columns::signed;
 use super::maintain::{ADVANCES_MAX, CHECKPOINT_EVERY};
 
-/// Dropping it without reporting an outcome counts as an unknown outcome.
+/// A journaled transaction that has its seq and has not ended. Dropping it without reporting an outcome counts as an
+/// unknown outcome, which loses the store.
 pub(super) struct InFlight<'a> {
     session: &'a Session,
     seq: i64,
@@ -19,7 +20,8 @@ pub(super) struct InFlight<'a> {
 }
 
 impl<'a> InFlight<'a> {
-    /// `sums` is what the transaction adds to its partitions.
+    /// Allocates the journal seq for a new transaction. `sums` has the transaction's highest ballot and clock for each
+    /// partition that it writes to.
     pub(super) fn begin(session: &'a Session, sums: Vec<(PartitionId, Seen)>) -> Result<Self, StoreError> {
         let (number, advances) = session.ledger.lock().begin(sums);
         Ok(Self { session, seq: signed(number)?, number, advances, ended: false })

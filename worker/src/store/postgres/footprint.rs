@@ -9,9 +9,10 @@ use super::super::StoreError;
 use super::read::query;
 use super::{Session, count};
 
-/// A row and its index entries take about this much more than `tercet.size_of` says.
+/// The approximate bytes that a row and its index entries take beyond the size that `tercet.size_of` gives.
 const ROW_EXTRA_BYTES: u64 = 140;
-/// How much of the table is read for the sample. The same blocks are drawn each time, so they stay cached.
+/// The number of bytes of the table that are read for the sample. The same blocks are drawn each time, so they stay
+/// cached.
 const SAMPLE_BYTES: f64 = 2.0 * 1024.0 * 1024.0;
 /// Rows never fill their blocks. One part in this many of their size is taken to be lost that way.
 const SLACK_PARTS: u64 = 8;
@@ -32,8 +33,9 @@ pub(super) struct Footprint {
 }
 
 impl Footprint {
-    /// `counted` has the size of the clients' keys in each partition, and `uncounted` that of all other rows together.
-    /// Both are scaled down if they exceed the size of the `files`.
+    /// Estimates each partition's size and the reusable space. `counted` has the bytes of the clients' keys in each
+    /// partition, and `uncounted` those of all other rows together. Both are scaled down if they exceed `files`, the
+    /// size of the tables' files.
     fn new(counted: &[u64], uncounted: u64, files: u64) -> Self {
         let each = counted.iter().map(|bytes| bytes.saturating_add(uncounted / u64::from(PARTITIONS)));
         let total = each.clone().fold(0, u64::saturating_add);

@@ -13,9 +13,9 @@ use crate::Config;
 
 #[derive(Debug, Default)]
 pub struct Inspection {
-    /// Why a worker would refuse this server.
+    /// The reason why a worker would refuse to use this server, or `None` if it would accept it.
     pub refusal: Option<String>,
-    /// Commits stay in the drive's cache, as by default on macOS.
+    /// Whether commits reach only the drive's cache, as they do by default on macOS.
     pub stops_at_drive_cache: bool,
     /// The most connections that the worker opens.
     pub connections_max: usize,

@@ -14,13 +14,13 @@ use super::columns::{checksum_column, partition_id, signed, unsigned};
 use super::flight::InFlight;
 use super::read::query;
 
-/// Journal rows of one statement. Each may name thousands of keys.
+/// The most journal rows that one statement reads. Each may name thousands of keys.
 const STEP_ROWS: i64 = 64;
 /// The most journal rows per call, even if they list no keys.
 const ROWS_MAX: u64 = 8_192;
 
-/// `$1` the seq to start after, `$2` the last seq, `$3` rows. The pruned seq is read in the same
-/// snapshot. Without journal rows it returns one row of nulls.
+/// The query for up to `$3` journal rows after the seq `$1`, up to the seq `$2`. The pruned seq is read in the same
+/// snapshot. If there are no such journal rows, it returns one row with nulls for them.
 const CHANGES: &str = "SELECT i.pruned_seq, j.seq, j.places, j.flushed, j.advances, j.checksum \
      FROM tercet.identity AS i LEFT JOIN LATERAL (SELECT * FROM tercet.journal AS j \
        WHERE j.seq > $1::bigint AND j.seq <= $2::bigint ORDER BY j.seq LIMIT $3::bigint) AS j ON true \
@@ -43,7 +43,7 @@ impl JournalRow {
         Self { checksum: checksum(seq, &places, &flushed, &advances), seq, places, flushed, advances }
     }
 
-    /// In the order of [`COLUMNS`].
+    /// Returns the journal row's values as statement parameters, in the order of [`COLUMNS`].
     pub(super) fn params(&self) -> Vec<&(dyn ToSql + Sync)> {
         vec![&self.seq, &self.places, &self.flushed, &self.advances, &self.checksum]
     }

@@ -8,10 +8,11 @@ use super::columns::smallint;
 use super::connect::within;
 use super::redo;
 
-/// Rows of one transaction.
+/// The most leftover rows that one transaction deletes.
 const STEP_ROWS_MAX: usize = 500;
 
-/// `$1` partitions, `$2` rows. Found through the primary key, and locked in its order.
+/// The statement that deletes up to `$2` rows of the partitions `$1`. It finds them through the primary key, and locks
+/// them in its order.
 pub(super) const DROP: &str = "DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT e.ctid \
        FROM unnest($1::smallint[]) AS u (id) CROSS JOIN LATERAL (SELECT ctid FROM tercet.entry \
          WHERE partition = u.id ORDER BY key_hash LIMIT $2::bigint FOR UPDATE) AS e LIMIT $2))";

@@ -22,19 +22,19 @@ use super::{Session, excerpts};
 
 /// The most rows per statement.
 const STEP_ROWS_MAX: usize = 10_000;
-/// The limit while the keys' size is unknown, or if they are long.
+/// The most rows per statement of a listing while the size of its keys is unknown, or if they are long.
 const STEP_ROWS_UNWEIGHED: usize = 1_000;
 const SHORT_KEY_BYTES: usize = 512;
-/// After this long, a listing returns what it has and where to continue.
+/// The time after which a listing returns the keys that it has found so far, and the place at which to continue.
 const PAGE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// In database 0: by the primary key.
+/// The query that lists keys of database 0, by walking the primary key.
 pub(super) static LIST: LazyLock<String> = LazyLock::new(|| list_statement("tercet.entry", "true"));
-/// In any other one: by an index that has none of database 0.
+/// The query that lists keys of a database other than 0, by an index that leaves out the rows of database 0.
 pub(super) static LIST_NUMBERED: LazyLock<String> =
     LazyLock::new(|| list_statement("tercet.entry", "e.database <> 0"));
 
-/// For a rare prefix.
+/// Returns the query that lists the keys with a rare prefix, finding them in the way that `access` says.
 pub(super) fn list_by(access: Access) -> String {
     let rows = access.rows("$5::smallint", "$7::bytea");
     match access {
@@ -45,12 +45,11 @@ pub(super) fn list_by(access: Access) -> String {
     }
 }
 
-/// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows, `$5` database, `$6`
-/// type and `$7` how the key begins (NULL: any), `$8` milestones.
+/// Builds the query for one step of a listing. It begins at partition `$1` and hash `$2`, ends with partition `$3`, and
+/// returns up to `$4` rows of database `$5`. `$6` is the wanted type and `$7` the wanted prefix, with NULL for any.
 ///
-/// `$8` of every 256 unwanted rows are returned anyway, as **milestones**. They count towards the
-/// limit, so the statement ends soon even if everything is deleted, and its last row shows where to
-/// continue.
+/// `$8` of every 256 unwanted rows are returned anyway, as **milestones**. They count towards the limit, so the
+/// statement ends soon even if everything is deleted, and its last row shows where to continue.
 fn list_statement(rows: &str, among: &str) -> String {
     format!("{} ORDER BY e.partition, e.key_hash LIMIT $4", selection(rows, among))
 }
@@ -169,7 +168,7 @@ impl Seen {
     }
 }
 
-/// `None` if the row is damaged.
+/// Converts a result row to a listed key with its ballot, or returns `None` if the row is damaged.
 fn listed_at(row: &Stored, place: Place) -> Option<Listed> {
     let ballot = ballot_at(row, 5).ok().filter(|_| !row.get::<_, bool>(10))?;
     let data_type = DataType::from_code(row.get::<_, i16>(3).try_into().ok()?)?.shown();

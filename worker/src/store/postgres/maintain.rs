@@ -15,11 +15,12 @@ use super::columns::{Ballots, signed, smallint, unsigned};
 use super::connect::within;
 use super::{Session, disk, footprint, monitor, prefixes, purge, redo, vacuum};
 
-/// Commits between two journal checkpoints. A restart replays at most about this many journal rows; a
-/// journal checkpoint writes to most partitions, and commits wait for a processor meanwhile.
+/// The number of commits after which a journal checkpoint is due. A restart replays at most about this many journal
+/// rows. It is not lower because a journal checkpoint writes to most partitions, and commits wait for a processor
+/// meanwhile.
 pub(super) const CHECKPOINT_EVERY: u64 = 16_384;
-/// Advances between two journal checkpoints. A commit has one per partition that it wrote to, so large
-/// commits have hundreds.
+/// The number of advances after which a journal checkpoint is due. A commit has one advance per partition that it wrote
+/// to, so large commits have hundreds.
 pub(super) const ADVANCES_MAX: u64 = 262_144;
 /// The journal history kept from before the journal checkpoint, for peers that need a delta sync.
 const RETENTION: Retention = Retention { rows: 100_000, bytes: 128 << 20 };
@@ -28,8 +29,9 @@ const SAMPLE_EVERY: i64 = 64;
 /// The most journal rows that one statement deletes.
 const PRUNE_ROWS_MAX: i64 = 1_000;
 
-/// The insertion always turns into the update, as in `RAISE_PARTITIONS`; here too it is there for
-/// the order of locks.
+/// The statement that writes a journal checkpoint: the partitions' highest ballots and clocks, and the seq that they
+/// cover. Its insert always turns into the update. As in `RAISE_PARTITIONS`, it is an upsert because that locks rows in
+/// array order.
 const CHECKPOINT: &str = "WITH sums AS ( \
        INSERT INTO tercet.partition AS p (id, vector, highest) \
        SELECT u.id, u.vector, ROW(u.e, u.n, u.i, u.s)::tercet.ballot \
@@ -44,8 +46,8 @@ const OVERSIZE: &str = "SELECT seq FROM ( \
                           FROM tercet.journal AS j WHERE j.seq = s.seq)) OVER (ORDER BY s.seq DESC) AS bytes \
        FROM generate_series($2::bigint, $1::bigint, -$3::bigint) AS s (seq) \
      ) AS sample WHERE bytes * $3::bigint > $4::bigint ORDER BY seq DESC LIMIT 1";
-/// Never prunes past the journal checkpoint, whatever the parameters. Records the pruned seq in the same
-/// transaction.
+/// The statement that deletes up to `$2` of the oldest journal rows, up to the seq `$1`. It never prunes past the
+/// journal checkpoint, whatever the parameters, and records the pruned seq in the same transaction.
 pub(super) const PRUNE: &str = "WITH gone AS ( \
        DELETE FROM tercet.journal WHERE seq = ANY (ARRAY( \
          SELECT seq FROM tercet.journal \
@@ -59,12 +61,15 @@ pub(super) const PRUNE: &str = "WITH gone AS ( \
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maintenance runs this many times after the last write, because PostgreSQL's statistics lag by ten seconds.
 const RUNS_AFTER_WRITE: u32 = 4;
-/// Then only one in this many is done, for what autovacuum has changed or a failure has left.
+/// On an idle database, maintenance runs only once in this many turns, to catch changes by autovacuum and work left by
+/// a failure.
 const IDLE_TURNS_PER_RUN: u32 = 12;
-/// Autovacuum has no deadline, but skips a table that is being vacuumed. It gets this long after a failure.
+/// The pause in the worker's own vacuums after one has failed. It leaves the table to autovacuum, which has no deadline
+/// but skips a table that is being vacuumed.
 const VACUUM_RETRY_AFTER: Duration = Duration::from_secs(600);
 
-/// PostgreSQL's row estimates. The first survives a crash; the second is more recent.
+/// The query for the number of rows in the table: the greater of PostgreSQL's two estimates. The first survives a
+/// crash, and the second is more recent.
 const ESTIMATE: &str = "SELECT greatest(c.reltuples::bigint, pg_stat_get_live_tuples(c.oid), 0) \
      FROM pg_class AS c WHERE c.oid = 'tercet.entry'::regclass";
 
@@ -75,7 +80,7 @@ pub(super) struct Retention {
     pub(super) bytes: u64,
 }
 
-/// Until the session ends.
+/// Runs all of the store's background work until the session ends.
 pub(super) async fn run(session: Arc<Session>) {
     tokio::join!(
         make_checkpoints(&session),
@@ -90,7 +95,7 @@ pub(super) async fn run(session: Arc<Session>) {
     );
 }
 
-/// The rhythm of work that only writes make necessary.
+/// Paces background work that only writes make necessary, so that it runs rarely while the store is idle.
 #[derive(Default)]
 struct IdleTracker {
     seen: (u64, Moment),

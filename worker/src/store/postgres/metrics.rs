@@ -26,7 +26,7 @@ pub(super) struct Metrics {
     pub(super) applied_rows: Counter,
     pub(super) redo_rows: Gauge,
     pub(super) redo_bytes: Gauge,
-    /// Exported only if the disk is visible, because a zero would fire an alert.
+    /// The gauge of free disk space. It is registered only if the disk is visible, because a zero would fire an alert.
     disk_free: OnceLock<Gauge>,
 }
 

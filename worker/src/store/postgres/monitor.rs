@@ -1,4 +1,5 @@
-//! Looks for what a test commit does not show: what administrators and other sessions do to a running database.
+//! Watches a running database for trouble that a test commit does not show, because administrators or other sessions
+//! cause it: unsafe settings, locks, old snapshots and a truncated table.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,8 @@ use super::connect::within;
 use super::footprint::Footprint;
 use super::{Session, checks, count, triggers};
 
-/// A vacuum locks a table for a moment when it shortens it.
+/// The time for which a table must stay locked before that is reported. A vacuum locks a table for a moment when it
+/// shortens it.
 const LOCKED_MIN: Duration = Duration::from_secs(1);
 const SNAPSHOT_AGE_MIN: Duration = Duration::from_secs(60);
 
@@ -60,7 +62,8 @@ pub(super) fn reason_to_reopen(row: &tokio_postgres::Row) -> Option<&str> {
 const ALL_IS_A_HOLE: &str = "INSERT INTO tercet.hole \
      SELECT id, decode(repeat('00', 16), 'hex'), decode(repeat('ff', 16), 'hex') FROM tercet.partition";
 
-/// Outlives the sessions.
+/// The store's observations of its database and disk, from which its symptoms come. It is kept when the store is
+/// reopened.
 pub(super) struct Monitor {
     pub(super) background: BackgroundWork,
     pub(super) ran_short: Notify,
@@ -68,7 +71,7 @@ pub(super) struct Monitor {
     pub(super) footprint: Mutex<Footprint>,
     pub(super) stopped: Stopped,
     seen: Mutex<Seen>,
-    /// The rows have moved to another file, by TRUNCATE or by VACUUM FULL.
+    /// Notified when the rows' table has moved to another file, as after TRUNCATE or VACUUM FULL.
     rewritten: Notify,
 }
 
@@ -150,7 +153,7 @@ impl Monitor {
         found.into_iter().flatten().chain(self.background.symptoms(Instant::now())).collect()
     }
 
-    /// Takes the result of [`look`].
+    /// Records the findings in a result row of the [`look`] query.
     pub(super) fn see(&self, row: &tokio_postgres::Row, now: Instant) {
         let mut seen = self.seen.lock();
         seen.unsafe_setting = row.get(0);
@@ -162,7 +165,8 @@ impl Monitor {
     }
 }
 
-/// Runs until the session ends. After a failure, the next look asks for another check.
+/// Checks the table for truncation whenever its file has changed, until the session ends. After a failed check, the
+/// next [`look`] asks for another.
 pub(super) async fn watch_for_truncation(session: &Session) {
     let check = async || {
         let client = session.writers.get().await?;

@@ -14,10 +14,11 @@ use super::read::query;
 
 /// This many rows of one partition in a batch indicate a bulk load, which pays for reading a filter.
 const RUN_ROWS_MIN: usize = 16;
-/// Fewer new keys do not pay for a statement of their own.
+/// The fewest new keys for which a separate insert statement pays off.
 const NEW_ROWS_MIN: usize = 128;
 
-/// `$1` partitions, `$2` the most hashes in all. An empty partition counts as one.
+/// The query for the key hashes of the partitions `$1`, at most `$2` hashes in all. An empty partition counts as one
+/// hash.
 pub(super) const HASHES: &str = "SELECT id, coalesce(string_agg(key_hash, ''), '') FROM ( \
        SELECT p.id, e.key_hash FROM unnest($1::smallint[]) AS p (id) LEFT JOIN LATERAL ( \
          SELECT key_hash FROM tercet.entry WHERE partition = p.id OFFSET 0) AS e ON true LIMIT $2::bigint \

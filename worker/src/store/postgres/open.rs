@@ -26,7 +26,7 @@ use super::{history, records};
 
 /// `pg_advisory_lock` key: "tercet" in ASCII.
 const LOCK_KEY: i64 = 0x7465_7263_6574;
-/// How often a condition on the server's side is looked at again; PostgreSQL has no event for it.
+/// The interval at which a condition on the server is polled, where PostgreSQL offers no notification for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The migration that adds checksums: see [`add_checksums`].
@@ -54,7 +54,7 @@ pub(super) async fn lock(client: &Client, target: &Target, lock_timeout: Duratio
         if let Some((pid, name)) = holder.as_ref()
             && name.starts_with(&target.instance)
         {
-            // Our own, from before the connection was lost.
+            // The holder is this process's own backend, left over from before the connection was lost.
             within(timeout, client.query_one("SELECT pg_terminate_backend($1)", &[pid])).await?;
         }
         if Instant::now() >= deadline {
@@ -239,7 +239,7 @@ pub(super) async fn load(
     Ok((Loaded { identity, partitions, lease, was_rebuilt: false }, ledger, applied))
 }
 
-/// From the columns 4 to 9 of the identity.
+/// Reads the ring register from the columns 4 to 9 of the identity's row.
 fn register(identity: &Row) -> Result<RingRegister, StoreError> {
     let number = |column| unsigned(identity.get(column));
     let term = |column: usize| -> Result<Term, StoreError> {

@@ -10,8 +10,9 @@ use super::columns::{signed, unsigned};
 use super::connect::within;
 use super::read::query;
 
-/// `$1` peers, `$2` seqs; `$3` workers, `$4` uuids, `$5` boot generations, `$6` journal seqs. In
-/// one order, for the locks.
+/// The statement that stores peer progress. `$1` and `$2` are the peers and the seqs reached in their journals. `$3` to
+/// `$6` are the high-water marks: workers, uuids, boot generations and journal seqs. Rows are written in a fixed order,
+/// so that concurrent calls do not deadlock.
 const REMEMBER: &str = "WITH positions AS ( \
        INSERT INTO tercet.peer_position AS p (peer, seq) \
        SELECT u.peer, max(u.seq) FROM unnest($1::text[], $2::bigint[]) AS u (peer, seq) GROUP BY u.peer ORDER BY u.peer \

@@ -23,17 +23,18 @@ use super::error::{REFUSED, connect_error};
 use super::metrics::Metrics;
 use super::server::{ANOTHER_SERVER, Server};
 
-/// A pooled connection that was idle for longer is tried before it is used.
+/// The idle time after which a pooled connection is tested before it is used.
 const TRY_AFTER_IDLE: Duration = Duration::from_secs(15);
 /// How long a pool waits after a refusal before it connects again: with open connections, and without.
 const GROW_PAUSE: Duration = Duration::from_secs(5);
 const EMPTY_PAUSE: Duration = Duration::from_millis(50);
-/// The pool has no event for a returned connection.
+/// The interval at which a waiting caller polls for an idle connection, since the pool has no event for a returned one.
 const IDLE_POLL: Duration = Duration::from_millis(1);
 /// A refusal is logged if there was none for this long.
 const WARN_AFTER: Duration = Duration::from_secs(60);
 
-/// Where and since when the worker holds its lock.
+/// The server on which the worker holds its lock, and the boot generation that it began there. Every new connection
+/// must find both unchanged.
 #[derive(Clone, Copy)]
 pub(super) struct Tenancy {
     pub(super) server: Server,
@@ -83,7 +84,7 @@ impl Connect for Connector {
 /// A bounded pool of connections of one role.
 pub(super) struct Connections {
     pool: Pool,
-    /// The other role's pool. It gives up a connection if this one can get none.
+    /// The other role's pool, which gives up an idle connection if this pool can get none.
     sibling: Pool,
     /// When a new connection was last refused. Shared with the sibling, which would otherwise take
     /// back the room that it has made.
@@ -98,7 +99,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// The writers and the readers.
+    /// Creates the pools of writing and of reading connections, in that order.
     pub(super) fn pair(
         target: &Target,
         tenancy: Tenancy,
@@ -144,7 +145,8 @@ impl Connections {
             .map_err(|e| StoreError::Failed(e.to_string()))
     }
 
-    /// A connection that was alive a moment ago. Nothing was sent on it for the caller yet.
+    /// Takes a connection from the pool, waiting for one if necessary. The connection was alive a moment ago. Nothing
+    /// has been sent for the caller yet, so an error here has no effect on the data.
     pub(super) async fn get(&self) -> Result<Pooled, StoreError> {
         let started = Instant::now();
         // This also bounds the wait for a free connection, and the test of an idle one.
@@ -163,8 +165,8 @@ impl Connections {
         client
     }
 
-    /// The statement for a connection of this pool. Most commits repeat the latest one, and the connection's own cache
-    /// would hash its long text.
+    /// Prepares `sql` on a connection of this pool. The latest statement is remembered, because most commits repeat it,
+    /// and the connection's own cache would hash its long text.
     pub(super) async fn prepare(&self, client: &Pooled, sql: &str) -> Result<Statement, StoreError> {
         if let Some((id, text, statement)) = &*self.latest.lock()
             && (*id, text.as_str()) == (Pooled::id(client), sql)
@@ -231,7 +233,7 @@ impl Connections {
         self.refused_at.lock().is_some_and(|at| at.elapsed() < WARN_AFTER)
     }
 
-    /// (in use, idle)
+    /// Returns the numbers of the pool's connections that are in use and idle, in that order.
     pub(super) fn occupancy(&self) -> (usize, usize) {
         let status = self.pool.status();
         (status.size.saturating_sub(status.available), status.available)

@@ -18,11 +18,12 @@ use super::connect::within;
 use super::read::query;
 use super::{Session, disk};
 
-/// A smaller table is quick to walk, and gets no index.
+/// The fewest rows for which the table gets a prefix index. A smaller table is quick to walk.
 const TABLE_ROWS_MIN: u64 = 10_000;
 /// A prefix is rare if it has fewer keys than this, and than an eighth of the table.
 const RARE_KEYS_MAX: u64 = 20_000;
-/// So many common prefixes are remembered for so long, which spares the further pages of a scan the counting.
+/// The most prefixes that are remembered as common, each for `COMMON_FOR`. That spares the further pages of a scan from
+/// counting the prefix's keys again.
 const COMMON_MAX: usize = 64;
 const COMMON_FOR: Duration = Duration::from_secs(10);
 /// The keys of one partition that a scrub looks up. A page of the index has keys of many partitions.
@@ -34,20 +35,23 @@ const RETRY_AFTER: Duration = Duration::from_secs(300);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const BUILD_SETTINGS: &str = "SET statement_timeout = 0; SET lock_timeout = 0; \
     SET max_parallel_maintenance_workers = 0; SET client_min_messages = error";
-/// A sequential scan cannot be split into steps, and other reads may have to wait for it.
+/// The query that returns a row if the table is small enough for a sequential scan. Such a scan cannot be split into
+/// steps, and other reads may have to wait for it.
 const IS_SMALL: &str = "SELECT WHERE pg_relation_size('tercet.entry') < 1 << 30";
 pub(super) const SCAN_TIME_MAX: Duration = Duration::from_secs(1);
 /// A sequential scan gives up at this many keys. They come in no order, so it could not say where to continue.
 pub(super) const SCAN_ROWS: usize = 1_000;
 
-/// How much of a key the index has.
+/// The number of leading bytes of each key that the prefix index holds.
 const HEAD_BYTES: usize = 128;
-/// The live keys of clients. No other statement has this cast, so the planner gives none of them this index.
+/// The SQL condition for the rows in the prefix index: the live keys of clients. No other statement has this cast, so
+/// the planner gives none of them this index.
 const IS_INDEXED: &str = "kind::int::boolean AND database < 16384";
 const IS_BUILT: &str =
     "EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('tercet.entry_prefix') AND indisvalid)";
 
-/// The oldest first, each with the time at which it was counted.
+/// The prefixes that were recently found to have many keys, oldest first, each with the time at which it was counted
+/// and its database.
 pub(super) type CommonPrefixes = VecDeque<(Instant, Database, Bytes)>;
 
 fn head_of(bytes: &str) -> String {
@@ -58,7 +62,7 @@ fn head_of(bytes: &str) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
     Index,
-    /// In the order of the table's blocks, and without the checksums of other keys.
+    /// Scan the table in the order of its blocks, without verifying the checksums of keys that lack the prefix.
     SequentialScan,
 }
 
@@ -78,13 +82,15 @@ impl Access {
     }
 }
 
-/// `$1` database, `$2` prefix, `$3` keys. It has no row if there is no index.
+/// Returns the query that says whether database `$1` has more than `$3` keys with the prefix `$2`. It returns no row if
+/// the prefix index is not built.
 pub(super) fn has_more() -> String {
     let rows = Access::Index.rows("$1::smallint", "$2::bytea");
     format!("SELECT EXISTS (SELECT FROM {rows} AS e OFFSET $3::bigint) WHERE {IS_BUILT}")
 }
 
-/// `None` if a listing should walk the primary key.
+/// Chooses the way in which a listing finds the keys with the filter's prefix. Returns `None` if the listing should
+/// walk the primary key, as for a common prefix.
 pub(super) async fn access(
     session: &Session,
     filter @ KeyFilter { database, prefix, .. }: &KeyFilter,

@@ -20,23 +20,27 @@ use super::Session;
 use super::columns::{HashColumn, has_damaged_header, partition_id, smallint};
 use super::connect::within;
 
-/// Rows that one statement looks at. How long that takes depends on their values, so the number
-/// adapts.
+/// The most rows that one purge statement examines. The time that this takes depends on their values, so the number
+/// adapts below this limit.
 const STRETCH_ROWS_MAX: i64 = 2_000;
 const STRETCH_ROWS_AT_FIRST: i64 = 50;
-/// A commit may have to wait for a statement that deletes its key.
+/// The duration above which a purge statement counts as slow, and the next takes fewer rows. A commit may have to wait
+/// for a statement that deletes its key.
 const SLOW: Duration = Duration::from_millis(200);
 /// The pause after a statement, as a multiple of its duration: commits come first.
 const PAUSE_FACTOR: u32 = 4;
-/// Clients wait until the other partitions are flushed too, so those go first.
+/// The delay between a flush and the start of its purge. Clients wait until the other partitions are flushed too, so
+/// those flushes go first.
 const START_AFTER: Duration = Duration::from_millis(250);
-/// After a failure.
+/// The pause before a failed purge is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// `$1` partitions, `$2` the hash to begin behind in the first, `$3` rows. The flush is the durable one:
-/// it may have been lowered. Answers the partitions that lost rows, and the last place if more may follow.
+/// The statement that deletes the flushed rows among the next `$3` rows of the partitions `$1`, starting after the hash
+/// `$2` in the first. It uses the durable flush ballot, since that may have been lowered. It returns the partitions
+/// that lost rows, and the last place examined if more may follow.
 ///
-/// Locks rows in the order of commits. A row that a commit overwrites meanwhile has another `ctid`, and stays.
+/// Rows are locked in the same order as in commits. A row that a commit overwrites meanwhile has another `ctid`, and
+/// stays.
 pub(super) static PURGE: LazyLock<String> = LazyLock::new(|| {
     format!(
         "WITH stretch AS MATERIALIZED ( \
@@ -59,12 +63,13 @@ pub(super) static PURGE: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// The data to delete.
+/// Tracks the partitions that may have flushed rows left in the table, and the progress of deleting these.
 #[derive(Debug)]
 pub(super) struct Purge {
     /// The durable flush ballots, by partition index.
     flush: Vec<Ballot>,
-    /// By partition index: the table has no row of database 0 above it, and none at all if it is zero.
+    /// An upper bound on the ballots of database 0's rows in the table, by partition index. Zero means that the
+    /// partition has no such row.
     newest: Vec<Ballot>,
     /// Partitions for the next walk.
     due: BTreeSet<PartitionId>,
@@ -92,7 +97,8 @@ impl Purge {
         }
     }
 
-    /// Takes note of a row in the table. It may have been accepted before a flush and be committed after it.
+    /// Records that a row was written to the table, and schedules a purge if it is already flushed. It may have been
+    /// accepted before a flush and committed after it.
     pub(super) fn wrote(&mut self, id: PartitionId, row: &Row) {
         if row.key.database() == Database::ZERO {
             self.newest[id.index()] = row.ballot.max(self.newest[id.index()]);
@@ -121,7 +127,8 @@ impl Purge {
         self.newest[id.index()] > self.flush_of(id)
     }
 
-    /// Adds what is due to what a failed walk has left. Returns whether that is anything.
+    /// Begins a walk over the partitions that are due, and those that a failed walk has left. Returns whether there are
+    /// any.
     fn begin_walk(&mut self) -> bool {
         self.walking.append(&mut self.due);
         !self.walking.is_empty()
@@ -138,7 +145,7 @@ impl Purge {
     }
 }
 
-/// Until the session ends.
+/// Purges flushed rows whenever some are due, until the session ends.
 pub(super) async fn run(session: &Session) {
     loop {
         if !session.purge.lock().begin_walk() {

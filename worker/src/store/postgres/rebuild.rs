@@ -20,7 +20,7 @@ use super::records::{self, in_blocks};
 use super::server::{ANOTHER_SERVER, Server};
 use super::{redo, set_aside};
 
-/// Statements here read whole tables.
+/// The timeout for the statements of a rebuild, which read whole tables.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const BLOCKS_AT_ONCE: u64 = 1_024;
 /// Holes are located by this many leading bits of key hashes, with at most so many halvings in all.
@@ -31,7 +31,7 @@ pub(super) const RECOUNT: &str = "TRUNCATE tercet.key_count, tercet.key_count_ch
     INSERT INTO tercet.key_count SELECT tercet.counter_of(database, partition, expires_at), count(*), \
       sum(tercet.size_of(key, value, outer_len)) FROM tercet.entry WHERE kind > 0 AND database BETWEEN 0 AND 16383 GROUP BY 1";
 
-/// Creates a file, and syncs the write-ahead log.
+/// The statements that test whether the disk can be written: they create a file, and sync the write-ahead log.
 pub(super) const WRITE_TO_DISK: &str = "CREATE TABLE tercet.disk_test (); DROP TABLE tercet.disk_test";
 
 const LACKS_PROMISES: &str =
@@ -43,19 +43,21 @@ const RESTORE_MISSING_ROWS: &str = "INSERT INTO tercet.proof DEFAULT VALUES ON C
     UPDATE tercet.partition AS p SET checksum = tercet.checksum_of(p) WHERE checksum IS NULL; \
     SET LOCAL tercet.is_worker = on";
 
-/// The journal goes on far beyond any seq that it may have lost. `highest` gets an upper bound, because the journal
-/// had its latest advances.
+/// The statements that restart a damaged journal at a seq far beyond any that it may have lost. Each partition's
+/// `highest` is set to an upper bound, because the journal had its latest advances.
 const RESTART_JOURNAL: &str = "UPDATE tercet.identity SET checkpoint_seq = \
       greatest(checkpoint_seq, (SELECT max(seq) FROM tercet.journal)) + (1::bigint << 32); \
     UPDATE tercet.identity SET pruned_seq = checkpoint_seq; \
     UPDATE tercet.partition SET highest = greatest(highest, \
       ROW((promised).epoch, (promised).n, (promised).incarnation, 1::bigint << 62)::tercet.ballot) WHERE (promised).n > 0";
 
-/// The next start draws a new identity. The rows stay, to save copying.
+/// The statements that discard the worker's identity, so that the next start draws a new one. The keys' rows stay, to
+/// save copying.
 const GIVE_UP_IDENTITY: &str = "TRUNCATE tercet.identity, tercet.peer_position; \
     UPDATE tercet.partition SET applied_seq = 0, copied = 0";
 
-/// The caller is the only writer, and the schema is current. After an error the connection has to end.
+/// Rebuilds a broken database in one transaction, from the rows that can still be read. The caller must be the only
+/// writer, and the schema must be current. After an error the connection has to end.
 pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), StoreError> {
     run(client, "BEGIN; SET LOCAL statement_timeout = 0; SET LOCAL enable_seqscan = off; SET LOCAL client_min_messages = error").await?;
     run(client, "SELECT tercet.restore_triggers()").await?;
@@ -111,7 +113,8 @@ pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), Stor
     Ok(())
 }
 
-/// Needs the old index, which knows the keys that lay in the unreadable blocks.
+/// Finds the ranges of key hashes whose rows cannot be read. It must run before the old index is replaced, since only
+/// that knows the keys that lay in the unreadable blocks.
 async fn find_holes(client: &Client, target: &Target) -> Result<BTreeSet<Span>, StoreError> {
     failing(client, target, whole_partitions(), HOLE_HALVINGS_MAX, read_keys).await.map(BTreeSet::from_iter)
 }
@@ -213,7 +216,8 @@ fn hashes((first, last): Span) -> [String; 2] {
     [hash(first), hash(last) | u128::MAX >> HOLE_BITS].map(|hash| format!("decode('{hash:032x}', 'hex')"))
 }
 
-/// A damaged header or a wrong index entry fails it too, by a division by zero: a new index may lack that key.
+/// Returns a query that reads every row in a span of key hashes, and so fails if one is unreadable. A damaged header or
+/// a wrong index entry fails it too, by a division by zero, since a new index may lack that key.
 fn read_keys(span: Span) -> String {
     let (partition, hashes) = (span.0 >> HOLE_BITS, hashes(span).join(" AND "));
     let in_span = format!("partition = {partition} AND key_hash BETWEEN {hashes}");
@@ -247,7 +251,7 @@ async fn failing(
     Ok(failed)
 }
 
-/// Runs statements, or none of them if they meet damage.
+/// Runs the statements in `sql` all or nothing, and returns `false` if they met damage and were rolled back.
 pub(super) async fn succeeds(client: &Client, target: &Target, sql: &str) -> Result<bool, StoreError> {
     let damage = attempt(client, sql).await?;
     if damage != Some(SqlState::IO_ERROR) {
@@ -265,7 +269,8 @@ pub(super) async fn succeeds(client: &Client, target: &Target, sql: &str) -> Res
     Ok(attempt(client, sql).await?.is_none())
 }
 
-/// Returns the code of an error that means damage.
+/// Runs `sql` under a savepoint. Returns the SQLSTATE if it fails with an error that means damage, and `None` if it
+/// succeeds.
 async fn attempt(client: &Client, sql: &str) -> Result<Option<SqlState>, StoreError> {
     // Without data checksums, damage also shows as an internal error or as a broken constraint.
     let is_damage = |code: &SqlState| {

@@ -50,7 +50,8 @@ pub(super) fn in_blocks(first: u64, last: u64) -> String {
     format!("ctid >= '({first},0)' AND ctid <= '({last},65535)'")
 }
 
-/// The `ctid`s of the damaged rows among these. Of keys' rows and pieces, only those count that no repair can address.
+/// Returns the `ctid`s of the damaged rows of `table` that match the SQL condition `among`. In the tables of keys and
+/// pieces, only damage that no repair can address counts.
 pub(super) async fn damaged(
     client: &Client,
     table: &str,

@@ -32,29 +32,32 @@ use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes, prepared};
 use super::connect::within;
 use super::{Session, count, new_keys};
 
-/// The weight of a batch under pressure.
+/// The weight, in bytes, of a batch of rows that is applied to the table while the memtable is under pressure.
 const APPLY_BYTES: usize = 512 * 1024;
-/// The weight otherwise, kept small so that other work does not wait long.
+/// The weight, in bytes, of a batch of rows that is applied without pressure. It is small, so that other work does not
+/// wait long.
 const APPLY_BYTES_ASIDE: usize = 128 * 1024;
 /// Rows per statement when whole partitions are applied.
 const APPLY_ROWS: usize = 1_000;
-/// A larger batch takes several statements. One that ran for seconds would block commits of its rows, and
-/// its timeout would close the store, on all replicas of a partition at once.
+/// The most rows that one statement applies to the table. A statement that ran for seconds would block commits of its
+/// rows, and its timeout would close the store, on all replicas of a partition at once.
 pub(super) const STATEMENT_ROWS_MAX: usize = 2 * APPLY_ROWS;
 /// The most log rows deleted per statement.
 const TRIM_ROWS_MAX: i64 = 500;
 /// The fewest log rows worth deleting, unless that empties the log.
 const TRIM_ROWS_MIN: u64 = 64;
-/// After a failure.
+/// The pause before applying the redo log is retried after a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// A startup that applies this many rows logs it.
+/// The number of redo rows from which applying them at startup is logged.
 const MANY_ROWS: usize = 10_000;
 
-/// An array, and not `IN`: planned while the table is empty, a join would run the subquery once for each row.
+/// The statement that deletes up to `$2` rows of the redo log before the seq `$1`. It uses an array and not `IN`:
+/// planned while the table is empty, a join would run the subquery once for each row.
 pub(super) const TRIM: &str = "DELETE FROM tercet.redo WHERE seq = ANY (ARRAY( \
      SELECT seq FROM tercet.redo WHERE seq < $1::bigint ORDER BY seq LIMIT $2::bigint))";
 
-/// A row from before release 0.4 is older than any logged one that has a checksum, whatever ballot it claims.
+/// The statement that deletes those of the given rows that have no header checksum. Such a row is from before release
+/// 0.4, and so older than any logged row that has a checksum, whatever ballot it claims.
 const DELETE_UNCHECKED: &str = "DELETE FROM tercet.entry WHERE header_checksum IS NULL \
      AND (partition, key_hash) IN (SELECT * FROM unnest($1::smallint[], $2::bytea[]))";
 
@@ -64,8 +67,8 @@ pub(super) struct Settle {
     settled: oneshot::Sender<Result<(), StoreError>>,
 }
 
-/// Returns once the table has all that is committed of these partitions, and nothing older is on
-/// its way there. Cancel-safe.
+/// Waits until the table has every committed row of these partitions, and no older version is still being applied.
+/// Cancel-safe.
 pub(super) async fn settle(session: &Session, partitions: &[PartitionId]) -> Result<(), StoreError> {
     let unsettled: Vec<_> = {
         let memtable = session.memtable.lock();
@@ -91,7 +94,7 @@ fn gone() -> StoreError {
     StoreError::Unreachable("the connection was lost".to_owned())
 }
 
-/// Until the session ends.
+/// Applies the redo log to the table and trims it, until the session ends.
 pub(super) async fn run(session: &Session) {
     let mut trimmed = 0;
     loop {
@@ -105,7 +108,8 @@ pub(super) async fn run(session: &Session) {
     }
 }
 
-/// Does what is due, or waits until something may be.
+/// Does one step of the redo log's work: serves a settle request, applies a batch that is due, or trims the log and
+/// waits for more work.
 async fn step(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
     if settle_some(session).await? {
         return Ok(());

@@ -13,8 +13,8 @@ pub(super) const ANOTHER_SERVER: &str = "a new connection has reached another se
 pub(super) struct Server(SystemTime);
 
 impl Server {
-    /// The server that runs this connection's writes. A proxy that spreads reads over standbys treats a statement with
-    /// a volatile function as a write.
+    /// Identifies the server that runs this connection's writes. The query has a volatile function, because a proxy
+    /// that spreads reads over standbys treats such a statement as a write.
     pub(super) async fn of(client: &Client) -> Result<Self, Error> {
         const SQL: &str = "SELECT pg_catalog.pg_postmaster_start_time(), pg_catalog.pg_is_in_recovery()";
         Ok(Self(client.query_one(SQL, &[]).await?.get(0)))

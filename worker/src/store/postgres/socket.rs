@@ -19,14 +19,16 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct Socket {
     stream: AsyncFd<UnixStream>,
-    /// The same socket, while a write waits for room.
+    /// A second handle of the socket, which listens for room to write. It exists only while a write waits.
     blocked: Option<AsyncFd<UnixStream>>,
-    /// Safe code cannot read into the caller's uninitialized memory, and copying costs less than clearing it.
+    /// The buffer that reads go through. Safe code cannot read into the caller's uninitialized memory, and copying
+    /// costs less than clearing that.
     buffer: Vec<u8>,
 }
 
 impl Socket {
-    /// `None` unless the server is one Unix socket that accepts. The driver handles and reports all else.
+    /// Connects to the server if the configuration names exactly one Unix socket and that accepts. Otherwise returns
+    /// `None`, and the driver connects or reports the error.
     pub(super) async fn connect(config: &Config) -> Option<Self> {
         let ([Host::Unix(directory)], [], TargetSessionAttrs::Any) =
             (config.get_hosts(), config.get_hostaddrs(), config.get_target_session_attrs())

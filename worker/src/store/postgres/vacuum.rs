@@ -9,8 +9,9 @@ use super::Session;
 use super::connect::within;
 use super::read::query;
 
-/// New rows count too: a vacuum after the next checkpoint would have to log each of their pages again.
-/// Tables with large indexes take long and change slowly for their size, so they are left to autovacuum.
+/// The query for the tables that are due for a vacuum. New rows count as well as dead ones, since a vacuum after the
+/// next checkpoint would have to log each of their pages again. Tables with large indexes take long and change slowly
+/// for their size, so they are left to autovacuum.
 const DUE: &str = "SELECT c.oid::regclass::text FROM pg_class AS c \
      WHERE c.oid = ANY ('{tercet.redo, tercet.journal, tercet.entry, tercet.piece, tercet.key_count_change}'::regclass[]) \
        AND EXISTS (SELECT FROM unnest(ARRAY[c.oid, c.reltoastrelid]) AS t (id) \

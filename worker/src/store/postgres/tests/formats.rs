@@ -11,7 +11,7 @@ use super::super::super::suite::{drop_loose_bodies, large, put, read_part};
 use super::super::bodies::id_column;
 use super::*;
 
-/// A store over what a release left, which had so many migrations.
+/// Creates a store over a database loaded from `data`, the dump of an earlier release that had this many migrations.
 async fn left(data: &str, migrations: i32, cluster_id: &str) -> PostgresStore {
     left_in(&TestPostgres::shared().create_database(), data, migrations, cluster_id).await
 }
@@ -28,7 +28,7 @@ async fn left_in(database: &str, data: &str, migrations: i32, cluster_id: &str) 
     PostgresStore::new(&config).unwrap()
 }
 
-/// A string and its expiry.
+/// Reads a key's string value and its expiry time.
 async fn string(store: &PostgresStore, key: &str) -> (Vec<u8>, Option<UnixMillis>) {
     let row = read_one(store, key).await.unwrap();
     assert_eq!(row.content.data_type(), Some(DataType::String), "{key}");

@@ -1,4 +1,4 @@
-//! What administrators and other sessions do to the database of a running worker.
+//! Tests of how a running worker reacts to the actions of administrators and other sessions on its database.
 
 use std::time::Instant;
 
@@ -75,7 +75,7 @@ async fn a_truncation_is_noticed_although_the_worker_was_not_running() {
 }
 
 #[tokio::test]
-async fn a_reader_is_left_alone_whatever_it_calls_itself() {
+async fn a_read_only_session_is_not_ended_whatever_its_application_name() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     admin.batch_execute("CREATE ROLE analyst LOGIN").await.unwrap();

@@ -1,4 +1,4 @@
-//! What the store knows about its disk, and what it does when that is short.
+//! Tests of how the store measures its disk, and how it behaves when space is short.
 
 use super::super::bulk::Bulk;
 use super::super::error::statement_error;
