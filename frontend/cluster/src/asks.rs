@@ -1,4 +1,8 @@
-//! Matches replies to the requests that healing sends outside any core.
+//! Matches workers' replies to the requests that are sent outside any core, such as those of
+//! healing.
+//!
+//! These requests share the links with the cores' calls. Their ids have a top byte of their own, by
+//! which a reply is routed to the waiting caller instead of a core.
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -6,7 +10,8 @@ use tercet_common::ReplicaReply;
 use tercet_core::{CallId, WorkerIx};
 use tokio::sync::oneshot;
 
-/// The top byte of their ids on a link. Cores use the values from 0.
+/// The top byte of the id of every request in [`Asks`]. In the id of a core's call, that byte is
+/// the core's index, counted from 0.
 const MARK: u64 = 0xfe << CallId::BITS;
 
 struct Ask {
@@ -14,8 +19,9 @@ struct Ask {
     reply: oneshot::Sender<ReplicaReply>,
 }
 
-/// The pending requests. One ends with its reply, when its link breaks, or when its caller gives
-/// up.
+/// The pending requests that were sent outside any core: the last sequence number used, and the
+/// requests by id. A request is removed when its reply arrives, its link breaks, or its caller
+/// gives up.
 #[derive(Default)]
 pub(super) struct Asks(Mutex<(u64, HashMap<u64, Ask>)>);
 
@@ -31,7 +37,7 @@ impl Asks {
         (id, receiver)
     }
 
-    /// Whether an id is of this kind.
+    /// Returns whether a request id was allocated by [`Self::register`], and not by a core.
     pub(super) fn owns(id: u64) -> bool {
         id >> CallId::BITS == MARK >> CallId::BITS
     }
@@ -63,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_goes_to_who_asked_and_a_broken_link_ends_the_wait() {
+    fn replies_reach_their_callers_and_a_broken_link_fails_its_requests() {
         let asks = Asks::default();
         let (first, mut a) = asks.register(1);
         let (second, mut b) = asks.register(2);

@@ -32,33 +32,40 @@ use tokio::time::Instant;
 use crate::Cluster;
 use crate::pace::Pace;
 
-/// Pieces of one transfer on their way to or from one worker.
+/// The maximum number of pieces that one transfer has in flight to or from one worker.
 const PIECES_AHEAD: usize = 3;
-/// The wait for a piece before the next replica is asked too. It is long, so that workers that are
-/// merely busy do not all get asked.
+/// How long a download waits for a piece before it asks the next replica too. The delay is long, so
+/// that workers that are merely busy do not all get asked.
 const PIECE_HEDGE_AFTER: Duration = Duration::from_millis(250);
-/// The pause before another try; doubles up to the limit.
+/// The first pause before a failed piece is tried again. It doubles with each try, up to
+/// [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// The memory for all fetched values that are still in use, in KiB.
+/// The memory budget for all downloaded bodies that are still in use, in KiB.
 const FETCHED_KIB_MAX: usize = 256 * 1024;
-/// The memory for values that a quorum has and a slower replica is still being sent, in KiB.
+/// The memory budget, in KiB, for values that a quorum has stored and that are still being uploaded
+/// to a slower replica.
 const LAGGING_KIB_MAX: usize = 128 * 1024;
-/// Large values of one page of a listing; one alone may be larger.
+/// The maximum total size of the large values on one page of a listing, in bytes. The first such
+/// value on a page is included even if it is larger.
 const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// How often a read begins again because the value was replaced while it was fetched.
+/// The maximum number of attempts to fetch a value for one read. The read begins again whenever the
+/// value is replaced during the fetch.
 const REREADS_MAX: usize = 16;
 
+/// The state that all transfers of large values share: the memory budgets, the counters of
+/// progress, and the uploads under way.
 pub(super) struct Bodies {
     memory: Arc<Semaphore>,
     lagging: Arc<Semaphore>,
     pieces_fetched: AtomicU64,
     pieces_given: AtomicU64,
-    /// Operations of any size that have been answered.
+    /// The number of operations that the frontend has answered, whatever their size. [`Pace`]
+    /// watches it to notice that other commands are running.
     answered: AtomicU64,
     uploads: Mutex<HashSet<UploadName>>,
-    /// Collections being fetched and decoded, so that concurrent readers wait instead of repeating
-    /// it.
+    /// One lock for each collection that is being fetched and decoded, so that concurrent readers
+    /// wait instead of repeating the work.
     opening: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<()>>>>,
     cluster: Weak<Cluster>,
 }
@@ -66,10 +73,12 @@ pub(super) struct Bodies {
 /// The replica that delivered a download's last piece. It is asked first for the next one.
 type Source = Mutex<Option<WorkerIx>>;
 
-/// Without a body for a growing collection, which gets one copy at a time.
+/// Identifies an upload by its receiving worker, key and body. The body id is `None` for a
+/// collection whose body grows by appended edits, so that a worker gets only one copy of it at a
+/// time.
 type UploadName = (WorkerIx, Key, Option<BodyId>);
 
-/// Says that a worker is being sent a body, until it is dropped.
+/// A guard that marks an upload of a body to a worker as under way, until it is dropped.
 struct Upload<'a>(&'a Bodies, UploadName);
 
 impl Drop for Upload<'_> {
@@ -93,7 +102,8 @@ impl Bodies {
         }
     }
 
-    /// Waits in line for memory, for as long as the fetches ahead make progress.
+    /// Reserves `bytes` of the memory budget for downloads, waiting in line if necessary. Fails
+    /// with [`Missing::Full`] once no download has received a piece for `timeout`.
     async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<OwnedSemaphorePermit, Missing> {
         let units = bytes.div_ceil(1024).min(FETCHED_KIB_MAX) as u32;
         let memory = self.memory.clone().acquire_many_owned(units);
@@ -105,19 +115,22 @@ impl Bodies {
         self.pieces_fetched.load(Ordering::Relaxed) + self.pieces_given.load(Ordering::Relaxed)
     }
 
-    /// Collections and the transaction log move at full speed, because small commands wait for them.
+    /// Returns the pacer for one transfer of a body. Bodies of collections and of hidden keys, such
+    /// as the transaction log, are never slowed down, because small commands wait for them.
     fn pace(&self, key: &Key, body: Body) -> Pace<'_> {
         static NOBODY: AtomicU64 = AtomicU64::new(0);
         Pace::new(if body.id.is_log() || key.database().is_hidden() { &NOBODY } else { &self.answered })
     }
 
-    /// `None` if the same upload is under way.
+    /// Marks the upload of a body to a worker as under way. Returns `None` if it is under way
+    /// already.
     fn begin_upload(&self, worker: WorkerIx, key: &Key, body: Body) -> Option<Upload<'_>> {
         let name = (worker, key.clone(), (!body.id.is_log()).then_some(body.id));
         self.uploads.lock().insert(name.clone()).then(|| Upload(self, name))
     }
 
-    /// Starts what a core asks for. Each task ends by itself.
+    /// Spawns a task for each job that a core has requested: transfers of bodies, uploads to
+    /// replicas that lack a body, and writes of a value's pages. Each task ends by itself.
     pub(super) fn start(&self, transfers: Vec<Transfer>, lacking: Vec<Lacking>, packings: Vec<Packing>) {
         let Some(cluster) = self.cluster.upgrade() else { return };
         for packing in packings {
@@ -129,7 +142,8 @@ impl Bodies {
         }
         for Lacking { worker, key, body } in lacking {
             let cluster = cluster.clone();
-            // A client may wait for the row, so these pieces must not be refused for lack of room.
+            // A client may be waiting for the row, so the worker must not refuse these pieces for
+            // lack of disk space.
             tokio::spawn(async move { cluster.give_once(worker, &key, body, Supply::ForPut).await });
         }
     }
@@ -160,7 +174,7 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-/// Why a fetch failed.
+/// The reason why a body could not be downloaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Missing {
     /// No replica that answered has the body any more.
@@ -168,7 +182,7 @@ enum Missing {
     /// No replica has an intact copy of some piece.
     Damaged,
     Stalled,
-    /// There was no room for them in time.
+    /// The memory budget for downloads had no room for the body in time.
     Full,
 }
 
@@ -182,7 +196,8 @@ impl From<Missing> for OpError {
     }
 }
 
-/// Retries with backoff, until there has been no progress for the request timeout.
+/// The exponential backoff for one piece of a transfer. It gives up once the piece has been failing
+/// for the request timeout.
 struct Tries {
     until: Instant,
     pause: Duration,
@@ -206,17 +221,21 @@ fn piece_bytes(body: Body, nth: u32) -> Range<usize> {
     piece.start as usize..piece.end as usize
 }
 
-/// Where the pieces for a worker come from, and what they are needed for.
+/// The source and the purpose of the pieces that are uploaded to a worker.
 enum Supply {
-    /// A client has sent these bytes.
+    /// The pieces are cut from these bytes, which a client has sent.
     Client(Bytes),
-    /// Other replicas have the pieces, and a put names them.
+    /// The pieces are fetched from other replicas, because a put names their body. The worker takes
+    /// them even if its disk is short of space.
     ForPut,
-    /// Other replicas have the pieces, and no client waits. A worker without room for copies refuses them.
+    /// The pieces are fetched from other replicas for healing, and no client waits. A worker
+    /// without disk space for copies refuses them.
     ForHealing,
 }
 
 impl Cluster {
+    /// Carries out one upload or download that a core has requested, and reports the result to that
+    /// core.
     async fn transfer(self: Arc<Self>, Transfer { id, key, body, group, payload }: Transfer) {
         let missing = |missing| match missing {
             Missing::Gone => Moved::Gone,
@@ -282,6 +301,9 @@ impl Cluster {
         true
     }
 
+    /// Sends a worker piece `nth` of a body, fetching it from another replica unless a client
+    /// supplied the bytes. Retries until the request timeout, and returns whether the worker stored
+    /// it.
     async fn give_piece(
         &self,
         worker: WorkerIx,
@@ -349,6 +371,8 @@ impl Cluster {
         Ok(Bytes::from_owner(Held { bytes, _memory: memory }))
     }
 
+    /// Downloads `range` of piece `nth` of a body, and checks it. The replica in `source` is asked
+    /// first, and the others after a delay or a failure.
     async fn fetch_piece(
         &self,
         key: &Key,
@@ -409,12 +433,15 @@ impl Cluster {
         }
     }
 
-    /// Copies a missing body to a worker from other replicas, if it has room. The row must be resent afterwards.
+    /// Copies a body from the other replicas to a worker that lacks it, for healing. Returns
+    /// whether that succeeded; a worker without disk space refuses. The caller must then send the
+    /// row again.
     pub(crate) async fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> bool {
         self.give_once(worker, key, body, Supply::ForHealing).await
     }
 
-    /// Like [`Self::give`], but fails at once if the body is on its way to that worker already.
+    /// Sends a worker all pieces of a body, and returns whether that succeeded. Unlike
+    /// [`Self::give`], it returns `false` at once if the body is already on its way to that worker.
     async fn give_once(&self, worker: WorkerIx, key: &Key, body: Body, supply: Supply) -> bool {
         let Some(_upload) = self.bodies.begin_upload(worker, key, body) else { return false };
         self.give(worker, key, body, supply).await
@@ -440,7 +467,8 @@ impl Cluster {
         done(Err(OpError::ReadUnavailable));
     }
 
-    /// The row with its bytes fetched. A collection is decoded and kept open.
+    /// Returns the row with its body downloaded into it. A collection is also decoded and kept in
+    /// the core, so that later reads need not fetch it again.
     async fn whole(&self, row: &Arc<Row>) -> Result<Arc<Row>, Missing> {
         let Some(body) = row.content.body() else { return Ok(row.clone()) };
         let data_type = match row.content.data_type() {
@@ -455,7 +483,7 @@ impl Cluster {
         let turn = self.bodies.opening.lock().entry(row.key.clone()).or_default().clone();
         let _turn = turn.lock().await;
         let open = self.open(row, body, data_type).await;
-        // Later readers find it open, or need another version.
+        // Later readers find the collection decoded in the core, or need another version.
         self.bodies.opening.lock().remove(&row.key);
         open
     }
@@ -490,7 +518,8 @@ impl Cluster {
         told.await.unwrap_or(Err(OpError::ReadUnavailable))
     }
 
-    /// Fetches the bodies of a page's rows, and shortens the page if they are too large.
+    /// Replaces the large values in a page of a listing by their contents. Ends the page early if
+    /// they exceed [`PAGE_BYTES_MAX`], and leaves out a row whose body has been replaced meanwhile.
     pub(super) async fn fill(&self, mut page: ScanPage) -> Result<ScanPage, OpError> {
         let (mut filled, mut bytes) = (Vec::with_capacity(page.rows.len()), 0);
         for mut row in page.rows {
@@ -509,7 +538,7 @@ impl Cluster {
             if let Some(body) = row.content.body() {
                 match self.fetch(&row.key, body, 0..row.content.data_len()).await {
                     Ok(data) => filled.push(with_bytes(&row, data)),
-                    // Replaced meanwhile.
+                    // The value has been replaced since it was listed.
                     Err(Missing::Gone) => {}
                     Err(missing) => return Err(missing.into()),
                 }
@@ -521,7 +550,8 @@ impl Cluster {
         Ok(page)
     }
 
-    /// Fetches part of a value. `None` if it has been replaced.
+    /// Returns a range of the bytes of a row's value, downloading them if they are in a body.
+    /// Returns `None` if the body is gone because the value has been replaced.
     pub(super) async fn bytes(&self, row: &Row, range: Range<usize>) -> Result<Option<Bytes>, OpError> {
         let Some(body) = row.content.body() else {
             return Ok(Some(Bytes::copy_from_slice(
@@ -536,12 +566,12 @@ impl Cluster {
     }
 }
 
-/// Runs slow work on a blocking thread. `None` if it panicked or was cancelled.
+/// Runs slow work on a blocking thread. Returns `None` if the work panicked or was cancelled.
 async fn aside<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     tercet_os::thread::spawn_blocking(run).await.ok()
 }
 
-/// The row with its value's bytes in it.
+/// Returns a copy of `row` that holds the value's bytes, `data`, instead of naming a body.
 fn with_bytes(row: &Row, data: Bytes) -> Row {
     let content = row.content.with_bytes(data);
     Row { key: row.key.clone(), ballot: row.ballot, clock: row.clock.clone(), content, checksum: None }
@@ -554,7 +584,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_upload_keeps_others_out_only_while_it_lasts() {
+    fn a_duplicate_upload_is_refused_only_while_the_first_is_under_way() {
         let (bodies, key) = (Bodies::new(Weak::new()), Key::new(Database::ZERO, "k").unwrap());
         let body = Body::new(BodyId::new(tercet_common::Incarnation(1), 1), 1);
         let begin = |worker| bodies.begin_upload(worker, &key, body);

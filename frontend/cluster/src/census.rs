@@ -1,7 +1,8 @@
-//! A recent count of keys, so that INFO asks no worker.
+//! Keeps a recent count of the keys in each database, so that INFO need not ask the workers.
 //!
-//! While clients write, the workers are asked for estimates. An exact size needs a checkpoint,
-//! so it is taken only once the writes have stopped.
+//! A background task refreshes the count. While clients write, it asks the workers for estimates.
+//! An exact size needs a checkpoint, so it is taken only once the writes have stopped. After a
+//! failover, the new frontend shows its predecessor's count until it has one of its own.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,31 +20,38 @@ use super::scan::exact::{self, ExactCount};
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two counts, unless the number of keys is changing quickly.
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
-/// Each estimate is followed by a pause of at least this many times its duration.
+/// Each estimate of the key count is followed by a pause of at least this many times its duration.
 const PAUSE_FACTOR: u32 = 10;
-/// Below this many keys, an outdated count is not shown: tests expect INFO to include their writes.
+/// The threshold for a small number of keys or writes. With fewer keys than this, and fewer writes
+/// since the last count, an outdated count is not shown: applications' tests expect INFO to include
+/// their writes.
 const FEW_KEYS: u64 = 1_000;
 
+/// The last count of the keys in each database, and the number of writes by which its age is
+/// judged.
 #[derive(Default)]
 pub(super) struct Census {
-    /// Writes and flushes that have ended.
+    /// The number of writes and flushes that have ended. A count is outdated if this has risen
+    /// since the count began.
     writes: AtomicU64,
     last: Mutex<Option<Counted>>,
-    /// After a failover all clients ask at once. They share one estimate.
+    /// Held while an estimate is made because there is no count yet. After a failover all clients
+    /// ask at once, and this lock makes them share one estimate.
     first: tokio::sync::Mutex<()>,
 }
 
 struct Counted {
     counts: KeyCounts,
-    /// [`Census::writes`] when the count began.
+    /// The value of [`Census::writes`] when this count began.
     writes: u64,
     basis: Basis,
 }
 
-/// From the least reliable to the most.
+/// How a count of keys was obtained. The variants are ordered from the least reliable to the most.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Basis {
-    /// The previous frontend's last count. It is only ever shown, and decides nothing.
+    /// The count was taken over from the previous active frontend. It is only ever shown, and no
+    /// decision is based on it.
     Inherited,
     Estimate,
     Exact,
@@ -71,8 +79,9 @@ impl Census {
         }
     }
 
-    /// The last count, without the databases that `is_shown` rejects. `None` if the caller should
-    /// count for itself.
+    /// Returns the last count of keys, without the databases that `is_shown` rejects. Returns
+    /// `None` if the caller has to count anew: there is no count, or it may be outdated and
+    /// counting is cheap.
     fn recent(&self, is_shown: impl Fn(Database) -> bool) -> Option<KeyCounts> {
         let last = self.last.lock();
         let last = last.as_ref()?;
@@ -85,7 +94,8 @@ impl Census {
         (is_current || is_busy || total(&counts) >= FEW_KEYS).then_some(counts)
     }
 
-    /// The last count of this frontend's own.
+    /// Returns the last count of keys that this frontend has made itself, ignoring an inherited
+    /// one.
     pub(super) fn last(&self) -> Option<KeyCounts> {
         self.last.lock().as_ref().filter(|last| last.basis > Basis::Inherited).map(|last| last.counts.clone())
     }
@@ -133,7 +143,8 @@ impl Cluster {
         }
     }
 
-    /// The last count, for the next frontend.
+    /// Returns this frontend's last count of keys in wire format, for its successor to pass to
+    /// [`Self::inherit_count`].
     pub fn count_to_inherit(&self) -> Vec<DatabaseCount> {
         let to_wire = |(database, KeyCount { live, expiring, bytes }): (Database, _)| DatabaseCount {
             database: database.get().into(),
@@ -144,14 +155,16 @@ impl Cluster {
         self.census.last().into_iter().flatten().map(to_wire).collect()
     }
 
-    /// Lets INFO answer at once after a failover, when all clients connect and ask.
+    /// Adopts the previous active frontend's count of keys. This lets INFO answer at once after a
+    /// failover, when all clients connect and ask.
     pub fn inherit_count(&self, counts: &[DatabaseCount]) {
         if let Some(counts) = counts.iter().map(count::from_wire).collect() {
             self.census.record(Counted { counts, writes: 0, basis: Basis::Inherited });
         }
     }
 
-    /// The last count, however old, or else an estimate.
+    /// Returns this frontend's last count of keys, however old. If it has none, it asks the workers
+    /// for an estimate.
     async fn last_count(&self) -> Result<KeyCounts, OpError> {
         let _first = self.census.first.lock().await;
         match self.census.last() {
@@ -213,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inherited_count_is_shown_where_keys_are_many_until_there_is_an_own_one() {
+    fn a_large_inherited_count_is_shown_until_the_frontend_has_counted() {
         let counts = |live| KeyCounts::from([(Database::ZERO, KeyCount { live, ..KeyCount::default() })]);
         for (live, shown) in [(5, None), (5_000, Some(counts(5_000)))] {
             let census = Census::default();

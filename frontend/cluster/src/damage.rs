@@ -20,9 +20,11 @@ use tokio::time::sleep;
 use super::Cluster;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The pause between two checks of the listed keys, as a multiple of their duration.
+/// The time between two checks of the keys that are listed as damaged, as a multiple of the
+/// duration of a check.
 const PAUSE_FACTOR: u32 = 20;
-/// Of a larger value, the pages are checked but not each element.
+/// The largest stored size, in bytes, at which a check for damage decodes every element of a paged
+/// value. A larger value only has its pages read.
 const DECODED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 impl Cluster {
@@ -32,7 +34,8 @@ impl Cluster {
         DamagedKeys { count: damaged.len(), names: damaged.iter().map(name).collect() }
     }
 
-    /// Keeps the list current and stored, for as long as it is polled.
+    /// Maintains the list of damaged keys, for as long as the future is polled: adds suspects that
+    /// cannot be read, removes keys that can be read again, and stores the list under a hidden key.
     pub(crate) async fn watch_damage(&self, coordinator: &Coordinator) {
         let (coordinator, gauge) = (coordinator.as_stored(), DAMAGED_KEYS.share(&[]));
         let mut stored = loop {
@@ -41,7 +44,7 @@ impl Cluster {
                 Err(_) => sleep(PAUSE_MIN).await,
             }
         };
-        // The shard may have been larger.
+        // The list may have been stored when the shard had more partitions.
         stored.retain(|key| self.partitions.has(key.partition()));
         let (mut damaged, mut recheck_at) = (stored.clone(), Instant::now());
         loop {
@@ -76,7 +79,8 @@ impl Cluster {
         }
     }
 
-    /// Reads all of a stored key. An error other than [`OpError::Damaged`] says nothing about it.
+    /// Reads and decodes the whole value of a stored key, to find out whether it is damaged. Any
+    /// error other than [`OpError::Damaged`] leaves that question open.
     async fn check(&self, coordinator: &Coordinator, key: &Key) -> Result<(), OpError> {
         if self.numbering.layout().retired.contains(&key.database()) {
             return Ok(());
@@ -100,7 +104,8 @@ fn decode_all(row: &Row) -> Result<(), OpError> {
     Ok(())
 }
 
-/// For each key: its stored database (u16), its length (u32) and its bytes.
+/// Encodes the list of damaged keys as a string value. Each key is written as its stored database
+/// (u16), its length (u32) and its bytes, with big-endian numbers.
 fn encode(keys: &BTreeSet<Key>) -> Content {
     let mut out = Vec::new();
     for key in keys {

@@ -1,4 +1,8 @@
-//! The operations that gateways call, on a real cluster.
+//! Implements the coordinator's engine traits on a real [`Cluster`].
+//!
+//! These are the operations that gateways reach through the coordinator: reads, writes,
+//! transactions, listings, flushes and administration. Most methods only hand the work to the cores
+//! or to another module of this crate.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,7 +29,8 @@ use tokio::sync::oneshot;
 
 use super::{Cluster, TICK, scan};
 
-/// The engine over a [`Cluster`].
+/// The implementation of the coordinator's engine traits that runs operations on a [`Cluster`] of
+/// real workers.
 pub struct ClusterEngine(pub Arc<Cluster>);
 
 impl Operations for ClusterEngine {
@@ -94,7 +99,8 @@ impl Listings for ClusterEngine {
         Box::pin(async move {
             // The time comes first, so that the workers have every renewal up to it.
             let now = UnixMillis::now();
-            // The next sweep finds what only the log holds.
+            // A search for expired keys need not wait: the next one finds the keys that only the
+            // log holds.
             if filter.expired_by.is_none() {
                 cluster.transactor.applied().await?;
             }
@@ -239,7 +245,8 @@ impl Properties for ClusterEngine {
 }
 
 impl Cluster {
-    /// See [`Admin::copied`].
+    /// Waits until every replica has all writes that were accepted before the call. Returns `false`
+    /// if `timeout` passes first, or the cluster has not formed. Implements [`Admin::copied`].
     async fn copied(&self, timeout: Option<Duration>) -> bool {
         let Some(formed) = self.formed() else { return false };
         let copied = async {
@@ -263,8 +270,8 @@ impl Cluster {
         }
     }
 
-    /// One flush per partition, all at once. An error means that some partitions may still hold
-    /// their keys.
+    /// Deletes all keys of database 0 by flushing every partition of the shard at once, with
+    /// transactions paused. After an error, some partitions may still hold their keys.
     async fn flush_all(&self) -> Result<(), OpError> {
         let Some(formed) = self.formed() else { return Err(OpError::STARTING) };
         let paused = Arc::new(self.transactor.pause().await?);
@@ -275,7 +282,8 @@ impl Cluster {
                     let (tx, rx) = oneshot::channel();
                     answers.push(rx);
                     self.in_flight.fetch_add(1, Ordering::Relaxed);
-                    // The pause lasts until the last partition is done, even if the asker is gone.
+                    // The pause lasts until the last partition is done, even if the caller has
+                    // stopped waiting.
                     let paused = paused.clone();
                     core.flush(id, Box::new(move |result| drop((tx.send(result), paused))));
                 }

@@ -1,4 +1,8 @@
-//! The events that no client causes: replies, changes of links, and timers.
+//! Feeds the cores with the events that no client causes: workers' replies, changes in the state of
+//! links, and timers.
+//!
+//! The top byte of a reply's id is the index of the core that made the call. Changes of a link go
+//! to every core.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -11,7 +15,7 @@ use tercet_links::link::Events;
 use super::asks::Asks;
 use super::{Cluster, TICK};
 
-/// A tick that is later than this says that the process was held up.
+/// If a timer tick is late by more than this, the process is taken to have been stalled.
 const HELD_UP: Duration = Duration::from_millis(50);
 
 impl Cluster {
@@ -52,7 +56,7 @@ impl Cluster {
     }
 }
 
-/// The links' way back into the cores.
+/// Passes the replies and state changes of the links to workers on to the cores.
 impl Events for Cluster {
     fn replies(&self, worker: WorkerIx, mut replies: Vec<(u64, ReplicaReply)>) {
         let Some(formed) = self.formed() else { return };

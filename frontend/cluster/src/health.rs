@@ -1,4 +1,8 @@
-//! Decides from heartbeats which workers' databases are worth asking, and whether the data may grow.
+//! Decides from the workers' heartbeats which of them are sent requests, and whether the data may
+//! grow.
+//!
+//! A worker whose database fails or is slow has its link marked as unhealthy. Commands that add
+//! data are refused once some partition has no quorum of replicas with disk space to spare.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,14 +13,19 @@ use tercet_membership::beat::Report;
 
 use super::{Cluster, Formed};
 
-/// A commit may take this long before its worker is left out.
+/// How long a commit of a worker's database may run before the worker counts as slow, and gets no
+/// requests unless a quorum needs it.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(2);
-/// For so long the room of a silent worker still counts, so that a restart beside one short disk stops no writes.
+/// How long a silent worker still counts as a replica with free disk space. So its restart stops no
+/// writes, even if another replica's disk is short of space.
 const RESTART_TIME_MAX: Duration = Duration::from_secs(120);
 
 impl Cluster {
-    /// Leaves out a database that does not commit. One that is slow, or fails at its real work, is left out unless
-    /// some partition needs it for a quorum.
+    /// Marks each worker's link as healthy or not from its last heartbeat, and records whether
+    /// disks are too full for the data to grow.
+    ///
+    /// A worker whose database does not commit is left out. One that is slow, or fails at its real
+    /// reads and writes, is left out unless some partition needs it for a quorum.
     pub(super) fn judge_databases(&self, formed: &Formed, members: &MembersView) {
         let (peers, ring) = (formed.roster.all(), formed.ring());
         let peer = |worker: WorkerIx| peers.get(usize::from(worker));
@@ -59,8 +68,9 @@ impl Cluster {
         self.hub.size_limit().are_disks_short.store(are_short, Ordering::Relaxed);
     }
 
-    /// Applies the news of a short disk at once, since a second of writes may be much of its reserve. Works for as
-    /// long as it is polled.
+    /// Refreshes the cluster's state as soon as another worker reports that its disk is short of
+    /// space, because a second of writes may use much of its reserve. Runs for as long as it is
+    /// polled.
     pub(super) async fn follow_disks(&self) {
         let short = |view: &MembersView| {
             view.workers

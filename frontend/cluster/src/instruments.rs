@@ -1,4 +1,7 @@
-//! The coordinator's metrics: handles made once, fed in batches.
+//! The metrics of operations and of calls to workers.
+//!
+//! All handles are registered once, so that recording needs no lookup by label. The cores collect
+//! their completions, calls and counts, which are recorded here in batches.
 
 use std::time::Duration;
 
@@ -77,7 +80,8 @@ impl Instruments {
         }
     }
 
-    /// Workers must be added in index order.
+    /// Registers the metrics of calls to a worker. Workers must be added in the order of their
+    /// indexes.
     pub(super) fn add_worker(&self, id: &WorkerId) {
         self.workers.write().push(WorkerHandles {
             calls: CallKind::NAMES
@@ -102,7 +106,7 @@ impl Instruments {
                     (if *blind { 1 } else { 2 }, outcome.as_ref().err(), since)
                 }
                 Completion::Flush { result, since, .. } => (3, result.as_ref().err(), since),
-                // No client's operation.
+                // A rewrite is a repair, and does not count as a client's operation.
                 Completion::Rewrite { .. } => continue,
             };
             self.operations[kind][outcome(error)].increment(1);

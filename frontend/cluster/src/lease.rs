@@ -1,4 +1,5 @@
-//! Giving read leases back.
+//! Returns a frontend's read leases to the workers when it stops serving, so that its successor can
+//! take over without waiting for them to expire.
 
 use std::time::Duration;
 
@@ -6,12 +7,14 @@ use futures_util::future::join_all;
 
 use super::Cluster;
 
-/// How long a worker that hangs may hold up the exit of a frontend.
+/// The longest wait for a worker to confirm the return of a read lease. It bounds how long a
+/// hanging worker delays the exit of a frontend.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Stops using read leases for good, and tells the workers, so that a successor need not wait. At a worker
-    /// that misses this, the lease runs out. So the links have to stay up until it returns.
+    /// Stops using read leases for good, and tells the workers, so that a successor need not wait.
+    /// If a worker misses the message, its lease has to expire, so keep the links up until this
+    /// returns.
     pub async fn give_lease_back(&self) {
         let mut request = None;
         self.each_core(|core| request = core.stop_leases());

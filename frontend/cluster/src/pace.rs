@@ -7,11 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Mutex;
 
-/// Paces the pieces that go to or come from one worker.
+/// Limits one transfer of a body to one piece at a time while the frontend is answering other
+/// commands.
 pub(super) struct Pace<'a> {
-    /// Counts the operations that the frontend has answered.
+    /// The frontend's running count of answered operations. A change shows that other commands are
+    /// active.
     answered: &'a AtomicU64,
-    /// That count when the last piece began.
+    /// The value of `answered` when the last piece began. If it has changed, the next piece holds
+    /// this lock until it ends, which makes the other pieces wait.
     turn: Mutex<u64>,
 }
 
@@ -20,6 +23,8 @@ impl<'a> Pace<'a> {
         Self { answered, turn: Mutex::new(answered.load(Ordering::Relaxed)) }
     }
 
+    /// Runs the transfer of one piece. If any operation was answered since the previous piece
+    /// began, no further piece starts until this one has ended.
     pub(super) async fn run<F: Future>(&self, piece: F) -> F::Output {
         let mut turn = self.turn.lock().await;
         let answered = self.answered.load(Ordering::Relaxed);

@@ -1,4 +1,8 @@
-//! Which workers and partitions can be reached, and which replicas lag.
+//! Answers questions about the cluster's present state: which workers can be reached, which
+//! partitions are owned or have a quorum, and which replicas lack writes.
+//!
+//! The answers come from the links, the cores and the repair queue, without a request to any
+//! worker.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,12 +20,14 @@ use super::roster::{Peer, RingState};
 use super::{Cluster, Formed, TICK};
 
 impl Formed {
-    /// The link of a member of this configuration.
+    /// Returns the link to the worker at position `member` in the ring configuration's list of
+    /// members.
     pub(super) fn link(&self, ring: &RingState, member: usize) -> Option<Arc<Link>> {
         self.roster.get(*ring.workers.get(member)?).map(|peer| peer.link)
     }
 
-    /// Which members can be asked now.
+    /// Returns, for each member of the ring configuration in order, whether its link is available
+    /// for requests.
     pub(super) fn up(&self, ring: &RingState) -> Vec<bool> {
         self.ask_links(ring, Link::is_available)
     }
@@ -32,12 +38,14 @@ impl Formed {
         })
     }
 
-    /// The (partition, worker) pairs with unanswered writes.
+    /// Returns each pair of a partition and a replica that has yet to answer a write to that
+    /// partition.
     pub(super) fn being_written(&self) -> HashSet<(PartitionId, WorkerIx)> {
         self.cores().flat_map(|core| core.being_written().collect::<Vec<_>>()).collect()
     }
 
-    /// The (partition, worker) pairs with unanswered or missed writes.
+    /// Returns each pair of a partition and a replica that may lack a write to it, because the
+    /// write is unanswered or waits in the repair queue.
     pub(super) fn behind(&self) -> HashSet<(PartitionId, WorkerIx)> {
         // Read the cores first, because a failed write moves from them to the repair queue.
         let mut behind = self.being_written();
@@ -45,19 +53,21 @@ impl Formed {
         behind
     }
 
-    /// Partitions owned now.
+    /// Returns the number of partitions that this frontend owns at present.
     pub(super) fn owned(&self) -> usize {
         self.cores().map(|core| core.owned()).sum()
     }
 }
 
 impl Cluster {
-    /// A partition's replicas by number; `None` before the cluster has formed.
+    /// Returns a partition's epoch and the worker indexes of its replicas, or `None` before the
+    /// cluster has formed.
     pub(crate) fn group(&self, id: PartitionId) -> Option<Group> {
         self.formed().map(|formed| formed.ring().group(id))
     }
 
-    /// The number of a member of the configuration that the cores work with.
+    /// Translates a position in the list of members of `config` into a worker index. Returns `None`
+    /// unless `config` is the configuration that the cores are using.
     pub(crate) fn number_of(&self, config: &RingConfig, member: u16) -> Option<WorkerIx> {
         let ring = self.formed()?.ring();
         (ring.config.epoch == config.epoch).then(|| ring.workers.get(usize::from(member)).copied())?
@@ -72,13 +82,15 @@ impl Cluster {
         Some(self.formed()?.roster.get(worker)?.id)
     }
 
-    /// Partitions without a quorum in reach; all of them before the cluster has formed.
+    /// Returns the number of partitions for which no quorum of replicas can be reached. Before the
+    /// cluster has formed, all partitions count.
     pub fn unavailable_partitions(&self) -> usize {
         let survey = |formed: &Formed| Survey::of(formed, &formed.ring()).partitions.unavailable;
         self.formed().map_or(usize::from(PARTITIONS), survey)
     }
 
-    /// Keys that workers missed and that wait to be repaired.
+    /// Returns the number of entries in the repair queue: the keys and flushes that workers have
+    /// missed.
     pub(crate) fn missed_keys(&self) -> usize {
         self.formed().map_or(0, |formed| formed.repairs.len())
     }
@@ -91,13 +103,14 @@ impl Cluster {
         standing
     }
 
-    /// Whether all partitions are owned. If so, earlier owners can no longer commit anything that
-    /// becomes chosen.
+    /// Returns whether this frontend owns every partition of its shard. If so, earlier owners can
+    /// no longer commit anything that becomes chosen.
     pub fn owns_all(&self) -> bool {
         self.formed().is_some_and(|formed| formed.owned() == self.partitions.count())
     }
 
-    /// Whether most of the voters send replies, however late.
+    /// Returns whether a majority of the voting workers is sending replies to this frontend,
+    /// however late.
     pub fn hears_majority(&self) -> bool {
         self.formed().is_some_and(|formed| {
             let ring = formed.ring();
@@ -108,7 +121,8 @@ impl Cluster {
         })
     }
 
-    /// Whether a quorum of any of its partitions answers, however late.
+    /// Returns whether at least one partition of this shard has a quorum of replicas that answer,
+    /// however late.
     pub fn reaches_a_quorum(&self) -> bool {
         self.formed().is_some_and(|formed| {
             let ring = formed.ring();
@@ -119,12 +133,13 @@ impl Cluster {
         })
     }
 
-    /// Whether a worker has refused an epoch since the last call. Another frontend may be active.
+    /// Returns whether a worker has refused a request for its epoch since the last call, and clears
+    /// that flag. Such a refusal suggests that another frontend has become active.
     pub fn take_epoch_refusal(&self) -> bool {
         self.is_epoch_refused.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether a worker can be asked now.
+    /// Returns whether the link to a worker is available for requests at present.
     pub(crate) fn is_available(&self, worker: WorkerIx) -> bool {
         let peer = self.formed().and_then(|formed| formed.roster.get(worker));
         peer.is_some_and(|peer| peer.link.is_available())
@@ -134,7 +149,8 @@ impl Cluster {
         self.formed().map(|formed| &formed.repairs)
     }
 
-    /// Workers that missed something and can be asked now.
+    /// Returns the indexes of the workers that have entries in the repair queue and whose links are
+    /// available.
     pub(super) fn workers_to_repair(&self) -> Vec<usize> {
         let Some(formed) = self.formed() else { return Vec::new() };
         let wants = |peer: &Peer| formed.repairs.depth(usize::from(peer.ix)) > 0 && peer.link.is_available();

@@ -20,25 +20,29 @@ use tercet_healing::positions::Standing;
 
 use crate::Cluster;
 
-/// Keys that are remembered per worker, and their bytes.
+/// The maximum number of missed keys that the repair queue holds for one worker. [`KEY_BYTES_MAX`]
+/// limits their total size.
 const KEYS_MAX: usize = 200_000;
 const KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// How often the queues are looked at.
+/// The interval at which the repair queues are checked for work.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Keys repaired in one go, and how many of them at once: below client traffic.
+/// The number of keys that one round of repair takes from a worker's queue. Only [`AT_ONCE`] of
+/// them are repaired concurrently, to leave capacity for clients.
 const ROUND: usize = 512;
 const AT_ONCE: usize = 16;
 
 #[derive(Default)]
 struct Backlog {
-    /// Its worker has left the ring, so nothing is queued for it.
+    /// Whether the worker has left the ring. A closed backlog ignores further missed writes.
     is_closed: bool,
     keys: HashSet<Key>,
     key_bytes: usize,
     flushes: BTreeMap<PartitionId, (Ballot, VectorClock)>,
-    /// Keys were taken, and are being repaired.
+    /// Whether keys that were taken from this backlog are still being repaired.
     is_under_way: bool,
-    /// Misses that need a comparison, and misses that need a delta sync.
+    /// The running total of missed writes that only a comparison of replicas can find: keys that
+    /// did not fit into the queue, and uncertain flushes. (`unrepaired` counts those that need a
+    /// delta sync.)
     forgotten: u64,
     unrepaired: u64,
 }
@@ -48,7 +52,7 @@ impl Backlog {
         self.keys.len() + self.flushes.len()
     }
 
-    /// Queues a miss. Returns `false` if the queue is full.
+    /// Queues a write that the worker has missed. Returns `false` if the queue has no room for it.
     fn add(&mut self, missed: Missed) -> bool {
         if self.is_closed {
             return true;
@@ -73,7 +77,7 @@ impl Backlog {
                     *held = (ballot, clock);
                 }
             }
-            // For the comparison.
+            // Only a comparison of the replicas can settle an uncertain flush.
             Missed::UncertainFlush(_) => self.forgotten += 1,
             Missed::Unrepaired(_) => self.unrepaired += 1,
         }
@@ -96,12 +100,13 @@ struct Queue {
     overflows: Counter,
 }
 
-/// One backlog per worker.
+/// The writes that workers have missed and that await repair, in one bounded backlog for each
+/// worker index.
 #[derive(Default)]
 pub struct RepairQueue(RwLock<Vec<Queue>>);
 
 impl RepairQueue {
-    /// Workers must be added in index order.
+    /// Adds an empty backlog for a worker. Workers must be added in the order of their indexes.
     pub fn add_worker(&self, id: &WorkerId) {
         self.0.write().push(Queue {
             backlog: Mutex::default(),
@@ -125,8 +130,8 @@ impl RepairQueue {
         }
     }
 
-    /// Forgets what waits for workers that are no replicas any more: a ring change has copied it to
-    /// others.
+    /// Empties and closes the backlogs of the workers that `is_member` rejects, since a ring change
+    /// has copied their data to others. Reopens the backlogs of all members.
     pub fn retain(&self, is_member: impl Fn(WorkerIx) -> bool) {
         for (worker, queue) in self.0.read().iter().enumerate() {
             let mut backlog = queue.backlog.lock();
@@ -174,7 +179,8 @@ impl RepairQueue {
         Standing { is_done: backlog.len() == 0 && !is_under_way, forgotten, unrepaired }
     }
 
-    /// The next round for one worker: all flushes, and some keys.
+    /// Takes the work for one round of repair from a worker's backlog: all its flushes, and up to
+    /// [`ROUND`] keys. The round counts as under way until [`Self::repaired`].
     fn take(&self, worker: usize) -> (BTreeMap<PartitionId, (Ballot, VectorClock)>, Vec<Key>) {
         let queues = self.0.read();
         let Some(queue) = queues.get(worker) else { return Default::default() };
@@ -185,7 +191,7 @@ impl RepairQueue {
         taken
     }
 
-    /// Ends a round and queues its failures again.
+    /// Ends a worker's round of repair, and queues the keys in `failed` again.
     fn repaired(&self, worker: usize, failed: Vec<(WorkerIx, Missed)>) {
         self.add(failed);
         if let Some(queue) = self.0.read().get(worker) {
@@ -194,7 +200,8 @@ impl RepairQueue {
     }
 }
 
-/// Repairs workers that can be asked, for as long as it is polled.
+/// Works off the repair queues of the reachable workers, for as long as the future is polled. A
+/// missed flush is sent again. A missed key is read from all replicas, which triggers read repair.
 pub(crate) async fn run(cluster: &Cluster, coordinator: Coordinator) {
     let coordinator = coordinator.as_stored();
     loop {
@@ -211,7 +218,7 @@ pub(crate) async fn run(cluster: &Cluster, coordinator: Coordinator) {
             let failed: Vec<_> = stream::iter(reads)
                 .buffer_unordered(AT_ONCE)
                 .filter_map(|(key, result)| async move {
-                    // A scrub deals with damage.
+                    // A damaged key is not queued again, because only a scrub can repair it.
                     result
                         .err()
                         .filter(|error| *error != OpError::Damaged)
@@ -252,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_known_of_which_partitions_something_waits() {
+    fn partitions_with_queued_repairs_are_reported() {
         let queue = queue();
         let (worker, key) = missed("a");
         let of_key = Key::new(Database::ZERO, "a").unwrap().partition();
@@ -264,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_holds() {
+    fn a_backlog_does_not_grow_past_its_limit() {
         let queue = queue();
         let key = "k".repeat(60_000);
         queue.add((0..2_000).map(|n| missed(&format!("{n}{key}"))).collect());
@@ -275,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_done_once_what_was_taken_is_repaired() {
+    fn a_backlog_is_done_only_when_its_round_has_ended() {
         let queue = queue();
         let is_done = || queue.standing(0).is_done;
         assert!(is_done());
@@ -291,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_a_worker_goes_with_it() {
+    fn the_backlog_of_a_worker_that_left_is_dropped() {
         let queue = queue();
         queue.add(vec![missed("a")]);
         queue.retain(|worker| worker == 0);

@@ -15,7 +15,8 @@ use tercet_links::link::Link;
 pub(crate) struct Peer {
     pub(crate) ix: WorkerIx,
     pub(crate) id: WorkerId,
-    /// Unset until the configuration has it.
+    /// The uuid of the worker's data. It is unset until a ring configuration names it, and never
+    /// changes afterwards.
     uuid: Arc<OnceLock<String>>,
     pub(crate) link: Arc<Link>,
 }
@@ -27,7 +28,8 @@ impl Peer {
         peer
     }
 
-    /// Sets the uuid if it is not known yet.
+    /// Sets the uuid of the worker's data if it is not known yet. An empty `uuid` means unknown,
+    /// and is ignored.
     fn name(&self, uuid: &str) {
         if !uuid.is_empty() {
             // If it is already set, it is the same.
@@ -35,12 +37,15 @@ impl Peer {
         }
     }
 
-    /// Whether the peer has this uuid. A peer without one matches any.
+    /// Returns whether this peer is the worker that runs on the data with this uuid. A peer whose
+    /// uuid is not known yet matches any.
     pub(crate) fn is_over(&self, uuid: &str) -> bool {
         self.uuid.get().is_none_or(|own| own == uuid)
     }
 }
 
+/// Every worker that this frontend has seen in a ring configuration, by worker index. Entries are
+/// never removed.
 #[derive(Default)]
 pub(super) struct Roster(RwLock<Vec<Peer>>);
 
@@ -49,15 +54,17 @@ impl Roster {
         self.0.read().get(usize::from(worker)).cloned()
     }
 
-    /// The index of the worker with this id and uuid.
+    /// Returns the index of the worker with this id and this uuid of its data, if the roster has
+    /// it.
     pub(super) fn find(&self, id: &WorkerId, uuid: &str) -> Option<WorkerIx> {
         let peers = self.0.read();
         let is_it = |p: &&Peer| p.id == *id && p.uuid.get().is_some_and(|own| own == uuid);
         peers.iter().find(is_it).map(|peer| peer.ix)
     }
 
-    /// A member's index. A new uuid takes over the peer with its id only if that has no uuid yet,
-    /// so two identities never share an index.
+    /// Returns the index of a ring member, if the roster has it. An unknown `uuid` is assigned to
+    /// the peer with the same id only if that peer has no uuid yet, so two identities never share
+    /// an index.
     pub(super) fn find_member(&self, id: &WorkerId, uuid: &str) -> Option<WorkerIx> {
         if let Some(known) = self.find(id, uuid) {
             return Some(known);
@@ -79,13 +86,13 @@ impl Roster {
         self.0.read().clone()
     }
 
-    /// Runs `f` with all peers, under the lock. It must be brief.
+    /// Calls `f` with all peers while holding the roster's read lock, so `f` must return quickly.
     pub(super) fn with_links<T>(&self, f: impl FnOnce(&[Peer]) -> T) -> T {
         f(&self.0.read())
     }
 }
 
-/// A configuration in force, and the number of each of its members.
+/// The ring configuration in force, together with the worker index of each of its members.
 pub(super) struct RingState {
     pub(super) config: Arc<RingConfig>,
     pub(super) workers: Vec<WorkerIx>,
@@ -111,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_was_named_late_does_not_share_its_number_with_who_replaces_it() {
+    fn a_member_whose_uuid_came_late_shares_no_index_with_its_replacement() {
         let (roster, w3) = (Roster::default(), WorkerId::new("w3").unwrap());
         let unnamed = add(&roster, "w3", "");
         assert_eq!(roster.find(&w3, "first"), None);

@@ -13,20 +13,24 @@ use super::{CORES_MAX, Cluster};
 
 const _: () = assert!(CORES_MAX <= u32::BITS as usize);
 
-/// Each set has one bit for each core.
+/// The state that the cores share with the task that begins rounds of read-index checks. Each
+/// atomic field is a set of cores, with one bit for each.
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// The cores with reads that the task has not seen.
+    /// The set of cores with new reads that the task which begins rounds has not seen yet.
     due: AtomicU32,
-    /// The cores that [are proving](Core::is_proving). A bit changes only under its core's lock.
+    /// The set of cores with a read-index check in flight ([`Core::is_proving`]). A bit changes
+    /// only under its core's lock.
     proving: AtomicU32,
-    /// The cores whose reads wait until none is proving.
+    /// The set of cores whose reads wait for the next round, which begins when no core has a
+    /// read-index check in flight.
     held: AtomicU32,
     changed: Notify,
 }
 
 impl Rounds {
-    /// Call it after each event of a core.
+    /// Records whether the core at index `cell` has new reads or a read-index check in flight, and
+    /// wakes the task that begins rounds if it has work. Must be called after each event of a core.
     pub(super) fn note(&self, cell: usize, core: &mut Core) {
         let bit = 1 << cell;
         let is_due =
@@ -40,7 +44,8 @@ impl Rounds {
 }
 
 impl Cluster {
-    /// Begins rounds for as long as it is polled.
+    /// Begins a round of read-index checks on all waiting cores whenever the previous round has
+    /// ended. Runs for as long as it is polled.
     pub async fn run_rounds(&self) {
         let Rounds { due, proving, held, changed } = &self.rounds;
         let cells = |set: u32| (0..self.cores).filter(move |cell| set & (1 << cell) != 0);

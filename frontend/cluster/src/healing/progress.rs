@@ -1,4 +1,6 @@
-//! The progress of healing, for status, metrics and logs.
+//! Collects the progress of ring changes and other healing, for the status, metrics and logs.
+//!
+//! The healing tasks write to one shared [`Progress`], and the status takes snapshots of it.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +9,8 @@ use tercet_common::ring_change::{Loss, Shortfall, Wait};
 use tercet_coordinator::status::{ChangeStatus, HealingStatus, RingStatus};
 use tercet_healing::copy::Copied;
 
-/// Counters and descriptions that the healing tasks update.
+/// The state of the current ring change and of the healing tasks, as the status shows it. The
+/// healing tasks update it.
 pub(crate) struct Progress(Mutex<State>);
 
 #[derive(Default)]
@@ -66,21 +69,23 @@ impl Progress {
         self.0.lock().change.is_some()
     }
 
-    /// Counts a finished copy.
+    /// Counts one finished partition copy towards the current ring change.
     pub(crate) fn copied(&self) {
         if let Some(change) = &mut self.0.lock().change {
             change.copied += 1;
         }
     }
 
-    /// See [`ChangeStatus::blocked`].
+    /// Records how many copies of the current ring change are blocked, for
+    /// [`ChangeStatus::blocked`].
     pub(crate) fn blocked(&self, copies: usize) {
         if let Some(change) = &mut self.0.lock().change {
             change.blocked = copies;
         }
     }
 
-    /// Counts what a copy has sent between `before` and `now`.
+    /// Adds the work of one copy to the ring change's totals. `before` and `now` are two successive
+    /// readings of that copy's counters.
     pub(crate) fn sent(&self, before: &Copied, now: &Copied) {
         if let Some(change) = &mut self.0.lock().change {
             let sent = &mut change.sent;
@@ -91,18 +96,20 @@ impl Progress {
         }
     }
 
-    /// Ends the change. Returns its description, duration, number of copies and totals.
+    /// Records the end of the current ring change. Returns its description, its duration, the
+    /// number of finished copies and their totals, or `None` if no change was recorded.
     pub(crate) fn ended(&self) -> Option<(String, Duration, usize, Copied)> {
         let change = self.0.lock().change.take()?;
         Some((change.what, change.since.elapsed(), change.copied, change.sent))
     }
 
-    /// Records why a needed change cannot begin.
+    /// Records why a needed ring change cannot begin. `None` clears the reason.
     pub(crate) fn waits(&self, why: Option<Wait>) {
         self.0.lock().waiting = why;
     }
 
-    /// Records the losses for which the other workers' disks would have no room.
+    /// Records the possible losses of workers after which the remaining disks would have no room to
+    /// replace the lost copies, each with the space that would be lacking.
     pub(crate) fn foresees(&self, unfit_losses: Vec<(Loss, Shortfall)>) {
         self.0.lock().unfit_losses = unfit_losses;
     }

@@ -13,11 +13,14 @@ use tokio::sync::{Notify, watch};
 
 use crate::Cluster;
 
-/// How long one request waits for the result.
+/// How long one request for a scrub waits for the result, before it reports the scrub as running or
+/// blocked.
 const WAIT: Duration = Duration::from_secs(1);
-/// A result that nobody has fetched by then is too old for the next caller.
+/// How long the result of a finished scrub waits to be fetched. After that it is too old, and the
+/// next caller starts a new scrub.
 const RESULT_LIFE: Duration = Duration::from_secs(5);
 
+/// The scrubs that operators have ordered, by partition, each with its progress and findings.
 #[derive(Default)]
 pub(super) struct ScrubOrders {
     orders: Mutex<BTreeMap<PartitionId, watch::Sender<Order>>>,
@@ -35,9 +38,9 @@ enum Stage {
     #[default]
     New,
     Scheduled,
-    /// A scrub has begun since the order.
+    /// A scrub of the partition has begun since the order was placed.
     Running,
-    /// The schedule tries again.
+    /// The last attempt to scrub failed for this reason. The healing schedule will try again.
     Failed(String),
     Done(Instant),
 }
@@ -49,7 +52,8 @@ impl Order {
 }
 
 impl ScrubOrders {
-    /// Places an order, or joins the one that is there.
+    /// Orders a scrub of the partition, or joins the order that exists already. Returns a receiver
+    /// of the order's progress.
     fn place(&self, partition: PartitionId) -> watch::Receiver<Order> {
         let mut orders = self.orders.lock();
         orders.retain(
@@ -59,7 +63,8 @@ impl ScrubOrders {
         orders.entry(partition).or_default().subscribe()
     }
 
-    /// Waits for orders, which the caller has to schedule. Cancel-safe.
+    /// Waits until a scrub is ordered, and returns the partitions that the caller has to schedule,
+    /// which may be none. Cancel-safe.
     pub(super) async fn take_new(&self) -> Vec<PartitionId> {
         self.has_new.notified().await;
         let mut new = Vec::new();
@@ -78,7 +83,8 @@ impl ScrubOrders {
 
     pub(super) fn ended(&self, partition: PartitionId, findings: Findings, failure: Option<String>) {
         self.update(partition, |order| {
-            // What an earlier attempt has repaired is not found again.
+            // The findings of all attempts add up, because damage that an earlier one repaired is
+            // not found again.
             (order.findings.rows, order.findings.left) = (0, 0);
             order.findings += findings;
             if order.stage == Stage::Running {
@@ -95,7 +101,8 @@ impl ScrubOrders {
 }
 
 impl Cluster {
-    /// See [`tercet_coordinator::engine::Admin::scrub`].
+    /// Orders a scrub of the partition unless one is pending, waits briefly for it, and returns its
+    /// state. Implements [`tercet_coordinator::engine::Admin::scrub`].
     pub(crate) async fn scrub(&self, partition: PartitionId) -> ScrubState {
         let mut order = self.healing.scrubs.place(partition);
         let _ = tokio::time::timeout(WAIT, order.wait_for(Order::is_done)).await;

@@ -1,4 +1,8 @@
-//! Reads and writes pages (`tercet_common::pages`) for threads that may block.
+//! Reads and writes the pages of large values (`tercet_common::pages`) at the workers.
+//!
+//! Pages are rows, so they go through the cores like any other key. Reading and writing block the
+//! calling thread, and must run on a thread that may block. `sweeps` deletes the pages that are no
+//! longer needed.
 
 mod sweeps;
 
@@ -24,18 +28,25 @@ use tokio::runtime::Handle;
 
 use super::Cluster;
 
-/// The bytes that one write has in flight. Clients' puts wait behind them.
+/// The number of bytes of pages that the write of one value keeps in flight. It is limited because
+/// clients' puts wait behind them.
 const WINDOW_BYTES: usize = 1024 * 1024;
-/// The longest wait for a checkpoint to free memory.
+/// How long a command that needs memory for a page waits for a checkpoint to make edited pages
+/// evictable.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The cluster's state for paged values: the cache of pages, and the bookkeeping for sweeps of
+/// unused ones.
 pub(super) struct Pages {
     pub(super) pager: Arc<Pager>,
-    /// Keys whose pages were written since their last sweep.
+    /// The keys that are due for a sweep of unused pages, mostly because pages were written since
+    /// their last one.
     written: Mutex<BTreeSet<RowId>>,
-    /// The last pages that sweeps have deleted, each added before its deletion begins.
+    /// The key hashes of the pages that sweeps have deleted most recently, each added before its
+    /// deletion begins. They let a reader tell a swept page from a lost one.
     swept: Mutex<VecDeque<KeyHash>>,
-    /// Rises with each page that is read or written.
+    /// A counter that rises with each page that is read or written. Waiting commands take that as a
+    /// sign of progress.
     moved: AtomicU64,
     reads: Counter,
     writes: Counter,
@@ -66,6 +77,8 @@ impl Pages {
     }
 }
 
+/// The source from which the pager loads pages: it reads them from the workers through the cores,
+/// blocking the calling thread.
 struct Replicas {
     cluster: Weak<Cluster>,
     runtime: Option<Handle>,
@@ -91,7 +104,8 @@ impl Source for Replicas {
                 Some(Found { row, .. }) => pages[nth] = data_of(&row),
                 // The reader was held up between getting its root and pinning it.
                 None if cluster.pages.swept.lock().contains(&names[nth].hash()) => return None,
-                // A quorum has answered in this frontend's epoch, so no successor has deleted it. It is lost.
+                // A quorum has answered in this frontend's epoch, so no successor has deleted the
+                // page. It is lost.
                 None => {}
             }
         }
@@ -110,13 +124,17 @@ impl Source for Replicas {
 }
 
 impl Cluster {
-    /// The cores end every operation within its deadline, unless this frontend has been stopped.
+    /// Blocks until the next read or write of a page ends, and returns its result. Returns `None`
+    /// after twice the slow timeout: the cores end every operation sooner, unless this frontend has
+    /// stopped.
     fn await_page<T>(&self, told: &mpsc::Receiver<T>) -> Option<T> {
         let outcome = recv_timeout(told, 2 * self.config.slow_timeout)?;
         self.pages.moved.fetch_add(1, Ordering::Relaxed);
         Some(outcome)
     }
 
+    /// Writes a value's pages on a blocking thread, and hands the resulting content to the core
+    /// that waits for it. A value whose pages turn out to be damaged is quarantined.
     pub(super) async fn pack(self: Arc<Self>, Packing { key, open, waiter }: Packing) {
         let (cluster, partition) = (self.clone(), key.partition());
         let is_commit = matches!(waiter, Waiter::Commit(_));
@@ -133,7 +151,8 @@ impl Cluster {
         self.with_partition(partition, |core| core.packed(waiter, packed));
     }
 
-    /// Returns the value with its root, once a quorum has every page.
+    /// Writes the unstored pages of a value, and blocks until a quorum has each. Returns the value
+    /// with its new root, or `None` if a page could not be written.
     fn write_pages(&self, key: &Key, open: &Open) -> Option<Arc<Open>> {
         let (tell, told) = mpsc::channel::<Option<usize>>();
         let (mut unsent, mut unsent_bytes, mut in_flight) = (Vec::new(), 0, 0);

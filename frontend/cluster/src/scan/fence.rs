@@ -10,7 +10,10 @@ use tercet_core::Core;
 
 use crate::Cluster;
 
-/// See [`tercet_coordinator::engine::Listings::fence`].
+/// Makes every reachable replica promise this frontend's term, so that no put of an earlier owner
+/// can land there. The returned check holds while the unreachable workers stay unreachable. Fails
+/// if a partition is not owned, or a replica does not promise. Implements
+/// [`tercet_coordinator::engine::Listings::fence`].
 pub(crate) async fn fence(cluster: &Cluster) -> Result<Fence, OpError> {
     let formed = cluster.serving([])?;
     // This comes first: a write-back that has failed by now has ended its term.
@@ -34,7 +37,8 @@ pub(crate) async fn fence(cluster: &Cluster) -> Result<Fence, OpError> {
     Ok(Arc::new(move || absent.iter().all(|(outage, peer)| peer.link.outage() == Some(*outage))))
 }
 
-/// Judges the answer to a prepare. A replica that is busy or has yet to hear of the epoch has promised nothing.
+/// Returns whether a replica's reply to a prepare shows that it will refuse the puts of earlier
+/// terms. A replica that is busy, or has yet to hear of the epoch, has promised nothing.
 fn refuses_older_puts(reply: Option<ReplicaReply>) -> bool {
     matches!(reply, Some(ReplicaReply::Prepared { .. } | ReplicaReply::Refused(Refusal::Promise { .. })))
 }

@@ -21,7 +21,8 @@ use tercet_proto::v1;
 use crate::Formed;
 use crate::roster::RingState;
 
-/// The deadline for one worker's page. The connection to a worker that hangs ends sooner.
+/// The deadline for one worker to return a page of a listing. The connection to a worker that hangs
+/// ends sooner.
 pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The members of the ring with their links, at one moment.
@@ -30,14 +31,15 @@ pub(super) struct View {
     pub(super) links: Vec<Arc<Link>>,
 }
 
-/// Which workers to ask, and how long to wait.
+/// The plan for gathering one page of a listing: which workers to ask first, and how long to wait
+/// for them.
 pub(super) struct Plan {
     pub(super) partitions: Partitions,
     pub(super) asked: Vec<usize>,
-    /// After this long without enough answers, or after a failure, all other available workers are
-    /// asked too.
+    /// How long to wait without enough answers before all other available workers are asked too.
+    /// After a failure they are asked at once.
     pub(super) hedge_after: Duration,
-    /// How long the rest may take once enough have answered.
+    /// How long to wait for each further answer once enough workers have answered.
     pub(super) grace: Duration,
 }
 
@@ -52,7 +54,8 @@ impl View {
         self.links.iter().map(|link| link.is_available()).collect()
     }
 
-    /// The available workers, or an error if some partition lacks a quorum.
+    /// Returns the positions of the available workers among the ring's members. Fails if they do
+    /// not include a quorum of each of `partitions`.
     pub(super) fn available(&self, partitions: Partitions) -> Result<Vec<usize>, OpError> {
         let up = self.up();
         if !covers(&self.ring, partitions, &up) {
@@ -61,7 +64,9 @@ impl View {
         Ok((0..up.len()).filter(|ix| up[*ix]).collect())
     }
 
-    /// Collects pages until they cover every partition.
+    /// Sends a scan request to the planned workers, and to more if needed, until the answers
+    /// include a quorum of every partition and of every hole. Returns each decoded page with its
+    /// worker's position among the members.
     pub(super) async fn gather<T>(
         &self,
         plan: Plan,
@@ -86,7 +91,7 @@ impl View {
             let timeout = match covered {
                 true if grace.is_zero() => return Ok(pages),
                 true => grace,
-                // Those that have answered cannot vouch for some keys.
+                // The workers that have answered have holes, and cannot vouch for some keys.
                 false
                     if has_quorums
                         && self.up().iter().enumerate().any(|(ix, up)| *up && !asked.contains(&ix)) =>
@@ -108,7 +113,7 @@ impl View {
                 Ok(None) | Err(_) if covered => return Ok(pages),
                 Ok(None) | Err(_) => {}
             }
-            // Also those that could not be asked before.
+            // Ask all remaining workers, including those that were unavailable at first.
             let up = self.up();
             let others: Vec<usize> = (0..up.len()).filter(|ix| up[*ix] && !asked.contains(ix)).collect();
             calls.extend(others.iter().copied().map(&ask));
@@ -125,7 +130,8 @@ impl View {
     }
 }
 
-/// Whether these workers have a quorum of the replicas of each of the partitions among them.
+/// Returns whether the flagged workers include a quorum of each of `partitions`. `workers` has one
+/// flag for each member of the ring.
 fn covers(ring: &RingState, partitions: Partitions, workers: &[bool]) -> bool {
     let has_majority =
         |set: &[u16]| set.iter().filter(|ix| workers[usize::from(**ix)]).count() >= majority(set.len());
@@ -140,7 +146,8 @@ fn holes_of(reply: &v1::ScanReply) -> Result<Vec<(PartitionId, Holes)>, String> 
     reply.holes.iter().map(decode).collect::<Result<_, WireError>>().map_err(|error| error.to_string())
 }
 
-/// Whether enough of the replicas that have answered vouch for each place where one of them has a hole.
+/// Returns whether, wherever a replica of this partition has a hole (a range in which it may have
+/// lost rows), a majority of the replicas has answered and can vouch for the keys.
 fn covers_holes(row: &Assignment, answered: &[bool], holes: &[(usize, Holes)]) -> bool {
     let is_covered = |hash| {
         let vote = |&worker: &u16| {
@@ -161,8 +168,8 @@ fn covers_holes(row: &Assignment, answered: &[bool], holes: &[(usize, Holes)]) -
     holes.iter().flat_map(|(_, holes)| holes.starts()).all(is_covered)
 }
 
-/// A minimal subset of `workers` that covers the partitions. `turn` rotates the
-/// choice.
+/// Returns a subset of `workers` that still has a quorum of each partition, and from which none can
+/// be dropped. `turn` rotates the choice, to spread the load.
 pub(super) fn few(
     ring: &RingState,
     partitions: Partitions,
@@ -194,14 +201,15 @@ pub(super) async fn ask(link: Arc<Link>, request: v1::ScanRequest) -> Result<v1:
     Ok(reply.map_err(|status| status.message().to_owned())?.into_inner())
 }
 
-/// The first position of the shard at or after `from`, and its partitions from there on.
+/// Returns the first position in the shard at or after `from`, and the shard's partitions from that
+/// position on.
 pub(super) fn rest_of(shard: Partitions, from: RowId) -> (RowId, Partitions) {
     debug_assert!(from.partition <= shard.last);
     let from = from.max(RowId::start_of(shard.first));
     (from, Partitions { first: from.partition, ..shard })
 }
 
-/// A request for what is at or after a position, up to the end of `partitions`.
+/// Builds a scan request for up to `limit` rows, from position `from` to the end of `partitions`.
 pub(super) fn request(from: RowId, partitions: Partitions, limit: usize) -> v1::ScanRequest {
     v1::ScanRequest {
         first_partition: from.partition.get().into(),
@@ -223,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_few_are_asked_as_have_a_quorum_of_every_partition() {
+    fn the_fewest_workers_with_a_quorum_of_every_partition_are_asked() {
         for members in 3..8 {
             let member = |n| Member::named(WorkerId::new(&format!("w{n}")).unwrap(), 16, "");
             let config =

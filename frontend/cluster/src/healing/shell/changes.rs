@@ -31,23 +31,25 @@ use crate::Cluster;
 use crate::healing::Order;
 use crate::roster::Peer;
 
-/// How often the planner runs.
+/// The interval between two runs of the planner of ring changes.
 const TICK: Duration = Duration::from_millis(250);
 /// A starting frontend takes over this many partitions per tick, so that those which clients ask
 /// for do not wait behind all the others.
 const STARTING_BATCH: usize = 128;
 const STARTING_TICK: Duration = Duration::from_millis(20);
-/// While partitions are being copied, a configuration completes at least this share of those that
-/// are left ...
+/// The divisor that sets the batch size for completing a ring change. Copied partitions are
+/// switched to their new replicas once they are at least 1/`COMPLETE_SHARE` of the joint
+/// partitions, or after [`COMPLETE_EVERY`].
 const COMPLETE_SHARE: usize = 4;
-/// ... or whatever is copied after this long.
+/// The time since the last configuration after which copied partitions are switched to their new
+/// replicas, however few they are. A drained worker also stays in the ring for this long.
 const COMPLETE_EVERY: Duration = Duration::from_secs(5);
 /// How long to wait for puts in flight before changing their partition anyway. They are not lost:
 /// the new epoch determines their outcome.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 const DECIDING: &str = "deciding a ring change";
-/// How long a configuration may take to be decided.
+/// How long the frontend waits for the workers to decide a proposed ring configuration.
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Heals a shard and follows ring changes, from the configuration `first` until its tenure ends. The
@@ -118,9 +120,11 @@ pub(crate) async fn run(
 struct Deciding {
     outcome: JoinHandle<Result<(), String>>,
     change: Change,
-    /// Partitions that are held meanwhile.
+    /// The partitions that the proposal changes. Their new puts are held back until it is decided
+    /// or fails.
     held: Vec<PartitionId>,
-    /// A ring change begins with it.
+    /// Whether the proposal begins a ring change, by going from a stable configuration to a joint
+    /// one.
     starts: bool,
     /// Where to report the outcome, if an operator ordered the change.
     order: Option<oneshot::Sender<Result<(), DrainError>>>,
@@ -134,6 +138,8 @@ async fn decision(deciding: &mut Option<Deciding>) -> Result<(), String> {
     }
 }
 
+/// The state of the task that adopts ring configurations and runs the healing tasks of one shard.
+/// In the first shard it also plans and proposes ring changes.
 struct Driver {
     cluster: Arc<Cluster>,
     membership: Arc<MembershipHandle>,
@@ -146,13 +152,15 @@ struct Driver {
     began: Instant,
     healer: Tasks,
     last_change: Option<Instant>,
-    /// The cores have the configuration.
+    /// Whether the first configuration has been adopted. From then on, only a higher epoch counts
+    /// as a change.
     adopted: bool,
     /// Partitions that [`Self::take_over`] has not come to yet.
     not_taken: Vec<PartitionId>,
-    /// The last logged reason for not starting a change.
+    /// The kind of the last logged reason for postponing a ring change. It keeps the same reason
+    /// from being logged at every tick.
     waits_for: Option<Discriminant<Wait>>,
-    /// At most one configuration is proposed at a time.
+    /// The proposed configuration that is awaiting its decision. There is at most one at a time.
     deciding: Option<Deciding>,
 }
 
@@ -186,7 +194,8 @@ impl Driver {
         }
     }
 
-    /// The copies that this shard has to make.
+    /// Returns the number of partition copies that `config` requires of this shard: one for each
+    /// joining replica of each of its partitions.
     fn copies(&self, config: &RingConfig) -> usize {
         self.cluster.partitions.iter().map(|id| config.assignment(id).joining_replicas().len()).sum()
     }
@@ -226,7 +235,8 @@ impl Driver {
         }
     }
 
-    /// Puts a question to the planner, with the present state of the ring and the workers.
+    /// Calls `question` with the planner and the present state of the ring, the workers and the
+    /// finished copies, and returns its result.
     fn ask_planner<T>(&mut self, question: impl FnOnce(&mut Planner, &Situation<'_>) -> T) -> T {
         let workers = self.sightings();
         let copied_elsewhere = self.cluster.healing.others.lock().copied.clone();
@@ -245,8 +255,9 @@ impl Driver {
         question(&mut self.planner, &situation)
     }
 
-    /// Whether to propose the change now. Copied partitions are completed in batches. A drained worker
-    /// stays in the ring for a moment, so that every frontend learns that it left on an operator's order.
+    /// Returns whether a planned change should be proposed now. Two kinds are delayed: copied
+    /// partitions are completed in batches, and a drained worker stays in the ring for a moment, so
+    /// that every frontend learns that it left on an operator's order.
     fn is_due(&self, change: &Change) -> bool {
         let can_wait = match &change.what {
             ChangeKind::Complete => {
@@ -272,7 +283,8 @@ impl Driver {
         self.cluster.healing.progress.waits(why);
     }
 
-    /// The registered workers, as input for the planner.
+    /// Returns the present state of each registered worker, as input for the planner of ring
+    /// changes.
     fn sightings(&mut self) -> Vec<Sighting> {
         let cluster = &self.cluster;
         let is_connected = |worker: &WorkerView, seen: &Seen| {
@@ -282,7 +294,9 @@ impl Driver {
         self.sightings.look(&self.membership.members_now(), is_connected, self.began.elapsed())
     }
 
-    /// Begins to decide a configuration. The partitions that change are held meanwhile.
+    /// Proposes the change's configuration to the workers, in a task of its own. New puts of the
+    /// affected partitions are held back until the decision. `order` receives the outcome if an
+    /// operator asked for the change.
     fn decide(&mut self, change: Change, order: Option<oneshot::Sender<Result<(), DrainError>>>) {
         let Change { next, what, partitions } = &change;
         let changed = |id: &PartitionId| next.assignment(*id).epoch != self.config.assignment(*id).epoch;
@@ -307,6 +321,8 @@ impl Driver {
         self.deciding = Some(Deciding { outcome, change, held, starts, order });
     }
 
+    /// Ends the pending proposal: adopts its configuration if it was decided, and otherwise
+    /// releases the held partitions. Reports the outcome to the operator who ordered it, if any.
     fn decided(&mut self, outcome: Result<(), String>) {
         let Some(Deciding { change, held, starts, order, .. }) = self.deciding.take() else { return };
         let what = described(&change.what);
@@ -332,7 +348,8 @@ impl Driver {
         }
     }
 
-    /// Estimates the rows to copy, from the joining replicas' share of all stored rows.
+    /// Estimates how many rows `copies` partition copies will move, from the average number of keys
+    /// in a replica of a partition. The figure is only logged.
     fn about_keys(&self, copies: usize) -> u64 {
         let view = self.membership.members_now();
         let keys: u64 =
@@ -341,6 +358,8 @@ impl Driver {
         keys * copies as u64 / held.max(1) as u64
     }
 
+    /// Carries out an operator's order to drain a worker or to stop draining it, by proposing a
+    /// configuration. A drain is refused if the other workers' disks have no room.
     fn obey(&mut self, order: Order) {
         let Order { worker, leaving, decided } = order;
         let sighting = self.sightings().into_iter().find(|seen| leaving && seen.id == worker);
@@ -361,7 +380,8 @@ impl Driver {
     }
 }
 
-/// Holds new puts of these partitions and waits a moment for those under way.
+/// Holds back new puts of these partitions, and waits up to [`DRAIN_TIMEOUT`] for the puts in
+/// flight to end.
 async fn drain(cluster: &Cluster, partitions: &[PartitionId]) {
     cluster.with_partitions(partitions, |core, id| core.hold(id));
     let deadline = Instant::now() + DRAIN_TIMEOUT;
@@ -388,7 +408,8 @@ fn described(what: &ChangeKind) -> String {
     }
 }
 
-/// Keeps a link's target up to date. The target is `None` while the worker must not be asked.
+/// Publishes a worker's address and identity to its link whenever the membership changes them.
+/// Publishes `None` while the worker must not be asked: it is not a member, or runs on other data.
 async fn follow(
     peer: Peer,
     mut members: watch::Receiver<Arc<MembersView>>,

@@ -1,4 +1,8 @@
-//! Settles in-doubt writes over the real links: on demand, and ahead of time while all workers are there.
+//! Settles in-doubt writes over the real links, so that databases can be swapped.
+//!
+//! This happens on demand. A background task also searches the replicas ahead of time for in-doubt
+//! writes whose keys the owner does not know, because that search is possible only while all
+//! replicas answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +21,7 @@ use tokio::task::JoinSet;
 
 use crate::Cluster;
 
-/// The pace in the background.
+/// How many partitions the background search for in-doubt writes compares concurrently.
 const PARTITIONS_AT_ONCE: u32 = 8;
 const ROWS_PER_SECOND: f64 = 50_000.0;
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
@@ -40,7 +44,8 @@ impl Owner for Cluster {
     }
 }
 
-/// Lets the cluster settle in-doubt writes. The work in the background ends when the result is dropped.
+/// Installs the function by which the cluster settles in-doubt writes, and starts the background
+/// search for them if there is only one shard. Dropping the returned set stops the search.
 pub(super) fn start(cluster: &Arc<Cluster>) -> JoinSet<()> {
     cluster.healing.settle.get_or_init(|| settle);
     let mut background = JoinSet::new();
@@ -50,7 +55,8 @@ pub(super) fn start(cluster: &Arc<Cluster>) -> JoinSet<()> {
     background
 }
 
-/// With several shards there are no swaps to prepare for.
+/// Returns whether to search for in-doubt writes in the background. That prepares for swaps of
+/// databases, which exist only in a cluster with one shard.
 fn compares_ahead(cluster: &Cluster) -> bool {
     cluster.partitions == Partitions::ALL
 }

@@ -15,6 +15,6 @@ mod paced;
 mod peers;
 mod tasks;
 
-/// How long a new frontend puts off work that can wait. Its clients' first commands find nothing in
-/// memory, and need the workers to themselves.
+/// How long a newly active frontend postpones background work. Its clients' first commands find
+/// nothing in the cache, and need the workers to themselves.
 pub(crate) const HEAD_START: std::time::Duration = std::time::Duration::from_secs(1);

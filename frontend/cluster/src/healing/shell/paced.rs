@@ -1,4 +1,8 @@
-//! The cluster for scrubs that can wait: all their calls share one [`DutyCycle`].
+//! Gives routine scrubs a throttled view of the cluster.
+//!
+//! [`Paced`] implements healing's `Peers` and `Owner` traits by forwarding to the cluster. All
+//! calls that reach a worker share one [`DutyCycle`], which limits their share of the time while
+//! clients are active.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,16 +19,19 @@ use tercet_healing::{ChosenFlush, OwnerView, Peers, Stable, Unanswered};
 
 use crate::Cluster;
 
-/// From this rate on, clients count as active even at a moment when none of them waits.
+/// The rate of operations from which clients count as active, even at a moment when none is in
+/// flight.
 const ACTIVE_OPERATIONS_PER_SECOND: u64 = 200;
 
+/// A view of the cluster for routine scrubs, whose requests to workers are throttled by one duty
+/// cycle.
 pub(super) struct Paced {
     cluster: Arc<Cluster>,
     cycle: Mutex<DutyCycle>,
     origin: Instant,
 }
 
-/// A call that is under way until this is dropped.
+/// A guard for one throttled call. Dropping it reports the end of the call to the duty cycle.
 struct Call<'a>(&'a Paced);
 
 impl Drop for Call<'_> {

@@ -1,4 +1,7 @@
-//! [`Peers`] over the real links, with deadlines and with pauses that leave room for clients.
+//! Implements healing's [`Peers`] trait over the real links.
+//!
+//! Every request has a deadline, and is followed by a pause while clients are active. If a worker
+//! refuses a row because it lacks the body, it is sent the body and then the request again.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +15,14 @@ use tercet_healing::{ChosenFlush, OwnerView, Peers, Stable, Unanswered};
 
 use crate::Cluster;
 
-/// A stretch of large values, or a database that is busy with clients, may take this long.
+/// The deadline for one healing request. It is long, because the request may cover many large
+/// values, or meet a database that is busy with clients.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
-/// While clients are active, each request is followed by a pause of this many times its duration
-/// ...
+/// While clients are active, each healing request is followed by a pause of this many times its
+/// duration, up to [`PAUSE_MAX`].
 const PAUSE_FACTOR: u32 = 1;
-/// ... up to this limit. A longer request spent its time waiting rather than working.
+/// The longest pause after a healing request. A request that took longer spent its time waiting
+/// rather than working.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 impl Cluster {
@@ -40,6 +45,8 @@ impl Cluster {
         reply
     }
 
+    /// Sends a healing request to a worker, and returns its reply. If the worker lacks a body that
+    /// the request names, it is sent the bodies and then the request once more.
     pub(super) async fn order_without_pause(
         &self,
         worker: WorkerIx,
@@ -50,7 +57,7 @@ impl Cluster {
         let again = (!bodies.is_empty()).then(|| request.clone());
         let mut reply = self.ask(worker, request, SYNC_TIMEOUT).await;
         if let (Some(ReplicaReply::Refused(Refusal::NoBody)), Some(request)) = (&reply, again) {
-            // One after the other: clients come first.
+            // The bodies are sent one at a time, to leave capacity for clients.
             for (key, body) in &bodies {
                 self.provide(worker, key, *body).await;
             }
