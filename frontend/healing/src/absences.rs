@@ -14,25 +14,26 @@ use std::collections::BTreeMap;
 
 use tercet_core::WorkerIx;
 
-/// The state of a reachable worker.
+/// The facts about a reachable worker that decide whether its partitions need a comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Presence {
-    /// Its boot generation, once a heartbeat has told it.
+    /// The worker's boot generation, or `None` until a heartbeat has reported it.
     pub life: Option<u64>,
-    /// How many missed keys the repair queue had no room for.
+    /// The running total of this worker's missed writes that the repair queue could not keep.
     pub forgotten: u64,
 }
 
 /// How soon the partitions of a worker are to be compared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Compare {
-    /// It lacks keys.
+    /// Compare immediately, because the worker may lack keys that nobody can name.
     AtOnce,
-    /// It should lack nothing, so it only goes first in the routine comparisons.
+    /// Compare at low priority. The worker should lack nothing, so its partitions only go first in
+    /// the routine comparisons.
     InPassing,
 }
 
-/// The last known state of each worker.
+/// Tracks the workers' absences and restarts, to decide when their partitions need a comparison.
 #[derive(Default)]
 pub struct Absences {
     workers: BTreeMap<WorkerIx, Last>,
@@ -41,22 +42,23 @@ pub struct Absences {
 #[derive(Default)]
 struct Last {
     is_present: bool,
-    /// Its state when the last comparison was called for.
+    /// The worker's state when a comparison was last requested for it, or `None` if none has been.
     compared: Option<Presence>,
 }
 
 impl Absences {
-    /// Records a worker's state (`None` if unreachable) and returns whether to compare its
-    /// partitions. `told` says that a delta sync covers what it missed before this frontend
-    /// started. That is false while some partition has no quorum and may belong to another
-    /// frontend.
+    /// Records a worker's state (`None` if unreachable), and returns how soon to compare its
+    /// partitions, if at all. `told` says that a delta sync covers the writes that the worker
+    /// missed before this frontend started. That is false while some partition has no quorum and
+    /// may belong to another frontend.
     pub fn observe(&mut self, worker: WorkerIx, present: Option<Presence>, told: bool) -> Option<Compare> {
         let last = self.workers.entry(worker).or_default();
         let was_present = std::mem::replace(&mut last.is_present, present.is_some());
         let now = present?;
         let has_started = last.compared.is_none_or(|then| then.life != now.life);
         let forgotten = last.compared.map_or(0, |then| then.forgotten);
-        // Not while it is still missing writes: a comparison would make it miss more.
+        // A worker is not compared while it is still missing writes: the load would make it miss
+        // more.
         let was_away = !was_present || has_started;
         let is_unknown = was_away && forgotten != now.forgotten || has_started && !told;
         let due = match is_unknown {
@@ -83,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_is_compared_in_passing_in_each_of_its_lives() {
+    fn a_worker_is_compared_at_low_priority_after_each_start() {
         let mut absences = Absences::default();
         assert_eq!(absences.observe(1, None, true), None);
         assert_eq!(absences.observe(1, alive(3, 0), true), Some(Compare::InPassing));
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_remembered_is_looked_for_at_once() {
+    fn an_overflow_of_the_repair_queue_causes_an_immediate_comparison() {
         let mut absences = Absences::default();
         absences.observe(1, alive(3, 0), true);
         assert_eq!(absences.observe(1, alive(3, 9), true), None, "not while there is more of it");
@@ -136,7 +138,7 @@ mod tests {
     /// One partition without a quorum must not delay the repair of all others after a frontend
     /// dies.
     #[test]
-    fn what_no_journal_is_read_for_is_looked_for_at_once() {
+    fn a_worker_without_a_delta_sync_is_compared_immediately() {
         let mut absences = Absences::default();
         assert_eq!(absences.observe(1, alive(3, 0), false), Some(Compare::AtOnce));
         absences.observe(1, None, false);

@@ -41,23 +41,27 @@ use super::{
 /// How many times a key that is being written is checked before it is reported as unsettled.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// The result of a comparison.
+/// The counts and findings of a comparison of replicas, including the repairs that it made.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Compared {
-    /// Rows compared, counted on the replica that has most, and the tombstones among them.
+    /// The number of rows compared, tombstones included. Each range of key hashes is counted on the
+    /// replica that has most.
     pub rows: u64,
     pub tombstones: u64,
-    /// Stretches that were read because their summaries differed.
+    /// The number of ranges of key hashes whose digests were read because the replicas' summaries
+    /// differed.
     pub stretches_read: u64,
-    /// Rows given to replicas that lacked them, and their bytes.
+    /// The number of rows sent to replicas that lacked them. `bytes` is their total size.
     pub replicated: u64,
     pub bytes: u64,
-    /// Keys put again by the owner.
+    /// The number of keys that the owner has put again under a fresh ballot.
     pub rewritten: u64,
     pub flushes: u64,
-    /// Keys that differ and are being written.
+    /// The hashes of keys that differ between the replicas, but were left alone because they are
+    /// being written.
     pub unsettled: Vec<KeyHash>,
-    /// Keys that differ and have too few intact copies to be put again.
+    /// The hashes of keys that differ between the replicas, and have too few intact copies to be
+    /// put again.
     pub damaged: Vec<KeyHash>,
     /// The replicas that have refused a row for lack of disk space. They are sent no further values, but still get
     /// tombstones, which make room.
@@ -65,7 +69,8 @@ pub struct Compared {
 }
 
 impl Compared {
-    /// The replicas were found equal, and nothing had to be done.
+    /// Returns whether the comparison found the replicas equal: it repaired nothing, and left no
+    /// key unsettled or damaged.
     pub fn was_equal(&self) -> bool {
         self.replicated + self.rewritten + self.flushes == 0
             && self.unsettled.is_empty()
@@ -92,8 +97,9 @@ impl Compared {
     }
 }
 
-/// Compares a whole partition. All replicas must answer. `done` records progress even after an
-/// error. A replica without room fails the comparison only at its end, so that all other repairs are made.
+/// Compares the replicas of a whole partition, and repairs their differences. All replicas must
+/// answer. `done` records progress even after an error. A replica without disk space fails the
+/// comparison only at its end, so that all other repairs are made.
 pub async fn compare<P: Peers>(peers: &P, group: &Stable, done: &mut Compared) -> Result<(), HealError> {
     let promise = || Some(peers.owner_view(group.partition)?.promise);
     let began = promise();
@@ -127,7 +133,8 @@ pub async fn compare<P: Peers>(peers: &P, group: &Stable, done: &mut Compared) -
     Ok(())
 }
 
-/// Like [`compare`], for some keys only.
+/// Compares the replicas of a partition at the given key hashes only, and repairs their
+/// differences. All replicas must answer. `done` records progress even after an error.
 pub async fn compare_keys<P: Peers>(
     peers: &P,
     group: &Stable,
@@ -139,8 +146,9 @@ pub async fn compare_keys<P: Peers>(
     settle(peers, group, hashes, false, done).await
 }
 
-/// Compares only the flush ballots. All replicas must answer. Returns `false` if a minority holds a
-/// higher flush, in which case the whole partition must be compared.
+/// Compares only the replicas' flush ballots, and sends a chosen flush to those that lack it. All
+/// replicas must answer. Returns `false` if a minority holds a higher flush, in which case the
+/// whole partition must be compared.
 pub async fn compare_flush<P: Peers>(
     peers: &P,
     group: &Stable,
@@ -185,7 +193,8 @@ fn same(summaries: &[Summary]) -> bool {
     summaries.windows(2).all(|pair| told(&pair[0]) == told(&pair[1]))
 }
 
-/// Sends the chosen flush to replicas that lack it. Returns whether any did.
+/// Sends the highest flush that a majority holds to the replicas that lack it. Returns whether any
+/// replica was sent it.
 pub(super) async fn settle_flush<'a, P: Peers>(
     peers: &P,
     group: &Stable,
@@ -227,33 +236,36 @@ async fn compare_stretch<P: Peers>(
     }
 }
 
-/// The action for one key.
+/// The repair that one key needs, judging by the replicas' digest entries for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Verdict {
     Equal,
-    /// The version is chosen, and the parts in `to` lack it.
+    /// The version at `ballot` is chosen, and is to be copied from the replica at index `from` to
+    /// those at the indexes in `to`.
     Replicate {
         ballot: Ballot,
         from: usize,
         to: SmallVec<[usize; 3]>,
     },
-    /// No majority holds the highest version. The key itself can be fetched from part `from`.
+    /// The owner must put the key again, because no majority holds its highest version or no copy
+    /// of that is fit to be sent. The key's name can be fetched from the replica at index `from`.
     Rewrite {
         from: usize,
     },
     /// The replicas differ because the owner is writing the key.
     UnderWay,
-    /// No replica can read its row.
+    /// No replica has a readable row for the key.
     Damaged,
 }
 
-/// Whether a replica lacks the key's highest version, or cannot read it.
+/// Returns whether some replica lacks the highest version of the key with this hash, or cannot read
+/// it. `across` has each replica's digest entry for the key, in the order of `parts`.
 pub(super) fn differs(parts: &[Part], hash: KeyHash, across: &[Option<DigestEntry>]) -> bool {
     judge(parts, hash, across, None) != Verdict::Equal
 }
 
-/// Decides how to repair one key. `across` is each part's entry for it, and `in_flight` the owner's
-/// lowest ballot in flight.
+/// Decides how to repair one key. `across` has each replica's digest entry for the key, in the
+/// order of `all`. `in_flight` is the lowest ballot of the owner's puts in flight.
 fn judge(all: &[Part], hash: KeyHash, across: &[Option<DigestEntry>], in_flight: Option<Ballot>) -> Verdict {
     let is_readable = |part: usize| across[part].map(|entry| entry.condition.is_readable());
     let row = |part: usize| across[part].map_or(Ballot::ZERO, |entry| entry.ballot);
@@ -295,7 +307,9 @@ fn judge(all: &[Part], hash: KeyHash, across: &[Option<DigestEntry>], in_flight:
     }
 }
 
-/// Makes the replicas equal at these hashes (sorted). `verifies`: they read their rows first.
+/// Makes the replicas equal at the given key hashes, which must be sorted. With `verifies`, the
+/// replicas first read their rows to detect damage. Fails at the end if a replica had no disk space
+/// for a row.
 pub(super) async fn settle<P: Peers>(
     peers: &P,
     group: &Stable,
@@ -307,7 +321,8 @@ pub(super) async fn settle<P: Peers>(
     done.check_room()
 }
 
-/// Like [`settle`], but replicas without room are only noted in `done`.
+/// Makes the replicas equal at the given sorted key hashes, as far as their disks have room. Unlike
+/// [`settle`], it only notes a replica without room in `done`, and does not fail.
 async fn settle_what_fits<P: Peers>(
     peers: &P,
     group: &Stable,
@@ -447,7 +462,7 @@ impl<P: Peers> Work<'_, P> {
                     Err(Unanswered::Refused(Refusal::NoRoom)) => {
                         done.out_of_room.insert(self.group.replicas[*to]);
                     }
-                    // It has a higher version by now.
+                    // The replica has received a higher version meanwhile.
                     Err(Unanswered::Refused(Refusal::Superseded { .. })) => {}
                     Err(why) => return Err(HealError::of(self.group.replicas[*to], why)),
                 }

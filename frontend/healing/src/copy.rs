@@ -37,44 +37,50 @@ use tercet_core::WorkerIx;
 use super::stretch::{START, Stretch};
 use super::{HealError, Part, Peers, Scope, fetch, look, order, verify};
 
-/// A copy's progress.
+/// The progress of copying one partition to a joining replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Copied {
-    /// Rows sent to the joining replica, and their bytes.
+    /// The number of rows sent to the joining replica. `bytes` is their total size.
     pub rows: u64,
     pub bytes: u64,
-    /// Rows that it had already.
+    /// The number of rows that the joining replica had already, and that were not sent.
     pub kept: u64,
-    /// Stale rows that it had to delete.
+    /// The number of stale rows that the joining replica was told to delete.
     pub evicted: u64,
     pub stretches: u64,
-    /// The joining replica has acknowledged the end of this very copy.
+    /// Whether the joining replica has acknowledged the end of this copy. It stays `false` if
+    /// another copy of the partition had finished first.
     pub is_acknowledged: bool,
 }
 
-/// Limits of one message to the joining replica. A single row may exceed the byte limit.
+/// The maximum number of rows in one message to the joining replica. [`INSTALL_BYTES_MAX`] limits
+/// their size, but a single row may exceed that.
 pub const INSTALL_ROWS_MAX: usize = 1_024;
 pub const INSTALL_BYTES_MAX: usize = 1024 * 1024;
-/// How many times flushes may restart a copy before it fails and is rescheduled.
+/// The maximum number of passes over a partition. Each flush restarts the copy with a new pass;
+/// after the last one it fails and is rescheduled.
 const PASSES_MAX: u32 = 4;
 
+/// The description of one copy of a partition, from its old replicas to a joining one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CopyJob {
     pub partition: PartitionId,
-    /// The joint epoch.
+    /// The partition's joint epoch, in which the old replicas and the joining one hold it together.
     pub epoch: Epoch,
-    /// All old replicas, in order of preference. A majority of them is read.
+    /// The partition's replicas from before the ring change, in order of preference. The copy reads
+    /// a majority of them.
     pub old: Vec<WorkerIx>,
     pub joining: WorkerIx,
     /// A random id that tells this copy from others of the same partition, across frontends.
     pub name: u64,
 }
 
-/// Runs the copy. `done` records progress even after an error, and `progress` is called whenever it
-/// changes.
+/// Copies a partition from a majority of its old replicas to a joining replica. `done` records
+/// progress even after an error, and `progress` is called whenever it changes.
 ///
-/// Replaces a source that fails by another old replica, as long as a majority is left. May be
-/// dropped at any time and run again: what the joining replica has by then is not sent again.
+/// A source that fails is replaced by another old replica, as long as a majority is left. The
+/// future may be dropped at any time and the copy run again: rows that the joining replica has by
+/// then are not sent again.
 pub async fn copy<P: Peers>(
     peers: &P,
     job: &CopyJob,
@@ -106,7 +112,8 @@ pub async fn copy<P: Peers>(
     Err(HealError::Unsteady)
 }
 
-/// Each worker's partition state, in the order of `workers`. They answer from memory.
+/// Asks each worker for its state of the partition, and returns the states in the order of
+/// `workers`. This is cheap, because workers answer from memory.
 async fn states<P: Peers>(
     peers: &P,
     scope: Scope,
@@ -115,40 +122,47 @@ async fn states<P: Peers>(
     Ok(look(peers, scope, workers, &[]).await?.into_iter().map(|part| part.state).collect())
 }
 
+/// The state of a running copy of a partition: its present sources, and the partition state merged
+/// from them.
 struct Run<'a, P> {
     peers: &'a P,
     scope: Scope,
     copy: u64,
     joining: WorkerIx,
-    /// The majority of old replicas being read, and the rest as fallbacks.
+    /// The old replicas that the copy reads, at least a majority. The others wait in `spare` to
+    /// replace one that fails.
     sources: Vec<WorkerIx>,
     spare: Vec<WorkerIx>,
-    /// How many sources have to vouch for each key, and of how many old replicas.
+    /// The number of sources that have to vouch for each key: a majority of the `old` replicas.
     needed: usize,
     old: usize,
-    /// Damage was met. From then on all old replicas that answer are sources, and verify their rows.
+    /// Whether the copy has met damage. From then on all old replicas that answer are sources, and
+    /// verify their rows.
     verifies: bool,
     /// The merged partition state of all sources.
     merged: PartitionState,
-    /// The keys of all [`Plan::in_doubt`].
+    /// The keys of all in-doubt rows ([`Plan::in_doubt`]) fetched so far. They are reported again
+    /// when the copy finishes.
     in_doubt: Vec<Key>,
     done: &'a mut Copied,
     progress: &'a mut (dyn FnMut(&Copied) + Send),
 }
 
-/// The plan for one stretch.
+/// The rows that the joining replica must delete, receive or keep within one range of key hashes.
 #[derive(Default)]
 struct Plan {
     evict: Vec<(KeyHash, Ballot)>,
-    /// Rows to fetch, each with the index of its source.
+    /// The rows to send to the joining replica, each as the index of its source, its key hash and
+    /// its ballot.
     wanted: Vec<(usize, KeyHash, Ballot)>,
-    /// Those of them from before the joint epoch that not every source has. They are fetched even if the joining
-    /// replica has them, since only a row tells its key.
+    /// The hashes of versions from before the joint epoch that not every source has. They are
+    /// fetched even if the joining replica has them, since a digest has only hashes and the keys
+    /// must be reported.
     in_doubt: BTreeSet<KeyHash>,
     kept: u64,
 }
 
-/// How a stretch ended.
+/// The result of copying one range of key hashes.
 enum Step {
     Done,
     /// A newer flush has appeared, so the copy must restart.
@@ -156,7 +170,8 @@ enum Step {
 }
 
 impl<P: Peers> Run<'_, P> {
-    /// Makes one pass over the partition. Returns `false` if a flush interfered.
+    /// Copies the partition once from start to end. Returns `false` if a flush interfered, so that
+    /// another pass is needed.
     async fn pass(&mut self) -> Result<bool, HealError> {
         if !self.begin().await? {
             return Ok(true);
@@ -192,13 +207,15 @@ impl<P: Peers> Run<'_, P> {
         let PartitionState { gc_threshold, vector, highest, .. } = self.merged.clone();
         let finish = SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest };
         order(self.peers, self.joining, finish).await?;
-        // An index that was begun meanwhile has neither heard of these rows nor been shown them.
+        // A search index that was created meanwhile has missed the first report, and could not list
+        // these rows.
         self.in_doubt.iter().for_each(|key| self.peers.copies_in_doubt(key));
         self.done.is_acknowledged = true;
         Ok(true)
     }
 
-    /// The digests of the sources, and then the joining replica's.
+    /// Reads the digests of the range of key hashes that begins at `from`. The result has one part
+    /// for each source, and the joining replica's part last.
     async fn read(&mut self, from: KeyHash) -> Result<Stretch, HealError> {
         let workers = [&self.sources[..], &[self.joining]].concat();
         let mut stretch = Stretch::read(self.peers, self.scope, &workers, from).await?;
@@ -208,8 +225,9 @@ impl<P: Peers> Run<'_, P> {
         Ok(stretch)
     }
 
-    /// Whether no source was flushed since the pass began. A digest may already omit rows because
-    /// of a flush that its worker has not reported yet. This request is ordered after such a flush.
+    /// Asks the sources for their state, and returns whether none was flushed since the pass began.
+    /// A digest may already omit rows because of a flush that its worker has not reported yet. This
+    /// request is ordered after such a flush.
     async fn is_steady(&mut self) -> Result<bool, HealError> {
         let under = self.merged.flush;
         let states = states(self.peers, self.scope, &self.sources).await?;
@@ -217,7 +235,9 @@ impl<P: Peers> Run<'_, P> {
         Ok(self.merged.flush == under)
     }
 
-    /// Replaces the source that caused `error` with a fallback, or returns the error.
+    /// Recovers from a source's error, so that the step can be retried. The first sign of damage
+    /// makes all old replicas verifying sources; otherwise the failed source is dropped or
+    /// replaced. Fails if no source caused the error, or too few are left.
     fn replace_source(&mut self, error: HealError) -> Result<(), HealError> {
         if !self.verifies && (error.calls_for_verifying() || error == HealError::Damaged) {
             self.verifies = true;
@@ -299,7 +319,8 @@ impl<P: Peers> Run<'_, P> {
         Ok(Step::Done)
     }
 
-    /// The sources whose copies of a key may be used. Fails unless a majority vouches for the highest of those.
+    /// Determines which sources' copies of a key may be used, given their damage and holes. Fails
+    /// unless a majority of the old replicas vouches for the highest of those copies.
     fn usable(
         &self,
         sources: &[Part],
@@ -314,6 +335,8 @@ impl<P: Peers> Run<'_, P> {
         }
     }
 
+    /// Decides for each key in a range whether the joining replica keeps its row, deletes it, or is
+    /// sent the highest version among the sources.
     fn plan(&self, stretch: &Stretch) -> Result<Plan, HealError> {
         let sources = &stretch.parts[..self.sources.len()];
         // Keys that were lost in holes may be in no digest.
@@ -349,8 +372,9 @@ impl<P: Peers> Run<'_, P> {
         Ok(plan)
     }
 
-    /// Sends the rows, except those of the last message, which it returns. Returns `None` if a
-    /// flush has removed a row.
+    /// Fetches the rows that `plan` wants and sends them to the joining replica, except those of
+    /// the last message, which it returns for the caller to send. Returns `None` if a flush has
+    /// removed a row.
     async fn send(&mut self, plan: &Plan) -> Result<Option<Vec<Row>>, HealError> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for source in 0..self.sources.len() {

@@ -30,11 +30,11 @@ use tercet_core::WorkerIx;
 use super::compare::{Compared, compare, compare_flush, compare_keys};
 use super::{HealError, Peers, Stable, order};
 
-/// Entries to gather from each journal before comparing, a few dozen per partition. May be exceeded
-/// by one page.
+/// The number of entries that a delta sync gathers from each journal before it compares their keys,
+/// a few dozen per partition. It may be exceeded by one page.
 const GATHERED_MAX: usize = 16 * SYNC_ENTRIES_MAX;
 
-/// A worker whose journal is read.
+/// A worker whose journal a delta sync reads, to find the keys that other workers have missed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peer {
     pub worker: WorkerIx,
@@ -44,9 +44,12 @@ pub struct Peer {
     pub journal_seq: u64,
 }
 
+/// The description of one delta sync: the workers to bring up to date, and the peers whose journals
+/// are read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeltaJob {
-    /// A position speaks for all partitions, so the sync of one shard among several moves none.
+    /// The partitions to sync. A position in a journal covers all partitions, so the positions
+    /// advance only if these are all of them, and never for one shard among several.
     pub partitions: Partitions,
     pub targets: Vec<WorkerIx>,
     /// All workers that share a partition with a target. Targets may be among them.
@@ -56,18 +59,21 @@ pub struct DeltaJob {
 /// The result of a delta sync.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Delta {
-    /// Keys that journals named.
+    /// The number of journal entries whose keys were compared. A key counts each time that a
+    /// journal names it.
     pub keys: u64,
     pub pages: u64,
     pub compared: Compared,
-    /// Partitions compared in full, because a journal was pruned past the position.
+    /// The number of partitions that were compared in full, because a target's position in a
+    /// journal was pruned or unknown.
     pub partitions: u64,
     /// Partitions that could not be settled and need a later comparison.
     pub later: BTreeSet<PartitionId>,
 }
 
-/// Brings the targets up to date with their peers' journals. If a journal cannot be read, the others
-/// still are, and the error is returned at the end. So is that of a replica without room. `done` records progress even after an error.
+/// Brings the target workers up to date by comparing the keys that their peers' journals name. If a
+/// journal cannot be read, or a replica has no disk space, the rest of the work is still done, and
+/// the error is returned at the end. `done` records progress even after an error.
 pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Result<(), HealError> {
     let mut notes = Vec::new();
     for target in &job.targets {
@@ -111,14 +117,17 @@ async fn recall<P: Peers>(peers: &P, worker: WorkerIx) -> Result<PeerProgress, H
 /// A peer's journal, while it is being read.
 struct Journal<'a> {
     peer: &'a Peer,
-    /// The targets other than the peer, with their stored positions.
+    /// The targets that are synced from this journal, each with its stored position in it, if any.
+    /// The journal's own worker is not among them.
     readers: Vec<(WorkerIx, Option<u64>)>,
-    /// How far it has been read; `None` if a reader has no position.
+    /// The journal seq up to which the journal has been read. It starts at the targets' lowest
+    /// position, and is `None` if a target has none.
     upto: Option<u64>,
 }
 
 impl<'a> Journal<'a> {
-    /// `None` if it has no readers.
+    /// Prepares to read a peer's journal from the lowest position that the targets have stored in
+    /// `notes`. Returns `None` if there is no target besides the peer itself.
     fn new(peer: &'a Peer, notes: &[(WorkerIx, PeerProgress)]) -> Option<Self> {
         let reader = |(target, notes): &(WorkerIx, PeerProgress)| {
             (*target, notes.positions.iter().find(|position| position.peer == peer.uuid).map(|at| at.seq))
@@ -139,7 +148,8 @@ impl<'a> Journal<'a> {
     }
 }
 
-/// The writes that the journals name.
+/// The key hashes and flushes that have been read from the journals and await comparison, by
+/// partition.
 type Gathered = BTreeMap<PartitionId, Named>;
 
 #[derive(Default)]
@@ -162,7 +172,7 @@ impl Named {
     }
 }
 
-/// Why no more of a journal was gathered.
+/// The reason why one round of a delta sync stopped reading a journal.
 #[derive(PartialEq, Eq)]
 enum End {
     Full,
@@ -175,14 +185,15 @@ enum End {
 struct Sync<'a, P> {
     peers: &'a P,
     job: &'a DeltaJob,
-    /// Partitions already compared in full. That covered all their replicas, so later peers skip
-    /// them.
+    /// The partitions that this sync has already compared in full. That covered all their replicas,
+    /// so they are skipped when another journal turns out to be pruned.
     whole: BTreeSet<PartitionId>,
     done: &'a mut Delta,
 }
 
 impl<P: Peers> Sync<'_, P> {
-    /// Reads the next pages of a journal.
+    /// Reads the next pages of a journal into `gathered`, up to about [`GATHERED_MAX`] entries, and
+    /// returns why it stopped.
     async fn gather(&mut self, journal: &mut Journal<'_>, gathered: &mut Gathered) -> Result<End, HealError> {
         let mut entries = 0;
         while entries < GATHERED_MAX {
@@ -223,7 +234,8 @@ impl<P: Peers> Sync<'_, P> {
         }
     }
 
-    /// The partition's replicas, if a target is among them. A partition in a ring change is deferred.
+    /// Returns a partition's replicas if the job covers the partition and a target is among them. A
+    /// partition in a ring change yields `None`, and is noted for a later comparison.
     fn group(&mut self, partition: PartitionId) -> Option<Stable> {
         if !self.job.partitions.has(partition) {
             return None;
@@ -249,7 +261,8 @@ impl<P: Peers> Sync<'_, P> {
         Ok(())
     }
 
-    /// Compares all partitions that a journal could name.
+    /// Compares in full every partition that the journal's worker shares with a target. This is the
+    /// fallback for a journal that does not reach back far enough.
     async fn whole(&mut self, journal: &Journal<'_>) -> Result<(), HealError> {
         for partition in PartitionId::all() {
             let group = self.group(partition).filter(|group| group.replicas.contains(&journal.peer.worker));

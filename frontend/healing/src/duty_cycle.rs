@@ -4,23 +4,29 @@
 
 use std::time::Duration;
 
-/// Work and its pause together take this many times as long as the work.
+/// The ratio of elapsed time to working time for scrubs while clients are active: a request and its
+/// pause together take this many times as long as the request.
 const PERIOD_FACTOR: u32 = 16;
-/// Pauses are put off until they add up to this, so that the replicas of a key are mostly read close together.
+/// The shortest pause between scrub requests. Shorter ones are put off until they add up to this,
+/// so that the replicas of a key are mostly read close together.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// A request that earns a longer pause has spent its time waiting rather than working.
+/// The longest pause between scrub requests. A request that would earn a longer one has spent its
+/// time waiting rather than working.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
+/// Computes the pauses that limit scrub requests to a fixed share of the time while clients are
+/// active.
 #[derive(Default)]
 pub struct DutyCycle {
     under_way: usize,
-    /// Work before this time is included in `resume_at`.
+    /// The time up to which the requests' work has been converted into pause, and is included in
+    /// `resume_at`.
     counted_until: Duration,
     resume_at: Duration,
 }
 
 impl DutyCycle {
-    /// How long the next request has to wait.
+    /// Returns how long the next scrub request has to wait, or `None` if it may start at `now`.
     pub fn pause(&self, now: Duration) -> Option<Duration> {
         self.resume_at.checked_sub(now).filter(|pause| *pause >= PAUSE_MIN)
     }
@@ -47,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_takes_a_sixteenth_of_the_time_beside_clients_and_otherwise_all() {
+    fn work_is_limited_to_a_sixteenth_of_the_time_only_while_clients_are_active() {
         for (millis, at_once, has_clients, percent) in
             [(1, 1, true, 6), (900, 3, true, 6), (5, 3, false, 100)]
         {

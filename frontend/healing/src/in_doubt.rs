@@ -1,5 +1,9 @@
 //! Settles in-doubt writes: afterwards each has taken effect, or never will. See
 //! `docs/protocol/deletion.md#in-doubt-writes`.
+//!
+//! An in-doubt write is a version that an uncertain put has left on a minority of the replicas. If
+//! the owner knows its key, it puts the key again. Otherwise it first has all replicas promise, so
+//! that no earlier put can land, and then compares them.
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
@@ -11,10 +15,12 @@ use tercet_core::{Core, WorkerIx};
 use super::compare::{Compared, compare};
 use super::{CALLS_AT_ONCE, HealError, Peers, Stable, Unanswered};
 
-/// Enough for the requests to a worker to share batches.
+/// How many partitions have their in-doubt writes settled concurrently. It is enough for the
+/// requests to a worker to share batches.
 const PARTITIONS_AT_ONCE: usize = 32;
 
-/// The frontend whose cores know the in-doubt writes.
+/// Access to the frontend that owns the partitions, for healing procedures that need its cores as
+/// well as the workers. The cores know the in-doubt writes.
 pub trait Owner: Peers {
     /// Runs `event` on a partition's core. Fails once the frontend has stopped serving.
     fn in_core<T: Send + 'static>(
@@ -22,7 +28,8 @@ pub trait Owner: Peers {
         partition: PartitionId,
         event: impl FnOnce(&mut Core) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, OpError>> + Send;
-    /// Like [`Peers::ask`], for any request.
+    /// Sends any replica request to a worker, and returns its reply. [`Peers::ask`] sends only sync
+    /// requests.
     fn request(
         &self,
         worker: WorkerIx,
@@ -33,7 +40,8 @@ pub trait Owner: Peers {
     fn provide(&self, worker: WorkerIx, key: &Key, body: Body) -> impl Future<Output = bool> + Send;
 }
 
-/// Makes one attempt in every partition, even if some fail. Where nothing is to be settled, no worker is asked.
+/// Settles the in-doubt writes of the job's databases, with one attempt in each of `partitions`
+/// even if some fail. No worker is asked about a partition that has nothing to settle.
 pub async fn settle<O: Owner>(
     owner: &O,
     partitions: Vec<PartitionId>,
@@ -99,7 +107,8 @@ async fn compare_behind<O: Owner>(
     }
 }
 
-/// Has every replica promise. Returns the highest ballot that any has stored.
+/// Sends a prepare for `promise` to every replica of the partition, and fails unless all accept it.
+/// Returns the highest ballot that any of them has stored.
 pub(super) async fn prepare_all<O: Owner>(
     owner: &O,
     group: &Stable,

@@ -1,4 +1,5 @@
-//! The metrics of healing: handles made once, fed with what the procedures report.
+//! The metrics of healing. The handles are registered once, and are fed with the results of copies,
+//! comparisons, delta syncs and collections of tombstones.
 
 use metrics::{Counter, Gauge};
 use tercet_common::metrics as m;
@@ -16,14 +17,17 @@ pub struct Instruments {
     backlog: [m::Share; Kind::ALL.len()],
     under_way: m::Share,
     oldest_compare: Gauge,
-    /// Sent, kept, evicted.
+    /// The counters of rows in partition copies, in this order: sent to the joining replica, kept
+    /// by it, and evicted from it.
     copied_rows: [Counter; 3],
     copied_bytes: Counter,
-    /// Equal, repaired.
+    /// The counters of fully compared partitions, in this order: found equal, and in need of
+    /// repair.
     compared: [Counter; 2],
     compared_rows: Counter,
     compared_stretches: Counter,
-    /// Replicated, rewritten.
+    /// The counters of repaired rows, in this order: sent to a replica that lacked them, and put
+    /// again by the owner.
     repaired_rows: [Counter; 2],
     repaired_bytes: Counter,
     repaired_flushes: Counter,
@@ -71,7 +75,8 @@ impl Instruments {
         self.oldest_compare.set(backlog.oldest_compare.unwrap_or_default().as_secs_f64());
     }
 
-    /// Counts the progress of a running copy between `before` and `now`.
+    /// Adds the progress of a running partition copy to the metrics. `before` and `now` are two
+    /// successive readings of its counters.
     pub fn copied(&self, before: &Copied, now: &Copied) {
         let counts = |copied: &Copied| [copied.rows, copied.kept, copied.evicted];
         for ((counter, before), now) in self.copied_rows.iter().zip(counts(before)).zip(counts(now)) {

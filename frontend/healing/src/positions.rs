@@ -22,38 +22,46 @@ use std::time::Duration;
 use tercet_common::sync::Position;
 use tercet_core::WorkerIx;
 
-/// The state of one worker's repairs.
+/// A snapshot of the repair queue's state for one worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Standing {
-    /// No known miss is queued or being repaired.
+    /// Whether the worker's queue is empty, and none of its missed writes is still being repaired.
     pub is_done: bool,
-    /// Running totals of misses that need a comparison, and of those that need a delta sync.
+    /// The running total of missed writes that only a comparison of replicas can find.
+    /// (`unrepaired` counts those that need a delta sync.)
     pub forgotten: u64,
     pub unrepaired: u64,
 }
 
-/// How often a position moves within the life of a put. After a failover, a delta sync compares all
-/// keys behind it.
+/// How many times a position in a journal may advance within the longest duration of a put.
+/// Frequent steps pay off after a failover, when a delta sync compares all keys written since the
+/// position.
 const STEPS_PER_LIFE: u32 = 8;
 
 /// One worker's missed writes, and its positions in its peers' journals.
 #[derive(Default)]
 struct Target {
-    /// When everything it missed had last been repaired; `None`: it has missed something since.
+    /// The last time at which all of the worker's known missed writes had been repaired, or `None`
+    /// if it has missed a write since.
     whole: Option<Duration>,
-    /// How many keys it may have missed that the queue does not know, since this frontend started.
+    /// The number of writes that the worker may have missed and the repair queue cannot name, since
+    /// this frontend started.
     unknown: u64,
-    /// From this time on, all of these are in the journals, as far as heartbeats tell.
+    /// The time from which the peers' journals, as their heartbeats report them, include every
+    /// write that the worker may have missed unknown to the repair queue.
     shown: Duration,
-    /// When a delta sync is to begin; `None`: none is needed.
+    /// The time at which a delta sync of this worker is to begin, or `None` if it needs none.
     due: Option<Duration>,
-    /// By peer: the seqs that are waiting to be confirmed, and when they were seen.
+    /// The journal seqs that wait to be confirmed as this worker's positions, each with the time
+    /// when it was seen, by the peer's uuid.
     seen: BTreeMap<String, VecDeque<(u64, Duration)>>,
-    /// By peer: the confirmed seq that the target has not been told yet.
+    /// The confirmed positions that have not been handed out for this worker to store yet, by the
+    /// peer's uuid.
     confirmed: BTreeMap<String, u64>,
 }
 
-/// The positions of all workers. All times come from one monotonic clock.
+/// Tracks how far each worker is known to have the writes in its peers' journals, and when it needs
+/// a delta sync. All times come from one monotonic clock.
 pub struct Positions {
     put_life: Duration,
     report_age: Duration,
@@ -61,9 +69,9 @@ pub struct Positions {
 }
 
 impl Positions {
-    /// `put_life`: the longest time from the start of a put until each replica has committed it or
-    /// is known to have missed it. `report_age`: the greatest age of a live worker's last
-    /// heartbeat.
+    /// Creates a tracker without workers. `put_life` is the longest time from the start of a put
+    /// until each replica has committed it or is known to have missed it. `report_age` is the
+    /// greatest age of a live worker's last heartbeat.
     pub fn new(put_life: Duration, report_age: Duration) -> Self {
         Self { put_life, report_age, targets: BTreeMap::new() }
     }
@@ -97,15 +105,17 @@ impl Positions {
         }
     }
 
-    /// A put or flush did not reach the target, or may not have.
+    /// Records that a put or flush did not reach `target`, or may not have. Its positions stop
+    /// advancing until the write is repaired.
     pub fn missed(&mut self, target: WorkerIx) {
         if let Some(target) = self.targets.get_mut(&target) {
             target.whole = None;
         }
     }
 
-    /// The target may have missed writes that the queue does not know. Its peers commit them by
-    /// `ended`, if at all.
+    /// Records that `target` may have missed writes that the repair queue does not know, and
+    /// schedules a delta sync. `ended` is the time by which its peers have committed those writes,
+    /// if they ever do.
     pub fn lost_track(&mut self, target: WorkerIx, ended: Duration) {
         if let Some(target) = self.targets.get_mut(&target) {
             target.shown = target.shown.max(ended + self.report_age);
@@ -125,7 +135,8 @@ impl Positions {
         }
     }
 
-    /// Whether the target is known to lack nothing.
+    /// Returns whether `target` is known to lack no write: its repair queue is done, and it needs
+    /// no delta sync.
     pub fn is_whole(&self, target: WorkerIx) -> bool {
         self.targets.get(&target).is_some_and(|target| target.whole.is_some() && target.due.is_none())
     }
@@ -135,16 +146,16 @@ impl Positions {
         self.targets.get(&target).and_then(|target| target.due).is_some_and(|due| due <= now)
     }
 
-    /// A delta sync with all peers, begun at `began`, has ended. If something was not in the
-    /// journals by then, another one is due.
+    /// Records the end of a delta sync of `target` with all its peers, which started at `began`. If
+    /// some missed writes may not have been in the journals by then, another sync becomes due.
     pub fn synced(&mut self, target: WorkerIx, began: Duration) {
         if let Some(target) = self.targets.get_mut(&target) {
             target.due = (began < target.shown).then_some(target.shown);
         }
     }
 
-    /// Positions that were confirmed since the last call, for the targets to store. One that gets
-    /// lost does no harm: later ones replace it.
+    /// Returns the journal positions that were confirmed since the last call, by the worker that is
+    /// to store them. Losing one does no harm, because later ones replace it.
     pub fn take_confirmed(&mut self) -> Vec<(WorkerIx, Vec<Position>)> {
         let positions = |(worker, target): (&WorkerIx, &mut Target)| {
             let confirmed = std::mem::take(&mut target.confirmed).into_iter();
@@ -169,7 +180,7 @@ mod tests {
         positions.take_confirmed().into_iter().flat_map(|(_, p)| p.into_iter().map(|p| p.seq)).collect()
     }
 
-    /// Worker 1, whose peer is worker 2.
+    /// Returns a tracker of worker 1, whose peer in these tests is worker 2.
     fn positions() -> Positions {
         let mut positions = Positions::new(LIFE, REPORT_AGE);
         positions.add(1);
@@ -202,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_confirmed_while_something_is_to_be_repaired() {
+    fn no_position_is_confirmed_while_repairs_are_pending() {
         let mut positions = positions();
         look(&mut positions, 11, 100, DONE);
         positions.missed(1);
@@ -213,7 +224,7 @@ mod tests {
     /// Under bulk load, workers are briefly unreachable all the time. Reading journals each time
     /// would be far too expensive.
     #[test]
-    fn what_the_repair_queue_has_mended_takes_no_journal() {
+    fn writes_repaired_from_the_queue_need_no_delta_sync() {
         let mut positions = positions();
         for second in 11..40 {
             positions.missed(1);
@@ -227,7 +238,7 @@ mod tests {
 
     /// A late sync would have to read everything that clients wrote while it waited.
     #[test]
-    fn a_sync_begins_as_soon_as_journals_show_what_is_unknown_and_no_earlier() {
+    fn a_sync_is_due_exactly_when_the_journals_include_the_unknown_writes() {
         let mut positions = positions();
         positions.lost_track(1, at(20));
         assert!(!positions.is_due(1, at(20)), "a heartbeat may be from before");
@@ -241,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_queue_cannot_know_takes_a_sync_when_its_puts_have_ended() {
+    fn misses_unknown_to_the_queue_cause_a_sync_after_their_puts_have_ended() {
         let mut positions = positions();
         let unknown = Standing { forgotten: 1, unrepaired: 1, ..DONE };
         positions.repairs(1, Standing { forgotten: 1, ..DONE }, at(20));

@@ -5,26 +5,31 @@ use std::time::Duration;
 
 use tercet_common::{PARTITIONS, PartitionId, UnixMillis};
 
-/// A round takes this much of the interval. So a cluster that is off every night or weekend does not always miss
-/// the same partitions.
+/// The fraction of the scrub interval that one round over all partitions takes. It is below 1, so
+/// that a cluster that is off every night or weekend does not always miss the same partitions.
 const ROUND_SHARE: f64 = 0.9;
 
+/// The schedule of routine scrubs, which gives each partition a turn in order, going by the wall
+/// clock.
 pub struct Rotation {
     turn_millis: i64,
-    /// A new frontend waits for a tenth of a turn, and then repeats the present one: it may be unfinished.
+    /// How long a new frontend waits before its first scrub: a tenth of one partition's turn. It
+    /// then repeats the present turn, which its predecessor may have left unfinished.
     start_delay: Duration,
     last_turn: Option<i64>,
 }
 
 impl Rotation {
-    /// `None` if the interval is zero.
+    /// Creates a rotation that scrubs every partition once within `interval`. Returns `None` if the
+    /// interval is zero, which turns routine scrubs off.
     pub fn new(interval: Duration) -> Option<Self> {
         let turn = (interval / u32::from(PARTITIONS)).mul_f64(ROUND_SHARE);
         let turn_millis = turn.as_millis().max(1) as i64;
         (!interval.is_zero()).then_some(Self { turn_millis, start_delay: turn / 10, last_turn: None })
     }
 
-    /// The partitions whose turn has come since the last call.
+    /// Returns the partitions whose turn to be scrubbed has come since the last call. After a jump
+    /// of the wall clock, that is one whole round at most.
     pub fn due(&mut self, uptime: Duration, wall: UnixMillis) -> Vec<PartitionId> {
         if uptime < self.start_delay {
             return Vec::new();
@@ -44,7 +49,8 @@ mod tests {
 
     const DAY_MINUTES: u64 = 24 * 60;
 
-    /// What frontends scrub that start at these minutes, and each run for so long.
+    /// Returns the partitions that get scrubbed by frontends which start at the minutes in
+    /// `starts`, and each run for `minutes`.
     fn scrubbed(starts: impl Iterator<Item = u64>, minutes: u64) -> BTreeSet<PartitionId> {
         let life = |start: u64| {
             let mut rotation = Rotation::new(Duration::from_secs(7 * DAY_MINUTES * 60)).unwrap();

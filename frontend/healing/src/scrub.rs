@@ -22,26 +22,31 @@ use super::stretch::{Across, START, Stretch, across};
 use super::verify::{tally, verify};
 use super::{HASHES_MAX, HealError, OpError, Part, Scope, Stable, Unanswered, fetch, look, order};
 
-/// One key may need a checksum, then a new row, and then new pieces.
+/// The maximum number of rounds of repair that a scrub spends on a key. One key may need a
+/// checksum, then a new row, and then new pieces.
 const ROUNDS_MAX: u32 = 4;
 
 /// The result of a scrub.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Scrubbed {
-    /// The rows that were read, and the repairs of rows, also of those that a replica had merely missed.
+    /// The counts of rows that the scrub read and repaired. Repairs of rows that a replica had
+    /// merely missed are included.
     pub compared: Compared,
-    /// How many damaged copies and holes each worker had.
+    /// The number of damaged copies and holes that the scrub found on each worker.
     pub found: BTreeMap<WorkerIx, u64>,
-    /// How many of all those are still there, and how many old rows are still missing.
+    /// The number of defects that remain after the scrub: damaged copies, holes, keys whose copies
+    /// all disagree, and old rows that are still missing.
     pub left: u64,
 }
 
-/// All replicas must answer. `done` records progress even after an error.
+/// Has the replicas of a partition read all their rows and pieces, and repairs damaged or missing
+/// ones from the other replicas. All replicas must answer. `done` records progress even after an
+/// error.
 pub async fn scrub<O: Owner>(owner: &O, group: &Stable, done: &mut Scrubbed) -> Result<(), HealError> {
     let Scope { partition, epoch } = group.scope();
     for worker in &group.replicas {
         match order(owner, *worker, SyncRequest::CheckFiles { partition, epoch }).await {
-            // A release before 0.4.
+            // A worker of a release before 0.4 does not know this request.
             Err(HealError::Worker { why: Unanswered::Refused(Refusal::Invalid), .. }) => {}
             outcome => outcome?,
         }
@@ -79,7 +84,8 @@ pub async fn scrub<O: Owner>(owner: &O, group: &Stable, done: &mut Scrubbed) -> 
 struct Run<'a, O> {
     owner: &'a O,
     group: &'a Stable,
-    /// All replicas have promised it, and had stored nothing above it.
+    /// The promise by which this scrub has shut out earlier puts, once it has. All replicas have
+    /// made it, and had stored nothing above it.
     fence: Option<Promise>,
     /// The workers that may still lack a version that they lost in a hole.
     unfilled: BTreeSet<WorkerIx>,
@@ -87,9 +93,9 @@ struct Run<'a, O> {
 }
 
 impl<O: Owner> Run<'_, O> {
-    /// Makes sure that no earlier put lands any more: a damaged replica may have acknowledged it, so that one more
-    /// copy would make it chosen. And raises all GC thresholds to the highest, in place of any lost
-    /// tombstones.
+    /// Has all replicas promise a new term, so that no earlier put can still land: a damaged
+    /// replica may have acknowledged such a put, and one more copy would then make it chosen. Also
+    /// raises all replicas' GC thresholds to the highest, which stands in for any lost tombstones.
     async fn fence(&mut self) -> Result<(), HealError> {
         let (Scope { partition, epoch }, (tell, told)) = (self.group.scope(), oneshot::channel());
         self.owner.in_core(partition, move |core| core.renew_term(partition, || _ = tell.send(()))).await?;
@@ -160,10 +166,11 @@ impl<O: Owner> Run<'_, O> {
         Ok(())
     }
 
-    /// Records what could not be repaired.
+    /// Counts the defects in `parts` that the scrub could not repair, and notes the workers whose
+    /// holes must therefore stay open.
     fn leave(&mut self, parts: &[Part]) {
         self.done.left += damaged(parts).count() as u64;
-        // Rows without a checksum, of which no two agree.
+        // A key is disputed if its rows have no checksum, and no two of them agree.
         let is_disputed = |(hash, across): &(KeyHash, Across)| {
             across.iter().flatten().all(|entry| entry.condition.unchecked().is_some())
                 && tally(parts, *hash, across, true).voters.len() < majority(parts.len())
@@ -185,7 +192,8 @@ impl<O: Owner> Run<'_, O> {
         }
     }
 
-    /// Sets checksums, and discards damaged rows that a majority knows nothing of.
+    /// Gives rows without a checksum the one that a majority agrees on. Once the scrub has fenced
+    /// the partition, it also discards damaged rows that a majority knows nothing of.
     async fn mend_rows(&self, parts: &[Part]) -> Result<(), HealError> {
         for (nth, part) in parts.iter().enumerate() {
             let mut mending = Mending { fence: self.fence.unwrap_or_default(), ..Mending::default() };
@@ -203,7 +211,8 @@ impl<O: Owner> Run<'_, O> {
         Ok(())
     }
 
-    /// Gives rows without a checksum that of another copy of their version.
+    /// Gives each row that has no checksum the checksum of another replica's copy of the same
+    /// version.
     async fn share_checksums(&self, parts: &[Part]) -> Result<(), HealError> {
         for (hash, across) in across(parts) {
             let holders =
@@ -259,7 +268,9 @@ fn has_checksum(entry: &DigestEntry) -> bool {
     matches!(entry.condition, Condition::Intact | Condition::UncheckedPieces)
 }
 
-/// The checksum for a row that has none: the sum that a majority has at its ballot, unless a copy has a checksum.
+/// Returns the checksum to give to `own`, a row that has none: the sum that a majority of the
+/// replicas has computed for the same ballot. Returns `None` without such a majority, or if some
+/// copy already has a stored checksum.
 fn agreed_sum(own: DigestEntry, across: &[Option<DigestEntry>]) -> Option<Checksum> {
     own.condition.unchecked()?;
     let copies = || across.iter().flatten().filter(|entry| entry.ballot == own.ballot);

@@ -21,17 +21,20 @@ use super::{HealError, Part, Peers, Scope};
 pub(super) const START: KeyHash = KeyHash([0; 16]);
 
 pub(super) struct Stretch {
-    /// In the order in which the workers were named.
+    /// Each worker's digest entries within this range of key hashes, in the order in which the
+    /// workers were passed to [`Self::read`].
     pub(super) parts: Vec<Part>,
     /// Where the next stretch begins; `None` at the end of the partition.
     pub(super) next: Option<KeyHash>,
 }
 
-/// Each part's entry for one hash.
+/// The digest entries of several workers for one key hash, in the order of the workers. `None`
+/// means that a worker has no row there.
 pub(super) type Across = SmallVec<[Option<DigestEntry>; 4]>;
 
 impl Stretch {
-    /// Reads the stretch that begins at `from`. Fails if any worker does.
+    /// Reads the workers' digests from the key hash `from` on, and cuts them to the range that all
+    /// of them cover. Fails if any worker does.
     pub(super) async fn read<P: Peers>(
         peers: &P,
         scope: Scope,
@@ -52,7 +55,8 @@ impl Stretch {
         Ok(stretch)
     }
 
-    /// Drops the entries at or after `end`.
+    /// Shortens the stretch so that it ends before the key hash `end`. Does nothing if `end` is
+    /// `None`, or the stretch ends earlier.
     pub(super) fn cut(&mut self, end: Option<KeyHash>) {
         let Some(end) = end else { return };
         if self.next.is_some_and(|next| next <= end) {
@@ -64,13 +68,15 @@ impl Stretch {
         self.next = Some(end);
     }
 
-    /// Every hash that any part has, in order.
+    /// Iterates in order over every key hash that some worker has in this stretch, with each
+    /// worker's entry for it.
     pub(super) fn hashes(&self) -> impl Iterator<Item = (KeyHash, Across)> {
         across(&self.parts)
     }
 }
 
-/// Every hash that any part has, in order, with each part's entry for it.
+/// Merges the workers' sorted digests: yields every key hash that any of `parts` has, in order,
+/// with each part's entry for it.
 pub(super) fn across(parts: &[Part]) -> impl Iterator<Item = (KeyHash, Across)> {
     let mut rest: SmallVec<[&[DigestEntry]; 4]> = parts.iter().map(|part| &part.entries[..]).collect();
     std::iter::from_fn(move || {

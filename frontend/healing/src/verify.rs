@@ -1,4 +1,6 @@
-//! Has replicas read the rows of their digests, and weighs what they find.
+//! Has replicas read the rows that their digests list, to detect damage, and decides whose copies
+//! of a key can be trusted. Scrubs always do this; comparisons and copies do it once they meet
+//! damage.
 
 use smallvec::SmallVec;
 use tercet_common::damage::{Condition, Flaw, Tally, Vote};
@@ -7,8 +9,8 @@ use tercet_common::{Ballot, KeyHash, Refusal, SyncReply, SyncRequest};
 
 use super::{HASHES_MAX, HealError, Part, Peers, Scope, Unanswered};
 
-/// Replaces each entry by one that says its row's condition. The workers take turns, so that the others are
-/// free for clients.
+/// Has each worker read the rows that its part lists, and replaces the entries by ones that state
+/// each row's condition. The workers take turns, so that the others are free for clients.
 pub(super) async fn verify<P: Peers>(peers: &P, scope: Scope, parts: &mut [Part]) -> Result<(), HealError> {
     let mut has_old_worker = false;
     for part in parts.iter_mut() {
@@ -57,7 +59,9 @@ async fn verify_part<P: Peers>(
     Ok(())
 }
 
-/// Whose answers count for one key. `across` has each part's entry, or is empty for a key that none has.
+/// Decides which replicas' answers count for one key, given their damaged rows and holes. `across`
+/// has each part's entry, or is empty for a key that none has. `is_complete` says that `parts`
+/// includes every replica.
 pub(super) fn tally(
     parts: &[Part],
     hash: KeyHash,

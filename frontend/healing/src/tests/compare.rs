@@ -64,7 +64,7 @@ fn a_replica_without_room_gets_its_tombstones_and_holds_up_no_other() {
 }
 
 #[test]
-fn what_a_majority_holds_is_fetched_once_and_given() {
+fn a_chosen_version_is_fetched_once_and_replicated() {
     let (world, group) = world();
     world.0.lock().page = 1_000;
     for n in 0..10_000 {
@@ -82,7 +82,7 @@ fn what_a_majority_holds_is_fetched_once_and_given() {
 }
 
 #[test]
-fn what_no_majority_holds_is_rewritten() {
+fn a_minority_version_is_rewritten() {
     let (world, group) = world();
     put(&world, 1, value("a"), &[0, 1, 2]);
     put(&world, 1, value("b"), &[1]);
@@ -109,7 +109,7 @@ fn a_row_below_the_gc_threshold_goes_to_the_owner() {
 }
 
 #[test]
-fn a_collection_that_ended_half_way_is_no_difference() {
+fn a_partly_collected_tombstone_is_no_difference() {
     let (world, group) = world();
     let tombstone = put(&world, 1, Content::Tombstone, &[0, 1]);
     world.0.lock().held(2).state.gc_threshold = tombstone;
@@ -118,14 +118,14 @@ fn a_collection_that_ended_half_way_is_no_difference() {
 }
 
 #[test]
-fn what_is_being_written_is_left_alone() {
+fn a_key_with_a_put_in_flight_is_left_alone() {
     let (world, group) = world();
     put(&world, 1, value("a"), &[0, 1, 2]);
     let under_way = put(&world, 1, value("b"), &[0]);
     world.0.lock().in_flight = Some(under_way);
     let done = compared(&world, &group).unwrap();
     assert_eq!((done.replicated, done.rewritten, done.unsettled), (0, 0, vec![hash(1)]));
-    // It arrives between the digests and the look.
+    // The put arrives between the reading of the digests and the lookup of the keys.
     world.0.lock().in_flight = None;
     let late = world.0.lock().held(0).rows[&hash(1)].clone();
     world.before_each(move |state, _, request| {
@@ -141,7 +141,7 @@ fn what_is_being_written_is_left_alone() {
 
 /// The put begins after the digests, and is half done when the keys are looked up.
 #[test]
-fn what_began_meanwhile_is_left_alone() {
+fn a_put_that_begins_during_the_comparison_is_left_alone() {
     let (world, group) = world();
     put(&world, 1, value("a"), &[0, 1, 2]);
     put(&world, 1, value("b"), &[0]);
@@ -198,7 +198,7 @@ fn single_keys_can_be_compared() {
 }
 
 #[test]
-fn a_silent_replica_and_a_newer_epoch_end_it() {
+fn a_silent_replica_or_a_newer_epoch_ends_the_comparison() {
     let (world, group) = world();
     world.0.lock().workers[1].down = true;
     assert_eq!(compared(&world, &group).unwrap_err().worker(), Some(1));
@@ -271,7 +271,7 @@ proptest! {
 
 /// Pruning clocks is safe only if the replicas are equal and the owner did not change meanwhile.
 #[test]
-fn equal_replicas_have_passed_what_was_before_their_owner() {
+fn equal_replicas_under_one_owner_allow_clocks_to_be_pruned() {
     let (world, group) = world();
     put(&world, 1, value("v"), &[0, 1, 2]);
     put(&world, 2, value("missed"), &[0, 1]);

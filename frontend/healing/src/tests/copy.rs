@@ -17,7 +17,8 @@ fn job() -> CopyJob {
     CopyJob { partition: partition(), epoch: Epoch(JOINT), old: vec![0, 1, 2], joining: JOINING, name: 1 }
 }
 
-/// Three old replicas and a joining replica in the joint epoch, with these rows.
+/// Builds a world of three old replicas and a joining replica in the joint epoch, and gives each
+/// row to its worker.
 fn world(rows: &[(WorkerIx, Row)]) -> World {
     let world = World::new(4);
     let mut state = world.0.lock();
@@ -57,7 +58,7 @@ fn joint(seq: u64) -> Ballot {
 }
 
 #[test]
-fn an_empty_joining_replica_gets_all_and_shows_it_at_the_end() {
+fn an_empty_joining_replica_gets_every_row_and_serves_them_at_the_end() {
     let rows: Vec<_> =
         (0..20).flat_map(|n| [0, 1].map(|worker| (worker, row(n, old(n as u64 + 1), value("v"))))).collect();
     let world = world(&rows);
@@ -93,7 +94,7 @@ pub(super) fn absence_at_one_source_hides_nothing_of_the_other() {
 }
 
 #[test]
-fn what_the_joining_replica_has_at_the_same_ballot_is_not_sent_again() {
+fn rows_that_the_joining_replica_already_has_are_not_sent_again() {
     let rows = (0..100_usize)
         .flat_map(|n| [0, 1, 2, 3].map(|worker| (worker, row(n, old(n as u64 + 1), value("v")))));
     let mut rows: Vec<_> = rows.collect();
@@ -193,7 +194,7 @@ fn a_flush_that_the_joining_replica_missed_reaches_it_with_the_copy() {
 }
 
 #[test]
-fn flushes_without_end_are_given_up() {
+fn a_copy_fails_if_flushes_keep_restarting_it() {
     let rows: Vec<_> = (0..10)
         .flat_map(|n| [0, 1, 2].map(|worker| (worker, row(n, old(n as u64 + 1), value("v")))))
         .collect();
@@ -260,7 +261,8 @@ fn copy_in_bounded_messages(big: &Content) {
     assert_eq!(copied(&world).unwrap().rows, 9);
 }
 
-/// (worker, key, seq or tombstone) of rows from before the change.
+/// Generates the rows that the workers hold before the ring change, as (worker, key, seq). The seq
+/// also decides whether a row is a tombstone.
 fn histories() -> impl Strategy<Value = Vec<(WorkerIx, usize, u64)>> {
     prop::collection::vec((0_u16..4, 0_usize..12, 1_u64..40), 0..40)
 }

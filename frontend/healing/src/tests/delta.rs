@@ -6,7 +6,7 @@ use crate::delta::{Delta, DeltaJob, Peer, delta};
 use crate::{HealError, Stable};
 
 const EPOCH: u64 = 5;
-/// Worker 2 was away.
+/// The worker that was away, and that the delta syncs of these tests bring up to date.
 const TARGET: u16 = 2;
 
 fn world() -> (World, Stable) {
@@ -32,7 +32,7 @@ fn job(world: &World) -> DeltaJob {
     }
 }
 
-/// The target has all of its peers' journals as they are now.
+/// Sets the target's positions to the present ends of its peers' journals.
 fn in_step(world: &World) {
     let mut state = world.0.lock();
     let position = |worker: &Worker| Position { peer: worker.uuid.clone(), seq: worker.seq };
@@ -91,7 +91,7 @@ fn the_rows_sent_are_those_that_were_missed() {
     assert_equal(&world);
 }
 
-/// As after a failover. Each worker has missed other keys.
+/// All workers are targets, as after a failover, and each has missed different keys.
 #[test]
 fn one_sync_serves_all_targets_and_looks_at_each_key_once() {
     let (world, _) = world();
@@ -111,7 +111,7 @@ fn one_sync_serves_all_targets_and_looks_at_each_key_once() {
 }
 
 #[test]
-fn positions_follow_what_was_compared() {
+fn positions_advance_only_past_compared_keys() {
     let (world, _) = world();
     (0..10).for_each(|n| put(&world, n, &[0, 1]));
     in_step(&world);
@@ -188,7 +188,7 @@ fn a_flush_that_only_a_minority_holds_calls_for_the_whole_partition() {
 }
 
 #[test]
-fn what_cannot_be_compared_now_is_handed_back() {
+fn partitions_that_cannot_be_compared_are_deferred() {
     let (world, group) = world();
     in_step(&world);
     put(&world, 1, &[0, 1]);
