@@ -19,13 +19,15 @@ pub struct Blocked {
 pub struct Interrupted {
     #[prost(uint64, tag = "1")]
     waited_ms: u64,
-    /// The [`Bookmark`], with two numbers for each id.
+    /// The stream ids in the command's [`Bookmark`], flattened into the milliseconds and the
+    /// sequence number of each.
     #[prost(uint64, repeated, tag = "2")]
     positions: Vec<u64>,
 }
 
 impl Blocked {
-    /// Adjusts `wait` so that it continues `earlier`.
+    /// Records that a command begins to block. If it continues the `earlier` wait from another
+    /// gateway, `wait` gets only the remaining timeout, and the earlier positions in its streams.
     pub(crate) fn begin(wait: &mut Wait, earlier: Option<Interrupted>, now: Instant) -> Self {
         let Interrupted { waited_ms, positions } = earlier.unwrap_or_default();
         let waited_elsewhere = Duration::from_millis(waited_ms);

@@ -32,8 +32,9 @@ impl Budget {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Whether large HTTP bodies need a [pass](super::intake). Those that came without one still have room
-    /// for their parsed form.
+    /// Returns whether over a quarter of the budget is used, in which case large HTTP bodies need a
+    /// [pass](super::intake). The threshold is low so that bodies which came without one still have
+    /// room for their parsed form.
     pub fn is_crowded(&self) -> bool {
         self.used() > self.max / 4
     }
@@ -64,7 +65,8 @@ impl Reserved {
             .ok_or(OpError::Busy(Busy::Memory))
     }
 
-    /// Holds at least `amount`, unless all shares together would then exceed `limit`.
+    /// Grows this reservation to at least `amount`, and returns `true`. Returns `false` without a
+    /// change if the budget's total use would then exceed `limit`.
     pub(super) fn grow_to(&mut self, budget: &Budget, amount: usize, limit: usize) -> bool {
         let more @ 1.. = amount.saturating_sub(self.amount) else { return true };
         let grow = |used: usize| used.checked_add(more).filter(|used| *used <= limit);
@@ -86,7 +88,7 @@ impl Drop for Reserved {
     }
 }
 
-/// About how much memory a reply takes.
+/// Estimates the memory that a reply takes, in bytes. Long arrays are sampled.
 pub fn reply_bytes(reply: &Reply) -> usize {
     fn sampled<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
         let step = items.len() / SAMPLE_LEN + 1;

@@ -18,10 +18,10 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::acl::DEFAULT_USER;
 
-/// As Redis's `tcp-keepalive`.
+/// The TCP keepalive time of clients' connections, which is the default of Redis's `tcp-keepalive`.
 pub const KEEPALIVE: Duration = Duration::from_secs(300);
 
-/// Where a connection comes from and arrives.
+/// The two ends of a client's connection, and the listener and standby through which it came.
 #[derive(Debug, Clone, Default)]
 pub struct Peer {
     pub remote: String,
@@ -38,13 +38,13 @@ pub struct Peer {
 pub enum Port {
     #[default]
     Combined = 0,
-    /// All but SENTINEL, which has a port of its own.
+    /// The port offers every command except SENTINEL, which has a port of its own.
     Data = 1,
     Sentinel = 2,
 }
 
 impl Port {
-    /// `command` is a name in the command table.
+    /// Returns whether this kind of port offers a command, given by its name in the command table.
     pub(super) fn offers(self, command: &str) -> bool {
         const OF_SENTINELS: [&str; 13] = [
             "auth",
@@ -68,7 +68,8 @@ impl Port {
         }
     }
 
-    /// As INFO and HELLO name it.
+    /// Returns the server mode that INFO and HELLO report on this port: `sentinel`, `cluster` or
+    /// `standalone`.
     pub(super) fn mode(self, is_cluster: bool) -> &'static str {
         match self {
             Self::Sentinel => "sentinel",
@@ -79,7 +80,7 @@ impl Port {
 }
 
 impl Peer {
-    /// `None` for the connection of a REST request.
+    /// Returns the client's IP address, or `None` for the session of a REST request.
     pub fn ip(&self) -> Option<IpAddr> {
         self.remote.parse().ok().map(|remote: SocketAddr| remote.ip())
     }
@@ -97,58 +98,62 @@ pub struct Labels {
 /// The bytes that a connection held when it last ran out of work.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Buffers {
-    /// Read, but not started yet.
+    /// The bytes of input that have been read, and whose commands have not started yet.
     pub input: usize,
     pub input_free: usize,
-    /// The arguments of commands in flight.
+    /// The bytes of the arguments of the commands in flight.
     pub arguments: usize,
-    /// The commands queued since MULTI.
+    /// The bytes of the commands queued since MULTI.
     pub multi: usize,
-    /// Encoded, but not sent yet.
+    /// The bytes of output that are encoded, but not sent yet.
     pub output: usize,
     pub output_capacity: usize,
     pub output_peak: usize,
-    /// The size of the connection itself.
+    /// The size of the connection's own struct, in bytes.
     pub fixed: usize,
 }
 
-/// One connection, as others see it. The connection's task writes, everyone reads.
+/// The state of one client's connection that other tasks can see, as for CLIENT LIST, and through
+/// which they can kill or unblock it.
 pub struct Client {
     pub id: u64,
     pub peer: Peer,
     pub connected_at: Instant,
     pub labels: Mutex<Labels>,
-    /// Milliseconds after `connected_at`.
+    /// The time of the client's last activity, in milliseconds after `connected_at`.
     active_after_ms: AtomicU64,
-    /// Entry of the last command plus one; 0: none yet.
+    /// The index in the command table of the client's last command, plus one. It is 0 before the
+    /// first command.
     command: AtomicUsize,
     pub is_follower: AtomicBool,
     pub no_evict: AtomicBool,
     pub no_touch: AtomicBool,
     pub resp: AtomicI64,
-    /// The number of its database.
+    /// The number of the database that the client has selected.
     pub database: AtomicU16,
     pub buffers: Mutex<Buffers>,
     pub inbox: Arc<Inbox>,
-    /// Commands queued since MULTI; -1 without.
+    /// The number of commands queued since MULTI, or -1 outside a transaction.
     pub queued: AtomicI64,
-    /// The gateway is leaving service, and all commands of this client have ended.
+    /// Whether a hand-over need not wait for this client: the gateway is leaving service and all of
+    /// the client's commands have ended, or it is the session of an HTTP request.
     pub is_settled: AtomicBool,
     killed: AtomicBool,
     paused: AtomicBool,
-    /// Notified when it has left [`Clients`].
+    /// Notified when this client has been removed from [`Clients`].
     left: Notify,
-    /// Set while a command is blocked.
+    /// The channel that ends the client's blocked command from outside. It is open only while a
+    /// command is blocked.
     unblock: Mutex<Option<oneshot::Sender<Unblock>>>,
 }
 
 /// How a blocked command is ended from outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unblock {
-    /// As if its timeout had passed.
+    /// The blocked command is answered as if its timeout had passed.
     TimedOut,
     Failed,
-    /// Without a reply, to run again at the next active frontend.
+    /// The blocked command ends without a reply, to run again at the next active frontend.
     Moving,
 }
 
@@ -221,8 +226,8 @@ impl Client {
         self.killed.load(Ordering::Acquire)
     }
 
-    /// The reply to a command that CLIENT UNBLOCK ends. The client counts as blocked from the
-    /// first poll on.
+    /// Waits until [`Self::unblock`] is called, and returns the reply for the blocked command. The
+    /// client counts as blocked from the first poll on.
     pub async fn unblocked(self: Arc<Self>) -> Result<Reply, Failure> {
         let (tx, rx) = oneshot::channel();
         *self.unblock.lock() = Some(tx);
@@ -235,7 +240,7 @@ impl Client {
         }
     }
 
-    /// Returns whether the client was blocked.
+    /// Ends the client's blocked command in the given way. Returns whether the client was blocked.
     pub fn unblock(&self, how: Unblock) -> bool {
         self.unblock.lock().take().is_some_and(|waits| waits.send(how).is_ok())
     }
@@ -280,7 +285,8 @@ impl Clients {
         self.reenter(peer, self.last_id.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    /// Enters a client that has an id from another frontend. It keeps it, unless it is taken.
+    /// Registers a client that brings its id from another frontend. The client keeps that id unless
+    /// it is taken, and leaves when the guard is dropped.
     pub fn reenter(self: &Arc<Self>, peer: Peer, mut id: u64) -> Registration {
         let mut by_id = self.by_id.lock();
         self.skip_ids(id);
@@ -301,7 +307,7 @@ impl Clients {
         self.last_id.load(Ordering::Relaxed)
     }
 
-    /// New clients get ids above `id`.
+    /// Makes sure that new clients get ids above `id`.
     pub fn skip_ids(&self, id: u64) {
         self.last_id.fetch_max(id.min(i64::MAX as u64), Ordering::Relaxed);
     }
@@ -366,7 +372,8 @@ impl Clients {
     }
 }
 
-/// A client's membership in [`Clients`].
+/// A guard that keeps a client in [`Clients`]. Dropping it removes the client, closes its inbox and
+/// ends its subscriptions.
 pub struct Registration {
     clients: Arc<Clients>,
     pub client: Arc<Client>,

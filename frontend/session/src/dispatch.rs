@@ -39,7 +39,7 @@ use super::{Session, monitor};
 /// Memory is reserved in steps of this size, so most commands of a pipeline need no atomic for it.
 const MEMORY_STEP_BYTES: usize = 4096;
 
-/// A command with more arguments than this runs on a thread of its own.
+/// The size of a command's arguments, in bytes, above which it runs on a thread of its own.
 const INLINE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// How long a subscription waits for a cluster that cannot serve it, unless `slow-timeout` is shorter.
@@ -49,25 +49,27 @@ const SUBSCRIPTION_RETRY: Duration = Duration::from_millis(50);
 
 /// A command that has not started yet.
 pub struct Command {
-    /// The name first. Never empty.
+    /// The command's name, followed by its arguments. Never empty.
     pub words: Vec<Bytes>,
-    /// Set once it has been computed.
+    /// How the command may overlap with others in the pipeline, cached once it has been computed.
     footprint: Option<Footprint>,
-    /// When to offer it again, even without a wake-up.
+    /// The time at which the gateway must offer this command again, even without a wake-up.
     pub retry_at: Option<Instant>,
-    /// Its size, while it waits for its turn or for memory.
+    /// The size of the command in bytes while it waits for its turn or for memory, and otherwise 0.
     pub waiting_bytes: usize,
-    /// When it stops waiting for memory or eviction, and is answered BUSY.
+    /// The time at which the command stops waiting for memory or eviction, and is answered BUSY.
     deadline: Option<Instant>,
     /// When the cluster first failed to serve the command. Set only for a subscription.
     first_failed_at: Option<Instant>,
-    /// The size of a value that is not among the words.
+    /// The size in bytes of a value that belongs to the command but is not among its words, such as
+    /// an HTTP body.
     pub(super) value_bytes: usize,
-    /// About how many commands of the client wait behind it.
+    /// An estimate of how many further commands of the same client wait behind this one.
     pub behind: usize,
-    /// Whether others of its client have been before or behind it. More are likely to follow then.
+    /// Whether other commands of the same client were in flight before this one or waiting behind
+    /// it. More are likely to follow then.
     is_pipelined: bool,
-    /// Kept while it waits for memory.
+    /// The admission turn that the command has been granted, kept while it waits for memory.
     turn: Option<Arc<Turn>>,
     search: Search,
     confirmation: Confirmation,
@@ -91,28 +93,31 @@ impl Command {
         }
     }
 
-    /// Ends its wait. Returns its deadline, which only holds if it goes on waiting for memory.
+    /// Clears the command's waiting state. Returns its former deadline, which applies only if it
+    /// goes on waiting for memory.
     pub fn resume(&mut self) -> Option<Instant> {
         (self.retry_at, self.waiting_bytes) = (None, 0);
         self.deadline.take()
     }
 }
 
-/// What to do with a command that a lost frontend may have run.
+/// The handling of a command that a lost frontend may already have run.
 pub enum Replay {
-    /// Give this instead of running it.
+    /// The command does not run again, and gets this answer.
     Answer(Result<Reply, CommandError>),
     Repeat {
-        /// A later command of the client has taken effect there.
+        /// Whether a later command of the same client has taken effect at the lost frontend.
         is_passed: bool,
-        /// The error to give if it cannot be queued, since its transaction may have run.
+        /// The error to give if the command cannot be queued for EXEC, since its transaction may
+        /// have run.
         if_not_queued: CommandError,
     },
 }
 
 /// Lets a gateway follow the dispatch of its commands.
 pub trait Hooks {
-    /// `None` unless the command was also sent to a frontend that is lost.
+    /// Returns how to handle the command if it was also sent to a frontend that is lost, and
+    /// otherwise `None`.
     fn replay(&self, _: &Session, _: &Entry) -> Option<Replay> {
         None
     }
@@ -144,7 +149,8 @@ pub trait Hooks {
 
 impl Hooks for () {}
 
-/// For a session of one command.
+/// The hooks of a session that runs a single command: they only supply that command's id for its
+/// receipt.
 impl Hooks for Option<CommandId> {
     fn id(&self, _: &Session, _: &Entry) -> Option<CommandId> {
         self.clone()
@@ -164,11 +170,13 @@ pub struct Dispatcher {
     pub routing: Routing,
     memory: Reserved,
     operations: Reserved,
-    /// The gateway has reserved the memory of the commands while it received them.
+    /// Whether the gateway has already reserved the commands' memory while it received them, so
+    /// that the dispatcher need not.
     pub(super) is_memory_reserved: bool,
 }
 
-/// Lets a gateway do the work of a command itself. It counts as in flight until this is dropped.
+/// The permission for a gateway to do a command's work itself, after the dispatcher's checks. The
+/// command counts as in flight until this is dropped.
 pub struct Permit {
     pub coordinator: Coordinator,
     _stay: Option<Stay>,
@@ -283,7 +291,8 @@ impl Dispatcher {
         }))
     }
 
-    /// Call it whenever the client is woken: its shard channels may have gone to another frontend.
+    /// Ends the client's subscriptions to shard channels that have gone to another frontend. Must
+    /// be called whenever the client is woken.
     pub fn follow_channels(&mut self) {
         if self.session.is_subscribed {
             self.routing.follow_channels(&self.gateway, &mut self.session);
@@ -295,13 +304,16 @@ impl Dispatcher {
         self.memory_queue.leave();
     }
 
-    /// Call it when the gateway has started all the commands that it can for the moment, and before it waits.
+    /// Starts the commands that were gathered to run together, and pauses the client's admission
+    /// turns. The gateway must call this when it has started all the commands that it can for the
+    /// moment, before it waits.
     pub fn pause(&mut self) {
         self.session.sequence.start_gathered();
         self.turns.pause();
     }
 
-    /// Reports the size of a reply.
+    /// Reports the size of a reply in bytes, by which the pipeline's window and the client's
+    /// admission turns are adjusted.
     pub fn replied(&mut self, bytes: usize) {
         self.pipeline.replied(bytes);
         self.turns.replied(bytes);
@@ -421,7 +433,7 @@ impl Dispatcher {
         }
     }
 
-    /// Keeps a command for EXEC.
+    /// Adds a command to the session's MULTI queue, and answers it with QUEUED.
     fn queue(&mut self, entry: &'static Entry, words: Vec<Bytes>, now: Instant) {
         self.session.client.started(entry.id, now);
         if let Some(queue) = &mut self.session.multi {
@@ -554,7 +566,8 @@ fn coordinator_of<'a>(gateway: &'a Gateway, stay: Option<&'a Stay>) -> &'a Coord
     stay.map_or(&gateway.coordinator, |stay| stay.guard.coordinator())
 }
 
-/// Starts a call that may block. In a shard, it may have to be started again.
+/// Starts a call that may block. In a sharded cluster it also returns the means to start the call
+/// again, in case its shard leaves.
 fn block(
     session: &mut Session,
     (coordinator, stay): (&Coordinator, Option<&Stay>),
@@ -579,8 +592,9 @@ fn block(
     (pending, Some(Restart { parse, blocked, id, client, caller: coordinator.hub().caller() }))
 }
 
-/// Other commands wait for no turn and no budget: operators need PING, INFO and CLIENT KILL most
-/// under overload.
+/// Returns whether a command works on keys, and so has to wait for its admission turn and for the
+/// budgets. Other commands skip both, because operators need PING, INFO and CLIENT KILL most under
+/// overload.
 fn uses_data(entry: &Entry) -> bool {
     entry.is_data() || entry.has(Flag::NoMandatoryKeys) || entry.name == "exec"
 }

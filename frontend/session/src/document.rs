@@ -7,11 +7,12 @@ use tercet_common::{Ballot, Content, Database, Key, Row};
 use tercet_coordinator::api::data_of;
 use tercet_coordinator::{Answer, Change, Coordinator, Found, OpError, ReadLevel};
 
-/// One version of such a value.
+/// One version of a value that Tercet keeps for itself under a hidden key, such as the users or the
+/// function libraries.
 pub(crate) struct Document {
     key: Key,
     version: Option<Ballot>,
-    /// `None` if nothing is stored.
+    /// The document's content, or `None` if nothing is stored under its key.
     pub(crate) bytes: Option<Bytes>,
 }
 
@@ -26,7 +27,8 @@ impl Document {
         Ok(Self { key, version: row.as_ref().map(|row| row.ballot), bytes: row.as_deref().map(data_of) })
     }
 
-    /// Changes whenever the value does, and at times without. Spares another frontend sending the bytes.
+    /// Returns the ballot of a stored document without fetching its bytes, or `None` if there is
+    /// none. The ballot changes whenever the content does, and at times without.
     pub(crate) async fn version(
         coordinator: &Coordinator,
         database: Database,
@@ -35,8 +37,8 @@ impl Document {
         Ok(look_up(coordinator, || coordinator.outline(key(database, name))).await?.map(|row| row.ballot))
     }
 
-    /// Stores the next version. Returns `false` if it has to be read again, because somebody else was
-    /// first or its shard has moved.
+    /// Stores `bytes` as the successor of this version of the document. Returns `false` if the
+    /// caller has to read it again, because another writer was first or its shard has moved.
     pub(crate) async fn replace(self, coordinator: &Coordinator, bytes: Bytes) -> Result<bool, OpError> {
         let Self { key, version, .. } = self;
         let replaced =

@@ -160,7 +160,8 @@ fn resp3_frame(frame: &Resp3Frame<'_>, out: &mut BytesMut) {
     out.truncate(end);
 }
 
-/// RESP2 has one aggregate.
+/// Returns the type byte for an aggregate: `kind` in RESP3, and always `*` in RESP2, which has only
+/// arrays.
 fn narrow(version: Version, kind: u8) -> u8 {
     if version == Version::Resp2 { b'*' } else { kind }
 }

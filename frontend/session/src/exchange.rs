@@ -28,24 +28,29 @@ use super::dispatch::{Command, Dispatcher, Permit};
 use super::gateway::Gateway;
 use super::pipeline::Disposition;
 
-/// Dropping it ends the session, and with it a command that is blocked.
+/// A session that runs the commands of one request, such as an HTTP request, through the
+/// dispatcher. Dropping it ends the session, and with it a command that is blocked.
 pub struct Exchange {
     dispatcher: Dispatcher,
     registration: Registration,
     unstarted: VecDeque<Command>,
-    /// Set if its only command needs a receipt.
+    /// The id under which the exchange's only command stores its receipt, if it needs one.
     pub id: Option<CommandId>,
-    /// The last reply is the command's own, and not a refusal. A script's can look like one.
+    /// Whether the last reply came from running the command, and was not a refusal. The text cannot
+    /// tell, since a script's reply can look like a refusal.
     pub has_run: bool,
-    /// Set once a blocked command has ended because its keys move.
+    /// The progress of a blocked command that has ended because its keys are moving, so that it can
+    /// go on elsewhere.
     pub interrupted: Option<Interrupted>,
-    /// This many of the last commands were answered LOADING without starting, because their shard is leaving.
+    /// The number of trailing commands that were answered LOADING without starting, because their
+    /// shard is leaving.
     pub withheld: usize,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Exchange {
-    /// The gateway has authenticated `account`, and reserves the memory of commands and replies.
+    /// Opens a session for one request as `account`, in `database`. The caller must have
+    /// authenticated the account, and reserves the memory of commands and replies itself.
     pub fn new(gateway: &Arc<Gateway>, peer: Peer, account: Arc<Account>, database: Database) -> Self {
         let registration = gateway.clients.enter(peer);
         // A hand-over waits for whole requests, not for their sessions.
@@ -177,12 +182,14 @@ impl Exchange {
         }))
     }
 
-    /// The move waits for this session, so no command may wait to start.
+    /// Returns whether the shard that this exchange is bound to is leaving. Its move waits for this
+    /// session, so no command may then wait to start.
     fn is_shard_leaving(&self) -> bool {
         self.dispatcher.routing.within.as_ref().is_some_and(|guard| guard.shard.leaving.is_cancelled())
     }
 
-    /// Also has the task woken when that changes, or when a push arrives.
+    /// Returns whether the session was killed or its inbox closed. Also registers the task to be
+    /// woken when that happens, or when a push arrives.
     fn is_cut_off(&self, cx: &Context<'_>) -> bool {
         let client = &self.registration.client;
         client.register(cx.waker());

@@ -8,13 +8,14 @@ use tercet_commands::Message;
 use tercet_coordinator::status::FrontendStatus;
 use tokio::sync::Notify;
 
-/// How soon a command that [`Failover::holds`] is looked at again.
+/// The interval at which a command is retried while [`Failover::holds`] keeps it from starting.
 pub const HOLD: Duration = Duration::from_millis(2);
 /// Limits on the remembered master names, which every report to a standby carries.
 const MASTER_NAMES_MAX: usize = 64;
 const MASTER_NAME_BYTES_MAX: usize = 256;
 
-/// `lifecycle` writes this; connections and commands read it.
+/// A gateway's knowledge of the other frontends and of its own hand-over. The frontend's life cycle
+/// writes it; connections and commands read it.
 pub struct Failover {
     is_standby: AtomicBool,
     was_resharded: AtomicBool,
@@ -22,7 +23,8 @@ pub struct Failover {
     is_leaving: AtomicBool,
     has_left: AtomicBool,
     origin: Instant,
-    /// Milliseconds after `origin`.
+    /// The time after which commands are held back, in milliseconds after `origin`, or `u64::MAX`
+    /// for never. See [`Self::trust_until`].
     trusted_until: AtomicU64,
     awaited_listeners: AtomicUsize,
     frontends: Mutex<Vec<FrontendStatus>>,
@@ -86,12 +88,14 @@ impl Failover {
         *self.own_name.lock() = name;
     }
 
-    /// Connections start no more commands. The caller wakes them.
+    /// Begins a hand-over: from now on, connections start no more commands. The caller must wake
+    /// them.
     pub fn begin_leaving(&self) {
         self.is_leaving.store(true, Ordering::SeqCst);
     }
 
-    /// Connections move on once their commands have ended. The caller wakes them.
+    /// Lets the connections move to the next gateway once their commands have ended. The caller
+    /// must wake them.
     pub fn leave(&self) {
         self.begin_leaving();
         self.has_left.store(true, Ordering::SeqCst);
@@ -105,14 +109,18 @@ impl Failover {
         self.has_left.load(Ordering::SeqCst)
     }
 
-    /// Commands wait after `until`, unless this is called again. A process that was paused has
-    /// probably been replaced, and a command that waits can still move to the successor. Safety
-    /// does not depend on this: the workers refuse a frontend that has been replaced.
+    /// Sets the time until which this frontend assumes that it is still active; `None` means
+    /// indefinitely. Commands wait after that time, unless this is called again.
+    ///
+    /// A process that was paused has probably been replaced, and a command that waits can still
+    /// move to the successor. Safety does not depend on this: the workers refuse a frontend that
+    /// has been replaced.
     pub fn trust_until(&self, until: Option<Instant>) {
         self.trusted_until.store(until.map_or(u64::MAX, |until| self.millis(until)), Ordering::Relaxed);
     }
 
-    /// Commands wait until this many subscribers have moved here, so that those miss no message.
+    /// Holds commands back until `count` subscribers have moved to this gateway, so that they miss
+    /// no message.
     pub fn await_listeners(&self, count: usize) {
         self.awaited_listeners.store(count, Ordering::Release);
     }
@@ -122,7 +130,8 @@ impl Failover {
             self.awaited_listeners.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
     }
 
-    /// Whether a command must not start yet.
+    /// Returns whether commands must not start yet, because this frontend may have been replaced,
+    /// or subscribers are still moving here.
     pub fn holds(&self, now: Instant) -> bool {
         let until = self.trusted_until.load(Ordering::Relaxed);
         until != u64::MAX && self.millis(now) >= until || self.awaited_listeners.load(Ordering::Acquire) > 0
@@ -144,7 +153,8 @@ impl Failover {
         *self.frontends.lock() = frontends;
     }
 
-    /// Where a standby is likely to appear while there is none.
+    /// Returns the Redis address of the last ready standby, or else of the previous active
+    /// frontend. While there is no standby, one is likely to appear there.
     pub(crate) fn last_peer(&self) -> Option<String> {
         self.last_peer.lock().clone()
     }
@@ -157,7 +167,8 @@ impl Failover {
         self.master_names.lock().clone()
     }
 
-    /// Ignores a name that cannot be a word of an announcement.
+    /// Remembers a master name that a Sentinel client has asked for, so that a failover is
+    /// announced under it. Ignores a name that cannot be a word of an announcement.
     pub fn remember_master_name(&self, name: &str) {
         if !(1..=MASTER_NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_whitespace) {
             return;
@@ -181,7 +192,8 @@ impl Failover {
         Some(successor)
     }
 
-    /// Waits for [`Self::order`]. Cancel-safe.
+    /// Waits until [`Self::order`] requests a hand-over, and returns the successor's name.
+    /// Cancel-safe.
     pub async fn ordered(&self) -> String {
         self.ordered.notified().await;
         self.successor.lock().clone()

@@ -20,7 +20,7 @@ use super::command::table::Entry;
 use super::gateway::Gateway;
 use crate::document::Document;
 
-/// For how long one check of a document covers commands without keys.
+/// How long one check of the stored users or functions remains valid for commands without keys.
 pub const LEASE: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,18 +29,20 @@ pub enum Cached {
     Functions,
 }
 
-/// How current this frontend's copies are. Moments are nanoseconds after `origin`, and 0 is "never".
+/// Tracks how current this frontend's copies of the users and functions are. Times are kept as
+/// nanoseconds after `origin`, and 0 means never.
 pub struct Freshness {
     /// Whether there may be another frontend. Otherwise nothing has to be checked.
     pub is_shared: AtomicBool,
     /// Whether the workers refuse all earlier frontends of this one's shards.
     pub has_fenced: AtomicBool,
     origin: Instant,
-    /// By [`Cached`]: the copy has every change that was stored before this moment.
+    /// The time up to which each copy is known to have every stored change, indexed by [`Cached`].
     as_of: [AtomicU64; 2],
-    /// The last such moment at which `default` needed no password.
+    /// The latest time at which the stored user `default` is known to have needed no password.
     open_as_of: AtomicU64,
-    /// Locked during a check, whose outcome serves all who wait.
+    /// One lock for each kind of copy, held while it is checked against the stored version. The
+    /// outcome of a check serves all commands that wait for it.
     checks: [tokio::sync::Mutex<LastCheck>; 2],
 }
 
@@ -76,7 +78,8 @@ impl Freshness {
 }
 
 impl Gateway {
-    /// Makes [`Freshness::covers`] true. It goes on if the future is dropped.
+    /// Brings the copy of the users or functions up to date as of `since`, so that
+    /// [`Freshness::covers`] holds. The check goes on even if the result is dropped.
     pub fn confirm(self: &Arc<Self>, cached: Cached, since: Instant) -> Pending {
         if self.freshness.covers(cached, since) {
             return Pending::Ready(Reply::OK);
@@ -125,12 +128,15 @@ impl Gateway {
 /// How current the users must be for a command, from the weakest demand to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Demand {
-    /// It concerns only its connection, or uses keys, which a deposed frontend cannot do.
+    /// No check is needed: the command concerns only its connection, or uses keys, which a deposed
+    /// frontend cannot do.
     Nothing,
-    /// As `Lease`, but it is answered in an outage too.
+    /// The users should have been checked within [`LEASE`], but the command is answered even if the
+    /// check fails in an outage.
     IfPossible,
     Lease,
-    /// It grants lasting access, which must not depend on a clock.
+    /// The users must be checked after the command's arrival, because it grants lasting access,
+    /// which must not depend on a clock.
     Exact,
 }
 
@@ -157,7 +163,8 @@ impl Demand {
     }
 }
 
-/// The checks that one command waits for. After each, all its permissions are looked at again.
+/// The state of the checks of users and functions that one command waits for. After each check, all
+/// of the command's permissions are evaluated again.
 #[derive(Default)]
 pub(super) struct Confirmation {
     arrived_at: Option<Instant>,
@@ -168,7 +175,8 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    /// Ready unless a check is under way. Call it before each look at the permissions.
+    /// Polls the check that is under way, and is ready once there is none. Must be called before
+    /// each evaluation of the command's permissions.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, freshness: &Freshness) -> Poll<Result<(), Failure>> {
         if let Some(check) = &mut self.under_way {
             let checked = ready!(check.poll_unpin(cx));
@@ -179,7 +187,8 @@ impl Confirmation {
         Poll::Ready(Ok(()))
     }
 
-    /// Ready if the demand is met. Otherwise it begins a check.
+    /// Returns `Ready` if the copy of the users or functions is as current as `demand` requires.
+    /// Otherwise it begins a check, and returns `Pending`.
     pub(super) fn demand(
         &mut self,
         cx: &Context<'_>,
@@ -206,7 +215,8 @@ impl Confirmation {
         polled
     }
 
-    /// As [`Self::demand`], for [`Freshness::covers`].
+    /// Returns `Ready` if the copy had every change stored before `since` when the permissions were
+    /// evaluated. Otherwise it begins a check, and returns `Pending`.
     pub(super) fn since(
         &mut self,
         cx: &Context<'_>,

@@ -38,8 +38,9 @@ pub const REDIS_VERSION: &str = "7.2.4";
 /// How old the cluster's state in INFO may be.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Limits the commands of all clients that are incomplete or wait for room. Above it, clients with
-/// more than [`PARTIAL_BYTES_FREE`] of them are disconnected, and no command may wait for room.
+/// The limit, in bytes, on the commands of all clients that are incomplete or wait for room. Above
+/// it, clients with more than [`PARTIAL_BYTES_FREE`] of them are disconnected, and no command may
+/// wait for room.
 pub const PARTIAL_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// An incomplete command up to this size is always taken.
 pub const PARTIAL_BYTES_FREE: usize = 1024 * 1024;
@@ -48,6 +49,8 @@ pub const PARTIAL_BYTES_FREE: usize = 1024 * 1024;
 /// most 1 GiB.
 const VALUES_PER_COMMAND: usize = 4;
 
+/// The state that all clients of a frontend share, over RESP and HTTP alike: the coordinator, the
+/// command table, the users, the limits and the statistics.
 pub struct Gateway {
     pub config: Arc<Config>,
     pub coordinator: Coordinator,
@@ -60,7 +63,7 @@ pub struct Gateway {
     pub latency: Monitor,
     pub pause: Pause,
     pub failover: Failover,
-    /// Those of all frontends that this one hears of. Its life cycle sets them.
+    /// The symptoms of all frontends that this one hears of. The frontend's life cycle sets them.
     pub symptoms: Mutex<Vec<Symptom>>,
     pub reshardings: Orders,
     pub senders: Senders,
@@ -70,25 +73,27 @@ pub struct Gateway {
     pub(crate) site: Site,
     pub(super) saving: Saving,
     pub admission: Admission,
+    /// The budget for the bytes of all commands and replies in flight: the setting
     /// `operation-bytes-max`.
     pub memory: Budget,
-    /// `operations-max`.
+    /// The budget for the number of commands in flight: the setting `operations-max`.
     pub(super) operations: Budget,
-    /// `maxclients`.
+    /// The maximum number of connected clients: the parameter `maxclients`.
     pub clients_max: AtomicUsize,
     /// `timeout`: idle clients are disconnected after this long. 0 means never.
     pub idle_seconds_max: AtomicU64,
-    /// The values of CONFIG SET.
+    /// The values that CONFIG SET has been given, by parameter name.
     pub parameters: Mutex<BTreeMap<&'static str, String>>,
     pub started_at: Instant,
-    /// Where clients connect.
+    /// The TCP port on which RESP clients connect.
     pub port: u16,
-    /// 40 hexadecimal digits, new at each start.
+    /// The `run_id` that INFO reports: 40 hexadecimal digits, new at each start.
     pub run_id: String,
     status: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
     draining: AtomicBool,
     partial_bytes: AtomicUsize,
-    /// See [`super::intake`].
+    /// The passes that let a few clients go on reading large commands while memory is short. See
+    /// [`super::intake`].
     pub passes: Arc<tokio::sync::Semaphore>,
     http_warned_at: AtomicI64,
 }
@@ -163,8 +168,8 @@ impl Gateway {
         self.config.value_bytes_max.saturating_mul(VALUES_PER_COMMAND).min(2 * Config::VALUE_BYTES_CEILING)
     }
 
-    /// The cluster as it was at most [`STATUS_AGE_MAX`] ago. To look at it costs a walk over all
-    /// partitions, and many clients begin with INFO.
+    /// Returns the cluster's status as of at most [`STATUS_AGE_MAX`] ago. It is cached because
+    /// computing it walks over all partitions, and many clients begin with INFO.
     pub fn recent_status(&self, now: Instant) -> Arc<ClusterStatus> {
         let mut kept = self.status.lock();
         match &*kept {
@@ -195,7 +200,8 @@ impl Gateway {
         self.config.protected_mode && !remote.to_canonical().is_loopback() && !self.demands_password()
     }
 
-    /// From now on connections finish what is in flight and end.
+    /// Begins the shutdown: every connection stops reading commands, finishes those in flight, and
+    /// ends.
     pub fn drain(&self) {
         self.draining.store(true, Ordering::Release);
         self.clients.wake_all();
@@ -210,7 +216,8 @@ impl Gateway {
         self.partial_bytes.load(Ordering::Relaxed)
     }
 
-    /// One client's part of them was `before` and is `after`.
+    /// Updates the total of [`Self::partial_bytes`] for one client, whose incomplete commands took
+    /// `before` bytes and take `after` bytes.
     pub fn change_partial_bytes(&self, before: usize, after: usize) {
         if after >= before {
             self.partial_bytes.fetch_add(after - before, Ordering::Relaxed);
@@ -229,7 +236,7 @@ impl Gateway {
     }
 }
 
-/// Unix time in seconds, for people.
+/// Returns the current Unix time in whole seconds, for display and logs.
 pub fn unix_seconds() -> i64 {
     UnixMillis::now().0 / 1000
 }

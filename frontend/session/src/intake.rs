@@ -15,19 +15,21 @@ use tokio_util::sync::PollSemaphore;
 pub const CROWDED_BYTES: usize = 128 * 1024 * 1024;
 /// A client may read this much of a command without a pass.
 pub const FREE_BYTES: usize = 64 * 1024;
-/// With the default limit of 256 MiB for a command, their holders stay below
-/// [`super::gateway::PARTIAL_BYTES_MAX`].
+/// The number of clients that may read large commands at once while memory is short. With the
+/// default limit of 256 MiB for a command, these stay below [`super::gateway::PARTIAL_BYTES_MAX`].
 pub const PASSES: usize = 3;
 /// A client that sends slowly loses its pass after this long, so that it cannot keep the others out.
 pub const LEASE: Duration = Duration::from_secs(1);
-/// Each time that a holder has sent this much, its lease begins again. Otherwise all commands that take
-/// longer than a lease would grow in turn, and fill the memory before one is complete.
+/// The number of bytes after which a client's pass is renewed for another [`LEASE`]. Without
+/// renewal, all commands that take longer than a lease would grow in turn, and fill the memory
+/// before one is complete.
 const RENEWAL_BYTES: usize = 512 * 1024;
 
 /// One connection's progress with the command that it is reading.
 #[derive(Default)]
 pub struct Intake {
-    /// Since its last command started, or its last pass ended.
+    /// The number of bytes read since the connection's last command started, or its last pass
+    /// ended.
     read_bytes: usize,
     pass: Pass,
 }
@@ -79,8 +81,8 @@ impl Intake {
         *self = Self::default();
     }
 
-    /// Call it while the connection waits for anything but its turn. Gives back a pass whose lease has
-    /// ended, and returns when to call again.
+    /// Gives back a pass whose lease has ended. Returns when to call again, if a pass is still
+    /// held. Must be called while the connection waits for anything but its turn.
     pub fn check_lease(&mut self) -> Option<Instant> {
         let Pass::Held { until, .. } = self.pass else { return None };
         if Instant::now() < until {

@@ -22,7 +22,8 @@ pub(super) const NO_FLUSH: &str =
 #[derive(Clone, Copy)]
 pub(super) struct Keyspace<'a> {
     pub(super) gateway: &'a Gateway,
-    /// With several shards, listings see what the transaction can reach.
+    /// The coordinator that lists the keys. With several shards, listings show only the keys that
+    /// the transaction can reach.
     pub(super) coordinator: &'a Coordinator,
     pub(super) scope: &'a Scope,
     pub(super) database: Database,
@@ -140,7 +141,8 @@ impl Keyspace<'_> {
         self.key(name).is_some_and(|key| self.scope.draft().is_changed(&key))
     }
 
-    /// Keys created minus keys deleted.
+    /// Returns the net number of keys that the transaction has added to this database: those
+    /// created minus those deleted.
     fn growth(self) -> i64 {
         let draft = self.scope.draft();
         let here = draft.changed().filter(|(key, _)| key.database() == self.database);

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 /// Samples kept per event, as in Redis.
 const SAMPLES_MAX: usize = 160;
 
-/// The worst of one second.
+/// The worst latency of one event within one second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
-    /// Unix time.
+    /// The second in which the latency was measured, in Unix time.
     pub second: i64,
     pub millis: i64,
 }
@@ -20,7 +20,8 @@ pub struct Sample {
 #[derive(Debug, Clone, Default)]
 pub struct Series {
     pub samples: VecDeque<Sample>,
-    /// Of all time since the last reset.
+    /// The event's highest latency since the last reset, in milliseconds, including samples that
+    /// are no longer kept.
     pub worst_millis: i64,
 }
 
@@ -64,7 +65,8 @@ impl Monitor {
         self.events.lock().iter().map(|(event, series)| (*event, series.clone())).collect()
     }
 
-    /// Forgets an event, or all; the number forgotten.
+    /// Forgets the samples of the named event, or of all events if it is `None`. Returns the number
+    /// of events forgotten.
     pub fn reset(&self, event: Option<&[u8]>) -> usize {
         let mut events = self.events.lock();
         let before = events.len();
@@ -73,7 +75,8 @@ impl Monitor {
     }
 }
 
-/// Bins below 2^40 µs (12 days), four to a power of two: a percentile is right to a quarter.
+/// The number of bins in a latency histogram: four for each power of two below 2^40 µs (12 days).
+/// So a percentile is accurate to 25 %.
 const BINS: usize = 4 * 40;
 
 /// Durations counted in bins of growing width.
@@ -109,8 +112,8 @@ impl Histogram {
         0
     }
 
-    /// Upper bounds that are powers of two, with the number of durations up to each, where the
-    /// number grows.
+    /// Returns the cumulative distribution: pairs of a power of two in microseconds and the number
+    /// of durations below it. A bound that adds no duration is left out.
     pub fn cumulative(&self) -> Vec<(u64, u64)> {
         let (mut seen, mut shown, mut out) = (0, 0, Vec::new());
         for (at, bin) in self.0.iter().enumerate() {
@@ -138,7 +141,8 @@ impl Histogram {
     }
 }
 
-/// Two bits after the leading one choose among the four bins of a power of two.
+/// Returns the histogram bin of a duration in microseconds. The two bits after its leading one
+/// choose among the four bins of a power of two.
 fn bin(micros: u64) -> usize {
     let micros = micros.max(1);
     let power = micros.ilog2();

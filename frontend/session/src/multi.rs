@@ -15,7 +15,7 @@ use super::command::table::Entry;
 /// A command that waits for EXEC.
 pub struct Queued {
     pub entry: &'static Entry,
-    /// The name first.
+    /// The queued command's name, followed by its arguments.
     pub words: Vec<Bytes>,
 }
 
@@ -24,7 +24,7 @@ pub struct Queued {
 pub struct Queue {
     pub commands: Vec<Queued>,
     bytes: usize,
-    /// One was refused: EXEC will do nothing.
+    /// Whether a command was refused since MULTI, in which case EXEC runs nothing.
     pub is_broken: bool,
 }
 
@@ -35,12 +35,13 @@ impl Queue {
         self.commands.push(Queued { entry, words });
     }
 
-    /// Whether parsing it would hold up other clients. Its EXEC does that on a thread, as a barrier.
+    /// Returns whether the queue is so long that parsing it would hold up other clients. Its EXEC
+    /// then does that on a thread, as a barrier.
     pub fn is_long(&self) -> bool {
         self.commands.len() > 10_000
     }
 
-    /// Its size in memory.
+    /// Returns the memory that the queued commands take, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

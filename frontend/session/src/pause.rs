@@ -23,7 +23,8 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// As in Redis, a second pause neither shortens nor weakens the first.
+    /// Pauses the commands in `scope` until the given time. As in Redis, a second pause neither
+    /// shortens nor weakens one that is in force.
     pub fn pause(&self, scope: Scope, until: Instant, now: Instant) {
         let mut current = self.current.lock();
         *current = Some(match *current {
@@ -33,13 +34,14 @@ impl Pause {
         self.set.store(true, Ordering::Release);
     }
 
-    /// The caller wakes the connections.
+    /// Ends the pause. The caller must wake the connections that wait.
     pub fn unpause(&self) {
         *self.current.lock() = None;
         self.set.store(false, Ordering::Release);
     }
 
-    /// Until when a command must wait, if it must.
+    /// Returns the time until which CLIENT PAUSE holds a command back, or `None` if it may run.
+    /// `is_write` is called only during a pause of writes.
     pub fn holds(&self, is_write: impl FnOnce() -> bool, now: Instant) -> Option<Instant> {
         if !self.set.load(Ordering::Acquire) {
             return None;

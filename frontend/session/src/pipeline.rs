@@ -24,9 +24,11 @@ use super::admission::Turn;
 use super::command::table::{Entry, Overlap};
 use super::slowlog::Words;
 
-/// Arguments of all commands in flight; one command may be larger.
+/// The limit, in bytes, on the arguments of one connection's commands in flight. A command that is
+/// alone may be larger.
 pub const BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Where the window begins: enough for common pipelines, little where values turn out to be large.
+/// The number of commands that a new connection may have in flight. It is enough for common
+/// pipelines, and small in case the values turn out to be large.
 const WINDOW_START: usize = 8;
 /// Replies up to this size widen the window.
 const SMALL_REPLY_BYTES: usize = 16 * 1024;
@@ -37,24 +39,24 @@ const REPLIES_BYTES_TARGET: usize = 16 * 1024 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Footprint {
     Barrier,
-    /// It only reads one key.
+    /// The command only reads one key.
     Read,
-    /// It uses no keys but those that it names.
+    /// The command uses no keys but those that it names.
     Named,
-    /// It may use any key, or send a message.
+    /// The command may use any key, or send a message.
     Any,
 }
 
 /// The record of a command until it is answered.
 #[derive(Debug)]
 pub struct Call {
-    /// None for a command that does not exist.
+    /// The command's entry in the command table, or `None` if no such command exists.
     pub entry: Option<&'static Entry>,
     pub started_at: Instant,
     pub words: Words,
     pub keys: usize,
     pub disposition: Disposition,
-    /// CLIENT REPLY: the answer is not sent.
+    /// Whether the command's reply is suppressed, as by CLIENT REPLY.
     pub muted: bool,
 }
 
@@ -62,9 +64,9 @@ pub struct Call {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disposition {
     Ran,
-    /// Ran, and may have waited for others: its time says nothing.
+    /// The command ran and may have blocked, so its duration is not recorded.
     Waited,
-    /// Answered QUEUED: it runs with EXEC, and counts there.
+    /// The command was answered QUEUED. It runs with EXEC, and is counted there.
     Queued,
     /// Refused before its handler ran.
     Rejected,
@@ -75,21 +77,22 @@ pub struct Slot {
     pub call: Call,
     pub answer: Result<Pending, Failure>,
     pub footprint: Footprint,
-    /// Bytes of its arguments.
+    /// The size of the command's arguments, in bytes.
     pub weight: usize,
     pub(super) _turn: Option<Arc<Turn>>,
 }
 
-/// See the module.
+/// The commands of one connection that have started and are not answered yet, in the order of their
+/// arrival. It limits their number and size, and yields their replies in order.
 pub struct Pipeline {
     slots: VecDeque<Slot>,
-    /// How many are [`Footprint::Read`].
+    /// The number of commands in flight whose footprint is [`Footprint::Read`].
     read_count: usize,
     barrier: bool,
     bytes: usize,
     window: usize,
     window_max: usize,
-    /// The most commands that were in flight since it was last empty.
+    /// The highest number of commands in flight since the pipeline was last empty.
     peak: usize,
 }
 
@@ -157,7 +160,8 @@ impl Pipeline {
         }
     }
 
-    /// Whether there is room for one more, whatever it is.
+    /// Returns whether the window allows one more command in flight, regardless of its footprint
+    /// and size.
     pub fn has_capacity(&self) -> bool {
         self.slots.len() < self.window.min(self.window_max)
     }
@@ -213,7 +217,8 @@ impl Pipeline {
         }
     }
 
-    /// Tells how large a reply was.
+    /// Adjusts the window of commands in flight to the size of a reply, in bytes: a small reply
+    /// widens it by one, and a large one may narrow it.
     pub fn replied(&mut self, bytes: usize) {
         self.window = if bytes > SMALL_REPLY_BYTES {
             (REPLIES_BYTES_TARGET / bytes).clamp(1, self.window)
@@ -222,7 +227,7 @@ impl Pipeline {
         };
     }
 
-    /// Gives memory back; for a connection that has nothing to do.
+    /// Frees the pipeline's memory if it is empty. Meant for a connection that has become idle.
     pub fn shrink(&mut self) {
         if self.slots.is_empty() {
             self.slots = VecDeque::new();

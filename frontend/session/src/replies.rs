@@ -18,7 +18,7 @@ const FAILURES: [&str; 8] = [
     "ERR a stored value is damaged",
     "Timeout ",
 ];
-/// The symptoms go by this many samples, which are a second apart.
+/// The number of samples, a second apart, from which the symptoms of failing replies are derived.
 const SAMPLES: usize = 10;
 /// The first and the last error of a failover are fewer samples apart than this.
 const FAILING_SPAN_MIN: usize = 2;
@@ -26,7 +26,7 @@ const FAILED_PERCENT_MIN: u64 = 1;
 
 #[derive(Default)]
 pub struct Replies {
-    /// Since the last sample.
+    /// The number of commands and requests served since the last sample was taken.
     served: AtomicU64,
     current: Mutex<Sample>,
     samples: Mutex<VecDeque<Sample>>,
@@ -36,9 +36,9 @@ pub struct Replies {
 struct Sample {
     served: u64,
     failed: u64,
-    /// The last error's kind.
+    /// The kind of the last error in this sample, such as `NOREPLICAS`.
     error: Option<&'static str>,
-    /// The limit that has kept the last client out.
+    /// The name of the limit that last kept a client from connecting in this sample.
     limit: Option<&'static str>,
 }
 
@@ -67,7 +67,8 @@ impl Replies {
         self.current.lock().limit = Some(limit);
     }
 
-    /// Call it once a second.
+    /// Closes the current sample of served and failed replies, and adds it to the metrics and to
+    /// the history. Must be called once a second.
     pub(crate) fn sample(&self) {
         let sample = Sample {
             served: self.served.swap(0, Ordering::Relaxed),
@@ -103,7 +104,8 @@ impl Replies {
     }
 }
 
-/// The last replies before a failover are the likeliest to have failed.
+/// Takes a final sample, because the last replies before a failover are the likeliest to have
+/// failed.
 impl Drop for Replies {
     fn drop(&mut self) {
         self.sample();

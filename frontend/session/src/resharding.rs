@@ -16,9 +16,9 @@ const ARCHIVE_LAG_MAX_MS: u64 = 4_000;
 const ARCHIVE_PATIENCE: Duration = Duration::from_secs(2);
 
 pub struct Order {
-    /// From 1 to [`SHARDS_MAX`].
+    /// The requested number of shards, from 1 to [`SHARDS_MAX`].
     pub count: usize,
-    /// Is told that the change has begun, or why not.
+    /// The channel that is told that the resharding has begun, or why it cannot.
     pub taken: oneshot::Sender<Result<(), String>>,
 }
 
@@ -44,7 +44,8 @@ impl Orders {
 }
 
 impl Gateway {
-    /// Returns once the change has begun.
+    /// Requests that the cluster be divided into `count` shards. Returns once the change has begun,
+    /// or with the reason why it cannot.
     pub async fn reshard(&self, count: usize) -> Result<(), String> {
         if !(1..=SHARDS_MAX).contains(&count) {
             return Err(format!("a cluster has 1 to {SHARDS_MAX} shards"));

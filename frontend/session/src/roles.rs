@@ -23,7 +23,7 @@ const LINK_TIMEOUT_MS: u64 = 60_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
     Up,
-    /// A snapshot is arriving.
+    /// The replica is receiving a snapshot from its master.
     Loading,
     Down,
 }

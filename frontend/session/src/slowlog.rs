@@ -12,7 +12,8 @@ use tercet_common::UnixMillis;
 use super::monitor::redacted;
 use super::multi::{Queue, Queued};
 
-/// As in Redis: arguments and bytes of each that an entry keeps.
+/// The maximum number of words that a slow log entry keeps. [`ARG_BYTES_MAX`] limits the length of
+/// each. Both are as in Redis.
 const ARGS_MAX: usize = 32;
 const ARG_BYTES_MAX: usize = 128;
 /// The most entries that one transaction makes.
@@ -25,11 +26,11 @@ pub const LEN_MAX: i64 = 1_000_000;
 #[derive(Debug, Clone, Default)]
 pub struct Words {
     kept: SmallVec<[Bytes; 3]>,
-    /// Words that were not kept.
+    /// The number of the command's words that were dropped because it has too many.
     more: u32,
-    /// Present if `kept` hides a secret.
+    /// The command's original words, present only if a secret has been redacted in `kept`.
     unredacted: Option<Box<[Bytes]>>,
-    /// For EXEC, the last commands of its transaction.
+    /// The last commands of the transaction, if this command is an EXEC.
     pub(super) queued: Box<[Words]>,
 }
 
@@ -46,7 +47,7 @@ impl Words {
         Self { unredacted: Some(words.into()), ..Self::of(redacted) }
     }
 
-    /// Keeps all of them, however many.
+    /// Keeps all words of a command, however many, so that [`Self::whole`] can return them.
     pub fn all(words: &[Bytes]) -> Self {
         Self { kept: words.into(), ..Self::default() }
     }
@@ -75,7 +76,8 @@ impl Words {
     }
 }
 
-/// A copy: an entry lives long and must not pin a request's buffer.
+/// Copies a word for a slow log entry, truncating it as Redis does. It is never shared, because an
+/// entry lives long and must not pin a request's buffer.
 fn shorten(word: &Bytes) -> Bytes {
     if word.len() <= ARG_BYTES_MAX {
         return Bytes::copy_from_slice(word);
@@ -96,7 +98,8 @@ pub struct Entry {
 }
 
 pub struct Slowlog {
-    /// Microseconds; negative: off; 0: every command.
+    /// The duration from which a command is logged, in microseconds. A negative value turns the log
+    /// off, and 0 logs every command.
     slower_than_us: AtomicI64,
     len_max: AtomicI64,
     entries: Mutex<(i64, VecDeque<Entry>)>,

@@ -42,9 +42,9 @@ const ERROR_PREFIXES_MAX: usize = 128;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome<'a> {
     Ok,
-    /// The handler failed; the error line.
+    /// The command's handler ran and failed with this error line.
     Failed(&'a str),
-    /// Refused before the handler ran; the error line.
+    /// The command was refused with this error line before its handler ran.
     Rejected(&'a str),
 }
 
@@ -64,7 +64,7 @@ fn prefix(line: &str) -> &str {
     line.split(' ').next().unwrap_or_default()
 }
 
-/// One command's numbers.
+/// The counters and latency histogram of one command, for INFO and the metrics.
 #[derive(Default)]
 pub struct CommandStats {
     pub calls: AtomicU64,
@@ -111,7 +111,8 @@ impl CommandStats {
     }
 }
 
-/// All numbers since the start, or the last CONFIG RESETSTAT.
+/// A gateway's statistics of commands, connections and traffic since its start, or the last CONFIG
+/// RESETSTAT.
 pub struct Stats {
     commands: Box<[CommandStats]>,
     unknown: CommandStats,
@@ -175,7 +176,7 @@ impl Stats {
         }
     }
 
-    /// Numbers of the table's entry `id`.
+    /// Returns the statistics of the command whose index in the command table is `id`.
     pub fn command(&self, id: usize) -> &CommandStats {
         &self.commands[id]
     }

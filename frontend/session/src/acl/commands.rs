@@ -41,7 +41,8 @@ fn has_subcommands_in_redis(entry: &Entry) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Grant {
     Always,
-    /// Only with one of these first arguments, in lower case (`+select|1`). Usually empty.
+    /// The command is allowed only with one of these first arguments, in lower case, as in the rule
+    /// `+select|1`. The set is usually empty, which denies the command.
     With(BTreeSet<Vec<u8>>),
 }
 
@@ -53,10 +54,10 @@ impl Grant {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Commands {
-    /// By [`Entry::id`].
+    /// The permission for each command and subcommand, indexed by [`Entry::id`].
     grants: Vec<Grant>,
-    /// The rules that led to them, beginning with `+@all` or `-@all`. These are what is stored, so
-    /// a category also covers commands that a later release adds to it.
+    /// The ACL rules from which `grants` was computed, beginning with `+@all` or `-@all`. Only the
+    /// rules are stored, so a category also covers commands that a later release adds to it.
     pub(super) rules: Vec<Vec<u8>>,
 }
 

@@ -19,7 +19,8 @@ pub(super) const EMPTY: &[u8] = b"users 1";
 /// All users by name. `default` is always among them.
 pub(crate) type Directory = BTreeMap<Bytes, User>;
 
-/// `setting` is the hash of the `password` setting.
+/// Encodes all users as the text that is stored in the cluster. `setting` is the hash of the
+/// `password` setting, if there is one.
 pub(super) fn encode(users: &Directory, setting: Option<&str>) -> Bytes {
     let configured = User::unrestricted(setting.map(str::to_owned));
     let mut lines = vec![EMPTY.to_vec()];
@@ -36,8 +37,9 @@ pub fn stored_lines(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(decode(text, None)?.iter().map(|(name, user)| user.line(name)).collect())
 }
 
-/// `None` if the text is damaged or of a later version. A new `setting` resets `default`: that is
-/// how an operator who is locked out gets back in.
+/// Parses the stored users. Returns `None` if the text is damaged or of a later version. `setting`
+/// is the hash of the `password` setting; a new one resets the user `default`, which is how an
+/// operator who is locked out gets back in.
 pub(super) fn decode(text: &[u8], setting: Option<&str>) -> Option<Directory> {
     let mut lines = text.split(|byte| *byte == b'\n');
     lines.next().filter(|header| *header == EMPTY)?;

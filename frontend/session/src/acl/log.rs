@@ -11,12 +11,13 @@ use tercet_common::UnixMillis;
 use super::Denial;
 
 const LEN_DEFAULT: usize = 128;
-/// An event is counted in an equal one if that is among the latest few, and recent.
+/// How many of the latest log entries are searched for one equal to a new event. If there is one
+/// from within [`GROUPING_MS`], the event only raises its count.
 const GROUPING_ENTRIES: usize = 10;
 const GROUPING_MS: i64 = 60_000;
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// Where a command came from.
+/// The context in which a denied command was issued, as ACL LOG shows it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Context {
     TopLevel,
@@ -42,12 +43,12 @@ struct Record {
 }
 
 pub struct Log {
-    /// Latest first.
+    /// The entries of the ACL log, latest first.
     records: Mutex<VecDeque<Record>>,
     next_id: AtomicUsize,
     /// The number of events by reason, for INFO. ACL LOG RESET leaves them alone.
     totals: Mutex<BTreeMap<&'static str, u64>>,
-    /// `acllog-max-len`.
+    /// The maximum number of entries in the ACL log: the parameter `acllog-max-len`.
     pub(crate) len_max: AtomicUsize,
 }
 

@@ -110,8 +110,9 @@ impl Selector {
         })
     }
 
-    /// A pattern that matches the prefix and ends in a wildcard matches all that may follow. One whose last `*`
-    /// may be escaped, or in brackets, is refused.
+    /// Returns whether the selector grants `needed` on every key that begins with `prefix`. That
+    /// takes a pattern which matches the prefix and ends in a wildcard. A pattern whose last `*`
+    /// may be escaped, or in brackets, does not count.
     fn allows_prefix(&self, prefix: &[u8], needed: Rights) -> bool {
         self.keys.iter().any(|(pattern, rights)| {
             let is_open = pattern
@@ -125,7 +126,8 @@ impl Selector {
         self.keys.iter().any(|(pattern, rights)| pattern == ALL && rights.cover(needed))
     }
 
-    /// A pattern to subscribe to has to be one of the selector's own, letter for letter.
+    /// Returns whether the selector allows a channel. If `name` is itself a pattern to subscribe
+    /// to, it must equal one of the selector's patterns exactly, unless all channels are allowed.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits =
             |allowed: &[u8]| if is_pattern { allowed == name } else { glob_match(allowed, name, false) };
@@ -138,7 +140,8 @@ impl Selector {
         [self.key_rules(), reset, self.channel_rules(), self.commands.rules.clone()].concat().join(&b' ')
     }
 
-    /// Its fields in ACL GETUSER.
+    /// Returns the selector's `commands`, `keys` and `channels` fields for the reply to ACL
+    /// GETUSER.
     pub(super) fn describe(&self) -> Vec<(Reply, Reply)> {
         let field =
             |name: &'static str, rules: &[Vec<u8>]| (Reply::bulk(name), Reply::bulk(rules.join(&b' ')));

@@ -8,20 +8,23 @@ use tercet_commands::{CommandError, Reply, quoted};
 use super::selector::Selector;
 use super::{Denial, Request, RuleError};
 
-/// The default is a new user, which is disabled and may do nothing.
+/// An ACL user: its passwords and its permissions. The default value is a new user, which is
+/// disabled and may do nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     is_enabled: bool,
-    /// `nopass`.
+    /// Whether the user can log in with any password, or none: the rule `nopass`.
     pub takes_any_password: bool,
-    /// Only remembered: RESTORE always checks its payload.
+    /// Whether the user has the rule `skip-sanitize-payload`. It is listed but has no effect, since
+    /// RESTORE always checks its payload.
     skips_sanitizing: bool,
     password_hashes: Vec<String>,
     root: Selector,
     pub(super) selectors: Vec<Selector>,
 }
 
-/// SHA-256 in hexadecimal. Redis's rules expose this form, so it cannot be a salted hash.
+/// Returns the SHA-256 of a password in hexadecimal. Redis's ACL rules expose this form, so it
+/// cannot be a salted hash.
 pub(super) fn hash(password: &[u8]) -> String {
     format!("{:x}", Bytes::copy_from_slice(&Sha256::digest(password)))
 }
@@ -134,7 +137,7 @@ impl User {
         [Some(state), self.takes_any_password.then_some("nopass"), Some(payload)].into_iter().flatten()
     }
 
-    /// Its line in ACL LIST, up to the selectors.
+    /// Returns the user's line in ACL LIST, without the additional selectors at its end.
     pub(super) fn line_without_selectors(&self, name: &[u8]) -> Vec<u8> {
         let mut words = vec![b"user".to_vec(), name.to_vec()];
         words.extend(self.flags().map(Vec::from));
@@ -143,7 +146,7 @@ impl User {
         words.join(&b' ')
     }
 
-    /// Its line in ACL LIST.
+    /// Returns the user's line in ACL LIST.
     pub(crate) fn line(&self, name: &[u8]) -> Vec<u8> {
         let selectors =
             self.selectors.iter().flat_map(|selector| [b" (", &selector.rules()[..], b")"].concat());

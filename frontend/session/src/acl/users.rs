@@ -28,11 +28,13 @@ pub const DIAGNOSTIC_WAIT: Duration = Duration::from_millis(500);
 /// How often the `password` setting is compared with the one in force.
 const PASSWORD_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A user as its clients hold it. It always has the latest rules.
+/// The shared handle by which logged-in clients hold their user. Changes to the user are made in
+/// place, so it always has the latest rules.
 pub struct Account {
     pub name: Bytes,
     user: RwLock<User>,
-    /// Spares such a user's commands the lock and the search for their keys.
+    /// Whether the user may do everything. This copy spares such a user's commands the lock and the
+    /// search for their keys.
     is_unrestricted: AtomicBool,
 }
 
@@ -55,12 +57,15 @@ impl Account {
         self.is_unrestricted.load(Ordering::Acquire)
     }
 
-    /// Whether it may run the command of these words.
+    /// Checks that this account's user may run the command `entry` with these words, including its
+    /// keys and channels.
     pub fn check(&self, entry: &Entry, words: &[Bytes]) -> Result<(), Denial> {
         if self.is_unrestricted() { Ok(()) } else { self.user().check(&Request::new(entry, words)) }
     }
 }
 
+/// All ACL users of the cluster, as this frontend has them in memory.
+///
 /// Until [`Self::load`] has succeeded there is only `default`, as the `password` setting makes it.
 /// The stored one may be stricter, so gateways must serve nothing but diagnostics until then.
 pub struct Users {
@@ -75,7 +80,8 @@ pub struct Users {
     accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
     is_loaded: AtomicBool,
     digest: RwLock<String>,
-    /// Makes changes reach memory in the order in which they were stored.
+    /// Held while the users are changed or reloaded, so that changes reach memory in the order in
+    /// which they were stored.
     changing: tokio::sync::Mutex<()>,
     pub log: Log,
 }
@@ -103,7 +109,8 @@ impl Users {
         self.is_loaded.load(Ordering::Acquire)
     }
 
-    /// Equal at two frontends if they have the same users.
+    /// Returns a digest of the users in force. It is equal at two frontends if they have the same
+    /// users.
     pub fn digest(&self) -> String {
         self.digest.read().clone()
     }
@@ -120,7 +127,8 @@ impl Users {
         Ok(())
     }
 
-    /// As [`Self::load`]. A diagnostic request is served anyway, so it does not wait long.
+    /// Reads the stored users unless that has been done. With `is_diagnostic` it gives up after
+    /// [`DIAGNOSTIC_WAIT`], because a diagnostic request is served anyway.
     pub async fn load_for(&self, is_diagnostic: bool) -> Result<(), Failure> {
         match is_diagnostic {
             true => tokio::time::timeout(DIAGNOSTIC_WAIT, self.load())
@@ -130,7 +138,8 @@ impl Users {
         }
     }
 
-    /// Puts into force what another frontend has stored.
+    /// Reads the stored users again and puts them into force, to pick up another frontend's
+    /// changes.
     pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), Failure> {
         let _alone = self.changing.lock().await;
         let (document, this) = (self.read().await?, self.clone());
@@ -211,12 +220,13 @@ impl Users {
         self.accounts.read().get(name).cloned()
     }
 
-    /// Ordered by name.
+    /// Returns the accounts of all users, ordered by name.
     pub(crate) fn all(&self) -> Vec<Arc<Account>> {
         self.accounts.read().values().cloned().collect()
     }
 
-    /// `None` if the user does not exist, is disabled, or has other passwords.
+    /// Returns the named user's account if it may log in with this password. Returns `None` if the
+    /// user does not exist, is disabled, or has other passwords.
     pub fn authenticate(&self, name: &[u8], password: Option<&[u8]>) -> Option<Arc<Account>> {
         self.get(name).filter(|account| account.user().admits(password))
     }
@@ -246,7 +256,8 @@ impl Users {
         self.is_loaded.store(true, Ordering::Release);
     }
 
-    /// For tests that count the operations of their engine.
+    /// Marks the users as loaded without reading them, for tests that count the operations of their
+    /// engine.
     #[cfg(feature = "testing")]
     pub fn assume_none_are_stored(&self) {
         self.is_loaded.store(true, Ordering::Release);

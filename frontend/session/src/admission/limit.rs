@@ -7,22 +7,26 @@ use std::time::Duration;
 
 use super::TURN_COST;
 
-/// The queueing that admitted work may cause.
+/// The queueing delay that admitted work may cause. The target delay is this plus one and a half
+/// times the delay without load.
 const QUEUEING: Duration = Duration::from_millis(40);
 const COST_MIN: usize = 2 * TURN_COST;
 const COST_START: usize = 512 * 1024;
 const COST_MAX: usize = 16 * 1024 * 1024;
-/// A delay counts as at most this many targets, so that one locked key cannot close the limit.
+/// The cap on one measured delay, as a multiple of the target delay, so that one locked key cannot
+/// close the limit.
 const OUTLIER: u32 = 4;
-/// The unloaded delay loses one part in this many in each interval, so a stale one is measured again.
+/// The rate at which the estimate of the unloaded delay decays: it loses 1/`FORGETTING` in each
+/// interval, so a stale one is measured again.
 const FORGETTING: u32 = 512;
 
 pub(super) struct Limit {
-    /// Between [`COST_MIN`] and [`COST_MAX`].
+    /// The total cost of the turns that may be in flight, between [`COST_MIN`] and [`COST_MAX`].
     cost: usize,
     /// The delay that admitting less would not remove: distance, slow disks, short commands.
     unloaded: Duration,
-    /// The sums over the turns that have ended in this interval, and their number.
+    /// The sum of the delays of the turns that have ended in this interval. `loads` sums the work
+    /// that was in flight when each began, and `turns` counts them.
     delays: Duration,
     loads: usize,
     turns: u32,

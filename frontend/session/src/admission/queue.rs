@@ -9,10 +9,12 @@ use std::time::Duration;
 use super::limit::Limit;
 use super::{INTERVAL, TURN_COST};
 
-/// No client waits for more than this many full turns of each other one.
+/// The cap on a turn's cost in the queue's order, in full turns. So no client waits for more than
+/// this many full turns of each other one.
 const ROUNDS_MAX: usize = 4;
-/// A turn stops counting after this many target delays. It is then waiting for something else, such
-/// as a lock or a client that does not read, and must not keep the others out.
+/// The time after which a turn stops counting as in flight, in multiples of the target delay. It is
+/// then waiting for something else, such as a lock or a client that does not read, and must not
+/// keep the others out.
 const LEASE_TARGETS: u32 = 6;
 
 /// A turn's part of the work in flight.
@@ -20,15 +22,16 @@ const LEASE_TARGETS: u32 = 6;
 pub(super) struct Share {
     interval: u64,
     cost: usize,
-    /// The work in flight when it began, itself included.
+    /// The total cost in flight when this turn began, including its own.
     load: usize,
 }
 
 pub(super) struct Queue<T> {
     pub(super) limit: Limit,
-    /// From 0 to 1: the part of the limit that is withheld.
+    /// The fraction of the admission limit that is withheld, from 0 to 1.
     pub(super) debt: f64,
-    /// By virtual finishing time and arrival.
+    /// The waiting clients, each with the cost of its turn, ordered by virtual finishing time and
+    /// then by arrival.
     waiting: BTreeMap<(u64, u64), (usize, T)>,
     /// The cost that a client would have been served if it had always waited.
     virtual_time: u64,
@@ -81,7 +84,8 @@ impl<T> Queue<T> {
         self.waiting.pop_first().map(|(_, (_, client))| (share, client))
     }
 
-    /// A turn counts for at most half of the limit, so that others can run beside a large one.
+    /// Begins a turn of this cost, unless the work in flight has reached the limit. A turn counts
+    /// for at most half of the limit, so that others can run beside a large one.
     fn begin(&mut self, cost: usize) -> Option<Share> {
         let (load, cost) = (self.in_flight.iter().sum::<usize>(), cost.min(self.limit.cost().div_ceil(2)));
         (load < self.allowed()).then(|| {
@@ -90,6 +94,7 @@ impl<T> Queue<T> {
         })
     }
 
+    /// Ends a turn: releases its share of the work in flight, and reports its `delay` to the limit.
     /// `delay` is `None` if the turn was not used.
     pub(super) fn end(&mut self, share: Share, delay: Option<Duration>) {
         if let Some(in_flight) = self.in_flight.get_mut((self.interval - share.interval) as usize) {

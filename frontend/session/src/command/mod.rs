@@ -30,7 +30,8 @@ use tercet_runner::Pending;
 use super::Session;
 use super::gateway::Gateway;
 
-/// A row of the table.
+/// A row of the command table: a command's name, arity, flags, key positions, help text and
+/// [`Handler`].
 pub type Spec = tercet_commands::Spec<Handler>;
 
 /// A data command that is no function: parses, submits to the coordinator, and yields what is left
@@ -45,13 +46,15 @@ pub type DataHandler = fn(&Coordinator, Args) -> Result<Pending, CommandError>;
 pub enum Handler {
     /// A function of its keys' values; [`tercet_runner`] carries it out.
     Call(Parse),
-    /// Needs the coordinator itself.
+    /// A handler for a data command that needs the coordinator itself, and not just the values of
+    /// its keys.
     Data(DataHandler),
-    /// Needs the connection or the server.
+    /// A handler for a command that needs the client's session or the server's state.
     Session(SessionHandler),
 }
 
-/// A command of the connection or the server.
+/// The function that runs a command about the connection or the server. It returns the reply, or a
+/// future of it.
 pub type SessionHandler = fn(&mut SessionContext<'_>, Args) -> Result<Pending, CommandError>;
 
 /// The state that a [`SessionHandler`] may touch.
@@ -61,8 +64,10 @@ pub type SessionHandler = fn(&mut SessionContext<'_>, Args) -> Result<Pending, C
 pub struct SessionContext<'a> {
     pub gateway: &'a Arc<Gateway>,
     pub session: &'a mut Session,
-    /// Not in a transaction.
+    /// Whether the command may block or wait for the cluster. It is false inside a transaction or
+    /// script.
     pub may_wait: bool,
-    /// This command's handle.
+    /// The coordinator through which this command reaches the keys. With several shards, it is that
+    /// of the command's shard if it has one.
     pub coordinator: &'a Coordinator,
 }

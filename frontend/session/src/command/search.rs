@@ -98,7 +98,8 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec { name: "ft.aliasdel", arity: 2, summary: "Deletes an alias.", ..WRITE },
 ];
 
-/// Whether it can be part of a transaction.
+/// Returns whether a command is a search query, the only kind of `FT.*` command that can be part of
+/// a transaction.
 pub(crate) fn is_query(entry: &Entry) -> bool {
     entry.spec.group == GROUP && !entry.has(Flag::NoScript)
 }
@@ -127,7 +128,7 @@ fn until_leaving(gateway: Arc<Gateway>, reply: BoxFuture<'static, Result<Reply, 
     })
 }
 
-/// A query between MULTI and EXEC.
+/// Turns a search query between MULTI and EXEC into a step of the transaction.
 pub(crate) fn step(context: &SessionContext<'_>, entry: &'static Entry, args: Args) -> Step {
     let command = parse(context.gateway, context.session, entry, args, log::Context::Multi, None);
     let deadline = Instant::now() + context.gateway.config.slow_timeout;
@@ -174,7 +175,7 @@ struct Caller {
     client: Arc<crate::clients::Client>,
     is_resp3: bool,
     entry: &'static Entry,
-    /// After the command's name.
+    /// The command's arguments, without its name.
     words: Vec<Bytes>,
     rights: Rights,
     context: log::Context,

@@ -23,22 +23,25 @@ static ROWS: [&[Spec]; 7] = [
     transaction::COMMANDS,
 ];
 
-/// The table in use.
+/// The table of all commands, built on first use from the rows of this crate and of
+/// `tercet_commands`.
 pub static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
     let functions: Vec<Spec> = GROUPS.iter().copied().flatten().map(|row| row.map(Handler::Call)).collect();
     let rows: Vec<&'static [Spec]> = ROWS.into_iter().chain([&*functions.leak()]).collect();
     CommandTable::new(&rows).expect("the rows are tested to make a table")
 });
 
-/// Longer names do not exist; this bounds the work on unknown ones.
+/// The maximum length of a command's or subcommand's name, in bytes. It bounds the work spent on
+/// unknown names.
 const NAME_BYTES_MAX: usize = 32;
 
 /// A command or subcommand.
 pub struct Entry {
-    /// Its place in [`CommandTable::entries`], for counters.
+    /// The index of this entry in [`CommandTable::entries`], by which counters and permissions are
+    /// kept.
     pub id: usize,
     pub spec: &'static Spec,
-    /// As Redis writes it: `get`, `client|kill`.
+    /// The command's full name in lower case, as Redis writes it: `get` or `client|kill`.
     pub name: &'static str,
     pub overlap: Overlap,
     /// Words that name the command: 1, or 2 for a subcommand.
@@ -49,15 +52,18 @@ pub struct Entry {
 /// How a command may share the pipeline with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
-    /// One operation on one key.
+    /// The command is one operation on one key.
     OneKey,
-    /// Several keys, and nothing but these.
+    /// The command uses several keys, all of which it names.
     Independent,
-    /// Keys that are not known before it runs, or a message that must not overtake earlier writes.
+    /// The command uses keys that are not known before it runs, or sends a message that must not
+    /// overtake earlier writes.
     AnyKeys,
-    /// As `AnyKeys`, unless its arguments say that it blocks.
+    /// The command may use any keys, and its arguments decide whether it blocks. Unless it does, it
+    /// overlaps with others like [`Self::AnyKeys`].
     MayBlock,
-    /// Starts when all earlier ones are done, and later ones start when it is.
+    /// The command runs alone: it starts when all earlier commands of the connection are done, and
+    /// later ones wait for it.
     Barrier,
 }
 
@@ -71,22 +77,24 @@ impl Entry {
         self.name == "client|reply"
     }
 
-    /// Whether it writes, or runs a script that may.
+    /// Returns whether the command writes, or runs a script that may.
     pub fn may_write(&self) -> bool {
         self.has(Flag::Write) || self.has(Flag::NoMandatoryKeys) && !self.has(Flag::ReadOnly)
     }
 
-    /// Whether it is a read that may run again after its reply was lost. A cursor would skip rows.
+    /// Returns whether the command is a read that may run again after its reply was lost. FT.CURSOR
+    /// is not, because it would skip rows.
     pub fn is_repeatable_read(&self) -> bool {
         self.has(Flag::ReadOnly) && self.name != "ft.cursor"
     }
 
-    /// Whether it needs keys and values only, and no session.
+    /// Returns whether the command needs only keys and values, and no session.
     pub fn is_data(&self) -> bool {
         matches!(self.spec.run, Some(Handler::Call(_) | Handler::Data(_)))
     }
 
-    /// Whether all that it does is part of one transaction, which can then store its receipt.
+    /// Returns whether all effects of the command are part of one transaction, which can then store
+    /// its receipt.
     pub fn is_transactional(&self) -> bool {
         matches!(self.spec.run, Some(Handler::Call(_))) || self.has(Flag::NoMandatoryKeys)
     }
@@ -97,12 +105,14 @@ impl Entry {
         Some(parse(Args::new(self.name, Database::ZERO, words[self.words..].to_vec())))
     }
 
-    /// The keys among the words of a command of which [`Self::key_places`] does not know them all.
+    /// Finds a command's keys by parsing its words, for commands whose keys are not all at the
+    /// fixed positions of [`Self::key_places`].
     pub fn parsed_keys(&self, words: &[Bytes]) -> Result<Vec<KeyUse>, CommandError> {
         self.parse(words).map_or(Ok(Vec::new()), |call| Ok(call?.keys.into_vec()))
     }
 
-    /// The places of the keys in `argc` words; none where the words do not reach.
+    /// Iterates over the indexes of the keys in a call of `argc` words, going by the fixed
+    /// positions in the command's row. Positions past the last word are left out.
     pub fn key_places(&self, argc: usize) -> impl Iterator<Item = usize> + use<> {
         let Keys { first, last, step } = self.spec.keys;
         let place = |at: i16| usize::try_from(at).ok();
@@ -147,7 +157,8 @@ pub enum TableError {
     Subcommands(String),
 }
 
-/// See the module.
+/// All commands and subcommands, with their lookup by name. The rows are validated once, when the
+/// table is built.
 #[derive(Debug)]
 pub struct CommandTable {
     entries: Vec<Entry>,
@@ -186,12 +197,12 @@ impl CommandTable {
         &self.entries
     }
 
-    /// Without subcommands.
+    /// Iterates over the top-level commands, leaving out subcommands.
     pub fn commands(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().filter(|entry| entry.words == 1)
     }
 
-    /// By name in any case, `client` or `client|kill`.
+    /// Looks up a command or subcommand by its name in any case, such as `client` or `client|kill`.
     pub fn find(&self, name: &[u8]) -> Option<&Entry> {
         let mut parts = name.splitn(2, |b| *b == b'|');
         let command = look_up(&self.names, parts.next()?)?;
@@ -201,7 +212,8 @@ impl CommandTable {
         }
     }
 
-    /// The command that these words (never none) name, with as many arguments as it takes.
+    /// Finds the command or subcommand that a client's words name, and checks the number of
+    /// arguments. The error is the one that Redis would give.
     pub fn resolve(&self, words: &[Bytes]) -> Result<&Entry, CommandError> {
         let Some(command) = words.first().and_then(|name| look_up(&self.names, name)) else {
             return Err(unknown_command(words));

@@ -65,7 +65,7 @@ async fn ask(
     peer.client().refresh(peer.request(request)).await.map(drop)
 }
 
-/// The other end of [`ask`].
+/// Handles another frontend's request ([`ask`]) to refresh this one's users, functions or scripts.
 pub async fn serve(gateway: &Arc<Gateway>, request: RefreshRequest) -> Result<(), Status> {
     let stale = Stale::try_from(request.stale).map_err(|error| Status::unimplemented(error.to_string()))?;
     let refreshed = match stale {
@@ -153,7 +153,8 @@ pub(crate) async fn enforce(gateway: &Gateway, cached: Cached) -> Result<(), Com
     Err(CommandError::text(format!("UNCERTAIN the change is stored, but may not be in force at {place}")))
 }
 
-/// SCRIPT FLUSH.
+/// Runs SCRIPT FLUSH: deletes the stored scripts in every shard, and has all frontends drop their
+/// cached ones.
 pub(crate) async fn flush_scripts(gateway: &Gateway) -> Result<(), Failure> {
     let scripts = &gateway.scripting.scripts;
     let Some(shards) = gateway.coordinator.shards() else { return scripts.flush().await };
@@ -172,7 +173,8 @@ pub(crate) async fn flush_scripts(gateway: &Gateway) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has each frontend delete those in its shards. Returns whether that has reached every shard.
+/// Has each frontend delete the scripts stored in its shards. Returns whether that has reached
+/// every shard.
 async fn delete_scripts(gateway: &Gateway, shards: &Shards) -> Result<bool, Failure> {
     let served = |map: &ShardMap| (map.is_served() && !map.places.is_empty()).then(|| map.clone());
     let map = shards.wait_for(served).await?;

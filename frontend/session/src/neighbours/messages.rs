@@ -16,10 +16,12 @@ use crate::acl::Users;
 use crate::gateway::Gateway;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// Far more than a cluster has frontends.
+/// The maximum number of sending frontends whose last batch is remembered. It is far more than a
+/// cluster has.
 const SENDERS_MAX: usize = 1_024;
 
-/// Keeps a task for each neighbour, so that a dead one holds no other up.
+/// Forwards published messages to the other frontends, with one task for each, so that a dead one
+/// holds no other up.
 pub(super) async fn forward(gateway: &Gateway, shards: &Shards) {
     let mut tasks: Vec<(Arc<Neighbour>, AbortOnDropHandle<()>)> = Vec::new();
     while let Some(map) = Some(shards.map()).filter(|map| !map.places.is_empty()) {

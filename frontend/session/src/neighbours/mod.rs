@@ -9,7 +9,9 @@ use futures_util::future::BoxFuture;
 
 use super::gateway::Gateway;
 
-/// Works for as long as it is polled.
+/// Runs the gateway's background exchange with the other frontends, for as long as it is polled:
+/// keeps the users current, and with several shards also forwards messages and keeps scripts and
+/// functions current.
 pub fn run(gateway: Arc<Gateway>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let with_shards = async {

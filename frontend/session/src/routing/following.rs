@@ -1,4 +1,7 @@
-//! Started commands whose shard leaves.
+//! Handles commands that have started in a shard when that shard leaves this frontend.
+//!
+//! A command that was left without effect is redirected to the new frontend. A blocked command is
+//! started again if its slot comes back here.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,7 +21,7 @@ use crate::command::table::Entry;
 use crate::freshness::Cached;
 use crate::gateway::Gateway;
 
-/// Enough to start a blocking command again.
+/// The state needed to start a blocking command again after its shard has left and come back.
 pub(crate) struct Restart {
     pub(crate) parse: Box<dyn Fn() -> Result<Call, CommandError> + Send>,
     pub(crate) blocked: Blocked,
@@ -28,8 +31,9 @@ pub(crate) struct Restart {
 }
 
 impl Stay {
-    /// Stays until the answer. A command that the shard's loss has left without effect is redirected if the
-    /// successor serves. An EXEC with watched keys fails as if they had changed.
+    /// Wraps a command's pending reply so that it holds this shard's guard until it is answered. A
+    /// command that the shard's loss has left without effect is redirected if the successor serves.
+    /// An EXEC with watched keys (`is_conditional`) fails as if they had changed.
     pub(crate) fn until_answered(
         self,
         session: &Session,
@@ -124,8 +128,9 @@ impl Stay {
         answer.as_ref().is_err_and(Failure::is_unserved) && self.is_ending()
     }
 
-    /// Leaves, and waits until the slot is served again. `None` without a slot, or once the shards are
-    /// merged.
+    /// Releases the shard's guard, and waits until the command's slot is served again. Returns a
+    /// new guard if that is here, and a redirection as the error if it is elsewhere. Returns `None`
+    /// without a slot, or once the shards are merged.
     async fn follow(self) -> Result<Option<ShardGuard>, CommandError> {
         let (Some(slot), Some(shards)) = (self.slot, self.guard.coordinator().shards().cloned()) else {
             return Ok(None);

@@ -16,18 +16,20 @@ use crate::gateway::Gateway;
 const HITS_MIN: u32 = 8;
 const MERGED: &str = "CLUSTERDOWN the shards have been merged; read CLUSTER SLOTS and send the command again";
 
-/// It is a part of a saved session.
+/// Observations of a client's behaviour, from which the frontend guesses whether it is a Redis
+/// Cluster client. They are part of a saved session.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Habits {
     /// A bit for each slot, modulo 64, that was served since the last MOVED among several shards.
     #[prost(uint64, tag = "1")]
     hits: u64,
-    /// Since READONLY.
+    /// Whether the client has sent READONLY, and so expects replicas to serve its reads.
     #[prost(bool, tag = "2")]
     pub(crate) reads_replicas: bool,
     #[prost(bool, tag = "3")]
     knows_of_merge: bool,
-    /// It has listed or counted the keys of some shards, which is of no use without those of the others.
+    /// Whether the client has listed or counted the keys of some shards, which is of no use without
+    /// those of the others.
     #[prost(bool, tag = "4")]
     has_listed: bool,
     /// The client has sent CONFIG GET without the permission. No sentinel has that command, so the client takes
@@ -54,7 +56,8 @@ impl Session {
         }
     }
 
-    /// With one shard: refuses a command so that its client reads the slots again.
+    /// After the shards have been merged into one, refuses a command of a likely cluster client
+    /// with MOVED or CLUSTERDOWN, so that it reads the slots again.
     pub(crate) fn check_merge(
         &mut self,
         gateway: &Gateway,

@@ -31,24 +31,27 @@ const UNSERVED: &str = "CLUSTERDOWN Hash slot not served";
 const OUTDATED_FLUSH: &str =
     "CLUSTERDOWN slots have left this frontend since the flush was sent; nothing was flushed";
 
-/// The shard in which a command runs.
+/// A running command's hold on its shard. A planned move of the shard waits until the guard in it
+/// is released.
 pub(super) struct Stay {
     pub(super) guard: ShardGuard,
-    /// `None` if the command does not follow its shard: a script without keys, or one of an HTTP request.
+    /// The command's hash slot, by which it follows its shard when that moves. It is `None` for a
+    /// command that does not follow: a script without keys, or one of an HTTP request.
     slot: Option<u16>,
 }
 
 pub(super) enum Route {
     Shard(Stay),
-    /// It needs no particular shard.
+    /// The command needs no particular shard, and runs at this frontend.
     Frontend,
-    /// Its shard is on its way. The client is woken when the map changes.
+    /// The command's shard is moving, so it waits. The client is woken when the map of shards
+    /// changes.
     Wait {
         until: Instant,
     },
 }
 
-/// Kept with a command while it waits.
+/// The progress of routing one command to its shard, kept with the command while it waits.
 #[derive(Default)]
 pub(super) struct Search {
     slot: Option<Option<u16>>,
@@ -57,7 +60,8 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// See [`invocation::fetch`].
+    /// Loads the scripts and functions that the command needs into memory ([`invocation::fetch`]),
+    /// and is ready once they are there.
     pub(super) fn poll_code(
         &mut self,
         cx: &mut Context<'_>,
@@ -75,7 +79,8 @@ impl Search {
     }
 }
 
-/// The command, after those that it runs if it is an EXEC.
+/// Iterates over the commands that an EXEC has queued, followed by the command itself. Any other
+/// command yields only itself.
 pub(super) fn commands_of<'a>(
     session: &'a Session,
     entry: &'a Entry,
@@ -89,7 +94,7 @@ pub(super) fn commands_of<'a>(
 pub(super) enum Spread {
     #[default]
     Nowhere,
-    /// In this shard, or in none.
+    /// All commands in flight run in this one shard, or outside any shard if it is `None`.
     One(Option<Partitions>),
     Several,
 }
@@ -101,17 +106,20 @@ impl Spread {
     }
 }
 
-/// One client's state.
+/// The state by which one client's commands are routed to shards.
 #[derive(Default)]
 pub struct Routing {
     pub(super) spread: Spread,
-    /// All commands run here, even while the shard is leaving: it waits for this very guard.
+    /// The guard of the shard in which all of the session's commands run, if it is bound to one.
+    /// They run there even while the shard is leaving, because the move waits for this very guard.
     pub(super) within: Option<ShardGuard>,
-    /// None of the client's unstarted commands came earlier. `None` if they have waited elsewhere.
+    /// The earliest time at which the client's unstarted commands can have been sent, or `None` if
+    /// they have waited at another frontend.
     pub sent_since: Option<Instant>,
-    /// A command has waited in vain under this map, so the rest of its pipeline does not wait.
+    /// The map of shards under which a command has waited in vain. While that map is current, the
+    /// rest of the pipeline does not wait.
     given_up: Weak<ShardMap>,
-    /// The shard subscriptions agree with this map.
+    /// The map of shards against which the client's shard subscriptions were last checked.
     followed: Weak<ShardMap>,
 }
 
@@ -232,7 +240,8 @@ impl Gateway {
     }
 }
 
-/// A session may have selected another database before the cluster was divided.
+/// Refuses a command on keys unless the session uses database 0, the only one in a sharded cluster.
+/// The session may have selected another before the cluster was divided.
 fn check_database(session: &Session, entry: &Entry) -> Result<(), CommandError> {
     let database = session.database();
     let uses_keys = || entry.is_data() || entry.is_transactional() || entry.name == "watch";
@@ -256,7 +265,8 @@ pub(super) fn redirect(
     }
 }
 
-/// As in Redis, an IPv6 address has no brackets.
+/// Builds the MOVED error that redirects a slot to `address`. As in Redis, an IPv6 address has no
+/// brackets.
 fn moved(slot: u16, address: &str) -> CommandError {
     let (host, port) = split(address);
     CommandError::text(format!("MOVED {slot} {host}:{port}"))

@@ -24,7 +24,8 @@ pub fn slot_of(entry: &Entry, words: &[Bytes]) -> Result<Option<u16>, CommandErr
     }
 }
 
-/// As [`slot_of`], for the commands of one transaction.
+/// Returns the one hash slot of all commands of a transaction, or CROSSSLOT if they use several.
+/// Returns `None` if none of them names a key.
 pub fn slot_of_all<'a>(
     commands: impl IntoIterator<Item = (&'a Entry, &'a [Bytes])>,
 ) -> Result<Option<u16>, CommandError> {

@@ -10,11 +10,12 @@ use tercet_scripts::Flags;
 use crate::command::table::Entry;
 use crate::routing::slot_of;
 
-/// For one run.
+/// The limits on the keys that one run of a script may use in a sharded cluster.
 pub(super) struct Confinement {
-    /// Of the script's shard, or of a frontend without one.
+    /// The coordinator of the script's shard, or of the whole frontend if the script has no shard.
     pub(super) coordinator: Coordinator,
-    /// That of the declared keys, or else of the first key used.
+    /// The hash slot to which the script is confined unless it may cross slots: that of its
+    /// declared keys, or else of the first key that it uses.
     slot: Option<u16>,
     may_cross_slots: bool,
 }

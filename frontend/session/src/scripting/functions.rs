@@ -34,7 +34,7 @@ pub(crate) struct Function {
 pub(crate) struct Catalog {
     pub(crate) libraries: Libraries,
     pub(crate) dump: Bytes,
-    /// By name in lower case: FCALL ignores case.
+    /// The functions of all libraries, by their names in lower case, because FCALL ignores case.
     functions: HashMap<Vec<u8>, Arc<Function>>,
 }
 
@@ -62,7 +62,8 @@ impl Catalog {
 pub(crate) struct Functions {
     coordinator: Coordinator,
     sandboxes: Arc<Pool>,
-    /// `None` before the first use. With one shard, also while the outcome of a change is unknown.
+    /// The function libraries in memory. It is `None` before the first use, and with one shard also
+    /// while the outcome of a change is unknown.
     catalog: Mutex<Option<Arc<Catalog>>>,
     /// Makes versions reach memory in the order in which they were stored.
     changing: tokio::sync::Mutex<()>,
@@ -105,7 +106,8 @@ impl Functions {
         }
     }
 
-    /// Puts into force what another frontend has stored.
+    /// Reads the stored libraries again and puts them into force, to pick up another frontend's
+    /// changes.
     pub(crate) async fn refresh(&self) -> Result<(), Failure> {
         let _alone = self.changing.lock().await;
         self.install(&self.read().await?).await.map(drop)

@@ -29,22 +29,26 @@ const LOGGED_BYTES_MAX: usize = 4 * 1024;
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
-/// Serves one run.
+/// The server's side of one run of a script: it checks and executes the commands that the script
+/// sends through `redis.call`.
 pub(super) struct ScriptHost {
     gateway: Arc<Gateway>,
     session: Session,
-    /// A script's SELECT does not affect its client.
+    /// The database that the script has selected. It is kept apart from the session, because a
+    /// script's SELECT does not affect its client.
     database: Database,
     scope: Arc<Scope>,
+    /// The run's entry in the list of scripts on threads, through which it can be killed. It is
     /// `None` for an inline run.
     pub(super) registration: Option<Registration>,
     is_read_only: bool,
-    /// Ends at the first write, because a script that has begun to write must be able to finish.
+    /// The error for commands that add data, if memory was short when the script started. It is
+    /// cleared at the first write, because a script that has begun to write must be able to finish.
     growth_refusal: Option<&'static str>,
     is_resp3: bool,
     written_bytes: usize,
     monitored_bytes: usize,
-    /// See [`Self::denials`].
+    /// The log of this run's ACL denials, created on first use by [`Self::denials`].
     denials: Option<Arc<log::Log>>,
     /// The run has called SLOWLOG RESET, which takes effect when it ends.
     has_reset_slowlog: bool,
@@ -81,7 +85,8 @@ impl ScriptHost {
         }
     }
 
-    /// A dry run may take a path that the script never takes, so it leaves nothing in the server's log.
+    /// Returns whether this is a dry run, which only finds the keys that the script needs. It may
+    /// take a path that the script never takes, so it must leave nothing in the server's log.
     pub(super) fn is_dry(&self) -> bool {
         !self.scope.is_inline() && self.scope.draft().is_dry()
     }

@@ -43,7 +43,8 @@ pub(crate) struct Form {
 }
 
 impl Form {
-    /// `None` for any other command.
+    /// Returns the form of EVAL, EVALSHA, FCALL or one of their `_RO` variants, by its name in
+    /// lower case. Returns `None` for any other command.
     pub(crate) fn of(name: &'static str) -> Option<Self> {
         let source = match name {
             "eval" | "eval_ro" => Source::Text,
@@ -93,13 +94,15 @@ pub(crate) struct Invocation {
     gateway: Arc<Gateway>,
     session: Session,
     database: Database,
-    /// Set if there are several.
+    /// The coordinator in which the script runs, if the cluster has several shards.
     shard: Option<Box<Coordinator>>,
     form: Form,
     words: Vec<Bytes>,
-    /// The same for every run, so that a repeated run asks for the same keys.
+    /// The seed of the script's random numbers. It is the same for every run, so that a repeated
+    /// run asks for the same keys.
     seed: u64,
-    /// Whether `maxmemory` refused writes when the command started.
+    /// The error for commands that add data, if writes were being refused when this command
+    /// started, as for `maxmemory`.
     growth_refusal: Option<&'static str>,
 }
 
@@ -165,7 +168,8 @@ impl Invocation {
         Ok(Program { keys: Keys { is_slow, ..keys }, run: Box::new(run) })
     }
 
-    /// A dry run passes its registration on in `kept`, so that SCRIPT KILL does not take its end for the script's.
+    /// Runs the script or function once within the transaction `scope`. A dry run passes its
+    /// registration on in `kept`, so that SCRIPT KILL does not take its end for the script's.
     fn run(&self, code: &Code, scope: &Arc<Scope>, kept: &mut Option<Registration>) -> Result<Reply, Halt> {
         let scripting = &self.gateway.scripting;
         let kind = if self.form.source == Source::Function { Kind::Function } else { Kind::Script };

@@ -57,7 +57,7 @@ impl Scripting {
     }
 }
 
-/// Compiles on another thread, because a large text takes a while.
+/// Runs `work` in a Lua sandbox on another thread, because compiling a large text takes a while.
 async fn compile<T: Send + 'static>(
     sandboxes: &Arc<Pool>,
     work: impl FnOnce(&mut Sandbox) -> Result<T, String> + Send + 'static,

@@ -21,23 +21,24 @@ pub(crate) enum Kind {
     Function,
 }
 
-/// One run, as other clients see it.
+/// A script or function that is running on a thread, as other clients see it.
 pub(crate) struct Run {
     kind: Kind,
     /// The command that started it.
     pub(crate) words: Vec<Bytes>,
     pub(crate) started_at: Instant,
     is_busy: AtomicBool,
-    /// The keys that it has locked. Empty until it is busy.
+    /// The keys that the script has locked. The set stays empty until the script counts as busy.
     keys: Mutex<HashSet<Key>>,
     is_doomed: AtomicBool,
-    /// Closed when the run ends. Holds whether it was killed.
+    /// Tells whether the run was killed. The channel closes when the run ends.
     was_killed: watch::Receiver<bool>,
 }
 
 pub struct Running {
     runs: Mutex<Vec<Arc<Run>>>,
-    /// How many of them are busy. Every command reads this.
+    /// The number of runs that count as busy. Every command reads it, so it is kept outside the
+    /// lock.
     busy: AtomicUsize,
     /// `busy-reply-threshold`. With 0, no script counts as busy and each can be killed at once.
     pub threshold_ms: AtomicI64,
@@ -123,7 +124,7 @@ impl Registration {
         self.run.started_at.elapsed()
     }
 
-    /// The next run may have other keys.
+    /// Clears the recorded keys of this run, because the script's next attempt may lock others.
     pub(super) fn forget_keys(&self) {
         self.run.keys.lock().clear();
     }

@@ -23,7 +23,7 @@ pub const COMMANDS: &[Spec] = &[
     select::SELECT,
 ];
 
-/// Defaults for most rows here.
+/// The default fields for the table rows of connection commands.
 const ROW: Spec = Spec {
     name: "",
     arity: 1,

@@ -56,7 +56,8 @@ const PREFIX_BITS: u32 = 30;
 /// The bits of a hash that a cursor does not hold.
 const TAIL_BITS: u32 = 128 - PREFIX_BITS;
 
-/// A place between two keys, without the number of the scan; see the module.
+/// A position between two keys in the order of listings: a partition and the first 30 bits of a key
+/// hash. It is a SCAN cursor without the number of the scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place(u64);
 
@@ -74,7 +75,8 @@ impl Place {
         Self::before(RowId { partition: key.place.0, hash: key.place.1 })
     }
 
-    /// `None` behind the last partition, as for cursors that were never given out.
+    /// Returns the first row id at this place, or `None` if the place is past the last partition,
+    /// as for cursors that were never given out.
     fn position(self) -> Option<RowId> {
         let partition = u16::try_from(self.0 >> PREFIX_BITS).ok().filter(|id| *id < PARTITIONS)?;
         let prefix = self.0 & ((1 << PREFIX_BITS) - 1);
@@ -91,7 +93,8 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// The start; as an answer, the end.
+    /// The cursor 0, which starts a scan when a client sends it, and ends the scan when it is
+    /// returned.
     const ZERO: Self = Self { place: Place::START, number: 0 };
 
     fn parse(text: &[u8]) -> Result<Self, CommandError> {
@@ -106,7 +109,8 @@ impl Cursor {
     }
 }
 
-/// Where a scan goes on. `None` for a cursor that was never given out.
+/// Returns the partition in which a SCAN cursor continues, or `None` if the cursor is malformed or
+/// past the last partition.
 pub fn partition_of(cursor: &[u8]) -> Option<PartitionId> {
     Some(Cursor::parse(cursor).ok()?.place.position()?.partition)
 }
@@ -195,15 +199,15 @@ fn reply(cursor: Cursor, keys: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::bulk(cursor.as_number().to_string()), Reply::Array(keys)])
 }
 
-/// One call.
+/// The state of one SCAN command while it gathers its page of keys.
 struct Scan {
     cursor: Cursor,
     began: Instant,
     options: Options,
     filter: KeyFilter,
     ahead: Option<Ahead>,
-    /// Of the last key that was looked at; before the first one, of the cursor. The answer's cursor
-    /// must be behind it.
+    /// The place of the last key that was examined, or of the client's cursor before the first. The
+    /// returned cursor must lie past it.
     last: Place,
     found: Vec<Reply>,
 }
@@ -219,8 +223,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Takes what the client wants of what was read, and says where it goes on; `None`: it takes
-    /// more reading to know.
+    /// Moves the matching keys that have been read into the reply, up to COUNT. Returns the place
+    /// at which the next call continues, or `None` if more keys have to be read first.
     fn take(&mut self) -> Option<Place> {
         let ahead = self.ahead.as_mut()?;
         while let Some(next) = ahead.peek() {
@@ -240,13 +244,15 @@ impl Scan {
         }
     }
 
-    /// An empty page, if it takes too long.
+    /// Returns the place at which to end this call with an empty page, once it has taken
+    /// [`EMPTY_PAGE_TIMEOUT`] and has advanced past the last place. Otherwise returns `None`.
     fn give_up(&self, elapsed: Duration) -> Option<Place> {
         let next = Place::before(self.ahead.as_ref()?.next?);
         (elapsed >= EMPTY_PAGE_TIMEOUT && next > self.last).then_some(next)
     }
 
-    /// Keeps what is left for the next call.
+    /// Builds the reply with a cursor at `next`, and keeps the keys that were read ahead for the
+    /// client's next call.
     fn end(self, coordinator: &Coordinator, next: Place) -> Reply {
         let cursor = match self.ahead {
             _ if coordinator.is_of_shard() => Cursor { place: next, number: 0 },
@@ -397,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_scan_sees_what_was_written_since_the_last_one_began() {
+    fn a_new_scan_sees_keys_written_since_the_last_one_began() {
         let gateway = Gateway::new();
         for i in 0..50 {
             gateway.run(&words(&format!("set key:{i} v")));
@@ -406,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_holds_what_count_says_however_few_keys_match() {
+    fn a_page_holds_count_keys_however_few_match() {
         let gateway = Gateway::new();
         for i in 0..2_000 {
             gateway.run(&words(&format!("set key:{i} v")));

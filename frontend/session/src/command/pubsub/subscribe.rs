@@ -113,8 +113,9 @@ pub(crate) fn end_shard_subscription(hub: &Hub, inbox: &Arc<Inbox>, name: Bytes)
         .add(Some(name));
 }
 
-/// These commands have no reply. They confirm each name through the inbox, so that no message
-/// comes before its `subscribe` or after its `unsubscribe`.
+/// Sends the confirmations of a subscribe or unsubscribe command, which has no ordinary reply. Each
+/// name is confirmed through the inbox, so that no message comes before its `subscribe` or after
+/// its `unsubscribe`.
 struct Confirmations {
     inbox: Arc<Inbox>,
     kind: Kind,

@@ -24,7 +24,7 @@ pub const COMMANDS: &[Spec] = &[
     script::SCRIPT,
 ];
 
-/// Defaults for most rows here.
+/// The default fields for the table rows of scripting commands.
 const ROW: Spec = Spec {
     name: "",
     arity: 2,

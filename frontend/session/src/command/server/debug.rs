@@ -10,7 +10,7 @@ use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
 
-/// A longer sleep is refused.
+/// The longest time that DEBUG SLEEP accepts, in seconds.
 const SLEEP_MAX_SECONDS: f64 = 60.0;
 
 pub(super) const DEBUG: Spec = Spec {

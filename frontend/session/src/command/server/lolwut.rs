@@ -17,7 +17,7 @@ pub(super) const LOLWUT: Spec = Spec {
     ..ROW
 };
 
-/// Three copies on a ring.
+/// The picture that LOLWUT prints: three copies on a ring.
 const ART: &str = "\
           . - o - .
        .             .

@@ -63,7 +63,7 @@ pub const COMMANDS: &[Spec] = &[
     wait::WAITAOF,
 ];
 
-/// Defaults for most rows here.
+/// The default fields for the table rows of server commands.
 const ROW: Spec = Spec {
     name: "",
     arity: 1,

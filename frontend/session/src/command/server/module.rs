@@ -11,7 +11,7 @@ use crate::command::{Handler, SessionContext, Spec, search};
 pub(super) struct Module {
     pub(super) name: &'static str,
     pub(super) version: i64,
-    /// Of its commands.
+    /// The group under which the module's commands appear in the command table.
     pub(super) group: &'static str,
 }
 

@@ -53,7 +53,8 @@ fn wait_aof(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending,
     Ok(Pending::later(async move { Ok(Reply::array([Reply::Integer(1), Reply::Integer(copies.await?)])) }))
 }
 
-/// Milliseconds; `None`: for ever.
+/// Parses the next argument as a timeout in milliseconds. Returns `None` for 0, which means waiting
+/// for ever.
 fn next_timeout(args: &mut Args) -> Result<Option<Duration>, CommandError> {
     let millis = parse_i64(&args.next_bytes()?);
     let millis = millis.ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?;

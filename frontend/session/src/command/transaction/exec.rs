@@ -119,7 +119,8 @@ fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, p
     }
 }
 
-/// When a command about the server runs. `None` for one that needs the connection's own session.
+/// Returns when, relative to its transaction, a queued command about the server runs. Returns
+/// `None` for one that needs the connection's own session.
 fn when(entry: &Entry, place: Place) -> Option<When> {
     match (entry.spec.group, entry.name) {
         ("connection" | "transactions" | "pubsub", _) | (_, "monitor") => None,
@@ -145,7 +146,8 @@ fn on_keyspace(context: &SessionContext<'_>, name: &'static str, mut args: Args)
     Step::Program(Box::pin(std::future::ready(Ok(program))))
 }
 
-/// Each command counts for itself, with its share of the time.
+/// Records each command of a transaction in the statistics, with its own outcome and an equal share
+/// of the time.
 fn count(gateway: &Gateway, entries: &[&'static Entry], replies: &[Reply], took: Duration) {
     let share = took / u32::try_from(entries.len().max(1)).unwrap_or(u32::MAX);
     for (entry, reply) in entries.iter().zip(replies) {

@@ -23,7 +23,7 @@ pub(super) const KILL: Spec = Spec {
     ..ROW
 };
 
-/// All given conditions must match.
+/// The conditions by which CLIENT KILL selects clients. A client must match all that are given.
 #[derive(Default)]
 struct Filter {
     id: Option<u64>,
@@ -31,7 +31,7 @@ struct Filter {
     laddr: Option<Vec<u8>>,
     user: Option<Vec<u8>>,
     client_type: Option<ClientType>,
-    /// Only clients that have been connected for at least so many seconds.
+    /// The minimum time, in seconds, for which a client must have been connected to match.
     age_min: u64,
     include_me: bool,
 }

@@ -62,7 +62,8 @@ fn set_info(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending,
     Ok(Pending::Ready(Reply::OK))
 }
 
-/// A name that keeps CLIENT LIST parseable.
+/// Validates a client's name: it must be short, and printable ASCII without spaces, so that CLIENT
+/// LIST stays parseable.
 pub(in super::super) fn checked_name(name: &[u8]) -> Result<String, CommandError> {
     checked(name, "Client names")
 }

@@ -84,7 +84,8 @@ pub(super) enum ClientType {
     Normal,
     PubSub,
     Replica,
-    /// No client of Tercet is one.
+    /// The connection to a replica's master. The filter accepts this type, but no client of Tercet
+    /// has it.
     Master,
 }
 
@@ -115,7 +116,7 @@ pub(super) fn redirect_id(tracker: Option<&Tracker>) -> i64 {
     tracker.map_or(-1, |tracker| tracker.redirect.as_ref().map_or(0, |target| target.id.cast_signed()))
 }
 
-/// Redis's line of a client, with its newline.
+/// Appends a client's line of CLIENT LIST to `out`, in Redis's format and with its newline.
 pub(crate) fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
     let labels = client.labels.lock().clone();
     let (age, idle) = (client.age().as_secs(), client.idle().as_secs());

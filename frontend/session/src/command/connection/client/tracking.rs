@@ -13,7 +13,7 @@ use super::list::redirect_id;
 use crate::clients::Clients;
 use crate::command::{Handler, SessionContext, Spec};
 
-/// The bytes of all prefixes of one client.
+/// The maximum total size, in bytes, of the prefixes that one client tracks.
 const PREFIXES_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) const TRACKING: Spec = Spec {

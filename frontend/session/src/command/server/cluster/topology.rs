@@ -28,25 +28,28 @@ use crate::roles::{Roles, split};
 
 /// How long an answer waits for shards that are on their way. ioredis gives up after a second.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// The same for a name server.
+/// How long an answer waits for a name server to resolve a frontend's host name.
 const RESOLVE_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) id: String,
-    /// As announced: a name or an IP address.
+    /// The host that the frontend announces to clients: a name or an IP address.
     pub(super) host: String,
-    /// For a name: the address at which the other frontends reach it, or the name again if that is not known.
+    /// The node's IP address. If `host` is a name, this is the address at which the other frontends
+    /// reach it, or the name again if that is not known.
     pub(super) ip: String,
     peer_address: String,
     pub(super) port: i64,
-    /// If not, it is a replica of the first node.
+    /// Whether the node is a master. Otherwise it is a replica of the first node in the topology.
     pub(super) is_master: bool,
-    /// Changes whenever its slots do. A replica has that of its master.
+    /// The node's configuration epoch, which changes whenever its slots do. A replica has that of
+    /// its master.
     pub(super) epoch: u64,
-    /// Its replication offset. It is 0 for the frontend of another shard, whose offset is not known here.
+    /// The node's replication offset. It is 0 for the frontend of another shard, whose offset is
+    /// not known here.
     pub(super) offset: u64,
-    /// Ascending, and not adjacent.
+    /// The ranges of hash slots that the node serves, in ascending order. No two are adjacent.
     pub(super) slots: Vec<RangeInclusive<u16>>,
 }
 
@@ -83,7 +86,8 @@ impl Node {
     }
 }
 
-/// 40 hexadecimal digits, which stay the same when a frontend restarts.
+/// Returns the Redis Cluster node id for a name: 40 hexadecimal digits, which stay the same when a
+/// frontend restarts.
 pub(super) fn id_of(gateway: &Gateway, name: &str) -> String {
     let digest = Sha256::digest(format!("{} {name}", gateway.config.cluster_id));
     format!("{:x}", Bytes::copy_from_slice(&digest[..20]))
@@ -95,10 +99,11 @@ fn first_epoch(placed_in: u64, phase: u64) -> u64 {
     (placed_in * 10 + phase) * 1000
 }
 
-/// Every slot has exactly one master.
+/// The frontends as the nodes of a Redis Cluster, from which the CLUSTER commands answer. Every
+/// slot has exactly one master.
 pub(super) struct Topology {
     pub(super) nodes: Vec<Node>,
-    /// The place of the frontend that the client is connected to.
+    /// The index in `nodes` of the frontend that the client is connected to.
     pub(super) asked: usize,
 }
 
@@ -143,7 +148,8 @@ impl Topology {
         Ok(Self { nodes, asked: asked.unwrap_or(0) })
     }
 
-    /// A shard that is on its way counts as this frontend's, where its commands wait to be redirected.
+    /// Builds the topology of a sharded cluster, in which every frontend is a master. A shard that
+    /// is moving counts as this frontend's, where its commands wait to be redirected.
     fn of_shards(gateway: &Gateway, roles: &Roles, map: &ShardMap) -> Option<Self> {
         let (all, own_name) = (roles.frontends(), gateway.failover.own_name());
         let asked = all.iter().position(|it| it.name == own_name).filter(|_| !map.places.is_empty())?;
@@ -169,7 +175,7 @@ impl Topology {
         Some(Self { nodes, asked })
     }
 
-    /// Each master, followed by its replicas.
+    /// Iterates over the groups of nodes, each a master followed by its replicas.
     pub(super) fn groups(&self) -> impl Iterator<Item = &[Node]> {
         self.nodes.chunk_by(|_, next| !next.is_master)
     }

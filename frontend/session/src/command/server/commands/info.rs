@@ -57,7 +57,7 @@ fn describe(entry: &Entry, gateway: &Gateway) -> Reply {
     ])
 }
 
-/// As COMMAND INFO has them.
+/// Returns the name under which COMMAND INFO lists a flag.
 fn flag_name(flag: Flag) -> &'static str {
     match flag {
         Flag::Write => "write",
@@ -82,7 +82,7 @@ fn flag_name(flag: Flag) -> &'static str {
     }
 }
 
-/// Everything that [`categories`] can return.
+/// The names of all ACL categories that [`categories`] can return.
 pub(crate) const CATEGORIES: &[&str] = &[
     "keyspace",
     "read",

@@ -14,7 +14,8 @@ use crate::command::table::Entry;
 pub(super) type Flags = &'static [&'static str];
 
 const READ: Flags = &["RO", "access"];
-/// Not the value, only that or what it is.
+/// The key flags of a command that reads only a key's metadata, such as its existence or type, and
+/// not its value.
 const READ_ONLY: Flags = &["RO"];
 const CHANGE: Flags = &["RW", "update"];
 const READ_CHANGE: Flags = &["RW", "access", "update"];
@@ -28,12 +29,12 @@ const SHRINK: Flags = &["RW", "delete"];
 const CHANGE_SHRINK: Flags = &["RW", "update", "delete"];
 const REPLACE: Flags = &["OW", "update"];
 const CREATE: Flags = &["OW", "insert"];
-/// The arguments tell which of the others.
+/// The key flags of a command whose arguments decide whether it reads the key, updates it, or both.
 const VARIABLE: Flags = &["RW", "access", "update", "variable_flags"];
 const VARIABLE_SHRINK: Flags = &["RW", "delete", "variable_flags"];
 
-/// Where Redis says that a command has keys: where to begin to look, and which keys there are from
-/// there.
+/// One key specification of COMMAND INFO: where in a command's arguments the search for keys
+/// begins, how to find them from there, and how they are used.
 struct KeySpec {
     notes: Option<&'static str>,
     flags: Flags,
@@ -43,9 +44,9 @@ struct KeySpec {
 
 enum Begin {
     Index(i16),
-    /// Behind this word, looked for from an index on.
+    /// The keys begin after this keyword, which is searched for from the given argument index on.
     Keyword(&'static str, i16),
-    /// Only the parser can tell.
+    /// Only the command's parser can tell where the keys begin.
     Unknown,
 }
 
@@ -57,7 +58,7 @@ enum Find {
         step: i16,
         limit: i16,
     },
-    /// Their number comes first.
+    /// The keys are preceded by an argument that gives their number.
     Counted {
         step: i16,
     },
@@ -73,7 +74,8 @@ const BY_AND_GET: &str = "For the optional BY/GET keyword. It is marked 'unknown
 const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' because the keyword can appear anywhere in \
                      the argument array";
 
-/// Those that only other arguments lead to.
+/// Returns the specifications of a command's keys whose positions depend on other arguments, such
+/// as a count or a keyword.
 fn searched_keys(entry: &Entry) -> Vec<KeySpec> {
     let counted = |flags, at| vec![KeySpec::new(flags, Begin::Index(at), COUNTED_KEYS)];
     let scripted = |flags, notes| {
@@ -116,7 +118,7 @@ pub(super) fn routed_by(entry: &Entry) -> Keys {
     }
 }
 
-/// Those in the places that the row names.
+/// Returns the specifications of a command's keys at the fixed positions that its row names.
 fn fixed_keys(entry: &Entry) -> Vec<KeySpec> {
     let Keys { first, last, step } = routed_by(entry);
     if first == 0 {
@@ -148,7 +150,8 @@ fn fixed_keys(entry: &Entry) -> Vec<KeySpec> {
     }
 }
 
-/// Of all keys in fixed places, or of the first and of the others where these differ.
+/// Returns the key flags of a command's keys at fixed positions. The second value is set if the
+/// keys after the first have different flags, as the sources of a destination do.
 fn flags_of(entry: &Entry) -> (Flags, Option<Flags>) {
     let flags = match entry.name {
         "bitfield" | "set" => VARIABLE,
@@ -220,7 +223,8 @@ pub(super) fn flags_in(entry: &Entry, words: &[Bytes]) -> impl Iterator<Item = F
     std::iter::once(first).chain(std::iter::repeat(others.unwrap_or(first)))
 }
 
-/// Of a key whose place only the arguments tell.
+/// Returns the key flags for a key whose position only the arguments tell, from the way that the
+/// parsed command accesses it.
 pub(super) fn flags_of_use(access: Access) -> Flags {
     match access {
         Access::Read => READ,
@@ -230,7 +234,7 @@ pub(super) fn flags_of_use(access: Access) -> Flags {
     }
 }
 
-/// Of the keys that are passed to a script.
+/// Returns the key flags of the keys that are passed to a script or function.
 pub(super) fn flags_of_script(is_read_only: bool) -> Flags {
     if is_read_only { READ } else { READ_CHANGE }
 }
@@ -300,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_told_what_becomes_of_it() {
+    fn key_flags_follow_the_command_and_its_options() {
         assert_eq!(flags("SET a 1"), ["OW update"]);
         assert_eq!(flags("SET get 1"), ["OW update"], "a key is no option");
         assert_eq!(flags("SET a 1 get"), ["RW access update"]);

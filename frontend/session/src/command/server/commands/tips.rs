@@ -1,6 +1,7 @@
 //! Tells cluster clients which masters to send a command to, and how to combine their replies.
 
-/// As COMMAND INFO of Redis has them.
+/// Returns a command's tips, such as its request and response policies in a cluster, as COMMAND
+/// INFO of Redis has them.
 pub(super) fn of(command: &str) -> Vec<String> {
     let (request, response) = match command {
         "mget" => ("multi_shard", None),

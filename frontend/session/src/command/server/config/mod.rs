@@ -93,7 +93,8 @@ pub fn changed_parameters(gateway: &Gateway) -> impl Iterator<Item = (String, St
     gateway.parameters.lock().clone().into_iter().map(|(name, value)| (name.to_owned(), value))
 }
 
-/// Skips what this release does not accept.
+/// Applies a saved value of a CONFIG SET parameter. A name or value that this release does not
+/// accept is ignored.
 pub fn restore_parameter(gateway: &Gateway, name: &str, value: &str) {
     if let Some(parameter) = Parameter::find(name.as_bytes())
         && let Ok(value) = check(gateway, parameter, value.as_bytes())
@@ -121,7 +122,8 @@ fn matched(name: &'static str, pattern: &Bytes) -> Option<Bytes> {
     glob_match(pattern, name.as_bytes(), true).then(|| name.into())
 }
 
-/// All or nothing: every pair is checked before the first one is applied.
+/// Runs CONFIG SET. Every pair of name and value is checked before the first is applied, so an
+/// invalid one changes nothing.
 fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);

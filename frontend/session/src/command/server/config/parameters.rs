@@ -23,7 +23,7 @@ type Apply = fn(&Gateway, &str);
 
 enum Get {
     Live(Read),
-    /// The value set last, or this default.
+    /// CONFIG GET returns the value that was set last, or this default if none was.
     Remembered(&'static str),
 }
 
@@ -36,7 +36,7 @@ pub(super) enum Set {
 }
 
 impl Parameter {
-    /// By its name or alias, in any case.
+    /// Looks up a CONFIG parameter by its name or alias, in any case.
     pub(super) fn find(name: &[u8]) -> Option<&'static Self> {
         PARAMETERS
             .iter()
@@ -69,7 +69,8 @@ impl Parameter {
     }
 }
 
-/// Decided when the frontend starts.
+/// Declares a parameter that is decided when the frontend starts, and that CONFIG SET cannot
+/// change.
 const fn fixed(name: &'static str, read: Read) -> Parameter {
     Parameter { name, get: Get::Live(read), set: Set::Never }
 }
@@ -85,7 +86,8 @@ const fn remembered(name: &'static str, default: &'static str, syntax: Syntax) -
     Parameter { name, get: Get::Remembered(default), set: Set::Accepted(syntax, |_, _| {}) }
 }
 
-/// Takes effect.
+/// Declares a parameter that CONFIG SET can change with effect: `syntax` checks a new value, and
+/// `apply` puts it into force.
 const fn live(name: &'static str, read: Read, syntax: Syntax, apply: Apply) -> Parameter {
     Parameter { name, get: Get::Live(read), set: Set::Accepted(syntax, apply) }
 }
@@ -104,7 +106,7 @@ macro_rules! encoding_limit {
 const COUNT: Syntax = Integer(0, i64::MAX);
 const SMALL_COUNT: Syntax = Integer(0, i32::MAX as i64);
 
-/// Sorted by name.
+/// All parameters of CONFIG GET and CONFIG SET, sorted by name.
 pub(super) const PARAMETERS: &[Parameter] = &[
     fixed("acl-pubsub-default", |_| "resetchannels".to_owned()),
     live(
@@ -300,7 +302,8 @@ fn stored_value(gateway: &Gateway, name: &str, default: &str) -> String {
     gateway.parameters.lock().get(name).map_or(default, String::as_str).to_owned()
 }
 
-/// For values whose syntax has been checked.
+/// Parses a parameter's value whose syntax has already been checked, falling back to the type's
+/// default.
 fn parsed<T: FromStr + Default>(value: &str) -> T {
     value.parse().unwrap_or_default()
 }

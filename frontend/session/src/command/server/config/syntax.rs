@@ -6,7 +6,7 @@ use tercet_config::EvictionPolicy;
 #[derive(Clone, Copy)]
 pub(super) enum Syntax {
     YesNo,
-    /// From the first to the second, both included.
+    /// An integer between a minimum and a maximum, both included.
     Integer(i64, i64),
     /// Bytes, with an optional unit such as `mb`.
     Memory,
@@ -51,14 +51,15 @@ fn memory(text: &str) -> Option<i64> {
     digits.parse::<i64>().ok()?.checked_mul(factor)
 }
 
-/// `maxmemory-policy`.
+/// Checks a value of `maxmemory-policy`, and returns it in its normal form.
 pub(super) fn eviction_policy(text: &str) -> Result<String, String> {
     let policy: EvictionPolicy =
         text.parse().map_err(|expected| format!("argument(s) must be {expected}"))?;
     Ok(policy.to_string())
 }
 
-/// `save`: pairs of seconds and changes.
+/// Checks a value of the parameter `save`, which is pairs of seconds and changes, and returns it in
+/// its normal form.
 pub(super) fn save_points(text: &str) -> Result<String, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let is_point = |pair: &[&str]| match pair {
@@ -74,7 +75,8 @@ pub(super) fn save_points(text: &str) -> Result<String, String> {
     }
 }
 
-/// `latency-tracking-info-percentiles`.
+/// Checks a value of `latency-tracking-info-percentiles`, a list of numbers from 0 to 100, and
+/// returns it in its normal form.
 pub(super) fn percentiles(text: &str) -> Result<String, String> {
     let percentile = |word: &str| match word.parse::<f64>() {
         Ok(value) if (0.0..=100.0).contains(&value) => Ok(value.to_string()),
