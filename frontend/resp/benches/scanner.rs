@@ -6,7 +6,7 @@ use divan::counter::{BytesCount, ItemsCount};
 use tercet_resp::scanner::{Limits, Scanner};
 
 const LIMITS: Limits = Limits { authenticated: true, bulk_bytes_max: 64 << 20, command_bytes_max: 512 << 20 };
-/// Commands that have come together.
+/// The number of commands in each benchmark's pipelined input.
 const PIPELINE: usize = 64;
 /// The size of a small read from the network.
 const CHUNK_BYTES: usize = 1448;
@@ -28,7 +28,7 @@ fn gets() -> Vec<u8> {
     (0..PIPELINE).flat_map(one).collect()
 }
 
-/// Takes out all commands that are whole; how many they were.
+/// Takes all complete commands out of `input`, and returns their number.
 fn scan(scanner: &mut Scanner, input: &mut BytesMut) -> usize {
     let mut commands = 0;
     while scanner.next(input, &LIMITS).expect("it is RESP").is_some() {
@@ -55,7 +55,8 @@ fn pipelined_set(bencher: Bencher<'_, '_>, value_bytes: usize) {
     measure(bencher, &sets(value_bytes));
 }
 
-/// The same bytes, but in pieces: no byte may be looked at twice.
+/// Scans pipelined SETs that arrive in small pieces. The cost should not rise, since the scanner
+/// looks at no byte twice.
 #[divan::bench(args = [1024, 128 << 10])]
 fn set_in_pieces(bencher: Bencher<'_, '_>, value_bytes: usize) {
     let bytes = sets(value_bytes);

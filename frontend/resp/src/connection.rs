@@ -43,22 +43,25 @@ use super::push::{Pusher, send_before_reply};
 use super::scanner::{Limits, Scanner};
 use super::socket::{PIPELINE_TOO_LONG, READ_BYTES, Transport, read_into};
 
-/// This much input is read behind a blocked command. The client may have to finish sending before it can end
-/// the wait, and a client that has left is noticed only at the end of its input.
+/// The most input, in bytes, that is read behind a blocked command. The client may have to finish
+/// sending before it can end the wait, and a client that has left is noticed only at the end of its
+/// input.
 const BLOCKED_INPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// About what RESP adds to each word of a command.
+/// The approximate number of bytes of RESP framing around each word of a command.
 const WORD_FRAME_BYTES: usize = 7;
-/// Output from this size on is sent though more replies are ready.
+/// The size of buffered output, in bytes, at which it is sent even though more replies are ready.
 const FLUSH_BYTES: usize = 64 * 1024;
-/// Longer replies are encoded in slices of this size, one in each step.
+/// The size, in bytes, above which a reply is encoded in slices. Each step of the connection
+/// encodes one slice of this size.
 const SLICE_BYTES: usize = 128 * 1024;
-/// Steps without a pause; then other connections of the thread have their turn.
+/// The maximum number of steps in one poll of a connection, after which it yields to the thread's
+/// other connections.
 const STEPS_MAX: usize = 8;
-/// They also have their turn once this connection's commands have computed for this long.
+/// How long a connection's commands may compute in one poll before it yields to the thread's other
+/// connections.
 const TURN_MAX: Duration = Duration::from_millis(1);
-/// After a protocol error the connection is closed for writing, and what still arrives is thrown
-/// away for this long: closing at once would reset the connection, and the error might never be
-/// read.
+/// How long a connection discards input after it has sent a protocol error and closed its writing
+/// side. Closing at once would reset the connection, and the client might never read the error.
 const LINGER: Duration = Duration::from_secs(1);
 
 const TOO_MUCH: &str = "BUSY too many bytes of incomplete commands are held; nothing was done";
@@ -66,12 +69,13 @@ const TOO_MUCH: &str = "BUSY too many bytes of incomplete commands are held; not
 /// Why a connection ended.
 #[derive(Debug)]
 pub enum End {
-    /// By the client, by QUIT, or by the server's shutdown.
+    /// The connection was closed in order: by the client, by QUIT, or by the server's shutdown.
     Closed,
-    /// CLIENT KILL, or the end of the time to drain.
+    /// The connection was cut off, for example by CLIENT KILL, or because it was still busy when
+    /// the time for a shutdown ran out.
     Killed,
     Protocol,
-    /// Spoke HTTP.
+    /// The client sent an HTTP request to the RESP port.
     CrossProtocol,
     /// The client has fallen too far behind with reading its replies or messages.
     SlowReader,
@@ -82,15 +86,17 @@ pub enum End {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Input {
     Open,
-    /// No further command is read; the rest is answered.
+    /// No further command is read, but the commands that have started are still answered.
     Closed,
-    /// As `Closed`, and the end is [`End::Protocol`].
+    /// The input was refused, for example for a protocol error. Started commands are still
+    /// answered, and the connection then ends with [`End::Protocol`].
     Broken,
     /// The transport has dropped the rest of the input. The end is [`End::SlowReader`].
     Overflowed,
 }
 
-/// See the module.
+/// One client's RESP connection over the transport `S`. It scans commands from the input, starts
+/// them through the dispatcher, and writes their replies in order.
 pub struct Connection<S> {
     stream: S,
     registration: Registration,
@@ -99,14 +105,16 @@ pub struct Connection<S> {
     input: BytesMut,
     input_state: Input,
     held: Option<Command>,
-    /// Every command has started, and the socket had no more.
+    /// Whether the last read found the socket empty, with every earlier command already started. If
+    /// so, the next input is known to be freshly sent.
     has_caught_up: bool,
     output: Output,
     /// A reply that is partly encoded. Nothing else is read, started or answered meanwhile.
     long_reply: Option<Box<(Slices, Reserved)>>,
     output_peak: usize,
     pusher: Pusher,
-    /// This connection's share of [`Gateway::partial_bytes`].
+    /// The bytes of this connection's incomplete and waiting commands, as last reported to
+    /// [`Gateway::partial_bytes`].
     partial_bytes: usize,
     intake: Intake,
     timer: Option<Pin<Box<Sleep>>>,
@@ -140,8 +148,8 @@ impl<S: Transport> Connection<S> {
         }
     }
 
-    /// Serves the connection until it ends. Dropping the future abandons it: what was started goes
-    /// on, unanswered.
+    /// Serves the connection until it ends, and returns why it did. Dropping the future abandons
+    /// the connection: started commands go on, but are not answered.
     pub async fn run(mut self) -> End {
         std::future::poll_fn(|cx| self.poll(cx)).await
     }
@@ -213,7 +221,8 @@ impl<S: Transport> Connection<S> {
         Poll::Pending
     }
 
-    /// Why the connection has to end without sending its output.
+    /// Returns the reason why the connection must end at once, without sending its output, if there
+    /// is one.
     fn forced_end(&self) -> Option<End> {
         let client = &self.registration.client;
         if client.is_killed() {
@@ -225,8 +234,9 @@ impl<S: Transport> Connection<S> {
         }
     }
 
-    /// A client that has sent a whole transaction has no use for its QUEUEDs before the result.
-    /// Sending them together saves a system call at both ends.
+    /// Returns whether the output may be held back because it is only the OK and QUEUED replies of
+    /// a transaction whose EXEC is running. The client has no use for them before the result, and
+    /// sending them together saves a system call at both ends.
     fn output_can_wait(&self) -> bool {
         const QUEUED: &[u8] = b"+QUEUED\r\n";
         let is_queued = |rest: &[u8]| rest.chunks(QUEUED.len()).all(|reply| reply == QUEUED);
@@ -289,7 +299,8 @@ impl<S: Transport> Connection<S> {
         }
     }
 
-    /// Neither a hand-over nor the move of a shard waits for a slow reader.
+    /// Returns whether more replies may be encoded. A full output buffer normally stops that, but
+    /// not during a hand-over or the move of a shard, which must not wait for a slow reader.
     fn may_add_output(&self) -> bool {
         !self.output.is_full() || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
     }
@@ -383,7 +394,8 @@ impl<S: Transport> Connection<S> {
             }
         }
         if self.output.is_full() {
-            // Its timer would fire again and again while it cannot be offered.
+            // The held command cannot be offered while the output is full, so its timer would fire
+            // again and again.
             self.held.as_mut().map(Command::resume);
         }
         self.dispatcher.pause();
@@ -393,7 +405,8 @@ impl<S: Transport> Connection<S> {
         progress
     }
 
-    /// The next whole command of the input. A protocol error becomes the last reply.
+    /// Takes the next complete command off the input, if there is one. A protocol error closes the
+    /// input, and becomes the connection's last reply.
     fn scan(&mut self) -> Option<Vec<Bytes>> {
         if self.input.is_empty() {
             return None;
@@ -416,7 +429,8 @@ impl<S: Transport> Connection<S> {
 
     // Bytes.
 
-    /// Returns whether the input has grown or ended.
+    /// Reads from the transport, if the connection has room for more input. Returns whether the
+    /// input has grown or ended.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> bool {
         // While a command is blocked or paused, reading tells whether the client is still there.
         let (client, gateway) = (&self.registration.client, &self.dispatcher.gateway);
@@ -497,7 +511,8 @@ impl<S: Transport> Connection<S> {
 
     // Waiting.
 
-    /// Ready when a deadline has passed; gives idle memory back otherwise.
+    /// Polls the connection's earliest deadline, and is ready when it has passed. A connection
+    /// without a deadline releases its idle buffers instead.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let paused = self.held.as_ref().and_then(|held| held.retry_at);
         let is_in_line = self.held.as_ref().is_some_and(|held| held.waiting_bytes > 0);
@@ -564,8 +579,9 @@ impl<S> Drop for Connection<S> {
     }
 }
 
-/// The start of an HTTP request, or its second line: somebody makes a browser speak to a store
-/// (cross-protocol scripting). As in Redis it is not answered.
+/// Returns whether a command name is really the start of an HTTP request, or of its second line.
+/// Such input suggests that a browser is being made to attack the store (cross-protocol scripting).
+/// As in Redis, it is not answered.
 fn speaks_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }

@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 
-/// The words of a line; `None` when a quote is not closed, or closed in the middle of a word.
+/// Splits an inline command into its words. Returns `None` if a quote is not closed, or is closed
+/// in the middle of a word.
 pub(super) fn split(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -37,7 +38,8 @@ fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-/// Appends the text up to the closing quote; what follows the quote.
+/// Appends the unescaped text up to the closing `quote` to `word`, and returns the input after that
+/// quote. Returns `None` if the quote is not closed.
 fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         rest = match rest {

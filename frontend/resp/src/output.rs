@@ -1,4 +1,7 @@
-//! Output waiting to be sent to a client.
+//! Buffers the encoded replies and pushes of one connection until the client takes them.
+//!
+//! A full buffer is the connection's signal to stop starting commands, so a client that reads
+//! slowly is slowed down instead of using more memory.
 
 use std::io;
 use std::pin::Pin;
@@ -8,14 +11,15 @@ use bytes::{Buf, BytesMut};
 
 use crate::socket::Transport;
 
-/// While more than this waits to be sent, no reply is added and no command is started.
+/// The size of a connection's unsent output, in bytes, from which no reply is added and no command
+/// is started.
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 
-/// See the module.
+/// The encoded replies and pushes that wait to be sent to one client.
 #[derive(Default)]
 pub struct Output {
     pub buf: BytesMut,
-    /// Set from a write that has to wait for the client until all output is sent.
+    /// Whether a write has had to wait for the client since the output was last empty.
     is_stalled: bool,
     /// Whether the stream still buffers bytes that it has accepted, as TLS does.
     is_flushing: bool,
@@ -59,7 +63,7 @@ impl Output {
         Ok(taken)
     }
 
-    /// Gives memory back if nothing waits.
+    /// Frees the buffer's memory if no output is waiting.
     pub fn shrink(&mut self) {
         if self.buf.is_empty() {
             self.buf = BytesMut::new();

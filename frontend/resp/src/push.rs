@@ -1,4 +1,5 @@
-//! From a client's inbox to its output.
+//! Encodes a client's pushes, such as published messages, invalidations and MONITOR lines, and
+//! moves them from its inbox to its output.
 
 use bytes::BytesMut;
 use tercet_commands::Reply;
@@ -6,7 +7,8 @@ use tercet_hub::inbox::{Inbox, Push};
 use tercet_session::encode::{encode, encode_push_of_strings, message_words};
 use tercet_session::{Session, Version};
 
-/// Pushes stay in the inbox, where receivers share them, while this much waits to be sent.
+/// The size of a connection's unsent output, in bytes, from which further pushes stay in its inbox.
+/// There, all receivers share one copy of each.
 const OUTPUT_BYTES_MAX: usize = 64 * 1024;
 /// The channel on which a RESP2 client receives invalidations.
 const INVALIDATIONS: &str = "__redis__:invalidate";
@@ -14,7 +16,7 @@ const INVALIDATIONS: &str = "__redis__:invalidate";
 /// Sends pushes in rounds, so that a steady flow of messages cannot starve a client's commands.
 #[derive(Default)]
 pub(super) struct Pusher {
-    /// Pushes that are left of this round.
+    /// The number of pushes that remain to be sent in the current round.
     due: usize,
 }
 
@@ -57,7 +59,7 @@ fn encode_push(push: &Push, session: &Session, out: &mut BytesMut) {
             Version::Resp2 if session.is_subscribed => {
                 vec![Reply::bulk("message"), Reply::bulk(INVALIDATIONS), keys]
             }
-            // The client would take it for a reply.
+            // A RESP2 client that is not subscribed would take the invalidation for a reply.
             Version::Resp2 => return,
         };
         encode(&Reply::Push(items), version, out);

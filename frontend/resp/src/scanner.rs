@@ -18,7 +18,8 @@ use tercet_commands::parse_i64;
 
 use super::inline;
 
-/// The longest inline command and the longest length line.
+/// The maximum length, in bytes, of an inline command, and of a line that announces the length of
+/// an array or a bulk string.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 /// The most arguments of a command: enough for a million keys with their values.
 pub const ARGS_MAX: usize = 4 * 1024 * 1024;
@@ -26,17 +27,19 @@ pub const ARGS_MAX: usize = 4 * 1024 * 1024;
 pub const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 /// The longest argument before AUTH.
 pub const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
-/// Arguments from this size on share the read buffer; smaller ones are copied, so that a key that
-/// lives on for a while does not keep a whole buffer alive.
+/// The size, in bytes, from which an argument shares the read buffer. Smaller ones are copied, so
+/// that a long-lived key does not keep a whole buffer alive.
 const SHARED_BULK_BYTES_MIN: usize = 64 * 1024;
 /// Arguments up to this size are copied into a chunk that they share: most commands are made of
 /// nothing else, and an allocation for each word would cost more than all the rest of scanning.
 /// Keeping such a word keeps its whole chunk in memory.
 const SMALL_BULK_BYTES_MAX: usize = 128;
 const CHUNK_BYTES: usize = 512;
-/// The most arguments that room is made for before they have come.
+/// The maximum number of argument slots that are allocated on the strength of a command's announced
+/// length, before the arguments arrive.
 const ARGS_RESERVED_MAX: usize = 8;
-/// An argument's overhead beside its bytes.
+/// The memory, in bytes, that each argument takes besides its content. It counts towards the limit
+/// on a command's size.
 const ARG_OVERHEAD_BYTES: usize = std::mem::size_of::<Bytes>();
 
 /// The current limits on a connection's input.
@@ -44,11 +47,12 @@ const ARG_OVERHEAD_BYTES: usize = std::mem::size_of::<Bytes>();
 pub struct Limits {
     pub authenticated: bool,
     pub bulk_bytes_max: usize,
-    /// All arguments of one command together.
+    /// The maximum total size of one command's arguments in bytes, including the overhead of each.
     pub command_bytes_max: usize,
 }
 
-/// The stream makes no sense from here on; the connection ends after this answer.
+/// A violation of the protocol or of a limit in a client's input. The rest of the input cannot be
+/// parsed, so the connection ends after this error is sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     #[error("ERR Protocol error: invalid multibulk length")]
@@ -79,22 +83,26 @@ pub enum ProtocolError {
 enum State {
     Start,
     BulkHeader,
-    /// The argument's length.
+    /// The scanner awaits the content of an argument of this many bytes.
     Bulk(usize),
 }
 
-/// See the module.
+/// An incremental parser that takes RESP arrays and inline commands off a client's input. It keeps
+/// its place within an incomplete command between reads.
 #[derive(Debug)]
 pub struct Scanner {
     state: State,
     args: Vec<Bytes>,
-    /// Room for small arguments.
+    /// The unused rest of the buffer into which small arguments are copied, so that they share one
+    /// allocation.
     chunk: BytesMut,
-    /// Arguments of the current command still to come.
+    /// The number of arguments of the current command that have not arrived yet.
     missing: usize,
-    /// Bytes at the buffer's start known to hold no line end.
+    /// The number of bytes at the start of the input that are known to hold no line end, and need
+    /// not be searched again.
     searched: usize,
-    /// Bytes of the current command's arguments so far.
+    /// The size of the current command so far, in bytes: the announced length of each argument,
+    /// plus its overhead.
     weight: usize,
 }
 
@@ -112,10 +120,10 @@ impl Default for Scanner {
 }
 
 impl Scanner {
-    /// The next command (its name first, never empty), taken off the buffer; `None`: more bytes are
-    /// needed.
+    /// Takes the next complete command off `buf`, and returns its words: never empty, and with the
+    /// name first. Returns `Ok(None)` if more input is needed.
     ///
-    /// After an error the stream is lost: do not call again.
+    /// After an error the rest of the input cannot be parsed, so this must not be called again.
     pub fn next(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         loop {
             let complete = match self.state {
@@ -137,7 +145,8 @@ impl Scanner {
         }
     }
 
-    /// Bytes of arguments kept outside the buffer. An argument that is only announced takes none.
+    /// Returns the bytes that the scanner holds for the arguments of an incomplete command, outside
+    /// the input buffer. The content of an argument that is only announced does not count.
     pub fn held_bytes(&self) -> usize {
         if let State::Bulk(announced) = self.state { self.weight - announced } else { self.weight }
     }
@@ -198,7 +207,9 @@ impl Scanner {
         Ok(true)
     }
 
-    /// The number after the first byte of a complete line, if it is one, and the line's length.
+    /// Parses a line such as `*3` or `$5` at the start of `buf`, without consuming it. Returns
+    /// `None` if the line is incomplete, and otherwise its number (`None` if invalid) and its
+    /// length without CRLF.
     #[inline]
     fn length_line(
         &mut self,
@@ -228,7 +239,8 @@ impl Scanner {
             false => (self.copy(&buf[..len]), len + 2),
         };
         if self.args.is_empty() {
-            // As many as are announced, but for commands that announce more than most have.
+            // Reserve a slot for each announced argument, but only up to a typical command's
+            // number.
             self.args = Vec::with_capacity(self.missing.min(ARGS_RESERVED_MAX));
         }
         self.args.push(arg);
@@ -283,7 +295,8 @@ impl Scanner {
     }
 }
 
-/// The inverse of [`Scanner::next`].
+/// Appends a command to `out` as a RESP array of bulk strings, from which [`Scanner::next`] reads
+/// the same words.
 pub(super) fn write_command(words: &[Bytes], out: &mut BytesMut) {
     write_words(words.len(), words, out);
 }
@@ -315,7 +328,8 @@ mod tests {
         Limits { authenticated: true, bulk_bytes_max: 1024 * 1024, command_bytes_max: 4 * 1024 * 1024 };
     const BEFORE_AUTH: Limits = Limits { authenticated: false, ..LIMITS };
 
-    /// All commands of a stream that arrives in these chunks, and how it ended.
+    /// Scans input that arrives in the given chunks. Returns all its commands, and the error that
+    /// ended it, if any.
     fn scan<'a>(
         chunks: impl IntoIterator<Item = &'a [u8]>,
         limits: &Limits,
@@ -471,7 +485,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_at_all_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..512)) {
+        fn arbitrary_input_causes_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..512)) {
             let (_, whole) = scan([&bytes[..]], &LIMITS);
             let (_, pieces) = scan(bytes.chunks(3), &LIMITS);
             prop_assert_eq!(whole, pieces);

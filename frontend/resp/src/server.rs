@@ -1,4 +1,6 @@
-//! The listener: accepts connections, refuses what it must, ends in order.
+//! The RESP listener. It accepts clients, refuses those that exceed `maxclients` or that protected
+//! mode keeps out, and serves each of the others in a task of its own. At shutdown it gives
+//! commands in flight a limited time to finish.
 
 use std::io;
 use std::net::IpAddr;
@@ -24,7 +26,8 @@ use super::socket::{READ_AHEAD_BYTES_MAX, Socket};
 
 /// How long commands in flight may take at shutdown, beyond the request's own time-out.
 const DRAIN_EXTRA: Duration = Duration::from_secs(1);
-/// After a failed accept (no file descriptors left) the next try waits.
+/// The pause before the listener tries again after a failed accept, as when the process has no file
+/// descriptors left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -133,7 +136,8 @@ pub async fn accept(listener: Listener, mut serve: impl FnMut(Stream, Peer)) {
     }
 }
 
-/// Counts a new client. The error is the reply that it gets before it is closed.
+/// Counts a new client in the statistics, and decides whether it may connect. On a refusal, the
+/// error is the RESP reply to send before closing the connection.
 pub fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), &'static [u8]> {
     gateway.stats.connections.fetch_add(1, Ordering::Relaxed);
     let remote = peer.ip().unwrap_or(IpAddr::from([0; 4]));
@@ -146,8 +150,9 @@ pub fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), &'static [u8]> {
     Err(text)
 }
 
-/// Why a client is not let in: the text for it and the label for the metric. Protected mode looks
-/// at where the client comes from, as Redis does, so the host itself is served on any bind.
+/// Returns why a client from `remote` must be refused, as the reply to send and the label for the
+/// metric, or `None` to let it in. As in Redis, protected mode looks at the client's address, so
+/// local clients are served on any bound address.
 fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static str)> {
     if gateway.clients.len() >= gateway.clients_max.load(Ordering::Relaxed) {
         return Some((TOO_MANY_CLIENTS, "limit"));
@@ -180,7 +185,7 @@ pub fn report_slow_reader(remote: &str) {
     metrics::CLIENTS_REFUSED.counter(&["slow_reader"]).increment(1);
 }
 
-/// Counts a connection while it lives.
+/// A guard that counts one RESP connection in the gauge of clients until it is dropped.
 pub struct Connected(::metrics::Gauge);
 
 impl Connected {

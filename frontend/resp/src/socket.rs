@@ -87,7 +87,8 @@ impl<T: Transport> Transport for &mut T {
 pub struct Socket<S> {
     stream: S,
     backlog: Backlog,
-    /// Set from a write that has to wait until the next complete flush.
+    /// The deadline and progress of a client that is not reading its output. It is set from a write
+    /// that has to wait until the next complete flush.
     stall: Option<Box<Stall>>,
     is_logged_in: bool,
     /// Whether the client has exceeded the budget. If so, the backlog is empty and stays so.
@@ -97,12 +98,13 @@ pub struct Socket<S> {
 
 /// The input that was read ahead, in the chunks in which it was read.
 struct Backlog {
-    /// No chunk is empty.
+    /// The input that was read ahead, oldest first. No chunk is empty.
     chunks: VecDeque<BytesMut>,
     /// The memory that the chunks take.
     bytes: usize,
     budget: Budget,
-    /// Covers `bytes` beyond [`PARTIAL_BYTES_FREE`], except perhaps for the last chunk.
+    /// This socket's share of the budget for reading ahead. It covers `bytes` beyond
+    /// [`PARTIAL_BYTES_FREE`], except perhaps for the last chunk.
     reserved: Reserved,
 }
 
@@ -171,7 +173,8 @@ impl Stall {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
-    /// All sockets of a frontend share one `budget` of [`READ_AHEAD_BYTES_MAX`].
+    /// Wraps a client's stream. All sockets of a frontend must share one `budget` of
+    /// [`READ_AHEAD_BYTES_MAX`] for the input that they read ahead.
     pub fn new(stream: S, budget: Budget) -> Self {
         let backlog = Backlog { chunks: VecDeque::new(), bytes: 0, budget, reserved: Reserved::default() };
         Self { stream, backlog, stall: None, is_logged_in: false, is_refused: false, is_abandoned: false }
@@ -293,7 +296,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Socket<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Also drops the backlog and the refusal, so that a caller that lingers reads from the stream itself.
+    /// Flushes the output and closes the writing side. Also drops the backlog and the refusal, so
+    /// that a caller that lingers reads from the stream itself.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.as_mut().poll_flush(cx))?;
         let this = self.get_mut();

@@ -1,4 +1,7 @@
-//! A connection after SYNC or PSYNC, whose output comes from another task.
+//! The part of a connection that serves SYNC and PSYNC.
+//!
+//! After these commands the output is a snapshot or a replication stream, which another task
+//! produces in chunks. A follower's input is only acknowledgements.
 
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -6,12 +9,14 @@ use std::time::Instant;
 use super::{Connection, Input};
 use crate::socket::Transport;
 
-/// A standby keeps a follower's acknowledgements, since no other frontend could continue behind them. After so many
-/// bytes the connection ends, and the follower continues on a new one.
+/// The number of bytes of acknowledgements after which a follower's connection through a standby is
+/// ended; the follower continues on a new one. The standby has to keep all of them, since no other
+/// frontend could continue behind them.
 const RELAYED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 impl<S: Transport> Connection<S> {
-    /// Returns whether it has got anywhere.
+    /// Moves the ready chunks of a snapshot or replication stream to the output, while that has
+    /// room. Returns whether it moved a chunk or ended the download.
     pub(super) fn take_download(&mut self, cx: &mut Context<'_>) -> bool {
         if self.dispatcher.session.download.is_some() && self.stream.is_abandoned() {
             self.end_download();
@@ -41,7 +46,8 @@ impl<S: Transport> Connection<S> {
         self.dispatcher.session.follower.is_some()
     }
 
-    /// Takes a follower's acknowledgements. Its stream never ends by itself, so it ends with the input.
+    /// Passes the acknowledgements in a follower's input to the session. Ends the replication
+    /// stream when the input ends, since the stream never ends by itself.
     pub(super) fn hear_follower(&mut self) {
         while let Some(words) = self.scan() {
             self.dispatcher.session.hear_follower(&words);

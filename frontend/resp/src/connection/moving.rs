@@ -25,16 +25,20 @@ use crate::scanner::write_command;
 use crate::socket::Transport;
 
 pub(super) struct Moving<S> {
-    /// False for the connections of REST requests, which end where they began.
+    /// Whether the connection can be handed over to another gateway. It is false for the
+    /// connections of REST requests, which end where they began.
     is_movable: bool,
     verdicts: VecDeque<(Verdict, Option<CommandOutcome>)>,
-    /// For the command that was scanned last.
+    /// The verdict on the command that was scanned last, with its outcome according to the
+    /// receipts. It is `None` if no other frontend has seen that command.
     verdict: Option<(Verdict, Option<CommandOutcome>)>,
-    /// A command that was started here and had no effect. It runs again at the next gateway.
+    /// The words of a command that was started here and failed without effect. The command runs
+    /// again at the next gateway.
     taken_back: Option<Vec<Bytes>>,
-    /// What a local connection came with, for as long as its commands have verdicts.
+    /// The hand-over with which a local connection arrived. It is kept while commands with verdicts
+    /// remain, so that their doubts can be passed on if the connection moves again.
     arrived_with: Option<Box<Handover>>,
-    /// Set if the client is connected to a standby.
+    /// The state of the relay, if the client is connected to a standby that forwards its bytes.
     pub(super) relay: Option<Box<Relay<S>>>,
 }
 
@@ -93,8 +97,8 @@ impl<S> Hooks for Moving<S> {
     }
 }
 
-/// Runs [`ReceiptLog::fence`]. A failure makes the client's writes uncertain, so it tries again where that
-/// can help.
+/// Runs [`ReceiptLog::fence`], and returns its reply, or `None` if it fails. A failure makes the
+/// client's writes uncertain, so transient errors are retried until the slow timeout.
 async fn fence(receipts: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
     const RETRY_AFTER: Duration = Duration::from_millis(20);
     let deadline = Instant::now() + gateway.config.slow_timeout;
@@ -117,7 +121,9 @@ pub(super) struct Relay<S> {
 }
 
 impl<S: Transport> Connection<S> {
-    /// A connection that may end with [`End::Moved`]. `None` if its session cannot be continued.
+    /// Creates a connection that can be handed over ([`End::Moved`]), continuing the session in
+    /// `arrival` if there is one. It looks up the receipts of commands that a lost frontend may
+    /// have run. Returns `None` if the session cannot be continued.
     pub async fn arrive(stream: S, gateway: Arc<Gateway>, peer: Peer, arrival: Arrival) -> Option<Self> {
         let mut this = match arrival.session {
             None => Self::new(stream, gateway.clone(), gateway.clients.enter(peer)),
@@ -144,8 +150,9 @@ impl<S: Transport> Connection<S> {
         Some(this)
     }
 
-    /// Serves a local client, beginning with bytes that were already read or are still to be
-    /// written. After [`End::Moved`], both arguments hold what the next gateway has to begin with.
+    /// Serves a client that is connected to this frontend itself, beginning with the input in
+    /// `handover` and the unsent `output`. After [`End::Moved`], both arguments hold the state with
+    /// which the next gateway has to begin.
     pub fn run_local(mut self, handover: &mut Handover, output: &mut Output) -> impl Future<Output = End> {
         self.moving.arrived_with = (!self.moving.verdicts.is_empty()).then(|| Box::new(handover.clone()));
         self.dispatcher.routing.sent_since.take_if(|_| handover.has_unanswered_input());
@@ -206,7 +213,9 @@ impl<S: Transport> Connection<S> {
             || self.moving.taken_back.is_some()
     }
 
-    /// One step on the way out of a gateway that is leaving service.
+    /// Takes one step towards leaving a gateway that is going out of service: interrupts a blocked
+    /// command, waits for the replies, and then sends the remaining pushes. Returns the
+    /// connection's end once it can move or must be killed.
     pub(super) fn leave(&mut self) -> Option<End> {
         if self.dispatcher.session.download.is_some() {
             return Some(End::Killed);
@@ -263,7 +272,9 @@ impl<S: Transport> Connection<S> {
         true
     }
 
-    /// Notes a scanned command, and returns it unless it only had to be queued again.
+    /// Records that a command has been scanned, and takes its verdict. Returns its words for
+    /// execution, or `None` if an earlier frontend had answered QUEUED and it only had to be queued
+    /// again.
     pub(super) fn scanned(&mut self, words: Vec<Bytes>) -> Option<Vec<Bytes>> {
         if let Some(relay) = &mut self.moving.relay {
             relay.ledger.scanned(self.input.len());
@@ -293,8 +304,9 @@ impl<S: Transport> Connection<S> {
         }
     }
 
-    /// Call it whenever replies or pushes were added to the output. `has_pushed_all`: no push is
-    /// left that could be the answer to a command.
+    /// Advances the resume point of a relayed connection. Must be called whenever replies or pushes
+    /// were added to the output. `has_pushed_all` says that no push is left that could be the
+    /// answer to a command.
     pub(super) fn mark_resume_point(&mut self, has_pushed_all: bool) {
         let Some(Relay { ledger, .. }) = self.moving.relay.as_deref_mut() else { return };
         if self.input_state != Input::Open || self.dispatcher.session.download.is_some() {

@@ -1,4 +1,9 @@
-//! Works out the resume points of a relayed connection. Offsets count bytes since it arrived.
+//! Works out the resume points of a connection that a standby relays.
+//!
+//! A resume point tells the standby how much input has been answered and what the session was then,
+//! so that another frontend can continue from there. The connection reports each read, scan, start,
+//! reply and write to its [`Ledger`]. All offsets count bytes since the connection arrived at this
+//! gateway.
 
 use std::collections::VecDeque;
 
@@ -10,7 +15,8 @@ use tercet_session::{ReplyMode, Session};
 use super::ResumePoint;
 use super::saved::{self, SavedSession};
 
-/// A change of the session that is known in advance, so that the next command need not wait for it.
+/// A MULTI or EXEC whose effect on the session is known in advance, so that the next command need
+/// not wait for the session to be saved.
 #[derive(Clone, Copy)]
 enum Bracket {
     Multi,
@@ -19,39 +25,47 @@ enum Bracket {
 
 /// A command that has been scanned, and is not answered yet.
 struct Unanswered {
-    /// Where the command ends in the input.
+    /// The offset in the input at which this command ends.
     end: usize,
     bracket: Option<Bracket>,
-    /// The reply mode that the command leaves behind. `None` until it has started.
+    /// The session's CLIENT REPLY mode after this command, or `None` until the command has started.
     reply_mode: Option<ReplyMode>,
 }
 
-/// Whether a command leaves the session as it is.
+/// Returns whether a command leaves the session's state unchanged, so that the session need not be
+/// saved after it.
 fn is_plain(entry: &Entry) -> bool {
     entry.is_data() || entry.is_transactional() || entry.name == "ping"
 }
 
+/// Tracks how much of a relayed connection's input is answered, and the session at that point, to
+/// produce the resume points for its standby.
 #[derive(Default)]
 pub(crate) struct Ledger {
     read: usize,
-    /// Where the last scanned command ends.
+    /// The offset in the input at which the last scanned command ends.
     pub(crate) scanned: usize,
     unanswered: VecDeque<Unanswered>,
     answered: usize,
-    /// Where the commands begin that wait for EXEC.
+    /// The offset in the input at which the commands that wait for EXEC begin, or `None` outside
+    /// MULTI.
     queue_start: Option<usize>,
-    /// The last started command may have changed the session.
+    /// Whether the last started command may have changed the session, so that the saved copy is out
+    /// of date.
     is_dirty: bool,
     touched_names: Vec<Bytes>,
     touched_all_names: bool,
-    /// As of the last answered command, unless that one has made it dirty.
+    /// The saved session as of the last answered command. It is out of date if that command has set
+    /// `is_dirty`.
     session: SavedSession,
-    /// As of the last mark.
+    /// The session as it was last put into a resume point, kept so that an unchanged session is not
+    /// sent again.
     marked_session: Option<SavedSession>,
-    /// The sum of all `done` so far, including that of `next`.
+    /// The number of input bytes that all resume points so far report as done, including `next`.
     done: usize,
     next: ResumePoint,
-    /// Where `next` belongs in the output.
+    /// The offset in the output up to which the `next` resume point accounts for the replies. The
+    /// point is sent when exactly that much has been written.
     next_at: usize,
     written: usize,
 }
@@ -65,23 +79,27 @@ impl Ledger {
         self.read += bytes;
     }
 
-    /// The input behind the last command that has got a place here.
+    /// Returns the number of bytes of input that have been read past the last command that was
+    /// reported to [`Self::scanned`].
     pub(crate) fn unscanned(&self) -> usize {
         self.read - self.scanned
     }
 
-    /// A command has been scanned, and `rest` bytes of input follow it.
+    /// Records that a command has been scanned, and that `rest` bytes of the input read so far
+    /// follow it.
     pub(crate) fn scanned(&mut self, rest: usize) {
         self.scanned = self.read - rest;
         self.unanswered.push_back(Unanswered { end: self.scanned, bracket: None, reply_mode: None });
     }
 
-    /// All input is scanned. Empty lines at its end count as part of the previous command.
+    /// Records that all input has been scanned. Empty lines at its end count as part of the
+    /// previous command.
     pub(crate) fn scanned_all(&mut self) {
         *self.unanswered.back_mut().map_or(&mut self.answered, |last| &mut last.end) = self.read;
     }
 
-    /// The oldest command has been answered.
+    /// Records that the oldest unanswered command has been answered, and applies its known effects
+    /// to the saved session.
     pub(crate) fn answered(&mut self) {
         let Some(Unanswered { end, bracket, reply_mode }) = self.unanswered.pop_front() else { return };
         self.answered = end;
@@ -96,7 +114,8 @@ impl Ledger {
         }
     }
 
-    /// Call it before a command runs.
+    /// Records how the last scanned command may change the session and its subscriptions. Must be
+    /// called before the command runs.
     pub(crate) fn runs(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
         let bracket = match (entry.name, &session.multi) {
             ("multi", None) => Some(Bracket::Multi),
@@ -118,7 +137,8 @@ impl Ledger {
         }
     }
 
-    /// Call it when the last scanned command has been started, queued or refused.
+    /// Records the reply mode that the last scanned command leaves behind. Must be called when that
+    /// command has been started, queued or refused.
     pub(crate) fn started(&mut self, session: &Session) {
         if let Some(last) = self.unanswered.back_mut() {
             last.reply_mode = Some(session.reply_mode);
@@ -132,17 +152,20 @@ impl Ledger {
         }
     }
 
-    /// For changes that [`Self::runs`] cannot foresee, such as a refusal that breaks a transaction.
+    /// Marks the saved session as out of date after a change that [`Self::runs`] cannot foresee,
+    /// such as a refusal that breaks a transaction.
     pub(crate) fn session_changed(&mut self) {
         self.is_dirty = true;
     }
 
-    /// Notices a login that has been confirmed without a command of the client.
+    /// Marks the saved session as out of date if its provisional login has been confirmed, which
+    /// can happen without a command from the client.
     pub(crate) fn follow_login(&mut self, session: &Session, gateway: &Gateway) {
         self.is_dirty |= self.session.is_provisional && !session.is_provisional(gateway);
     }
 
-    /// If so, no command may start before [`Self::save`].
+    /// Returns whether the saved session may be out of date. If so, no command may start before
+    /// [`Self::save`].
     pub(crate) fn is_dirty(&self) -> bool {
         self.is_dirty
     }
@@ -173,7 +196,8 @@ impl Ledger {
         self.next_at = self.written + unwritten;
     }
 
-    /// The resume point that goes with these bytes of output, if there is one.
+    /// Records that `bytes` more bytes of output were written. Returns the resume point to send
+    /// with them, if the output has reached it and there is something to report.
     pub(crate) fn wrote(&mut self, bytes: usize) -> Option<ResumePoint> {
         self.written += bytes;
         let has_news = bytes > 0 || self.next.done > 0 || self.next.session.is_some();

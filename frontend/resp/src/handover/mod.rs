@@ -21,36 +21,45 @@ pub(super) use self::saved::{SavedSession, subscriptions};
 pub use self::verdict::Verdict;
 pub(super) use self::verdict::command_id;
 
-/// Names, each with one bit for every [`tercet_hub::channels::Kind`] that it is subscribed as.
+/// A client's subscriptions: maps each channel name or pattern to a bit mask, with one bit for
+/// every [`tercet_hub::channels::Kind`] that it is subscribed as.
 pub type Subscriptions = BTreeMap<Bytes, u32>;
 
-/// A connection between two gateways. The default is that of a new client.
+/// The state of a client's connection while it moves between two gateways: its session and its
+/// unanswered input. The default value describes a new client.
 #[derive(Clone, Default)]
 pub struct Handover {
-    /// An encoded [`SavedSession`].
+    /// The client's session as an encoded [`SavedSession`], or `None` if none has been saved yet.
     pub session: Option<Bytes>,
     pub(crate) subscriptions: Subscriptions,
     /// The commands queued since MULTI, followed by all input that is not answered.
     pub input: BytesMut,
-    /// Where the queued commands end in `input`.
+    /// The offset in `input` at which the commands queued since MULTI end.
     pub queued: usize,
-    /// A frontend that was lost may have started the commands up to here in `input`.
+    /// The offset in `input` up to which a lost frontend may have started the commands.
     pub doubtful: usize,
-    /// Up to here it may have done so without receipts. Not beyond `doubtful`.
+    /// The offset in `input` up to which a lost frontend may have run commands without storing
+    /// receipts. It never exceeds `doubtful`.
     pub(crate) waived: usize,
-    /// Its confirmed position is the start of `input`.
+    /// Identifies this connection's commands in receipts. Its `confirmed` position is that of the
+    /// first byte of `input`.
     pub origin: Origin,
 }
 
-/// The changes since the previous resume point, consistent with the output up to this one.
+/// A report from the active frontend to a standby, which updates the standby's [`Handover`] for one
+/// client. It holds the changes since the previous report, and is consistent with the output sent
+/// up to it.
 #[derive(Default)]
 pub struct ResumePoint {
-    /// This many more bytes of input are answered, and are not needed again.
+    /// The number of further input bytes whose commands are answered, and which the standby need
+    /// not keep.
     pub done: usize,
-    /// This many bytes after those are answered too, but wait for EXEC.
+    /// The number of input bytes after the `done` ones whose commands were answered with QUEUED,
+    /// and must be kept until EXEC.
     pub queued: usize,
     pub session: Option<Bytes>,
-    /// Whether `subscriptions` has all of them, or only those that may have changed.
+    /// Whether `subscriptions` is the client's complete set. Otherwise it has only the names that
+    /// may have changed.
     pub replaces_subscriptions: bool,
     pub subscriptions: Subscriptions,
 }
@@ -59,11 +68,14 @@ pub struct ResumePoint {
 pub struct Arrival {
     pub session: Option<Bytes>,
     pub subscriptions: Subscriptions,
-    /// For the first commands of the input; the rest just run.
+    /// One verdict for each command at the start of the input that another frontend has seen. The
+    /// commands after those run normally.
     pub verdicts: Vec<Verdict>,
-    /// `None` from a standby of a release without receipts.
+    /// The access to this connection's receipts, or `None` if the standby is of a release without
+    /// receipts.
     pub receipts: Option<Arc<ReceiptLog>>,
-    /// Where the commands of the last verdicts end in the input, as far as receipts can tell their fates.
+    /// The offsets in the input at which the last commands with verdicts end, for those whose
+    /// outcomes the receipts can tell.
     pub ends: Vec<usize>,
 }
 
@@ -74,7 +86,8 @@ pub trait Relayed {
 }
 
 impl Handover {
-    /// The caller has checked that the resume point lies within the input.
+    /// Applies a resume point: drops the answered input, and updates the session and the
+    /// subscriptions. The caller must have checked that the resume point lies within the input.
     pub fn advance(&mut self, resume_point: ResumePoint) {
         self.input.advance(resume_point.done);
         if self.input.is_empty() {
@@ -100,20 +113,23 @@ impl Handover {
         }
     }
 
-    /// Records the loss of a frontend that was sent this much of the input.
+    /// Records the loss of a frontend that had been sent the first `sent` bytes of the input, of
+    /// which it may have run the first `waived` without receipts.
     pub fn lose(&mut self, sent: usize, waived: usize) {
         (self.doubtful, self.waived) = (self.doubtful.max(sent), self.waived.max(waived));
         self.origin.generation += u64::from(self.doubtful > 0);
     }
 
-    /// The input that another frontend has seen.
+    /// Returns the start of the input that another frontend has seen: the queued commands, and
+    /// those that may have been started.
     fn seen(&self) -> &[u8] {
         &self.input[..self.doubtful.max(self.queued)]
     }
 
-    /// For a connection that moves on before it has answered all that `earlier` had seen: the last `unscanned`
-    /// commands of that are still in its buffer, which the caller appends, and `scanned` more come before them.
-    /// They keep their positions, so that the next gateway finds their receipts.
+    /// Carries the doubtful commands of the `earlier` hand-over into this one, for a connection
+    /// that moves on before it has answered them all. The last `unscanned` of them are still in the
+    /// connection's buffer, which the caller appends, and `scanned` more come before those. They
+    /// keep their positions, so that the next gateway finds their receipts.
     pub(crate) fn keep_doubts(&mut self, earlier: &Self, scanned: usize, unscanned: usize) {
         let ends: Vec<_> = verdict::commands(earlier.seen()).map(|(_, end)| end).collect();
         let start_of_last = |count| ends.iter().rev().nth(count).copied().unwrap_or(0);

@@ -1,4 +1,6 @@
-//! A session as bytes. Frontends of different releases exchange them, so tags never change meaning.
+//! Encodes a client's session as a protobuf message, and restores it at another gateway.
+//!
+//! Frontends of different releases exchange these messages, so a tag must never change its meaning.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,7 +21,8 @@ use tercet_session::{ReplyMode, Session, Version};
 
 use super::Subscriptions;
 
-/// Both are saved as an index into these.
+/// The modes of CLIENT REPLY. A saved session stores an index into this array, as it does for
+/// [`TRACKING_MODES`], so the order must not change.
 const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext, ReplyMode::Skip];
 const TRACKING_MODES: [Mode; 4] = [Mode::Default, Mode::OptIn, Mode::OptOut, Mode::Broadcast];
 
@@ -27,19 +30,21 @@ const TRACKING_MODES: [Mode; 4] = [Mode::Default, Mode::OptIn, Mode::OptOut, Mod
 /// patterns against the messages of applications, but it ignores a subscription with this bit.
 const OPEN_PATTERN_BIT: u32 = 8;
 
-/// How long a client waits for the one that receives its invalidations, which is moving too.
+/// How long a restored tracking client waits for the client that receives its invalidations
+/// (REDIRECT), which is moving to this gateway too.
 const REDIRECT_TIMEOUT: Duration = Duration::from_millis(500);
 const REDIRECT_POLL: Duration = Duration::from_millis(2);
 
-/// All of a session but its subscriptions and queued commands, which can be large.
+/// The state of a client's session in the form that travels between frontends. It leaves out the
+/// subscriptions and the queued commands, which can be large.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct SavedSession {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Absent until it has logged in.
+    /// The name of the client's user, or `None` if the client has not logged in.
     #[prost(bytes = "bytes", optional, tag = "2")]
     user: Option<Bytes>,
-    /// Its login has not been checked against the stored users yet.
+    /// Whether the client's login has yet to be checked against the stored users.
     #[prost(bool, tag = "3")]
     pub(super) is_provisional: bool,
     #[prost(bytes = "bytes", optional, tag = "4")]
@@ -64,7 +69,8 @@ pub(crate) struct SavedSession {
     is_monitor: bool,
     #[prost(bool, tag = "14")]
     pub(super) is_watching: bool,
-    /// Present since MULTI.
+    /// Whether a refused command has broken the open transaction, or `None` if the client is not
+    /// between MULTI and EXEC.
     #[prost(bool, optional, tag = "15")]
     pub(super) is_multi_broken: Option<bool>,
     #[prost(message, optional, tag = "16")]
@@ -138,8 +144,8 @@ impl SavedSession {
         Self::decode(bytes).ok()
     }
 
-    /// Makes a new session continue this one. `None` if it is malformed, or if its user has been
-    /// deleted or has lost one of the channels.
+    /// Applies this saved state and `subscriptions` to a new session. Returns `None` if the state
+    /// is malformed, or if its user has been deleted or may no longer use one of the channels.
     pub(crate) async fn restore(
         self,
         session: &mut Session,
@@ -197,7 +203,8 @@ impl SavedSession {
 }
 
 impl SavedTracking {
-    /// The new gateway does not know what the client has cached, so all of it is invalidated.
+    /// Turns client-side caching on again for a restored session. The new gateway does not know
+    /// which keys the client has cached, so it invalidates all of them.
     async fn restore(self, session: &mut Session, gateway: &Gateway) -> Option<()> {
         let mode = *TRACKING_MODES.get(self.mode as usize)?;
         let mut prefixes = Prefixes::default();
@@ -215,7 +222,8 @@ impl SavedTracking {
     }
 }
 
-/// The inbox of that client, or a closed one if it does not arrive.
+/// Returns the inbox of the client with this id, waiting up to [`REDIRECT_TIMEOUT`] for it to
+/// arrive at this gateway. Returns a closed inbox if it does not.
 async fn redirect_target(id: u64, gateway: &Gateway) -> Arc<Inbox> {
     let deadline = Instant::now() + REDIRECT_TIMEOUT;
     while Instant::now() < deadline {

@@ -1,4 +1,8 @@
-//! The handling of commands that another frontend has seen already.
+//! Decides how to answer commands that a lost frontend may already have run.
+//!
+//! Each such command gets a [`Verdict`] from its place in the input. Together with the connection's
+//! receipts, that decides whether the command runs again, gets its stored reply, or fails with an
+//! error that says whether it may have been applied.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,14 +22,18 @@ const OVERTAKEN: &str =
 
 const PASSED: &str = "NOREPLICAS the active frontend was lost; the write was not applied, but a later one of this pipeline was";
 
-/// The numbers travel between frontends.
+/// The classification of a command that another frontend has already seen, which decides whether it
+/// may run again. The numbers travel between frontends, and must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It was answered with QUEUED, and goes back into the queue silently.
+    /// The command was answered with QUEUED, and goes back into the MULTI queue without a reply.
     Queued = 0,
-    /// It may have run, so it runs again only if it changes nothing.
+    /// The command may have run. It runs again only if it changes nothing, or the receipts show
+    /// that it was not applied.
     Doubtful = 1,
-    /// As `Doubtful`, but a read fails too: it might see a write that was sent after it.
+    /// The command is a read that may have run, and a later command may have written its keys. It
+    /// fails unless the receipts rule that out, because it might see a write that was sent after
+    /// it.
     Overtaken = 2,
 }
 
@@ -42,7 +50,8 @@ impl Verdict {
         CommandError::text(UNCERTAIN)
     }
 
-    /// The reply that the command gets instead of running. `command_outcome` comes from the receipts.
+    /// Returns the reply that a command with this verdict gets instead of running, or `None` if it
+    /// is to run. `command_outcome` is its outcome according to the receipts, if they can tell.
     pub(crate) fn reply(
         self,
         command_outcome: Option<&CommandOutcome>,
@@ -60,7 +69,7 @@ impl Verdict {
             _ if lacks_commands(session, entry) => UNCERTAIN,
             Some(CommandOutcome::Unapplied) => return None,
             Some(CommandOutcome::Passed) if session.writes(entry) => PASSED,
-            // It would take effect after that later write, whatever their keys are.
+            // The read would take effect after that later write, whatever their keys are.
             Some(CommandOutcome::Passed) if parts(session, entry).any(|part| part.has(Flag::ReadOnly)) => {
                 OVERTAKEN
             }
@@ -71,20 +80,22 @@ impl Verdict {
     }
 }
 
-/// Whether it is an EXEC after a refusal. The lost frontend may have accepted what was refused here,
-/// and only the whole transaction would tell whether it leaves a receipt.
+/// Returns whether `entry` is an EXEC whose queue is missing or broken by a refusal. The lost
+/// frontend may have accepted the command that was refused here, and only the whole transaction
+/// would tell whether it leaves a receipt.
 fn lacks_commands(session: &Session, entry: &Entry) -> bool {
     entry.name == "exec" && session.multi.as_ref().is_none_or(|queue| queue.is_broken)
 }
 
-/// The command itself, or those that it runs if it is an EXEC.
+/// Iterates over the commands that running `entry` executes: the queued ones for an EXEC, and
+/// otherwise the command itself.
 fn parts<'a>(session: &'a Session, entry: &'a Entry) -> impl Iterator<Item = &'a Entry> {
     let itself = session.queue_of(entry).is_none().then_some(entry);
     session.queued_commands(entry).iter().map(|queued| queued.entry).chain(itself)
 }
 
-/// Whether the command has no effect without a receipt. A successor of another release relies on the
-/// same answer, so it must not change.
+/// Returns whether the command cannot take effect without leaving a receipt. A successor of another
+/// release relies on the same answer, so this rule must not change.
 fn takes_receipt(session: &Session, entry: &Entry) -> bool {
     parts(session, entry).all(Entry::is_transactional)
         && (session.writes(entry) || !parts(session, entry).any(has_effect))
@@ -107,7 +118,7 @@ pub(crate) fn command_id(
     }
 }
 
-/// Whether running it twice could differ from running it once.
+/// Returns whether running a command twice could differ from running it once.
 fn has_effect(entry: &Entry) -> bool {
     const OTHERS: [&str; 7] = [
         "publish",
@@ -123,17 +134,19 @@ fn has_effect(entry: &Entry) -> bool {
         || OTHERS.contains(&entry.name)
 }
 
-/// The whole commands in `input`, and where each ends.
+/// Iterates over the complete commands in `input`, each with the offset at which it ends.
 pub(super) fn commands(input: &[u8]) -> impl Iterator<Item = (Vec<Bytes>, usize)> {
     let limits = Limits { authenticated: true, bulk_bytes_max: input.len(), command_bytes_max: usize::MAX };
     let (mut scanner, mut rest) = (Scanner::default(), BytesMut::from(input));
     std::iter::from_fn(move || Some((scanner.next(&mut rest, &limits).ok()??, input.len() - rest.len())))
 }
 
-/// A verdict for each whole command in `input`, of which the first `queued` bytes wait for EXEC.
+/// Returns a verdict for each complete command in `input`, of which the first `queued` bytes wait
+/// for EXEC.
 ///
-/// Also returns where the last commands end whose fates the receipts can tell. They follow the first
-/// `waived` bytes and every write without a receipt, which they would overtake if they ran again.
+/// Also returns the end offsets of the last commands, whose outcomes the receipts can tell. These
+/// follow the first `waived` bytes and every write without a receipt, which they would overtake if
+/// they ran again.
 pub(super) fn judge(
     table: &CommandTable,
     input: &[u8],
@@ -170,7 +183,8 @@ pub(super) fn judge(
     (verdicts, ends)
 }
 
-/// The keys that later commands may have written.
+/// The keys that the later commands of a pipeline may have written, gathered while its commands are
+/// judged from last to first.
 #[derive(Default)]
 struct Writes<'a> {
     keys: HashSet<&'a Bytes>,

@@ -98,7 +98,7 @@ async fn keys_are_found_in_commands() {
 }
 
 #[tokio::test]
-async fn config_shows_and_changes_what_is_real() {
+async fn config_shows_and_changes_the_settings_in_effect() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.ask("CONFIG GET databases", "*2\r\n$9\r\ndatabases\r\n$2\r\n16\r\n").await;
@@ -186,7 +186,7 @@ async fn latency_is_watched_on_request() {
 }
 
 #[tokio::test]
-async fn info_tells_what_clients_look_for() {
+async fn info_has_the_fields_that_clients_look_for() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.send("SET k v\r\nGET k\r\nGET x\r\nNOPE\r\n").await;
@@ -223,7 +223,7 @@ async fn info_tells_what_clients_look_for() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_refused_clearly() {
+async fn unsupported_features_are_refused_with_clear_errors() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.ask("CLUSTER INFO", "-ERR This instance has cluster support disabled\r\n").await;

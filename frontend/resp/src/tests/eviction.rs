@@ -53,7 +53,7 @@ async fn next_tick() {
 }
 
 #[tokio::test]
-async fn without_eviction_only_what_may_add_data_is_refused() {
+async fn without_eviction_only_commands_that_may_add_data_are_refused() {
     let server = server();
     let (mut client, mut queued) = (server.connect(), server.connect());
     fill(&mut client, 'a', 0..10, "").await;

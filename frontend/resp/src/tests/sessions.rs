@@ -104,7 +104,7 @@ async fn a_connection_speaks_to_the_database_that_it_selects() {
 }
 
 #[tokio::test]
-async fn quit_answers_what_came_before_and_nothing_after() {
+async fn commands_before_quit_are_answered_and_later_ones_are_not() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.send("PING\r\nQUIT\r\nPING\r\n").await;

@@ -37,7 +37,7 @@ async fn a_transaction_in_one_piece() {
 }
 
 #[tokio::test]
-async fn what_is_refused_when_it_is_queued_spoils_the_transaction() {
+async fn a_command_refused_while_queueing_aborts_the_transaction() {
     let server = TestServer::new();
     let mut client = server.connect();
     for (wrong, refusal) in [
