@@ -33,7 +33,7 @@ pub trait Client: Send + Sync {
     fn is_resp3(&self) -> bool;
     /// Checks that its user may run the command on all keys with these prefixes.
     fn permit(&self, prefixes: &[Bytes]) -> Result<(), CommandError>;
-    /// The error that sends it to another frontend.
+    /// Returns the error that redirects the client to the frontend `to`, which serves `slot`.
     fn redirect(&self, slot: u16, to: &Neighbour) -> CommandError;
 }
 
@@ -44,7 +44,8 @@ pub struct Command {
 }
 
 impl Command {
-    /// The future of a command that writes must be polled to its end.
+    /// Runs the `FT.*` command and returns its reply, trying again while its index turns out to be
+    /// outdated. The future of a command that writes must be polled to its end.
     pub fn run(self) -> BoxFuture<'static, Result<Reply, Failure>> {
         Box::pin(async move {
             let deadline = Instant::now() + self.indexes.config.slow_timeout;
@@ -63,7 +64,7 @@ impl Command {
         })
     }
 
-    /// An index that the client may use.
+    /// Returns the definition of the named index, after checking that the client may use its keys.
     fn find(&self, catalog: &Catalog, name: &[u8]) -> Result<Definition, CommandError> {
         let definition = catalog.find(name).ok_or_else(|| self.request.unknown_index())?;
         self.client.permit(definition.prefixes()).map(|()| definition.clone())
@@ -193,8 +194,9 @@ impl Command {
         Ok(Reply::OK)
     }
 
-    /// Clients poll it for the progress of a new index. It waits for any later build, which they do not expect:
-    /// some number their new keys by its count, and would overwrite documents.
+    /// Answers FT.INFO. During an index's first build it reports the progress, for which clients
+    /// poll. It waits for any later build, which they do not expect: some number their new keys by
+    /// its count, and would overwrite documents.
     async fn info(&self, live: Arc<LiveIndex>, deadline: Instant) -> Result<Reply, Failure> {
         let (index, now, progress) = match live.first_build().await {
             Some((index, progress)) => (index, UnixMillis::now(), Some(progress)),
@@ -254,7 +256,8 @@ impl Command {
         self.indexes.change(None, edit).await
     }
 
-    /// The documents go first, so that the command can be repeated after a failure.
+    /// Drops an index, and with `deletes_documents` its keys too. The documents go first, so that
+    /// the command can be repeated after a failure.
     async fn drop_index(
         &self,
         name: &[u8],

@@ -11,9 +11,10 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 const CURSORS_MAX: usize = 1_024;
-/// No further cursor opens while all together have this size.
+/// The total size of the open cursors, in bytes, from which no further one is opened.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Ids are random, so that one of another frontend finds nothing. They fit a number of Lua or JavaScript.
+/// The largest cursor id, chosen to fit a number of Lua or JavaScript. Ids are random, so that one
+/// from another frontend finds nothing.
 const ID_MAX: u64 = 99_999_999_999_999;
 
 #[derive(Default)]
@@ -21,7 +22,8 @@ pub(crate) struct Cursors(Mutex<HashMap<u64, Open>>);
 
 struct Open {
     cursor: Cursor,
-    /// Its rows are shown only to those who may search this.
+    /// The definition of the cursor's index. The rows are shown only to clients that may search
+    /// that index.
     definition: Definition,
     bytes: usize,
     _expiry: AbortOnDropHandle<()>,
@@ -92,7 +94,8 @@ impl Cursors {
         Ok(is_own.then(|| open.remove(&id)).flatten().ok_or(errors::NO_CURSOR)?.cursor)
     }
 
-    /// Ends the cursors of other indexes, which no command could delete.
+    /// Closes the cursors of the indexes that `is_current` rejects, since no command could delete
+    /// them any more.
     pub(crate) fn retain(&self, is_current: impl Fn(&Definition) -> bool) {
         self.0.lock().retain(|_, open| is_current(&open.definition));
     }

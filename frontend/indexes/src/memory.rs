@@ -9,12 +9,14 @@ use tercet_common::metrics::SEARCH_LIMIT_BYTES;
 /// The refusal of a write that would make an index grow.
 pub const FULL: &str = "OOM command not allowed when search indexes use more than 'search-memory-bytes'";
 
-/// More than the writes can add that were accepted before the limit was reached.
+/// The least number of bytes by which the indexes may exceed their memory limit before one is given
+/// up. It is more than the writes that were accepted before the limit was reached can add.
 const MARGIN_MIN: usize = 256 * 1024 * 1024;
 
 pub(crate) struct Memory {
     used: AtomicUsize,
-    /// Above it, writes are refused and no new index is built.
+    /// The memory limit of all indexes, in bytes. Above it, writes that would add to an index are
+    /// refused, and no new index is built.
     limit: usize,
 }
 
@@ -39,7 +41,7 @@ impl Memory {
     }
 }
 
-/// One index's part. Dropping it frees that.
+/// The memory that is accounted to one index. Dropping it subtracts that from the total.
 pub(crate) struct Charge {
     pub(crate) memory: Arc<Memory>,
     bytes: usize,
@@ -50,7 +52,7 @@ impl Charge {
         Self { memory, bytes: 0 }
     }
 
-    /// Returns whether it has grown.
+    /// Sets the memory that is accounted to this index, in bytes. Returns whether it has grown.
     pub(crate) fn set(&mut self, bytes: usize) -> bool {
         let before = std::mem::replace(&mut self.bytes, bytes);
         self.memory.used.fetch_add(bytes.wrapping_sub(before), Relaxed);

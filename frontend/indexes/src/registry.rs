@@ -29,9 +29,11 @@ use crate::work;
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
+/// The search indexes of one frontend: the cached catalog, the live indexes or a standby's mirrors,
+/// and their shared limits.
 pub struct Indexes {
     pub(crate) config: Arc<Config>,
-    /// Of the whole frontend. It reaches the catalog in any shard.
+    /// The coordinator of the whole frontend, which reaches the catalog of indexes in any shard.
     pub(crate) coordinator: Coordinator,
     pub(crate) memory: Arc<Memory>,
     pub(crate) size_classes: SizeClasses,
@@ -41,23 +43,25 @@ pub struct Indexes {
     refreshing: tokio::sync::Mutex<()>,
     /// Tells the tenures that they may lack an index.
     changed: Arc<Notify>,
-    /// By the names of their indexes, while this frontend is a standby.
+    /// The copies of the active frontend's indexes, by index name, while this frontend is a
+    /// standby.
     pub(crate) mirrors: Mutex<BTreeMap<Bytes, Mirror>>,
-    /// Held by the one task that changes them.
+    /// The lock held by the one task that updates `mirrors`.
     pub(crate) mirroring: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 struct Known {
-    /// It may be outdated, so every answer is confirmed.
+    /// The catalog of indexes as it was last read. It may be outdated, so every answer is confirmed
+    /// against the stored one.
     catalog: Arc<Catalog>,
     /// The ballot of the catalog's key. It changes whenever the catalog does, and at times without.
     version: Option<Ballot>,
-    /// Each has its definition in `catalog`.
+    /// The live indexes, by name. Each has its definition in `catalog`.
     live: BTreeMap<Bytes, Running>,
 }
 
-/// Dropping it ends the indexes of a tenure.
+/// A guard that ends the live indexes of one shard's tenure when it is dropped.
 struct Tenure<'a>(&'a Indexes, &'a Coordinator);
 
 impl Drop for Tenure<'_> {
@@ -186,7 +190,8 @@ impl Indexes {
         Ok(())
     }
 
-    /// `None` if the definition is outdated.
+    /// Starts the live index for a definition in `shard`, from the standby's mirror of it if there
+    /// is one. Returns `None` if the catalog no longer has that definition.
     fn start(
         &self,
         known: &mut Known,

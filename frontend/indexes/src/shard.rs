@@ -8,8 +8,10 @@ use tercet_runner::Failure;
 
 use crate::live::OUTDATED;
 
-/// It holds no guard. A move would wait for that, while the command waits for a build, or for the catalog in a
-/// shard that is moving.
+/// The shard that holds an index's keys, for the duration of a search command.
+///
+/// It holds no guard of the shard. A move would wait for that, while the command waits for a build,
+/// or for the catalog in a shard that is moving.
 pub(crate) enum Shard<'a> {
     Only(&'a Coordinator),
     OneOfSeveral(Arc<OwnShard>),
@@ -37,7 +39,8 @@ impl Shard<'_> {
         outcome.filter(|_| !self.is_leaving()).unwrap_or(Err(OUTDATED))
     }
 
-    /// With one shard, confirming the catalog is proof enough.
+    /// Proves by a read in the shard that this frontend is still its active one. With one shard it
+    /// does nothing, because confirming the catalog is proof enough.
     pub(crate) async fn prove_active(&self) -> Result<(), Failure> {
         if let Self::OneOfSeveral(shard) = self {
             let coordinator = &shard.coordinator;

@@ -45,7 +45,9 @@ impl Command {
         }
     }
 
-    /// A flush in the transaction locks the catalog, and a plain read would wait for that lock.
+    /// Returns the catalog of indexes as a transaction sees it. If a flush in the transaction has
+    /// locked the catalog, it is taken from the draft, because a plain read would wait for that
+    /// lock.
     fn catalog_in(&self, scope: &Scope) -> Result<Arc<Catalog>, Halt> {
         if !scope.draft().keys().contains(&names::indexes()) {
             return Ok(scope.wait(self.indexes.confirm())??);

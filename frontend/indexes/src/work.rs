@@ -8,7 +8,8 @@ use tercet_common::{Content, Value};
 use tercet_coordinator::{OpError, with_pages};
 use tokio::sync::Semaphore;
 
-/// Upkeep has threads of its own, so that slow searches cannot hold up the writes.
+/// The permits for searches that run on threads. [`UPKEEP`] has permits of its own, so that slow
+/// searches cannot hold up the writes.
 pub(crate) static SEARCHES: Semaphore = Semaphore::const_new(16);
 pub(crate) static UPKEEP: Semaphore = Semaphore::const_new(8);
 
@@ -34,7 +35,8 @@ pub(crate) async fn run<S: Send + 'static, T: Send + 'static>(
     }
 }
 
-/// For work that cannot be repeated, and so has to say in advance whether it is long.
+/// Runs `work` exactly once: on a thread if `is_long`, and otherwise inline. It suits work that
+/// cannot be repeated, and so has to say in advance whether it is long.
 pub(crate) async fn run_once<T: Send + 'static>(
     threads: &'static Semaphore,
     is_long: bool,
@@ -62,7 +64,8 @@ pub(crate) fn is_long(sizes: impl IntoIterator<Item = usize>) -> bool {
     sizes.into_iter().map(|bytes| bytes + FIXED_BYTES).sum::<usize>() > INLINE_BYTES_MAX
 }
 
-/// `None` for a tombstone. The content must have come with its bytes.
+/// Returns the decoded value in a row's content, or `None` for a tombstone. The content must have
+/// come with its bytes.
 pub(crate) fn value_of(content: &Content) -> Result<Option<Cow<'_, Value>>, Damaged> {
     pages::spend(DOCUMENT_WORK + content.inline_data().len() / 8);
     match content {
@@ -73,7 +76,7 @@ pub(crate) fn value_of(content: &Content) -> Result<Option<Cow<'_, Value>>, Dama
     }
 }
 
-/// Freeing a large index would hold up other clients.
+/// Drops a value on another thread, because freeing a large index would hold up other clients.
 pub(crate) fn drop_on_thread(value: impl Send + 'static) {
     tokio::spawn(on_thread(&UPKEEP, || drop(value)));
 }

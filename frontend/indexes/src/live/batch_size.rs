@@ -5,15 +5,18 @@ use std::time::Duration;
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 const KEYS_MIN: usize = 64;
 const KEYS_MAX: usize = 2_048;
-/// Just below the default of `hedge-after`. A read that queues for longer also goes to the third replica, and so
-/// do the clients' reads behind it.
+/// The queueing delay above which a build reads fewer keys at once. It is just below the default of
+/// `hedge-after`: a read that queues for longer also goes to the third replica, and so do the
+/// clients' reads behind it.
 const QUEUEING_MAX: Duration = Duration::from_millis(40);
-/// Delay shrinks a batch no further, so that a build gets on in a busy cluster too.
+/// The batch size, in keys, below which delay no longer shrinks a batch, so that a build makes
+/// progress in a busy cluster too.
 const DELAYED_KEYS_MIN: usize = 256;
 
 pub(super) struct BatchSize {
     pub(super) keys: usize,
-    /// Of any full batch. It stands for the distance to the workers.
+    /// The shortest time that any full batch has taken. It stands for the round trip to the workers
+    /// without queueing.
     shortest: Duration,
 }
 
@@ -22,7 +25,8 @@ impl BatchSize {
         Self { keys: KEYS_MIN, shortest: Duration::MAX }
     }
 
-    /// Learns from a batch that has been read.
+    /// Adjusts the size of the next batch to the last one's keys, bytes and duration: halves it if
+    /// that was too large or queued for too long, and doubles it if that was full and quick.
     pub(super) fn adjust(&mut self, keys: usize, bytes: usize, took: Duration) {
         let is_full = keys == self.keys;
         if is_full {

@@ -10,17 +10,20 @@ use tokio::sync::Mutex;
 
 pub(crate) struct Bookmark {
     cursor: Cursor,
-    /// How many readings have begun.
+    /// The number of readings of the workers' journals that have begun from this bookmark.
     begun: AtomicU64,
-    /// The last one that has succeeded, and how many began before it.
+    /// The last successful reading of the journals, with the number of readings that began before
+    /// it.
     last: Mutex<Option<(u64, Reading)>>,
 }
 
 #[derive(Clone)]
 pub(crate) struct Reading {
-    /// It has held throughout the reading.
+    /// The fence against earlier owners' puts, which has held throughout this reading of the
+    /// journals.
     pub(crate) fence: Fence,
-    /// See [`bookmark::changed_since`].
+    /// The keys that the journals name after the bookmark, as [`bookmark::changed_since`] returns
+    /// them.
     pub(crate) changed: Option<Arc<Changed>>,
 }
 
@@ -33,7 +36,9 @@ impl Bookmark {
         }))
     }
 
-    /// A reading that has begun after this call, and so after the caller's capture.
+    /// Reads from the workers' journals which keys have changed since this bookmark. Concurrent
+    /// callers share a reading, but only one that began after their call, and so after their
+    /// capture.
     pub(crate) async fn read(&self, coordinator: &Coordinator) -> Result<Reading, OpError> {
         let too_early = self.begun.load(Ordering::SeqCst);
         let mut last = self.last.lock().await;

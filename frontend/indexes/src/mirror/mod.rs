@@ -30,21 +30,24 @@ use crate::work::{self, UPKEEP};
 /// The time that the workers confirm may go back by this many milliseconds without anybody being wrong.
 const TIME_JITTER: i64 = 500;
 
-/// Clones share their contents.
+/// A standby's copy of one search index. Clones share their contents.
 #[derive(Clone)]
 pub(crate) struct Mirror {
     pub(crate) definition: Definition,
-    /// The contents have at least what lies before it.
+    /// The mirror's position in the active frontend's updates. The contents include at least every
+    /// update before it.
     cursor: MirrorCursor,
     begun_at: Instant,
-    /// `None` once a build has taken them, they have outgrown the memory, or the time has gone back.
+    /// The mirrored index. It is `None` once a build has taken it, it has outgrown the memory, or
+    /// the time has gone back.
     contents: Arc<Mutex<Option<Contents>>>,
 }
 
 struct Contents {
     index: Index,
     skipped: BTreeSet<Key>,
-    /// The index is exact, but for the skipped keys and those that the journals name after this.
+    /// The position in the workers' journals as of which the index is exact, except for the skipped
+    /// keys. It is `None` until the mirror is complete.
     bookmark: Option<Arc<Bookmark>>,
     /// The latest time by which documents and fields may have been left out as expired.
     judged_at: UnixMillis,
@@ -80,7 +83,9 @@ impl Mirror {
         }
     }
 
-    /// `None` if it has never been complete.
+    /// Takes the mirrored index for a build to begin from, with the keys that it still has to read.
+    /// Returns `None` if the mirror was never complete, has lost its contents, or the time has gone
+    /// back.
     pub(crate) async fn take(self) -> Option<(Index, Lag)> {
         let mut contents = self.contents.lock().await.take()?;
         let is_sound = contents.check_time();
@@ -124,7 +129,8 @@ impl Contents {
         }
     }
 
-    /// Returns `false` if the time was ahead. No journal names the documents that have expired too early.
+    /// Returns `false` if the clock has gone back since documents were last dropped as expired. The
+    /// mirror is then unusable, because no journal names the documents that expired too early.
     fn check_time(&mut self) -> bool {
         let now = UnixMillis::now();
         self.judged_at = self.judged_at.max(now);

@@ -9,24 +9,27 @@ use tercet_search::Index;
 
 use crate::search::key;
 
-/// The names take an eighth of their index's memory, within these bounds. A mirror that needs older ones begins anew.
+/// The lower bound, in bytes, of the memory for an index's recently changed keys. They take an
+/// eighth of the index's memory, within this and [`BYTES_MAX`]. A mirror that needs older keys
+/// begins anew.
 const BYTES_MIN: usize = 256 * 1024;
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The latest keys that one build of an index has taken in.
 pub(crate) struct Recent {
     build: u64,
-    /// How many came before `keys`.
+    /// The number of changed keys that have been dropped from the front of `keys`.
     dropped: u64,
     keys: VecDeque<Key>,
     bytes: usize,
 }
 
 pub(crate) struct Step {
-    /// The mirror has to forget all that it was sent.
+    /// Whether the mirror has to discard its contents, and start again with these keys.
     pub(crate) begins_anew: bool,
     pub(crate) keys: Vec<Key>,
-    /// With these, it has been sent every key since that key's last change.
+    /// Whether these keys complete the mirror: with them, it has been sent every key since that
+    /// key's last change.
     pub(crate) is_last: bool,
 }
 

@@ -15,13 +15,15 @@ use crate::catalog::definition_of;
 use crate::live::Intake;
 use crate::{Indexes, work};
 
-/// A failover has to read the writes of about this time.
+/// The interval at which a standby asks for updates of its mirrors. A failover has to read the
+/// writes of about this time.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Without an index, and after a failure.
+/// The interval at which a standby asks for updates while there is no index, and after a failure.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A mirror that has lost its contents begins anew at most this often.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(600);
-/// One turn of upkeep, for which a failover may have to wait.
+/// The number of expired documents that one turn of a mirror's upkeep drops. It is small because a
+/// failover may have to wait for the turn.
 const EXPIRED_AT_ONCE: usize = 256;
 const GRAPH_STEPS_AT_ONCE: usize = 16;
 
@@ -48,7 +50,9 @@ impl Indexes {
         tokio::join!(follow, self.maintain_mirrors());
     }
 
-    /// Returns when to ask again.
+    /// Applies the active frontend's updates to the mirrors, and drops the mirrors of indexes that
+    /// it no longer has. Returns the pause before the next request, or `None` if an update cannot
+    /// be applied.
     async fn apply_reply(
         &self,
         MirrorReply { updates, bookmark, has_more }: MirrorReply,
@@ -66,7 +70,8 @@ impl Indexes {
         Some(if has_more { Duration::ZERO } else { INTERVAL })
     }
 
-    /// If it is cut short, the cursor stays, and the same keys come again.
+    /// Applies one update to the mirror of its index, or returns `None` if it cannot. If that is
+    /// cut short, the cursor stays, and the same keys come again.
     fn apply_update(&self, update: MirrorUpdate, bookmark: Arc<Bookmark>) -> BoxFuture<'_, Option<()>> {
         Box::pin(async move {
             let MirrorUpdate { cursor, definition, documents, deleted_keys, skipped_keys, is_complete } =
