@@ -1,7 +1,10 @@
-//! What a whole archive can restore. A moment needs every track of its period.
+//! Works out which moments a whole archive can restore.
 //!
-//! Until a track has a base, it continues from the end of the previous period. This *bridge* counts only
-//! if the heads prove that no write lies in between: `docs/protocol/archive.md#the-archive`.
+//! A *period* is the time between two reshardings, and has one *track* for each shard. Restoring a
+//! moment needs every track of its period.
+//!
+//! Until a track has a base, it continues from the end of the previous period. This *bridge* counts
+//! only if the heads prove that no write lies in between: `docs/protocol/archive.md#the-archive`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,21 +26,23 @@ pub struct Catalog {
     /// Names the cluster that writes the archive. A restore can do without it.
     pub id: Option<u64>,
     pub format: u32,
-    /// The cluster was resharded, and no track tells of the time after that.
+    /// Whether the cluster was resharded, and no track covers the time after that.
     has_lost_end: bool,
-    /// Oldest first.
+    /// The archive's periods between reshardings, oldest first.
     pub(crate) periods: Vec<Period>,
 }
 
-/// The time between two reshardings.
+/// The part of an archive that covers the time between two reshardings.
 pub(crate) struct Period {
     pub(crate) number: u64,
-    /// One for each shard, in order. One that is missing has no runs.
+    /// The period's tracks, one for each shard in order. A track that is missing from the store has
+    /// no runs.
     pub(crate) tracks: Vec<Track>,
 }
 
 impl Period {
-    /// Those of which there is any object, oldest first and without bridges.
+    /// Reads every period that has objects in the store, oldest first. The bridges between them are
+    /// not computed.
     pub(crate) async fn read_all(store: &Store) -> anyhow::Result<Vec<Self>> {
         let mut firsts = BTreeSet::from([TrackId::default()]);
         firsts.extend(store.tracks().await?.into_iter().map(|id| TrackId { nth: 0, ..id }));
@@ -58,6 +63,7 @@ impl Period {
         self.tracks.iter().map(Track::spans).reduce(Span::intersect).unwrap_or_default()
     }
 
+    /// Returns the time that both this period and a later one cover, because a clock was set back.
     /// Small differences between the frontends' clocks do not count.
     fn overlap(&self, later: &Self) -> Option<Overlap> {
         let (first, to) = self.runs().map(|(id, run)| (id, run.until())).max_by_key(|(_, until)| *until)?;
@@ -70,7 +76,8 @@ impl Period {
         })
     }
 
-    /// The first moment after all of its changes, if each log was closed for the resharding that began `next`.
+    /// Returns the first moment after all of this period's changes, if each of its logs was closed
+    /// for the resharding that began `next`.
     fn end_before(&self, next: &Self) -> Option<UnixMillis> {
         self.tracks.iter().try_fold(UnixMillis(0), |end, track| {
             let head = track.runs.last()?.head?;
@@ -169,12 +176,14 @@ impl Catalog {
         self.periods.last().map_or(1, |period| period.tracks.len())
     }
 
-    /// Sorted, and with a gap between any two.
+    /// Returns the spans of time that the archive can restore, sorted, and with a gap between any
+    /// two.
     pub fn spans(&self) -> Vec<Span> {
         Span::unite(self.periods.iter().flat_map(Period::spans))
     }
 
-    /// Nothing tells which clock was right, so these are restored only after [`Self::keep_runs`].
+    /// Returns the spans of time that came twice because a clock was set back. Nothing tells which
+    /// clock was right, so they can be restored only after [`Self::keep_runs`].
     pub fn overlaps(&self) -> Vec<Overlap> {
         let across = self.periods.iter().enumerate().flat_map(|(nth, period)| {
             self.periods[nth + 1..].iter().filter_map(|later| period.overlap(later))
@@ -209,13 +218,14 @@ impl Catalog {
         self.tracks().flat_map(|track| &track.runs).map(|run| run.bases.len()).sum()
     }
 
-    /// The size of each log object and each part.
+    /// Iterates over the sizes, in bytes, of all log objects and all parts of base backups.
     pub fn sizes(&self) -> impl Iterator<Item = u64> {
         let runs = self.tracks().flat_map(|track| &track.runs);
         runs.flat_map(|run| run.log.values().chain(run.parts.values())).copied()
     }
 
-    /// The missing objects and the damaged documents.
+    /// Returns one message for each object that the archive's listing lacks, and for each damaged
+    /// document.
     pub fn problems(&self) -> Vec<String> {
         let current = self.periods.last().map(|period| period.number);
         let mut problems: Vec<_> =

@@ -11,16 +11,17 @@ use crate::record::{DATA_BYTES_MAX, Record};
 
 const HEADER_BYTES: usize = 40;
 const HASH_BYTES: usize = 16;
-/// A frame takes no further record once it has this size, so it always fits into a row.
+/// The size of a frame's uncompressed records, in bytes, at which it takes no further record. So a
+/// frame always fits into a row.
 const RECORDS_BYTES: usize = DATA_BYTES_MAX;
 const RECORDS_BYTES_MAX: usize = 1024 * 1024;
 
-/// The place between two frames.
+/// A position between two frames in a chain of frames, with the hash that ties them together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Link {
-    /// Of the next frame.
+    /// The number of the frame that follows this position.
     pub(crate) number: u64,
-    /// Of the previous frame.
+    /// The hash of the frame that precedes this position.
     pub(crate) hash: u128,
 }
 
@@ -28,14 +29,15 @@ pub(crate) fn hash(bytes: &[u8]) -> u128 {
     blake3::hash(bytes).as_slice().get_u128()
 }
 
-/// A frame whose hash is right.
+/// A compressed group of archive records, whose hash has been computed or verified.
 pub(crate) struct Frame {
     pub(crate) start: Link,
     pub(crate) end: Link,
-    /// No later frame has a record from before this time.
+    /// The time up to which the log is complete with this frame: no later frame has a record from
+    /// before it.
     pub(crate) until: UnixMillis,
     records_len: usize,
-    /// Its stored form.
+    /// The frame as it is stored: header, compressed records and hash.
     pub(crate) bytes: Bytes,
 }
 
@@ -73,7 +75,8 @@ impl Framer {
         Self { end, records: Vec::new() }
     }
 
-    /// Returns the frame of the earlier records, if that is full.
+    /// Adds a record to the open frame. If that frame was already full, it is closed and returned
+    /// first, and the record begins the next one.
     pub(crate) fn push(&mut self, record: &Record) -> Option<Frame> {
         let full =
             if self.records.len() < RECORDS_BYTES { None } else { self.close(UnixMillis(record.time_ms)) };
@@ -81,7 +84,8 @@ impl Framer {
         full
     }
 
-    /// `None` if there are no records.
+    /// Compresses the gathered records into a frame that is complete up to `until`. Returns `None`
+    /// if there are no records.
     pub(crate) fn close(&mut self, until: UnixMillis) -> Option<Frame> {
         if self.records.is_empty() {
             return None;

@@ -14,7 +14,7 @@ use crate::track::{Run, Track};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// The last moment whose restore does not have it.
+    /// The last moment that can be restored without this change.
     pub at: UnixMillis,
     pub kind: EventKind,
     /// The size of the value or of the edits.
@@ -140,7 +140,8 @@ fn layout(names: Names) -> [Key; 3] {
 }
 
 impl Catalog {
-    /// Tells the events of all spans, oldest first. It reads the whole log of the key's shard.
+    /// Calls `tell` with each change of `key` in all restorable spans, oldest first. This reads the
+    /// whole log of the key's shard.
     pub async fn history(
         &self,
         key: &Key,

@@ -20,20 +20,21 @@ pub(crate) const UNSHARDED_FORMAT: u32 = 1;
 pub(crate) const SHARDED_FORMAT: u32 = 2;
 /// The directory of all tracks but the first.
 pub(crate) const TRACKS: &str = "shards";
-/// The object that makes a place an archive.
+/// The name of the object that marks a location as an archive, and holds its format and id.
 pub(crate) const OWNER: &str = "archive";
-/// An object takes no further frame once it has this size.
+/// The size, in bytes, at which an archive object takes no further frame.
 pub(crate) const OBJECT_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub(crate) format: u32,
-    /// Drawn by the cluster, which keeps it with its data.
+    /// The archive's random id. The cluster draws it, and keeps it with its data.
     pub(crate) id: u64,
 }
 
 impl Owner {
-    /// Refuses a format that this release does not know.
+    /// Returns the archive's id, or an error if the archive has a format that this release does not
+    /// know.
     pub(crate) fn known_id(self) -> anyhow::Result<u64> {
         ensure!(
             (UNSHARDED_FORMAT..=SHARDED_FORMAT).contains(&self.format),
@@ -50,7 +51,7 @@ pub struct TrackId {
     /// The number of the ring configuration that began the period; 0 before the first resharding.
     pub period: u64,
     pub count: usize,
-    /// Below `count`.
+    /// The index of the track's shard within its period, from 0 to `count - 1`.
     pub nth: usize,
 }
 
@@ -65,12 +66,13 @@ impl TrackId {
         Names { partitions: Partitions::split(self.count).nth(self.nth).expect("`nth` is below `count`") }
     }
 
-    /// The tracks of its period.
+    /// Iterates over the ids of all tracks of this track's period, itself included.
     pub(crate) fn siblings(self) -> impl Iterator<Item = Self> {
         (0..self.count).map(move |nth| Self { nth, ..self })
     }
 
-    /// `None` for the first track, which lies at the top of the archive.
+    /// Returns the track's directory within the archive, or `None` for the first track, which lies
+    /// at the top.
     pub(crate) fn directory(self) -> Option<String> {
         (self.period > 0).then(|| format!("{TRACKS}/{:06}-{}-of-{}", self.period, self.nth + 1, self.count))
     }
@@ -83,7 +85,8 @@ impl TrackId {
         (nth < id.count && id.count <= SHARDS_MAX && id.directory()? == directory).then_some(id)
     }
 
-    /// Completes a message that names one of its objects.
+    /// Prefixes a message about one of this track's objects with the track's directory, if it has
+    /// one.
     pub(crate) fn locate(self, message: impl fmt::Display) -> String {
         self.directory()
             .map_or_else(|| format!("{message:#}"), |directory| format!("in {directory}: {message:#}"))
@@ -118,14 +121,15 @@ impl FromStr for RunId {
     }
 }
 
-/// How far a run has come at least. It shows the loss of the last log objects, and that nothing was
-/// written in a quiet time.
+/// The document that records how far a run's log has come at least. It reveals the loss of the last
+/// log objects, and proves that nothing was written in a quiet time.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) run_id: u64,
     pub(crate) began: UnixMillis,
     pub(crate) end: Link,
-    /// The frames before `end` hold every change before this time.
+    /// The time up to which the log is complete: the frames before `end` hold every change before
+    /// it.
     pub(crate) until: UnixMillis,
     /// The start of the run's log, if that has every change since the period began.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -136,12 +140,13 @@ pub(crate) struct Head {
     pub(crate) closed_in: Option<u64>,
 }
 
-/// A scan of all keys. Each is shown as it was at some time between `start` and `from`.
+/// The document that describes a base backup, which is a scan of all keys. Each key appears as it
+/// was at some time between `start` and `from`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Base {
-    /// Where its replay begins in the log.
+    /// The position in the log from which changes are replayed on top of this base backup.
     pub(crate) start: Link,
-    /// The first moment that it can restore.
+    /// The earliest moment that can be restored from this base backup.
     pub(crate) from: UnixMillis,
     /// The hash of each part's last frame. The first part begins at the default link.
     pub(crate) parts: Vec<u128>,
@@ -226,7 +231,7 @@ fn checksum_line(json: &[u8]) -> Vec<u8> {
     format!("\n{:032x}\n", hash(json)).into_bytes()
 }
 
-/// A line of JSON, and a line with its hash.
+/// Encodes a document for the archive as one line of JSON, followed by a line with its hash.
 pub(crate) fn encode(document: &impl Serialize) -> Bytes {
     let mut bytes = serde_json::to_vec(document).expect("documents are plain data");
     bytes.extend(checksum_line(&bytes));

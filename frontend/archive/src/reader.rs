@@ -14,7 +14,7 @@ use crate::track::{Run, Track};
 
 const OBJECTS_AT_ONCE: usize = 16;
 
-/// Is told the size of each frame that was read.
+/// A callback that is given the size in bytes of each frame that was read.
 pub(crate) type Progress<'a> = &'a dyn Fn(u64);
 type Visit<'a> = &'a mut dyn FnMut(Record) -> anyhow::Result<()>;
 

@@ -21,7 +21,8 @@ use crate::objects::{Base, TrackId};
 use crate::record::{self, Kind, Numbering, Record};
 use crate::track::{Overlap, Run, Track};
 
-/// A key is in the same bucket in every replay, so that a restore can resume.
+/// The number of temporary files into which a replay sorts the keys. A key is in the same one in
+/// every replay, so that a restore can resume.
 pub const BUCKETS: usize = 128;
 /// Edits are applied once they are longer than this and than their value.
 const EDITS_BYTES: usize = 64 * 1024;
@@ -41,7 +42,8 @@ pub struct Replay {
     numbering: Numbering,
     /// The stored databases that hold a snapshot which a second site had not loaded whole.
     staging: Vec<u32>,
-    /// Each record follows the index of its leg and its length.
+    /// The temporary files into which the records are sorted by key. Each record is preceded by the
+    /// index of its leg and by its length.
     buckets: Vec<BufWriter<File>>,
 }
 
@@ -65,8 +67,9 @@ impl Version {
         value.map_err(|_| Damaged)?.map(|value| value.string().map_or(value, Value::String))
     }
 
-    /// `is_exact`: the edits that the base had already have all been replayed. Until then the value
-    /// may be a mixture that does not decode.
+    /// Applies one record of the archive to this version of a key. `is_exact` says that all edits
+    /// which the base backup already had have been replayed. Until then the value may be a mixture
+    /// that does not decode.
     fn apply(&mut self, record: &Record, is_exact: bool) {
         match record.kind() {
             Kind::Put => {
@@ -104,7 +107,8 @@ struct Leg<'a> {
     run: &'a Run,
     base: &'a Base,
     moment: UnixMillis,
-    /// The keys of the track's other partitions come from a base of a later period.
+    /// The partitions whose keys this leg restores. Those of the track's other partitions come from
+    /// a base of a later period.
     partitions: BTreeSet<PartitionId>,
 }
 
@@ -247,7 +251,8 @@ impl Replay {
         written.with_context(in_temporary_files)
     }
 
-    /// The keys of a bucket below [`BUCKETS`].
+    /// Replays the records of one bucket, and returns its keys as they were at the moment. `bucket`
+    /// must be below [`BUCKETS`].
     pub fn bucket(&mut self, bucket: usize) -> anyhow::Result<Vec<Restored>> {
         let mut file = BufReader::new(self.buckets[bucket].get_ref());
         file.rewind()?;

@@ -9,8 +9,8 @@ use crate::objects::{self, Base, Head, LogObject, RunId, TrackId, head_name};
 use crate::store::Store;
 
 const DOCUMENTS_AT_ONCE: usize = 16;
-/// Changes are dated later than they were made until a clock that was set back has caught up. A
-/// longer step makes a gap.
+/// The largest backward step of a clock, in milliseconds, that the archive absorbs: changes are
+/// dated later than they were made until the clock has caught up. A longer step makes a gap.
 pub(crate) const CLOCK_STEP_MAX_MS: i64 = 10_000;
 
 /// Moments that can be restored, both ends included.
@@ -25,7 +25,7 @@ impl Span {
         (self.from..=self.to).contains(&moment)
     }
 
-    /// The moments of any of them: sorted, and with a gap between any two.
+    /// Returns the union of the spans, sorted, and with a gap between any two.
     pub(crate) fn unite(spans: impl Iterator<Item = Self>) -> Vec<Self> {
         let mut spans = Vec::from_iter(spans);
         spans.sort();
@@ -39,7 +39,7 @@ impl Span {
         spans
     }
 
-    /// The moments of both lists.
+    /// Returns the spans of the moments that lie in both lists.
     pub(crate) fn intersect(ones: Vec<Self>, others: Vec<Self>) -> Vec<Self> {
         let shared = ones.iter().flat_map(|one| {
             others.iter().map(|other| Self { from: one.from.max(other.from), to: one.to.min(other.to) })
@@ -58,7 +58,7 @@ pub struct Overlap {
 pub(crate) struct Track {
     pub(crate) id: TrackId,
     pub(crate) store: Store,
-    /// Oldest first.
+    /// The track's runs, oldest first.
     pub(crate) runs: Vec<Run>,
 }
 
@@ -67,21 +67,22 @@ pub(crate) struct Track {
 pub(crate) struct Run {
     pub(crate) number: u64,
     pub(crate) head: Option<Head>,
-    /// When a later run began. This one reaches past that only if a clock was wrong.
+    /// The time at which a later run of the track began, if one did. This run reaches past it only
+    /// if a clock was wrong.
     superseded_at: Option<UnixMillis>,
     /// A base without parts, which stands for the end of the previous period. Only a catalog sets it.
     pub(crate) bridge: Option<Base>,
-    /// Oldest first.
+    /// The run's base backups, oldest first.
     pub(crate) bases: Vec<Base>,
-    /// With their sizes. They may overlap, because a successor sends again what it does not know to
-    /// have arrived.
+    /// The run's log objects, with their sizes in bytes. They may overlap, because a successor
+    /// sends again any frames that it does not know to have arrived.
     pub(crate) log: BTreeMap<LogObject, u64>,
     pub(crate) parts: BTreeMap<String, u64>,
     /// The documents that do not decode, each with its error.
     pub(crate) damaged: BTreeMap<String, String>,
 }
 
-/// Frames of a log without a hole.
+/// The extent of an unbroken sequence of frames in a run's log.
 #[derive(Clone, Copy)]
 pub(crate) struct Reach {
     /// The number of the first frame that is not there.
@@ -90,8 +91,8 @@ pub(crate) struct Reach {
 }
 
 impl Run {
-    /// Documents are read before the objects that they name are listed, because they are written
-    /// after them.
+    /// Reads the documents and the listing of the run with this number. Documents are read before
+    /// the objects that they name are listed, because they are written after them.
     async fn read(store: &Store, number: u64) -> anyhow::Result<Self> {
         let (mut run, head) = (Self { number, ..Self::default() }, head_name(number));
         let names = store.list(&format!("{number:06}/bases")).await?.into_keys();
@@ -155,7 +156,8 @@ impl Run {
         spans
     }
 
-    /// The latest moment that it is known to have had.
+    /// Returns the latest moment that this run is known to have reached, going by its log objects
+    /// and its head.
     pub(crate) fn until(&self) -> UnixMillis {
         let times = self.log.keys().map(|object| object.until);
         times.chain(self.head.map(|head| head.until)).max().unwrap_or_default()
@@ -225,14 +227,16 @@ impl Track {
         self.runs.iter_mut().for_each(|run| run.superseded_at = None);
     }
 
-    /// The span at its end. `None` if the end is unknown or cannot be restored.
+    /// Returns the restorable span at the end of the track, or `None` if the end is unknown or
+    /// cannot be restored.
     pub(crate) fn last_span(&self) -> Option<Span> {
         let run = self.runs.last()?;
         let span = Span::unite(run.spans().into_iter().map(|(_, span)| span)).pop()?;
         (run.head?.until <= span.to).then_some(span)
     }
 
-    /// `is_current`: it is of the last period, so it ought to restore the present.
+    /// Returns one message for each missing or damaged object of the track. `is_current` says that
+    /// the track is of the last period, so that it ought to restore the present.
     pub(crate) fn problems(&self, is_current: bool) -> Vec<String> {
         let Some(last) = self.runs.last() else {
             return vec![self.id.locate("all objects are missing, or none is written yet")];

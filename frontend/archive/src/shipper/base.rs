@@ -23,13 +23,14 @@ use crate::track::Run;
 
 const RESUME_POINT: &str = "base";
 const RESUME_POINT_INTERVAL: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(10) };
-/// Each brings at most a megabyte. Larger values are read one at a time.
+/// The number of keys that a base backup reads concurrently. Each read brings at most a megabyte;
+/// larger values are read one at a time.
 const READS_AT_ONCE: usize = 128;
 /// The pause after each page of keys, as a multiple of its duration, while an earlier base serves.
 const PAUSE_FACTOR: u32 = 4;
 const NO_TIME: UnixMillis = UnixMillis(0);
 
-/// Where a successor continues.
+/// The saved progress of a base backup, from which the next active frontend continues it.
 #[derive(Serialize, Deserialize)]
 struct ResumePoint {
     run_id: u64,
@@ -73,7 +74,8 @@ impl Writer<'_> {
 }
 
 impl Shipper {
-    /// Does nothing that counts if the run ends meanwhile.
+    /// Writes a base backup of the shard's keys into `run`, continuing an interrupted one if
+    /// possible. The backup is completed only if the run is still open at its end.
     pub(super) async fn write_base(
         &self,
         store: &Store,
@@ -153,7 +155,8 @@ impl Shipper {
         is_usable.then_some((point, from))
     }
 
-    /// Returns the start of the next page.
+    /// Copies one page of keys, from position `from` on, into the base backup. Returns the start of
+    /// the next page, or `None` after the last.
     async fn copy_page(
         &self,
         writer: &mut Writer<'_>,

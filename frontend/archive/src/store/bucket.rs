@@ -14,12 +14,14 @@ use object_store::{BackoffConfig, Certificate, ClientConfigKey, ClientOptions, P
 use super::errors::failed;
 use super::transport::Transport;
 
-/// The default of `AWS_READ_TIMEOUT`.
+/// How long an S3 server may stay silent before a request fails, unless `AWS_READ_TIMEOUT` says
+/// otherwise.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Bucket {
     pub(super) client: AmazonS3,
-    /// Its clients share their connections and credentials, so they are cheap.
+    /// The builder for further clients of the bucket. They share their connections and credentials,
+    /// so they are cheap.
     builder: AmazonS3Builder,
 }
 

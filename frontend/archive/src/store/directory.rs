@@ -9,7 +9,8 @@ use tercet_os::thread::spawn_blocking;
 
 use crate::objects::may_be_own;
 
-/// With their sizes, at any depth.
+/// Lists all files below the directory `parent` of `root`, at any depth, each with its size in
+/// bytes.
 pub(super) async fn files(root: &std::path::Path, parent: Path) -> anyhow::Result<Vec<(Path, u64)>> {
     let (root, mut unread, mut files) = (root.to_owned(), vec![parent], Vec::new());
     let walk = move || {

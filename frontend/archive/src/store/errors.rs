@@ -58,8 +58,9 @@ pub(super) fn failed<E: Into<anyhow::Error>>(action: &str, name: &str) -> impl F
     }
 }
 
-/// Of a server's XML only the code and the message are kept, and of HTML the title: the rest may quote the request
-/// with its credentials.
+/// Returns a server's error text in a form that is safe to show. Only the code and the message of
+/// XML are kept, and the title of HTML, because the rest may quote the request with its
+/// credentials.
 pub(crate) fn without_secrets(text: &str, secrets: impl Iterator<Item = String>) -> String {
     let (plain, xml) = text.split_at(text.find('<').unwrap_or(text.len()));
     let element = |tag| {

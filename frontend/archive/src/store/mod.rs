@@ -43,7 +43,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Like [`Self::open`], but creates a missing directory, which only its owner may read.
+    /// Opens the archive's store at `location`, first creating a missing directory, which only its
+    /// owner may read.
     pub(crate) fn create(location: &Location) -> anyhow::Result<Self> {
         if let Location::Directory(path) = location {
             let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -52,7 +53,8 @@ impl Store {
         Self::open(location)
     }
 
-    /// Sends no request. It may block.
+    /// Opens the archive's store at `location`, a directory or an S3 bucket. It sends no request,
+    /// but may block.
     pub fn open(location: &Location) -> anyhow::Result<Self> {
         match location {
             Location::S3 { bucket, prefix } => Self::in_bucket(
@@ -72,7 +74,7 @@ impl Store {
         Ok(Self { backend: Backend::Bucket(bucket.into()).into(), prefix: Path::parse(prefix)? })
     }
 
-    /// The objects of one track.
+    /// Returns a view of the store that is confined to the directory of one track.
     pub(crate) fn of(&self, track: TrackId) -> Self {
         Self { backend: self.backend.clone(), prefix: self.path(&track.directory().unwrap_or_default()) }
     }
@@ -198,7 +200,8 @@ impl Store {
         Ok(self.directories("").await?.iter().filter_map(|name| run_of(name)).collect())
     }
 
-    /// Not every server deletes several objects in one request.
+    /// Deletes the named objects. If that fails in a bucket, it tries them one at a time, because
+    /// not every server deletes several objects in one request.
     pub(crate) async fn delete(&self, names: Vec<String>) -> anyhow::Result<()> {
         match (self.delete_in(self.objects(), &names).await, &*self.backend) {
             (Err(_), Backend::Bucket(bucket)) => {

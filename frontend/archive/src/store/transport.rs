@@ -22,7 +22,7 @@ const BYTES_PER_PATIENCE: usize = 512 * 1024;
 
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
-    /// It has no time limit for a whole request.
+    /// The underlying HTTP client, which sets no time limit for a whole request.
     pub(super) client: HttpClient,
     /// How long the server may be silent.
     pub(super) patience: Duration,
@@ -72,7 +72,8 @@ impl HttpService for Transport {
     }
 }
 
-/// Fails if the body stands still or has no end.
+/// Wraps a response body so that reading it fails if no data arrives for `patience`, or if it
+/// exceeds [`OBJECT_BYTES_MAX`].
 fn watched(body: HttpResponseBody, patience: Duration) -> HttpResponseBody {
     let frames = stream::try_unfold(Limited::new(body, OBJECT_BYTES_MAX), move |mut body| async move {
         let frame = within(patience, body.frame()).await?.transpose();
