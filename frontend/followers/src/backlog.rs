@@ -1,11 +1,13 @@
-//! The latest bytes of the stream in one dialect. Pure.
+//! Keeps the latest bytes of the replication stream in one dialect, so that a follower that
+//! reconnects can continue from its offset. The oldest bytes are dropped when the backlog is full.
+//! The module is pure.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
 
-/// A place in a stream.
+/// A position in a replication stream: a replication id and a byte offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The replication id. Each backlog has a random one, so no offset of another is ever taken for its own.
@@ -17,15 +19,15 @@ pub struct Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     pub(crate) time: UnixMillis,
-    /// No further write follows while the cluster stays demoted.
+    /// Whether the cluster is demoted, so that no further write follows while it stays so.
     pub(crate) is_demoted: bool,
 }
 
 struct Chunk {
-    /// The offset behind it.
+    /// The stream offset just past this chunk's last byte.
     end: u64,
     bytes: Bytes,
-    /// The time of the last heartbeat before it.
+    /// The time of the last heartbeat before this chunk in the stream.
     previous: UnixMillis,
 }
 
@@ -36,7 +38,7 @@ pub(crate) struct Backlog {
     start: u64,
     end: u64,
     bytes_max: usize,
-    /// That of the last heartbeat.
+    /// The time of the last heartbeat in the stream.
     time: UnixMillis,
     /// The end of the first heartbeat that says that the cluster is demoted, and that no write has followed.
     pub(crate) demoted_since: Option<u64>,
@@ -99,7 +101,9 @@ impl Backlog {
         self.chunks.get(self.chunks.partition_point(|chunk| chunk.end <= offset))
     }
 
-    /// Some of the bytes from a position on, which are none at the end. `None` if they are not kept.
+    /// Returns the next bytes of the stream from a position on, up to the end of one chunk. They
+    /// are empty at the end of the stream. Returns `None` if the backlog does not have that
+    /// position.
     pub(crate) fn read(&self, from: &Position) -> Option<Bytes> {
         let rest =
             |chunk: &Chunk| chunk.bytes.slice(chunk.bytes.len() - (chunk.end - from.offset) as usize..);
