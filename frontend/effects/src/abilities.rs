@@ -1,4 +1,6 @@
-//! What a follower can hold, and what is left out for it.
+//! Describes the features that a Redis follower supports, and reduces values to them.
+//!
+//! Data that a follower cannot load is left out, and reported as an [`Omission`].
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,18 +10,21 @@ use tercet_common::value::{Field, Hash, Stream, StreamId};
 
 use crate::BEFORE_ALL;
 
-/// A snapshot, and any edit that no command expresses, encodes a value whole in the frontend's memory.
+/// The size of the largest value that is sent to a follower, in bytes. A snapshot, and any edit
+/// that no command expresses, encodes a value whole in the frontend's memory.
 const VALUE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// What a follower can load beyond the types of Redis 7.
+/// The optional features that a Redis follower can load beyond the types of Redis 7.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Abilities {
-    /// In the form of Redis 7.4. Valkey has the same commands, but another form in files.
+    /// Whether the follower supports expiring hash fields in the form of Redis 7.4. Valkey has the
+    /// same commands, but another form in files.
     pub field_expiry: bool,
     pub json: bool,
 }
 
-/// Something that a follower does not get.
+/// A kind of data that is left out of a follower's snapshot and stream, because the follower cannot
+/// hold it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Omission {
     Json,
@@ -49,7 +54,7 @@ impl Abilities {
         if self.field_expiry { 12 } else { 10 }
     }
 
-    /// `Some` if the follower can hold nothing of this value.
+    /// Returns the reason why the follower cannot hold this value at all, or `None` if it can.
     pub(crate) fn missing_type(self, value: &Value) -> Option<Omission> {
         match value {
             Value::Bloom(_) => Some(Omission::Bloom),

@@ -69,7 +69,9 @@ pub(crate) fn narrow<T: PartialEq>(
     Splice { old: old.start + head..old.end - tail, new: new.start + head..new.end - tail }
 }
 
-/// `neighbour` is the item at `index`.
+/// Writes the commands that insert `items` after the list element at `index`, whose value is
+/// `neighbour`. LINSERT finds its place by value, so that element is replaced by a marker
+/// meanwhile.
 fn insert_after(
     to: &mut Target<'_>,
     index: usize,

@@ -28,7 +28,8 @@ pub(crate) fn edit_hash(
     omission
 }
 
-/// HSET removes the expiry that a field had.
+/// Writes the commands that set these fields of a hash. HSET removes a field's expiry, so each
+/// expiring field also gets an HPEXPIREAT.
 pub(crate) fn put_fields(to: &mut Target<'_>, fields: impl Iterator<Item = (Bytes, Field)>) {
     let mut expiring = Vec::new();
     let pairs = fields.map(|(name, field)| {

@@ -41,12 +41,14 @@ pub(crate) fn edit(
     Ok(nacked.or_else(|| after.idempotence().map(|_| Omission::StreamIdempotence)))
 }
 
-/// Redis reads counts as signed numbers.
+/// Formats a count as a command's argument. It is capped at `i64::MAX`, because Redis reads counts
+/// as signed numbers.
 fn count(count: u64) -> Bytes {
     word(i64::try_from(count).unwrap_or(i64::MAX))
 }
 
-/// Takes and returns the follower's counters.
+/// Writes the commands that add a stream's new entries and stand-ins. Takes the follower's counters
+/// of the stream before these commands, and returns those after them.
 fn add_entries(
     to: &mut Target<'_>,
     mut counters: StreamCounters,
@@ -66,7 +68,8 @@ fn add_entries(
     Ok(counters)
 }
 
-/// Removals come first, because a new group or consumer may have the name of a removed one.
+/// Writes the commands that remove and create consumer groups and consumers. Removals come first,
+/// because a new group or consumer may have the name of a removed one.
 fn edit_roster(to: &mut Target<'_>, after: &Stream, changes: &StreamChanges) {
     for group in removed(&changes.groups) {
         to.command("XGROUP DESTROY", &[&group.name]);
@@ -121,7 +124,8 @@ fn edit_pending(to: &mut Target<'_>, after: &Stream, changes: &StreamChanges) ->
     Ok(())
 }
 
-/// Returns whether it took XDEL, which changes the follower's counters.
+/// Writes the commands that remove a stream's deleted entries and stand-ins. Returns whether it
+/// used XDEL, which changes the follower's counters.
 fn remove_entries(
     to: &mut Target<'_>,
     before: &Stream,

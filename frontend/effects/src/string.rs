@@ -1,4 +1,4 @@
-//! Strings.
+//! Turns string values, and edits of them, into SET, APPEND and SETRANGE commands for a follower.
 
 use std::ops::Range;
 
@@ -14,7 +14,8 @@ pub(crate) fn whole(to: &mut Target<'_>, len: usize, read: impl Fn(Range<usize>)
     }
 }
 
-/// `len` is the length before the edits.
+/// Writes the SETRANGE commands that repeat the edits of a string, whose length before them was
+/// `len`.
 pub(crate) fn edit(to: &mut Target<'_>, mut len: usize, touched: &Touched<'_>) -> Result<(), Inexpressible> {
     for (offset, bytes) in touched.writes().map_err(|_| Inexpressible)? {
         write(to, &mut len, offset, bytes);
@@ -22,7 +23,8 @@ pub(crate) fn edit(to: &mut Target<'_>, mut len: usize, touched: &Touched<'_>) -
     Ok(())
 }
 
-/// Like `Rope::write`, and unlike SETRANGE, it makes the string grow even if there are no bytes.
+/// Writes the command that puts `bytes` at `offset` of a string, and updates its length `len`. Like
+/// `Rope::write`, and unlike SETRANGE, it makes the string grow even if there are no bytes.
 fn write(to: &mut Target<'_>, len: &mut usize, offset: usize, bytes: &[u8]) {
     if !bytes.is_empty() {
         to.command("SETRANGE", &[&word(offset), bytes]);

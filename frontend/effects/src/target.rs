@@ -1,10 +1,12 @@
-//! Writing commands.
+//! Encodes the commands for a follower in RESP, splitting those with many items into several of
+//! bounded size.
 
 use bytes::Bytes;
 use redis_protocol::resp2::encode::encode_borrowed;
 use redis_protocol::resp2::types::BorrowedFrame;
 
-/// A command with many items ends once it has this many words or bytes.
+/// The number of words at which a command with many items is ended and another begun.
+/// [`PIECE_BYTES`] limits its size in the same way.
 const PIECE_WORDS: usize = 1024;
 pub(crate) const PIECE_BYTES: usize = 4 * 1024 * 1024;
 
@@ -21,7 +23,7 @@ pub(crate) fn word(value: impl ToString) -> Bytes {
     value.to_string().into()
 }
 
-/// Takes the commands for one key.
+/// A writer that appends RESP commands for one key to an output buffer.
 pub(crate) struct Target<'a> {
     out: &'a mut Vec<u8>,
     key: &'a [u8],
@@ -32,7 +34,8 @@ impl<'a> Target<'a> {
         Self { out, key }
     }
 
-    /// The key goes between the name, which may include a subcommand, and the arguments.
+    /// Appends one command for the key. The key goes between `name`, which may include a
+    /// subcommand, and the arguments.
     pub(crate) fn command(&mut self, name: &str, args: &[&[u8]]) {
         let words = name.split(' ').map(str::as_bytes).chain([self.key]).chain(args.iter().copied());
         push_command(self.out, &Vec::from_iter(words));
@@ -43,12 +46,14 @@ impl<'a> Target<'a> {
         self
     }
 
-    /// As many commands as the items need, so none without items.
+    /// Appends the command `name` with all `items` as its arguments, split into several commands if
+    /// they are many. Appends nothing if there are no items.
     pub(crate) fn each(&mut self, name: &str, items: impl IntoIterator<Item = Bytes>) {
         self.each_tuple(name, items.into_iter().map(|item| [item]));
     }
 
-    /// The same for items of several words.
+    /// Appends the command `name` with all `items`, each of `N` words, split between items into
+    /// several commands if they are many. Appends nothing if there are no items.
     pub(crate) fn each_tuple<const N: usize>(&mut self, name: &str, items: impl Iterator<Item = [Bytes; N]>) {
         let (mut items, mut piece, mut bytes) = (items.peekable(), Vec::new(), 0);
         while let Some(item) = items.next() {
