@@ -7,10 +7,11 @@ use std::str::FromStr;
 use anyhow::{Context, ensure};
 use object_store::path::Path;
 
-/// It never holds credentials, so it may be shown.
+/// The place where an archive is stored: a local directory, or a prefix in an S3 bucket. It never
+/// holds credentials, so it may be shown.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Location {
-    /// An absolute path.
+    /// A local directory, given by its absolute path.
     Directory(PathBuf),
     S3 {
         bucket: String,
