@@ -7,7 +7,7 @@ use tercet_common::{Database, Key};
 
 use super::{CommandError, Limits};
 
-/// A cursor over a command's arguments. [`Args::finish`] refuses what was not asked for.
+/// A cursor over a command's arguments. [`Args::finish`] refuses any arguments that the parser has not taken.
 #[derive(Clone)]
 pub struct Args {
     name: &'static str,
@@ -19,7 +19,8 @@ pub struct Args {
 }
 
 impl Args {
-    /// `args` without the command's name (and subcommand's). Its keys are in `database`.
+    /// Creates a cursor over `args`, which exclude the names of the command and subcommand. The command's
+    /// keys are in `database`.
     pub fn new(name: &'static str, database: Database, args: Vec<Bytes>) -> Self {
         Self {
             name,
@@ -31,12 +32,12 @@ impl Args {
         }
     }
 
-    /// Instead of the default limits.
+    /// Replaces the default limits on the arguments by `limits`.
     pub fn within(self, limits: Limits) -> Self {
         Self { limits, ..self }
     }
 
-    /// For a command that a script calls.
+    /// Marks the arguments as those of a command that a script calls.
     pub fn in_script(self) -> Self {
         Self { is_from_script: true, ..self }
     }
@@ -45,22 +46,23 @@ impl Args {
         self.is_from_script
     }
 
-    /// For a caller that may speak RESP3.
+    /// Records whether the caller speaks RESP3.
     pub fn in_resp3(self, is_resp3: bool) -> Self {
         Self { is_resp3, ..self }
     }
 
-    /// Only for commands whose replies differ by more than [`crate::Reply`] narrows them.
+    /// Whether the caller speaks RESP3. A command needs this only if its replies in the two protocol versions
+    /// differ by more than the usual conversion of a [`crate::Reply`] to RESP2.
     pub fn is_resp3(&self) -> bool {
         self.is_resp3
     }
 
-    /// Of the command.
+    /// The name of the command that these arguments belong to.
     pub fn name(&self) -> &'static str {
         self.name
     }
 
-    /// Where the keys are.
+    /// The database in which the command's keys are looked up.
     pub fn database(&self) -> Database {
         self.database
     }
@@ -70,7 +72,7 @@ impl Args {
         self.limits
     }
 
-    /// How many are left.
+    /// Returns the number of arguments that have not been taken yet.
     pub fn len(&self) -> usize {
         self.args.len()
     }
@@ -83,22 +85,22 @@ impl Args {
         self.args.as_slice().first()
     }
 
-    /// The rest, without taking it.
+    /// Returns the remaining arguments without taking them.
     pub(crate) fn peek_all(&self) -> &[Bytes] {
         self.args.as_slice()
     }
 
-    /// The same command with other arguments left.
+    /// Returns a cursor over `rest` that keeps this cursor's command name, limits, database and flags.
     pub(crate) fn with_rest(&self, rest: Vec<Bytes>) -> Self {
         Self { args: rest.into_iter(), ..*self }
     }
 
-    /// The rest, unparsed.
+    /// Takes all remaining arguments, unparsed.
     pub fn rest(&mut self) -> Vec<Bytes> {
         self.args.by_ref().collect()
     }
 
-    /// The rest, as keys.
+    /// Takes all remaining arguments as keys of the command's database.
     pub fn rest_as_keys(&mut self) -> Result<Vec<Key>, CommandError> {
         let database = self.database;
         self.args.by_ref().map(|name| key(database, name)).collect()
@@ -113,12 +115,13 @@ impl Args {
         self.key(name)
     }
 
-    /// The key of this name.
+    /// Returns the key with this name in the command's database.
     pub fn key(&self, name: Bytes) -> Result<Key, CommandError> {
         key(self.database, name)
     }
 
-    /// Refuses an `action` that a cluster of several shards does not have.
+    /// Returns an error that names `action` if the cluster has several shards, where that action is not
+    /// available.
     pub fn check_one_shard(&self, action: &str) -> Result<(), CommandError> {
         match self.limits.is_sharded {
             true => Err(CommandError::text(format!("ERR {action} is not allowed in cluster mode"))),
@@ -141,13 +144,14 @@ impl Args {
         parse_i64(&self.next_bytes()?).ok_or(CommandError::NOT_AN_INTEGER)
     }
 
-    /// An integer of at least `min`; `refusal` is the error for all else.
+    /// Takes the next argument as an integer of at least `min`. Any other argument gets the error `refusal`.
     pub fn next_at_least(&mut self, min: i64, refusal: &'static str) -> Result<i64, CommandError> {
         let number = parse_i64(&self.next_bytes()?).filter(|number| *number >= min);
         number.ok_or(CommandError::text(refusal))
     }
 
-    /// How many members an intersection is counted up to; 0 stands for all.
+    /// Takes the number of a LIMIT option, up to which the members of an intersection are counted. A limit of
+    /// 0 means all, and becomes `usize::MAX`.
     pub fn next_limit(&mut self) -> Result<usize, CommandError> {
         let limit = self.next_at_least(0, "ERR LIMIT can't be negative")?;
         Ok(if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) })
@@ -162,12 +166,13 @@ impl Args {
         hit
     }
 
-    /// For commands whose surplus arguments are no syntax error.
+    /// Returns the "wrong number of arguments" error for this command. Some commands report surplus arguments
+    /// with it instead of a syntax error.
     pub fn wrong_arity(&self) -> CommandError {
         wrong_arity(self.name)
     }
 
-    /// Surplus arguments are a syntax error.
+    /// Ends the parsing, and returns a syntax error if any arguments are left.
     pub fn finish(&self) -> Result<(), CommandError> {
         if self.is_empty() { Ok(()) } else { Err(CommandError::SYNTAX) }
     }
@@ -181,30 +186,32 @@ pub fn wrong_arity(name: &str) -> CommandError {
     CommandError::text(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
-/// Surplus arguments of a subcommand that Redis lets through its table and refuses itself. Both
-/// words in capitals, as most clients send them.
+/// Returns the error for surplus arguments of a subcommand that Redis's arity check lets through and the
+/// subcommand refuses itself. Give both names in capitals, as most clients send them.
 pub fn wrong_subcommand_arity(container: &str, subcommand: &str) -> CommandError {
     CommandError::text(format!(
         "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container} HELP."
     ))
 }
 
-/// How much of what a client sent an error quotes.
+/// The maximum number of bytes of a client's input that an error message quotes.
 pub const QUOTED_BYTES_MAX: usize = 128;
 
-/// A client's word as errors quote it: as C prints it, to the first NUL, and not more than its
-/// start.
+/// Returns the part of a client's word that an error message quotes: as in C, the bytes before the first NUL,
+/// and at most [`QUOTED_BYTES_MAX`] of them.
 pub fn quoted(word: &[u8]) -> Cow<'_, str> {
     quoted_to(word, QUOTED_BYTES_MAX)
 }
 
-/// As [`quoted`], of at most `max` bytes.
+/// Returns the part of a client's word that an error message quotes, like [`quoted`]: the bytes before the
+/// first zero byte, but at most `max` of them.
 pub fn quoted_to(word: &[u8], max: usize) -> Cow<'_, str> {
     let end = word.iter().position(|b| *b == 0).unwrap_or(word.len()).min(max);
     String::from_utf8_lossy(&word[..end])
 }
 
-/// Redis's `string2ll`: no spaces, no plus sign, no leading zeros, 64-bit signed.
+/// Parses a signed 64-bit integer as strictly as Redis's `string2ll`: without spaces, a plus sign or leading
+/// zeros.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     // Nineteen digits cannot overflow the magnitude.

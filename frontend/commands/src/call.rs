@@ -9,19 +9,22 @@ use super::{CommandError, Reply, View, Wait};
 
 type Run = Box<dyn FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send>;
 
-/// See the module.
+/// A command with its arguments parsed: the keys that it needs, and the function that runs it on a view of
+/// them.
 pub struct Call {
     pub keys: SmallVec<[KeyUse; 1]>,
-    /// The client may wait until its keys have something to give.
+    /// How the client waits until its keys have something to give, if the command is a blocking one.
     pub wait: Option<Box<Wait>>,
-    /// It may compute for long (LCS): who runs it sees to it that others need not wait.
+    /// Whether the command may compute for a long time, as LCS does. The code that runs such a call must keep
+    /// it from holding up other clients.
     pub is_slow: bool,
-    /// It has one key, and neither reads nor changes anything of it but the expiry.
+    /// Whether the call has one key, and reads or changes nothing of that key but its expiry.
     pub is_expiry_only: bool,
-    /// WATCH does not notice its changes. As in Redis, that holds for a stream's consumer groups and
-    /// its last id, unless the call creates the key.
+    /// Whether WATCH ignores this call's changes. As in Redis, that holds for changes to a stream's consumer
+    /// groups and its last id, unless the call creates the key.
     pub is_unwatched: bool,
-    /// Each run sets `is_unwatched`, by whether it has recorded an event for the first key.
+    /// Whether each run recomputes `is_unwatched`, so that WATCH notices the call only if the run has
+    /// recorded a keyspace event for the first key.
     is_watched_by_event: bool,
     lookup: Lookup,
     run: Run,
@@ -30,13 +33,13 @@ pub struct Call {
 /// The effect of a command's lookup on a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
-    /// It counts as an access, unless the client has set NO-TOUCH.
+    /// The lookup counts as an access to the key, unless the client has set NO-TOUCH.
     Normal,
-    /// It always counts as an access.
+    /// The lookup counts as an access to the key, even if the client has set NO-TOUCH.
     Touch,
-    /// It is no access, but a missing key causes a `keymiss` event.
+    /// The lookup does not count as an access, but a missing key causes a `keymiss` event.
     Peek,
-    /// It leaves no trace.
+    /// The lookup neither counts as an access nor causes an event.
     Silent,
 }
 
@@ -51,11 +54,12 @@ pub struct KeyUse {
 /// The way a command uses a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// Looks at it.
+    /// The command only reads the key.
     Read,
-    /// Looks at it, and may change it.
+    /// The command reads the key, and may change it.
     Update,
-    /// Replaces or deletes it, whatever is there. The view need not show it, which saves a read.
+    /// The command replaces or deletes the key, whatever its value. The view need not show that value, which
+    /// saves a read.
     Overwrite,
 }
 
@@ -63,9 +67,10 @@ pub enum Access {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
     Whole,
-    /// Type, length and expiry: [`View::outline`].
+    /// The command needs only the value's type, length and expiry, which it reads with [`View::outline`].
     Outline,
-    /// Of a string these bytes, as GETRANGE counts them: [`View::slice`].
+    /// The command needs only the bytes `start` to `end` of a string, counted as GETRANGE counts them. It
+    /// reads them with [`View::slice`].
     Slice {
         start: i64,
         end: i64,
@@ -73,7 +78,7 @@ pub enum Part {
 }
 
 impl Call {
-    /// A command over any keys. See the crate's documentation for what `run` may do.
+    /// Creates a call over any number of keys. The crate's documentation says what `run` may do.
     pub fn new(
         keys: impl IntoIterator<Item = KeyUse>,
         run: impl FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send + 'static,
@@ -90,7 +95,7 @@ impl Call {
         }
     }
 
-    /// A command that looks at one key.
+    /// Creates a call that only reads one key.
     pub fn read(
         key: Key,
         run: impl FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send + 'static,
@@ -98,7 +103,7 @@ impl Call {
         Self::new([KeyUse::read(key)], run)
     }
 
-    /// A command that looks at one key and may change it.
+    /// Creates a call that reads one key and may change it.
     pub fn update(
         key: Key,
         run: impl FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send + 'static,
@@ -106,7 +111,7 @@ impl Call {
         Self::new([KeyUse::update(key)], run)
     }
 
-    /// A command that replaces one key whatever is there.
+    /// Creates a call that replaces one key without reading its old value.
     pub fn overwrite(
         key: Key,
         run: impl FnMut(&mut View<'_>) -> Result<Reply, CommandError> + Send + 'static,
@@ -114,7 +119,7 @@ impl Call {
         Self::new([KeyUse::overwrite(key)], run)
     }
 
-    /// Needs no more of its keys than this.
+    /// Declares that the call needs only `part` of each key's value, so that the rest need not be fetched.
     pub fn seeing(mut self, part: Part) -> Self {
         self.keys.iter_mut().for_each(|used| used.part = part);
         self
@@ -124,33 +129,33 @@ impl Call {
         Self { lookup, ..self }
     }
 
-    /// See [`Self::is_slow`].
+    /// Marks the call as one that may compute for a long time. See [`Self::is_slow`].
     pub fn slow(self) -> Self {
         Self { is_slow: true, ..self }
     }
 
-    /// See [`Self::is_expiry_only`].
+    /// Marks the call as one that uses only its key's expiry. See [`Self::is_expiry_only`].
     pub fn expiry_only(self) -> Self {
         Self { is_expiry_only: true, ..self }
     }
 
-    /// See [`Self::is_unwatched`].
+    /// Marks the call as one whose changes WATCH does not notice. See [`Self::is_unwatched`].
     pub fn unwatched(self) -> Self {
         Self { is_unwatched: true, ..self }
     }
 
-    /// For a stream command that may or may not change entries: WATCH notices it only if it records
-    /// an event.
+    /// Makes WATCH notice the call only if it records a keyspace event. Stream commands use this if they may
+    /// or may not change entries.
     pub(crate) fn watched_by_event(self) -> Self {
         Self { is_watched_by_event: true, ..self }
     }
 
-    /// See [`Self::wait`].
+    /// Makes the call a blocking one, whose client may wait for its keys. See [`Self::wait`].
     pub fn waiting(self, wait: Wait) -> Self {
         Self { wait: Some(Box::new(wait)), ..self }
     }
 
-    /// Whether no key can change.
+    /// Returns whether the call only reads, and so cannot change any of its keys.
     pub fn only_reads(&self) -> bool {
         self.keys.iter().all(|used| used.access == Access::Read)
     }
@@ -184,7 +189,7 @@ impl KeyUse {
         Self { key, access: Access::Read, part: Part::Whole }
     }
 
-    /// For a call that does not look at what the key holds.
+    /// Declares that a call replaces or deletes `key` without looking at its old value.
     pub fn overwrite(key: Key) -> Self {
         Self { access: Access::Overwrite, ..Self::read(key) }
     }

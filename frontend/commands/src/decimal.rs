@@ -7,13 +7,13 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-/// Digits behind the point. More are rounded, as Redis's `%.17Lf` does.
+/// The number of decimal places that a number keeps. Further digits are rounded, as Redis's `%.17Lf` does.
 const PLACES: usize = 17;
 /// The range of Redis's `long double`, in powers of ten: largest and smallest number that differ
 /// from infinity and zero.
 const EXPONENT_MAX: i64 = 4_932;
 const EXPONENT_MIN: i64 = -4_950;
-/// The same in powers of two.
+/// The largest binary exponent in the range of Redis's `long double`.
 const BINARY_EXPONENT_MAX: i64 = 16_384;
 const BINARY_EXPONENT_MIN: i64 = -16_444;
 /// The longest text that Redis reads as a number.
@@ -26,8 +26,8 @@ pub enum Parsed {
     Infinite,
 }
 
-/// Sign and digits, the least significant first, in units of 10^-17, without leading zeros. Zero
-/// has no digits.
+/// A fixed-point decimal number, in units of 10^-17. It is stored as a sign and digits, the least significant
+/// first and without leading zeros. Zero has no digits.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Decimal {
     negative: bool,
@@ -35,7 +35,8 @@ pub struct Decimal {
 }
 
 impl Parsed {
-    /// C's grammar, without surrounding space: `-1`, `.5`, `3.0e3`, `0x1.8p3`, `+inf`.
+    /// Parses a number in C's grammar, without surrounding space, such as `-1`, `.5`, `3.0e3`, `0x1.8p3` or
+    /// `+inf`.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let (negative, unsigned) = match text {
             [b'-', rest @ ..] => (true, rest),
@@ -62,8 +63,8 @@ impl Parsed {
     }
 }
 
-/// The digits of a number without leading zeros, how many of all stand behind the point, and the
-/// exponent, which begins with `mark` in either case.
+/// Splits the text of a number into its digits without leading zeros, the number of digits after the point,
+/// and the exponent, which begins with `mark` in either case.
 pub(crate) fn scan(text: &[u8], radix: u32, mark: u8) -> Option<(Vec<u8>, i64, i64)> {
     let (mantissa, exponent) = match text.iter().position(|b| b.to_ascii_lowercase() == mark) {
         Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
@@ -82,7 +83,7 @@ pub(crate) fn scan(text: &[u8], radix: u32, mark: u8) -> Option<(Vec<u8>, i64, i
     Some((digits[zeros..].to_vec(), i64::try_from(fraction.len()).ok()?, exponent))
 }
 
-/// Clamped to where every number is out of range anyway.
+/// Parses a signed exponent, and clamps it to a size at which every number is out of range anyway.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
     let (sign, digits) = match text {
         [b'-', rest @ ..] => (-1, rest),
@@ -97,8 +98,8 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
 }
 
 impl Decimal {
-    /// `digits` (the most significant first, without leading zeros) times 10^`exponent`; `None` if
-    /// out of range.
+    /// Builds the number `digits` times 10^`exponent`, or returns `None` if it is out of range. The digits
+    /// come most significant first, without leading zeros.
     fn scaled(negative: bool, mut digits: Vec<u8>, exponent: i64) -> Option<Self> {
         if digits.is_empty() {
             return Some(Self::default());
@@ -123,8 +124,9 @@ impl Decimal {
         Some(Self::new(negative, digits))
     }
 
-    /// `digits` (the most significant first, without leading zeros) times 2^`exponent`, rounded to
-    /// the 64 bits that Redis keeps; `None` if out of range.
+    /// Builds the number `digits` times 2^`exponent`, rounded to the 64 bits that Redis keeps, or returns
+    /// `None` if it is out of range. The hexadecimal digits come most significant first, without leading
+    /// zeros.
     fn from_hexadecimal(negative: bool, digits: &[u8], exponent: i64) -> Option<Self> {
         // 31 digits are more than can count; of the others it matters whether there is anything.
         let (head, tail) = digits.split_at(digits.len().min(31));
@@ -145,7 +147,7 @@ impl Decimal {
             .then(|| Self::binary(negative, mantissa, exponent))
     }
 
-    /// `mantissa`, of 65 bits at most, times 2^`exponent`.
+    /// Builds the number `mantissa` times 2^`exponent`. The mantissa must have at most 65 bits.
     fn binary(negative: bool, mantissa: u128, exponent: i64) -> Self {
         const UNIT: u128 = 10_u128.pow(PLACES as u32);
         let units = match u32::try_from(-exponent) {
@@ -170,7 +172,7 @@ impl Decimal {
         Self { negative: negative && len > 0, digits }
     }
 
-    /// The sum; `None` where it leaves the range.
+    /// Returns the sum of the two numbers, or `None` if it is out of range.
     pub fn checked_add(&self, other: &Self) -> Option<Self> {
         let sum = if self.negative == other.negative {
             Self::new(self.negative, add(&self.digits, &other.digits))
@@ -223,7 +225,7 @@ fn add(a: &[u8], b: &[u8]) -> Vec<u8> {
     sum
 }
 
-/// Doubles `digits` 32 times at most.
+/// Multiplies the decimal `digits`, least significant first, by `2^times`. `times` must be at most 32.
 fn double(digits: &mut Vec<u8>, times: i64) {
     let mut carry = 0_u64;
     for digit in digits.iter_mut() {
@@ -236,7 +238,8 @@ fn double(digits: &mut Vec<u8>, times: i64) {
     }
 }
 
-/// `a` is not below `b`.
+/// Returns the digits of `a - b`, all in decimal with the least significant first. `a` must not be less than
+/// `b`.
 fn subtract(a: &[u8], b: &[u8]) -> Vec<u8> {
     let mut borrow = 0;
     let difference = a.iter().enumerate().map(|(i, digit)| {
@@ -247,7 +250,7 @@ fn subtract(a: &[u8], b: &[u8]) -> Vec<u8> {
     difference.collect()
 }
 
-/// Without an exponent, without zeros at the end.
+/// Formats the number in plain decimal notation, without an exponent or trailing zeros in the fraction.
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digit = |place: usize| char::from(b'0' + self.digits.get(place).unwrap_or(&0));
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number() {
+    fn invalid_numbers_are_rejected() {
         for text in [
             "",
             " 1",
@@ -395,7 +398,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read_back(text in r"-?[0-9]{0,30}\.[0-9]{1,20}(e-?[0-9]{1,2})?") {
+        fn formatted_numbers_parse_back(text in r"-?[0-9]{0,30}\.[0-9]{1,20}(e-?[0-9]{1,2})?") {
             let number = finite(&text);
             prop_assert_eq!(finite(&number.to_string()), number);
         }

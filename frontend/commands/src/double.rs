@@ -1,14 +1,14 @@
-//! Doubles as text: scores, weights, distances.
+//! Parses and formats doubles as Redis does, for scores, weights and distances.
 
 use crate::decimal::scan;
 
-/// From here on whole numbers are written with an exponent, if that is much shorter.
+/// The magnitude from which whole numbers are written with an exponent, if that form is much shorter.
 const WHOLE_MAX: f64 = (1_u64 << 62) as f64;
 /// Fractions below this are written with an exponent.
 const PLAIN_MIN: f64 = 1e-6;
 
-/// A whole word in C's grammar for numbers: `-1`, `.5`, `3.0e3`, `0x1.8p3`, `+inf`. `None` for
-/// anything else, for NaN, and for what is too large or too small for a double.
+/// Parses a whole word in C's grammar for numbers, such as `-1`, `.5`, `3.0e3`, `0x1.8p3` or `+inf`. Returns
+/// `None` for any other text, for NaN, and for a number that is too large or too small for a double.
 pub fn parse(text: &[u8]) -> Option<f64> {
     let value = parse_clamped(text)?;
     if value.is_normal() {
@@ -23,7 +23,8 @@ pub fn parse(text: &[u8]) -> Option<f64> {
     (!is_lost).then_some(value)
 }
 
-/// Like [`parse`], but what is too large is infinite, and what is too small is 0.
+/// Parses a double like [`parse`], but accepts numbers that are out of range: one that is too large becomes
+/// infinite, and one that is too small becomes 0.
 pub fn parse_clamped(text: &[u8]) -> Option<f64> {
     if let Some(digits) = hexadecimal_digits(text) {
         return parse_hexadecimal(digits).map(|size| if text[0] == b'-' { -size } else { size });
@@ -31,7 +32,7 @@ pub fn parse_clamped(text: &[u8]) -> Option<f64> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|value: &f64| !value.is_nan())
 }
 
-/// The digits after `0x`, with a sign or without.
+/// Returns the digits after `0x`, with a sign or without.
 fn hexadecimal_digits(text: &[u8]) -> Option<&[u8]> {
     match text {
         [b'0', b'x' | b'X', digits @ ..] | [b'+' | b'-', b'0', b'x' | b'X', digits @ ..] => Some(digits),
@@ -53,8 +54,8 @@ fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
     Some(whole as f64 * 2_f64.powi(half) * 2_f64.powi(exponent - half))
 }
 
-/// The shortest digits that read back as the same number, laid out as by Redis 7.2: `3`, `0.1`,
-/// `1e+20`, `inf`.
+/// Formats a double with the shortest digits that read back as the same number, laid out as by Redis 7.2:
+/// `3`, `0.1`, `1e+20`, `inf`.
 pub fn format(value: f64) -> String {
     let magnitude = value.abs();
     if value.is_nan() {
@@ -138,7 +139,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read_back(value in any::<f64>()) {
+        fn formatted_numbers_parse_back(value in any::<f64>()) {
             prop_assert_eq!(parse(format(value).as_bytes()), Some(value));
         }
     }

@@ -7,7 +7,8 @@ use crate::{Args, CommandError, Random, Reply, View};
 pub(crate) const OUT_OF_RANGE: CommandError =
     CommandError::Text(std::borrow::Cow::Borrowed("ERR value is out of range"));
 
-/// How many to draw: negative for members that may come more than once.
+/// Takes the number of random members to draw. A negative number means that a member may be drawn more than
+/// once.
 pub(crate) fn next_count(args: &mut Args) -> Result<i64, CommandError> {
     let count = args.next_i64()?;
     let refused =
@@ -38,8 +39,8 @@ pub(crate) fn draw<T>(
     Ok(drawn)
 }
 
-/// `count` different numbers below `end` in random order, or all in ascending order if there are no
-/// more.
+/// Draws `count` different numbers below `end`, in random order. If `count` is at least `end`, it returns all
+/// of them in ascending order.
 pub(crate) fn places(random: &mut Random, count: usize, end: usize) -> Vec<usize> {
     if count >= end {
         return (0..end).collect();

@@ -53,7 +53,7 @@ impl Event {
         Self::of(b't', name)
     }
 
-    /// For a type that Redis has in a module.
+    /// Creates an event of the class `d`, which covers the data types that Redis implements in modules.
     pub const fn module(name: &'static str) -> Self {
         Self::of(b'd', name)
     }

@@ -32,7 +32,8 @@ pub fn glob_match(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
     pattern[p..].iter().all(|b| *b == b'*')
 }
 
-/// Matches the token at `p` (no star) against one byte; the place of the next token if it does.
+/// Matches the pattern's token at `p`, which must not be a star, against one byte. Returns the position of
+/// the next token if it matches.
 fn match_one(pattern: &[u8], p: usize, byte: u8, ignore_case: bool) -> Option<usize> {
     let fold = |b: u8| if ignore_case { b.to_ascii_lowercase() } else { b };
     match *pattern.get(p)? {
@@ -129,7 +130,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Against the definition, written as a recursion.
+        /// Compares the matcher with a naive recursive definition of glob patterns.
         #[test]
         fn agrees_with_the_recursive_definition(pattern in "[ab*?]{0,8}", text in "[ab]{0,10}") {
             fn naive(p: &[u8], t: &[u8]) -> bool {

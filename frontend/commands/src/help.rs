@@ -2,7 +2,7 @@
 
 use super::{Args, Call, Command, CommandError, Flag, Keys, Reply};
 
-/// Defaults for all such rows.
+/// The defaults for the rows of all HELP subcommands.
 pub(super) const HELP: Command = Command {
     name: "help",
     arity: 2,
@@ -17,7 +17,8 @@ pub(super) const HELP: Command = Command {
     run: None,
 };
 
-/// Redis's layout: a line of usage, then name and explanation of each subcommand.
+/// Builds the HELP call of a command with subcommands. The reply has Redis's layout: a line of usage, then
+/// the name and explanation of each subcommand.
 pub(super) fn help(args: Args, container: &'static Command) -> Result<Call, CommandError> {
     args.finish()?;
     let name = container.name.to_ascii_uppercase();

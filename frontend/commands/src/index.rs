@@ -1,18 +1,21 @@
-//! Indexes as clients count them: 0 is the first item, -1 the last.
+//! Converts indexes as clients count them, where 0 is the first item and -1 the last, to positions.
 
 use std::ops::Range;
 
-/// Negative: before the first item.
+/// Converts an index that may count from the end to one that counts from the start. A negative result lies
+/// before the first item.
 fn place(index: i64, len: usize) -> i128 {
     if index < 0 { len as i128 + i128::from(index) } else { index.into() }
 }
 
-/// `None`: there is no such item among `len`.
+/// Converts a client's index, which counts from the end if negative, to a position among `len` items. Returns
+/// `None` if it is out of range.
 pub(crate) fn one(index: i64, len: usize) -> Option<usize> {
     usize::try_from(place(index, len)).ok().filter(|place| *place < len)
 }
 
-/// From one item to another, both included. What is outside is left out.
+/// Converts a client's inclusive range of indexes to positions among `len` items. Negative indexes count from
+/// the end, and any part outside the items is cut off.
 pub(crate) fn range(start: i64, end: i64, len: usize) -> Range<usize> {
     let start = place(start, len).clamp(0, len as i128) as usize;
     let end = (place(end, len) + 1).clamp(0, len as i128) as usize;

@@ -61,7 +61,7 @@ pub use self::spec::{Command, Flag, Keys, Parse, Spec};
 pub use self::view::{Change, Entry, Limits, Outline, Random, Slot, View};
 pub use self::wait::{Awaited, Bookmark, Wait};
 
-/// The rows of all groups.
+/// The command table's rows for all data commands, with one slice for each group.
 pub static GROUPS: &[&[Command]] = &[
     string::COMMANDS,
     bits::COMMANDS,

@@ -5,19 +5,19 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use tercet_common::Key;
 
-/// A reply in the terms of RESP3. Who writes it for a RESP2 client narrows it: maps and sets become
-/// arrays, doubles bulk strings, booleans integers, nulls the null bulk string.
+/// A reply in the terms of RESP3. It is narrowed when written for a RESP2 client: maps and sets become
+/// arrays, doubles bulk strings, booleans integers, and nulls the null bulk string.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
-    /// `+OK`
+    /// A status reply, such as `+OK`.
     Simple(Cow<'static, str>),
-    /// `-ERR …`: prefix and text, without CR or LF.
+    /// An error reply, such as `-ERR …`. It holds the prefix and the text, without CR or LF.
     Error(Cow<'static, str>),
     Integer(i64),
     Bulk(Bytes),
-    /// `_` in RESP3, `$-1` in RESP2.
+    /// A missing value, which is encoded as `_` in RESP3 and as `$-1` in RESP2.
     Null,
-    /// `_` in RESP3, `*-1` in RESP2.
+    /// A missing array, which is encoded as `_` in RESP3 and as `*-1` in RESP2.
     NullArray,
     Array(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
@@ -35,7 +35,7 @@ pub enum Reply {
     Boolean(bool),
     /// Text that a client shows as it is (`txt`).
     Verbatim(Bytes),
-    /// Out of band, RESP3 only.
+    /// A push message, which is sent out of band. Only RESP3 has this type.
     Push(Vec<Reply>),
 }
 
@@ -55,7 +55,7 @@ impl Reply {
         Self::Integer(value.into())
     }
 
-    /// How many there are of something that lies in memory.
+    /// Creates an integer reply from a length or count, saturating at `i64::MAX`.
     pub fn length(len: usize) -> Self {
         Self::Integer(i64::try_from(len).unwrap_or(i64::MAX))
     }
@@ -65,14 +65,14 @@ impl Reply {
     }
 }
 
-/// Why a command gave no result. It changed nothing then.
+/// The reason why a command gave no result. A command that fails has changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// Redis's own text, with its prefix (`ERR …`, `WRONGTYPE …`).
     #[error("{0}")]
     Text(Cow<'static, str>),
-    /// The function needs keys that its call does not name. To be run again with these in its view,
-    /// to read.
+    /// The command needs these keys, which its call does not name. The caller must run it again with them in
+    /// its view, for reading.
     #[error("ERR more keys are needed")]
     Undeclared(Vec<Key>),
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::glob::glob_match;
 use crate::{Args, CommandError, Reply};
 
-/// Members looked at for a page if the client does not say how many.
+/// The number of members that a scan examines for one page if the client gives no COUNT.
 const COUNT: usize = 10;
 
 #[derive(Clone)]
@@ -17,7 +17,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// `names_only`: the command's word for that option, if it has one.
+    /// Parses the options of a scan command. `names_only` is the command's keyword for returning names alone,
+    /// if it has one.
     pub(crate) fn parse(mut args: Args, names_only: Option<&str>) -> Result<Self, CommandError> {
         let mut options = Self { pattern: None, count: COUNT, names_only: false };
         while !args.is_empty() {
@@ -46,7 +47,7 @@ pub(crate) fn next_cursor(args: &mut Args) -> Result<u64, CommandError> {
     cursor.ok_or(CommandError::text("ERR invalid cursor"))
 }
 
-/// The reply: where to go on, and what was found.
+/// Builds the reply of a scan command from the next cursor and the elements that were found.
 pub(crate) fn page(next: u64, found: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(found)])
 }

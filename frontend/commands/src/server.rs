@@ -41,13 +41,13 @@ pub trait Server {
 
     fn set_raw(&self, _key: &Key, _is_raw: bool) {}
 
-    /// Whether some worker is of a release that cannot store them.
+    /// Returns whether some worker is of a release that cannot store Bloom filters.
     fn refuses_bloom_filters(&self) -> bool {
         false
     }
 }
 
-/// The server of a view that was given none.
+/// The stand-in that a view uses if it was given no server.
 pub(crate) struct NoServer;
 
 impl Server for NoServer {}
@@ -65,7 +65,8 @@ pub enum Usage {
 pub struct Message {
     pub channel: Bytes,
     pub payload: Bytes,
-    /// Shard channels are a namespace of their own, which patterns do not match.
+    /// Whether the message is for a shard channel. Shard channels are a namespace of their own, which
+    /// patterns do not match.
     pub is_sharded: bool,
 }
 
@@ -74,6 +75,7 @@ pub struct Message {
 pub enum Notice {
     Event(Key, Event),
     Message(Message),
-    /// For MONITOR. A script may be run several times, and only the last run is shown.
+    /// A command that a script has called, to be shown by MONITOR. A script may be run several times, and
+    /// only the last run is shown.
     ScriptCommand(Database, Vec<Bytes>),
 }

@@ -2,30 +2,33 @@
 
 use super::{Args, Call, CommandError};
 
-/// A row of the command table. `R` is what runs the command.
+/// A row of the command table, which describes one command. `R` is the type of the function that runs it.
 #[derive(Debug)]
 pub struct Spec<R: 'static> {
-    /// Lower case; subcommands carry their own name only.
+    /// The command's name in lower case. A subcommand has only its own name, without that of its container.
     pub name: &'static str,
-    /// As in Redis: counts the command's name; negative means "at least".
+    /// The number of words that the command takes, including its name. As in Redis, a negative number `-n`
+    /// means at least `n`.
     pub arity: i16,
     pub flags: &'static [Flag],
     pub keys: Keys,
-    /// As COMMAND DOCS has it: `string`, `bitmap`, `hash`, `sorted-set`, `generic`, `connection`,
-    /// `server` …
+    /// The command's group in COMMAND DOCS, such as `string`, `bitmap`, `hash`, `sorted-set`, `generic`,
+    /// `connection` or `server`.
     pub group: &'static str,
     pub summary: &'static str,
     pub since: &'static str,
     pub complexity: &'static str,
-    /// Where the command departs from Redis, for its documentation; empty where it does not.
+    /// Text for the command's documentation that says how it differs from Redis. It is empty if there is no
+    /// difference.
     pub notes: &'static str,
     pub subcommands: &'static [Spec<R>],
-    /// `None`: the command has subcommands only.
+    /// The function that runs the command, or `None` if the command has only subcommands.
     pub run: Option<R>,
 }
 
 impl<R: Copy> Spec<R> {
-    /// The same row with another way to run it. What is new of it lives as long as the process.
+    /// Returns a copy of this row and its subcommands in which each `run` is converted by the given function.
+    /// The new list of subcommands is leaked, so it lives as long as the process.
     pub fn map<S>(&self, run: fn(R) -> S) -> Spec<S> {
         let subcommands: Vec<Spec<S>> = self.subcommands.iter().map(|row| row.map(run)).collect();
         Spec {
@@ -52,7 +55,7 @@ pub type Parse = fn(Args) -> Result<Call, CommandError>;
 /// The row of a data command.
 pub type Command = Spec<Parse>;
 
-/// How Redis's COMMAND INFO names them, lower case.
+/// A property of a command. Redis's COMMAND INFO lists these flags under the same names, in lower case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flag {
     Write,

@@ -28,7 +28,8 @@ pub struct Store {
     pub now: UnixMillis,
     pub limits: Limits,
     pub is_resp3: bool,
-    /// Values stay as commands leave them, with their edits, instead of being encoded and decoded.
+    /// Whether values stay as commands leave them, with their edits, instead of being encoded and decoded
+    /// after each command.
     pub keeps_edits: bool,
     random: Random,
 }
@@ -47,18 +48,20 @@ impl Default for Store {
 }
 
 impl Store {
-    /// Not 0, so that a command which loses track of its database fails its tests.
+    /// The database in which test commands run. It is not 0, so that a command which loses track of its
+    /// database fails its tests.
     pub const DATABASE: Database = Database::new(9).expect("a small number");
-    /// When scripts begin: 2023-11-14T22:13:20Z.
+    /// The time on the test store's clock when a script begins: 2023-11-14T22:13:20Z.
     pub const START: UnixMillis = UnixMillis(1_700_000_000_000);
 
-    /// Runs a script on a store of its own.
+    /// Runs a test script on a new, empty store.
     #[track_caller]
     pub fn check(script: &str) {
         Self::default().script(script);
     }
 
-    /// Runs a script on what earlier ones left.
+    /// Runs a test script on this store, with the data that earlier scripts left. Each line is
+    /// `command => reply`, whose reply is asserted, or `@advance` with milliseconds for the clock.
     #[track_caller]
     pub fn script(&mut self, script: &str) {
         for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -71,7 +74,7 @@ impl Store {
         }
     }
 
-    /// The reply to one command.
+    /// Runs one command, and returns its reply. An error becomes an error reply.
     pub fn run(&mut self, command: &[Bytes]) -> Reply {
         self.try_run(command).unwrap_or_else(|error| Reply::Error(error.line()))
     }
@@ -197,7 +200,7 @@ fn unquote(quoted: &str) -> (Vec<u8>, &str) {
     panic!("unbalanced quotes: {quoted}")
 }
 
-/// A reply as scripts write it.
+/// Formats a reply in the notation that test scripts use for expected replies.
 pub fn show(reply: &Reply) -> String {
     let list = |items: &[Reply]| items.iter().map(show).collect::<Vec<_>>().join(", ");
     match reply {

@@ -10,7 +10,7 @@ use super::{Args, CommandError, parse_i64};
 
 const MILLIS_PER_SECOND: i64 = 1_000;
 
-/// The unit of a client's number.
+/// The unit in which a client gives an expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     Seconds,
@@ -18,7 +18,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// `None` on overflow.
+    /// Converts `number` from this unit to milliseconds, or returns `None` on overflow.
     fn to_millis(self, number: i64) -> Option<i64> {
         match self {
             Self::Seconds => number.checked_mul(MILLIS_PER_SECOND),
@@ -26,7 +26,7 @@ impl Unit {
         }
     }
 
-    /// Rounds to the nearest second, as TTL does.
+    /// Converts milliseconds to this unit. Seconds are rounded to the nearest, as TTL does.
     pub fn of_millis(self, millis: i64) -> i64 {
         match self {
             Self::Seconds => millis.saturating_add(MILLIS_PER_SECOND / 2) / MILLIS_PER_SECOND,
@@ -35,14 +35,14 @@ impl Unit {
     }
 }
 
-/// From where a client's number counts.
+/// The point in time from which a client's expiry argument counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Base {
     Now,
     Epoch,
 }
 
-/// When a value ends, in milliseconds.
+/// The time at which a value expires, in milliseconds from the present or from the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadline {
     millis: i64,
@@ -50,7 +50,8 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// Checks for overflow. Negative numbers and zero are legal here: EXPIRE takes them.
+    /// Creates a deadline from a client's number, and fails if it overflows. Negative numbers and zero are
+    /// legal here, because EXPIRE takes them.
     pub fn new(number: i64, unit: Unit, base: Base, command: &str) -> Result<Self, CommandError> {
         let millis = unit.to_millis(number).ok_or_else(|| invalid_expire_time(command))?;
         if base == Base::Now && millis.checked_add(UnixMillis::now().0).is_none() {
@@ -59,7 +60,8 @@ impl Deadline {
         Ok(Self { millis, base })
     }
 
-    /// As the SET family has it: only numbers above zero.
+    /// Parses an expiry argument as SET and its relatives do: it must be an integer above zero. `command` is
+    /// named in the error.
     pub fn parse(text: &[u8], unit: Unit, base: Base, command: &str) -> Result<Self, CommandError> {
         let number = parse_i64(text).ok_or(CommandError::NOT_AN_INTEGER)?;
         if number <= 0 {
@@ -84,11 +86,12 @@ pub fn invalid_expire_time(command: &str) -> CommandError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TtlOption {
     Unsaid,
-    /// SET only.
+    /// KEEPTTL, which keeps the key's expiry. Only SET has this option.
     Keep,
-    /// GETEX only.
+    /// PERSIST, which removes the key's expiry. Only GETEX has this option.
     Persist,
-    /// Not parsed yet: Redis complains of other things first.
+    /// An option that gives an expiry time. Its number is still unparsed, because Redis reports other errors
+    /// first.
     Until {
         unit: Unit,
         base: Base,
@@ -134,7 +137,7 @@ impl TtlOption {
         Ok(true)
     }
 
-    /// The deadline, if one was given and makes sense.
+    /// Returns the deadline, if one was given and makes sense.
     pub fn deadline(&self, command: &str) -> Result<Option<Deadline>, CommandError> {
         match self {
             Self::Until { unit, base, number } => Deadline::parse(number, *unit, *base, command).map(Some),
@@ -148,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines_refuse_what_overflows_and_saturate_afterwards() {
+    fn deadlines_refuse_overflow_and_saturate_afterwards() {
         let ok = |number, unit, base| Deadline::new(number, unit, base, "set").is_ok();
         assert!(ok(i64::MAX, Unit::Millis, Base::Epoch));
         assert!(!ok(i64::MAX, Unit::Millis, Base::Now));

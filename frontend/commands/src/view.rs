@@ -21,7 +21,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// See [`Value::loaded`].
+    /// Returns the entry with [`Value::loaded`] applied to its value.
     pub fn loaded(self) -> Self {
         Self { value: self.value.loaded(), ..self }
     }
@@ -44,24 +44,28 @@ pub struct Outline {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Change {
     Keep,
-    /// A collection knows its edits  since it was put into the view.
+    /// The key is to be written with this entry. A collection in it knows the edits that it has had since it
+    /// was put into the view.
     Write(Entry),
     Delete,
 }
 
-/// One key of a view, before and after.
+/// The state of one key in a view: the entry that the command sees, and a record of how the command has
+/// changed it.
 #[derive(Clone, Debug)]
 pub struct Slot {
     key: Key,
     entry: Option<Entry>,
-    /// Where no more than a part of the value is shown.
+    /// The value's outline and the part that was loaded, if the view shows less than the whole value.
     part: Option<(Outline, Shown)>,
-    /// Replaced, deleted or given another expiry; collections say for themselves that they changed.
+    /// Whether the command has replaced or deleted the value, or changed its expiry. Collections track their
+    /// own edits instead.
     is_written: bool,
     is_new: bool,
-    /// The edits that earlier commands of the same transaction have made to the collection.
+    /// The collection's edit mark before this command, which covers the edits of earlier commands in the same
+    /// transaction.
     edits_before: usize,
-    /// Whether the command has recorded a keyspace event for it.
+    /// Whether the command has recorded a keyspace event for this key.
     has_event: bool,
 }
 
@@ -73,27 +77,29 @@ enum Shown {
 }
 
 impl Slot {
-    /// The live value of a key; `None` where there is none, or where the command overwrites it
-    /// without a look.
+    /// Creates a slot with the whole live value of a key. `entry` is `None` if the key is missing, or if the
+    /// command overwrites it without reading it.
     pub fn whole(key: Key, mut entry: Option<Entry>) -> Self {
         let edits_before = entry.as_mut().map_or(0, |entry| entry.value.edit_mark());
         let is_new = entry.is_none();
         Self { key, entry, part: None, is_written: false, is_new, edits_before, has_event: false }
     }
 
-    /// For a command that asked for no more.
+    /// Creates a slot that shows only the value's type, length and expiry, for a command that asked for no
+    /// more.
     pub fn outline(key: Key, outline: Outline) -> Self {
         let part = Some((outline, Shown::Nothing));
         Self { key, entry: None, part, is_written: false, is_new: false, edits_before: 0, has_event: false }
     }
 
-    /// The bytes of a string from `offset` on, as many as the command asked for.
+    /// Creates a slot that shows only the bytes of a string from `offset` on, as many as the command asked
+    /// for.
     pub fn slice(key: Key, outline: Outline, offset: usize, bytes: Bytes) -> Self {
         let part = Some((outline, Shown::Slice(offset, bytes)));
         Self { key, entry: None, part, is_written: false, is_new: false, edits_before: 0, has_event: false }
     }
 
-    /// The command's change to the key. Empty collections and values whose time has passed are
+    /// Returns the command's change to the key. Empty collections and values whose time has passed are
     /// deleted.
     pub fn into_change(self, now: UnixMillis) -> Change {
         let Some(mut entry) = self.entry else {
@@ -116,7 +122,8 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// How many databases there are.
     pub databases: u16,
-    /// The cluster has several shards: a command stays in database 0 and in one hash slot.
+    /// Whether the cluster has several shards, in which case a command must stay in database 0 and in one
+    /// hash slot.
     pub is_sharded: bool,
 }
 
@@ -143,16 +150,17 @@ impl Random {
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
-    /// A number below `end`, each as likely as any other; 0 where `end` is.
+    /// Returns a uniformly distributed number below `end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
         ((u128::from(self.next()) * end as u128) >> 64) as usize
     }
 }
 
-/// See the module. Keys are named by their place in [`super::Call::keys`].
+/// The state that a running command works on: its keys, the time and random numbers. Keys are named by their
+/// position in [`super::Call::keys`].
 pub struct View<'a> {
     slots: &'a mut [Slot],
-    /// Keys that an earlier run missed ([`CommandError::Undeclared`]).
+    /// The entries of undeclared keys that an earlier run asked for with [`CommandError::Undeclared`].
     others: Option<&'a HashMap<Key, Option<Entry>>>,
     now: UnixMillis,
     pub random: &'a mut Random,
@@ -184,7 +192,8 @@ impl<'a> View<'a> {
         self.now
     }
 
-    /// The places of the keys shown: all of a call's, or one of a call that is split.
+    /// Returns the positions of the keys that the view shows: all of a call's keys, or one of a call that is
+    /// split.
     pub fn places(&self) -> std::ops::Range<usize> {
         0..self.slots.len()
     }
@@ -214,23 +223,24 @@ impl<'a> View<'a> {
         slot.part.as_ref().map(|(outline, _)| *outline).or_else(|| self.entry(at).map(whole))
     }
 
-    /// About how many bytes the value is stored in.
+    /// Returns the approximate stored size of key number `at` in bytes, or `None` if the key does not exist.
     pub fn stored_len(&self, at: usize) -> Option<usize> {
         self.outline(at).map(|outline| outline.len)
     }
 
-    /// A key's entry, of any type.
+    /// Returns the entry of key number `at`, of any type, or `None` if the key does not exist.
     pub fn entry(&self, at: usize) -> Option<&Entry> {
         self.slot(at).entry.as_ref().filter(|entry| !entry.value.is_gone(self.now))
     }
 
-    /// `WRONGTYPE` where the key holds something else. So with all that follow.
+    /// Returns the string of key number `at`, or `None` if the key is missing. Like the other typed
+    /// accessors, it returns `WRONGTYPE` if the key holds another type.
     pub fn string(&self, at: usize) -> Result<Option<Bytes>, CommandError> {
         self.entry(at).map(|entry| entry.value.string().ok_or(CommandError::WRONG_TYPE)).transpose()
     }
 
-    /// Bytes of a string by inclusive places, as GETRANGE counts them: -1 is the last. Missing ones
-    /// are left out.
+    /// Returns the bytes `start` to `end` of a string, inclusive and counted as GETRANGE counts them: -1 is
+    /// the last. Positions outside the string are left out.
     pub fn slice(&self, at: usize, start: i64, end: i64) -> Result<Bytes, CommandError> {
         let Some(outline) = self.outline(at) else { return Ok(Bytes::new()) };
         if outline.data_type != DataType::String {
@@ -247,8 +257,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The value of a key that the call does not name. If it is not here, the command ends with the
-    /// error and is run again. Who needs many asks for them at once, by [`Self::need`].
+    /// Returns the entry of a key that the call need not have declared. If the view lacks it, the command
+    /// ends with [`CommandError::Undeclared`] and is run again. Use [`Self::need`] to ask for many keys at
+    /// once.
     pub fn find(&self, key: &Key) -> Result<Option<&Entry>, CommandError> {
         let is_there = |entry: &&Entry| !entry.value.is_gone(self.now);
         if let Some(slot) = self.slots.iter().find(|slot| slot.key == *key) {
@@ -260,14 +271,15 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Sees to it that [`Self::find`] has all of these.
+    /// Makes sure that [`Self::find`] can answer for all of `keys`. Otherwise it returns
+    /// [`CommandError::Undeclared`] with the missing ones, so that they are fetched together.
     pub fn need(&self, keys: impl IntoIterator<Item = Key>) -> Result<(), CommandError> {
         let missing = |key: &Key| matches!(self.find(key), Err(CommandError::Undeclared(_)));
         let missing: Vec<Key> = keys.into_iter().filter(missing).collect();
         if missing.is_empty() { Ok(()) } else { Err(CommandError::Undeclared(missing)) }
     }
 
-    /// Replaces what a key holds, expiry and all.
+    /// Replaces the value and the expiry of key number `at`.
     pub fn set(&mut self, at: usize, entry: Entry) {
         self.server.set_raw(self.key(at), false);
         let slot = self.slot_mut(at);
@@ -349,7 +361,7 @@ collections! {
 }
 
 impl Outline {
-    /// The bytes that inclusive places mean, as GETRANGE counts them; empty where there are none.
+    /// Returns the bytes that inclusive places mean, as GETRANGE counts them; empty where there are none.
     pub fn range(&self, start: i64, end: i64) -> std::ops::Range<usize> {
         let len = i64::try_from(self.len).unwrap_or(i64::MAX);
         let from_end = |at: i64| if at < 0 { (len + at).max(0) } else { at };
@@ -413,7 +425,8 @@ mod tests {
         assert_eq!(run(Some(string), |view| assert!(view.hash_mut(0).is_err())), Change::Keep);
     }
 
-    /// Else the source of `SUNIONSTORE k k other` would be written back over the result.
+    /// If earlier edits counted as a change, the source of `SUNIONSTORE k k other` would be written back over
+    /// the result.
     #[test]
     fn the_edits_of_earlier_commands_are_no_change() {
         let mut set = Set::default();
@@ -425,7 +438,7 @@ mod tests {
         assert_eq!(slot.into_change(UnixMillis(1)), Change::Keep);
     }
 
-    /// Its successor has neither its type nor its expiry.
+    /// A value that replaces such a hash inherits neither its type nor its expiry.
     #[test]
     fn a_hash_whose_fields_have_expired_is_gone() {
         let field = |expires_at| Field { value: Bytes::new(), expires_at };

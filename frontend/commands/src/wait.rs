@@ -15,12 +15,12 @@ use super::{Args, CommandError, double, parse_i64};
 /// Where nobody can wait (in a transaction, in a script) null is the answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wait {
-    /// `None`: for ever.
+    /// The longest time that the client waits, or `None` if it waits indefinitely.
     pub timeout: Option<Duration>,
     pub awaited: Awaited,
-    /// So many of the call's first keys may give it something.
+    /// The number of keys, counted from the call's first, whose changes can end the wait.
     pub keys: usize,
-    /// Only XREAD has one.
+    /// The stream positions after which the client waits for entries. Only XREAD has a bookmark.
     pub bookmark: Option<Bookmark>,
 }
 
@@ -30,26 +30,28 @@ impl Wait {
     }
 }
 
-/// For each stream, the id after which a blocked reader wants entries. The call's first run sets
-/// it, which fixes what `$` means. Set it earlier to continue a wait that began elsewhere.
+/// The ids after which a blocked reader wants entries, one for each stream. The call's first run sets them,
+/// which fixes the meaning of `$`. Set them earlier to continue a wait that began elsewhere.
 pub type Bookmark = Arc<OnceLock<Vec<StreamId>>>;
 
-/// Clients that wait for the same condition at one key are served in order of arrival.
+/// The condition that a blocked client waits for. Clients that wait for the same condition at one key are
+/// served in order of arrival.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Awaited {
-    /// Items of a list; each goes to one client.
+    /// The client waits for items of a list. Each item goes to only one client.
     Items,
-    /// Members of a sorted set; each goes to one client.
+    /// The client waits for members of a sorted set. Each member goes to only one client.
     Members,
-    /// Entries of a stream that this consumer group has not got; each goes to one of its consumers.
-    /// With CLAIM, also those that have been pending for so long.
+    /// The client waits for stream entries that its consumer group has not received; each goes to one
+    /// consumer. With CLAIM, it also takes entries that have been pending for `claim_after_ms`.
     GroupEntries { group: Bytes, claim_after_ms: Option<i64> },
-    /// Entries of a stream, for all who read it.
+    /// The client waits for entries of a stream. Every reader gets each entry.
     Entries,
 }
 
 impl Awaited {
-    /// When a value will have it without being written again. That time may have passed.
+    /// Returns the time at which `value` will satisfy the wait without another write, as when a pending entry
+    /// becomes idle enough to claim. That time may have passed.
     pub fn due_at(&self, value: &Value) -> Option<UnixMillis> {
         match (self, value) {
             (Self::GroupEntries { group, claim_after_ms: Some(idle_ms) }, Value::Stream(stream)) => {
@@ -60,7 +62,8 @@ impl Awaited {
     }
 }
 
-/// The time to wait of BLPOP and its kin: seconds with fractions, 0 for ever.
+/// Takes the timeout of BLPOP and similar commands, in seconds with fractions. Zero means no timeout, and
+/// gives `None`.
 pub(crate) fn next_seconds(args: &mut Args) -> Result<Option<Duration>, CommandError> {
     let word = args.next_bytes()?;
     let seconds = double::parse_clamped(&word);
@@ -75,7 +78,7 @@ pub(crate) fn next_seconds(args: &mut Args) -> Result<Option<Duration>, CommandE
     Ok(of_millis(millis as u64))
 }
 
-/// The time to wait of XREAD: whole milliseconds, 0 for ever.
+/// Takes the timeout of XREAD, in whole milliseconds. Zero means no timeout, and gives `None`.
 pub(crate) fn next_millis(args: &mut Args) -> Result<Option<Duration>, CommandError> {
     let millis = parse_i64(&args.next_bytes()?);
     let millis = millis.ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?;

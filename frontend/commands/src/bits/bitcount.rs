@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             set k v => +OK

@@ -34,7 +34,7 @@ pub(super) const BITFIELD_RO: Command = Command {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Operation {
     field: FieldType,
-    /// Of the field's first bit.
+    /// The position of the field's first bit in the string, counted in bits.
     offset: usize,
     action: Action,
 }
@@ -68,7 +68,8 @@ impl Operation {
         Ok(operations)
     }
 
-    /// Type and offset, and then what `action` takes.
+    /// Parses one BITFIELD operation: the field's type and offset, and then the arguments that `action`
+    /// takes.
     fn parse(
         args: &mut Args,
         action: impl FnOnce(&mut Args) -> Result<Action, CommandError>,
@@ -127,7 +128,8 @@ fn parse_overflow(args: &mut Args) -> Result<Overflow, CommandError> {
     }
 }
 
-/// `17` is a bit, `#17` the field number 17 of this width.
+/// Parses a BITFIELD offset to a bit position. `17` is bit 17, and `#17` is field number 17 of this type's
+/// width.
 fn parse_field_offset(text: &[u8], field: FieldType, limits: Limits) -> Result<usize, CommandError> {
     let (text, width) = match text.strip_prefix(b"#") {
         Some(number) => (number, i64::try_from(field.bits()).map_err(|_| BIT_OFFSET)?),
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             bitfield k get => -ERR syntax error

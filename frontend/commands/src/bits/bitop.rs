@@ -24,18 +24,18 @@ enum Operation {
     Or,
     Xor,
     Not,
-    /// In the first source and in no other.
+    /// A result bit is set if it is set in the first source and in no other.
     Diff,
-    /// In another source and not in the first.
+    /// A result bit is set if it is clear in the first source and set in at least one other.
     Diff1,
-    /// In the first source and in another.
+    /// A result bit is set if it is set in the first source and in at least one other.
     AndOr,
-    /// In exactly one source.
+    /// A result bit is set if it is set in exactly one source.
     One,
 }
 
 impl Operation {
-    /// With its name.
+    /// Takes the operation's keyword from the arguments, and returns its upper-case name with the operation.
     fn parse(args: &mut Args) -> Result<(&'static str, Self), CommandError> {
         let names = [
             ("AND", Self::And),
@@ -50,7 +50,8 @@ impl Operation {
         names.into_iter().find(|(name, _)| args.take_keyword(name)).ok_or(CommandError::SYNTAX)
     }
 
-    /// As long as the longest source; shorter ones count as padded with zeros. There is at least one.
+    /// Combines the sources bit by bit. The result is as long as the longest source, and shorter sources
+    /// count as padded with zeros. `sources` must not be empty.
     fn apply(self, sources: &[Bytes]) -> Vec<u8> {
         let (first, others) = sources.split_at(1);
         let len = sources.iter().map(Bytes::len).max().unwrap_or(0);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             bitop nonsense d a => -ERR syntax error

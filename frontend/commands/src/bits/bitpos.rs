@@ -18,11 +18,12 @@ pub(super) const BITPOS: Command = Command {
     run: Some(parse),
 };
 
-/// Where to look.
+/// The part of a string that BITPOS searches.
 #[derive(Debug, Clone, Copy)]
 struct Range {
     start: i64,
-    /// Absent: to the end, and a 0 is also found behind it.
+    /// The last position to search. If it is absent, the search runs to the end of the string, and a 0 bit is
+    /// also found just past that end.
     end: Option<i64>,
     unit: Unit,
 }
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             set k v => +OK

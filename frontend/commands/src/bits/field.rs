@@ -3,7 +3,7 @@
 use super::BITS_PER_BYTE;
 use crate::{CommandError, parse_i64};
 
-/// `i1` … `i64`, `u1` … `u63`. A `u64` would not fit RESP's integers.
+/// The type of a BITFIELD integer: `i1` to `i64`, or `u1` to `u63`. A `u64` would not fit RESP's integers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FieldType {
     signed: bool,
@@ -15,9 +15,9 @@ pub(super) struct FieldType {
 pub(super) enum Overflow {
     #[default]
     Wrap,
-    /// The nearest number that fits.
+    /// A result that overflows is replaced by the nearest number that fits the field.
     Saturate,
-    /// Nothing is written, the answer is null.
+    /// An operation that overflows writes nothing, and its reply is null.
     Fail,
 }
 
@@ -55,7 +55,8 @@ impl FieldType {
         }
     }
 
-    /// `data` reaches beyond the field.
+    /// Writes `value` into the field that begins at bit `offset`. `data` must be long enough to hold the
+    /// whole field.
     pub(super) fn set(self, data: &mut [u8], offset: usize, value: i64) {
         for (place, at) in (offset..offset + self.bits).rev().enumerate() {
             let mask = 0x80 >> (at % BITS_PER_BYTE);
@@ -67,13 +68,14 @@ impl FieldType {
         }
     }
 
-    /// The value that SET stores: an unsigned field takes a negative number for its bits.
+    /// Returns the value that SET stores: an unsigned field takes a negative number for its bits.
     pub(super) fn fit_value(self, value: i64, overflow: Overflow) -> Option<i64> {
         let wide = if self.signed { i128::from(value) } else { i128::from(value.cast_unsigned()) };
         self.fit(wide, overflow)
     }
 
-    /// The value that INCRBY stores.
+    /// Returns the value that INCRBY stores under the given overflow rule, or `None` if that rule rejects the
+    /// sum.
     pub(super) fn fit_sum(self, old: i64, increment: i64, overflow: Overflow) -> Option<i64> {
         self.fit(i128::from(old) + i128::from(increment), overflow)
     }
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit() {
+    fn overflowing_values_wrap_saturate_or_fail() {
         use Overflow::{Fail, Saturate, Wrap};
         for (kind, old, increment, wrapped, saturated) in [
             ("u8", 255, 1, 0, 255),
@@ -138,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_set_is_read_back_and_nothing_else_changes(
+        fn a_set_field_reads_back_and_other_bits_are_unchanged(
             before in proptest::collection::vec(any::<u8>(), 17),
             signed: bool, bits in 1_usize..=63, offset in 0_usize..64, value: i64,
         ) {

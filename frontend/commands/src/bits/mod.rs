@@ -10,7 +10,7 @@ mod setbit;
 
 use super::{Args, Command, CommandError, Limits, parse_i64};
 
-/// The rows of this group.
+/// The command table's rows for the bitmap commands.
 pub const COMMANDS: &[Command] = &[
     bitcount::BITCOUNT,
     bitfield::BITFIELD,
@@ -26,7 +26,7 @@ const BITS_PER_BYTE: usize = 8;
 const BIT_OFFSET: CommandError =
     CommandError::Text(std::borrow::Cow::Borrowed("ERR bit offset is not an integer or out of range"));
 
-/// The offset of a bit inside a value of legal size.
+/// Converts a client's number to a bit offset, and fails unless that bit lies within a value of legal size.
 fn bit_offset(number: i64, limits: Limits) -> Result<usize, CommandError> {
     let offset = usize::try_from(number).ok();
     offset.filter(|offset| offset / BITS_PER_BYTE < limits.value_bytes_max).ok_or(BIT_OFFSET)

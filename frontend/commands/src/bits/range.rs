@@ -18,7 +18,7 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    /// The optional last argument.
+    /// Parses the optional last argument `BYTE` or `BIT`. The default is bytes.
     pub(super) fn parse(args: &mut Args) -> Result<Self, CommandError> {
         let unit = if args.is_empty() || args.take_keyword("BYTE") {
             Self::Byte
@@ -47,7 +47,8 @@ pub(super) struct BitRange {
 }
 
 impl BitRange {
-    /// Clamped to a value of `bytes` bytes; `start >= end` if nothing is left.
+    /// Converts a client's inclusive range to the bits of a value of `bytes` bytes, clamped to that value.
+    /// The result has `start >= end` if no bits are left.
     pub(super) fn clamp(start: i64, end: i64, unit: Unit, bytes: usize) -> Self {
         let len = bytes * BITS_PER_BYTE / unit.bits();
         let absolute = |index: i64| {
@@ -62,7 +63,8 @@ impl BitRange {
         self.start >= self.end
     }
 
-    /// The bytes that the range touches, each with a mask of the bits inside it.
+    /// Iterates over the bytes that the range touches, each with its position and a mask of its bits inside
+    /// the range. `read` fetches parts of the string.
     pub(super) fn bytes(self, read: impl Fn(Range<usize>) -> Bytes) -> impl Iterator<Item = (usize, u8, u8)> {
         let touched =
             if self.is_empty() { 0..0 } else { self.start / BITS_PER_BYTE..self.end.div_ceil(BITS_PER_BYTE) };

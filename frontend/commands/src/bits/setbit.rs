@@ -66,7 +66,7 @@ fn getbit(mut args: Args) -> Result<Call, CommandError> {
     Ok(answer.seeing(Part::Slice { start: byte, end: byte }))
 }
 
-/// Behind the end all bits are 0.
+/// Returns the bit at `offset`, counted from the first byte's highest bit. Bits past the end are 0.
 fn bit_at(data: &[u8], offset: usize) -> bool {
     let byte = data.get(offset / BITS_PER_BYTE).unwrap_or(&0);
     byte & (0x80 >> (offset % BITS_PER_BYTE)) != 0
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             setbit k -1 1 => -ERR bit offset is not an integer or out of range

@@ -45,7 +45,7 @@ const CAPACITY_MAX: u64 = 1 << 30;
 const EXPANSION_MAX: u16 = 1 << 15;
 const EXPANSION_DEFAULT: u16 = 2;
 
-/// How to create a filter.
+/// The parameters with which a new Bloom filter is created.
 #[derive(Clone, Copy)]
 struct Options {
     error_rate: f64,
@@ -149,8 +149,8 @@ fn insert(mut args: Args) -> Result<Call, CommandError> {
     Err(args.wrong_arity())
 }
 
-/// A reply for each item, up to an error for the first that does not fit. Without options the filter
-/// must exist.
+/// Adds the items to the filter, and returns a reply for each, ending with an error for the first that does
+/// not fit. A missing filter is created from `options`; without them it must exist.
 fn add_all(
     view: &mut View<'_>,
     options: Option<Options>,

@@ -15,7 +15,7 @@ pub const MODULE_NAME: &str = "bf";
 /// The release of that module whose commands these are: 8.0.0.
 pub const MODULE_VERSION: i64 = 80_000;
 
-/// The rows of this group.
+/// The command table's rows for the Bloom filter commands.
 pub const COMMANDS: &[Command] = &[
     add::RESERVE,
     add::ADD,

@@ -51,7 +51,8 @@ fn mexists(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::read(key, move |view| Ok(Reply::Array(look_up(view, &items)))))
 }
 
-/// A key of another type holds no item.
+/// Answers for each item whether the first key's filter may contain it. A missing key, or one of another
+/// type, contains no item.
 fn look_up(view: &View<'_>, items: &[Bytes]) -> Vec<Reply> {
     let Ok(Some(bloom)) = view.bloom(0) else { return vec![Reply::Boolean(false); items.len()] };
     bloom.prefetch(items);

@@ -222,7 +222,7 @@ fn hostile_sizes_and_pieces_do_no_harm() {
     }
 }
 
-/// Stored filters would lose their items if this changed.
+/// Stored filters would lose their items if the hash function or the stored forms changed.
 #[test]
 fn the_hash_and_the_stored_forms_are_fixed() {
     // One layer for 100 items, with two regions of 127 chunks and three slices.

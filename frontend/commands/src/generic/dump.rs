@@ -138,7 +138,7 @@ fn put(view: &mut View<'_>, value: Value, deadline: Option<Deadline>, usage: Opt
     Reply::OK
 }
 
-/// The value, and when it ends.
+/// Decodes the arguments of RESTORE, and returns the value with its expiry, if it has one.
 fn parse(
     ttl: &[u8],
     payload: &Bytes,
@@ -163,7 +163,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn restoring_what_redis_dumped() {
+    fn payloads_dumped_by_redis_are_restored() {
         // Dumped by Redis: "v" by 2.6, the others by 7.0.
         Store::check(
             r#"
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             restore k 0 junk => -ERR DUMP payload version or checksum are wrong

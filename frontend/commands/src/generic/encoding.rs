@@ -1,4 +1,4 @@
-//! How Redis 7.2 would store a value of some content.
+//! Computes the encoding in which Redis 7.2 would store a value, for OBJECT ENCODING.
 
 use tercet_common::value::{Hash, List, Set, SortedSet};
 use tercet_common::{UnixMillis, Value};
@@ -11,19 +11,20 @@ const EMBSTR_BYTES_MAX: usize = 44;
 /// The most bytes of a list in one piece, where the limit is given as a number of items.
 const LIST_BYTES_MAX: usize = 8 * 1024;
 
-/// Up to which size Redis stores a collection in one piece: `hash-max-listpack-entries` and so on.
+/// The sizes up to which Redis stores a collection in one packed piece: `hash-max-listpack-entries` and
+/// similar settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EncodingLimits {
     pub hash_entries: i64,
     pub hash_value: i64,
-    /// A number of items, or -1 to -5 for 4 KiB to 64 KiB.
+    /// The limit on a packed list: a number of items if positive, or -1 to -5 for 4 KiB to 64 KiB.
     pub list_size: i64,
     pub intset_entries: i64,
     pub set_entries: i64,
     pub set_value: i64,
     pub sorted_set_entries: i64,
     pub sorted_set_value: i64,
-    /// The limits of one node of a stream; 0 for none.
+    /// The maximum size of one node of a stream in bytes, or 0 for no limit.
     pub stream_node_bytes: usize,
     pub stream_node_entries: usize,
 }
@@ -46,7 +47,8 @@ impl Default for EncodingLimits {
 }
 
 impl EncodingLimits {
-    /// As OBJECT ENCODING names it. Looks at no more of a collection than the limits allow.
+    /// Returns the encoding that OBJECT ENCODING reports for `value`. It examines no more of a collection's
+    /// elements than the limits allow.
     pub fn encoding_of(&self, value: &Value) -> &'static str {
         match value {
             Value::String(text) if parse_i64(text).is_some() => "int",
@@ -112,7 +114,7 @@ mod tests {
     use crate::Reply;
     use crate::testing::{Store, words};
 
-    /// The encoding of `k` after `command` with these members.
+    /// Returns the encoding of `k` after `command` with these members.
     fn after(command: &str, members: impl Iterator<Item = String>) -> Reply {
         let mut store = Store::default();
         let members = members.map(Bytes::from);

@@ -52,16 +52,17 @@ pub(super) const PERSIST: Command = Command {
     ..EXPIRE
 };
 
-/// When the new time is to be taken.
+/// The options NX, XX, GT and LT of EXPIRE, which decide whether the key gets the new expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Condition {
-    /// Only if the key has none.
+    /// NX: the expiry is set only if the key has none.
     nx: bool,
-    /// Only if the key has one.
+    /// XX: the expiry is set only if the key already has one.
     xx: bool,
-    /// Only if it is later; none counts as the latest.
+    /// GT: the expiry is set only if it is later than the current one. A key without an expiry counts as
+    /// expiring last.
     gt: bool,
-    /// Only if it is earlier.
+    /// LT: the expiry is set only if it is earlier than the current one.
     lt: bool,
 }
 
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             set k v => +OK

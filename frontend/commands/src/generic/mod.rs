@@ -1,4 +1,4 @@
-//! Commands on keys whatever they hold.
+//! Commands that work on keys of any type, such as DEL, EXPIRE, RENAME and DUMP.
 
 mod copy;
 mod del;
@@ -13,7 +13,7 @@ mod type_of;
 
 use super::{Args, Call, Command, CommandError, Reply};
 
-/// The rows of this group.
+/// The command table's rows for the commands that work on keys of any type.
 pub const COMMANDS: &[Command] = &[
     copy::COPY,
     del::DEL,
@@ -39,7 +39,7 @@ pub const COMMANDS: &[Command] = &[
     del::UNLINK,
 ];
 
-/// A HELP subcommand.
+/// Builds the call of a HELP subcommand, which takes no arguments and answers with `lines`.
 fn help(args: Args, lines: &'static [&'static str]) -> Result<Call, CommandError> {
     args.finish()?;
     let reply = Reply::array(lines.iter().map(|line| Reply::Simple((*line).into())));

@@ -130,7 +130,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn what_an_object_says_of_itself() {
+    fn object_reports_the_metadata_of_a_key() {
         Store::check(
             r#"
             object encoding missing => nil

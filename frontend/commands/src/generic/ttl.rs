@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left() {
+    fn remaining_time_is_rounded_to_the_unit() {
         let outline = |at| Outline { data_type: DataType::String, len: 0, expires_at: Some(UnixMillis(at)) };
         let left = |at, unit| answer(Some(outline(at)), unit, Base::Now, UnixMillis(10_000));
         assert_eq!(left(20_000, Unit::Seconds), 10);

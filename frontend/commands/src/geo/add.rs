@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             geoadd g 200 100 a => -ERR invalid longitude,latitude pair 200.000000,100.000000

@@ -7,7 +7,7 @@ use super::polygon::Polygon;
 /// Half the way around the map, in meters.
 const HALF_WAY_AROUND: f64 = 20_037_726.37;
 
-/// In meters.
+/// The shape of a search area. The radius, width and height are in meters.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Shape {
     Circle { radius: f64 },
@@ -22,7 +22,7 @@ pub(super) struct Area {
 }
 
 impl Area {
-    /// How far from the center a point is, in meters, if it lies within the area.
+    /// Returns the distance of `point` from the center in meters, or `None` if it lies outside the area.
     pub(super) fn distance(&self, point: Point) -> Option<f64> {
         let distance = || self.center.distance(point);
         match self.shape {
@@ -76,7 +76,7 @@ impl Area {
         }
     }
 
-    /// The south-western and the north-eastern corner of a box around the area. Their longitudes may
+    /// Returns the south-western and the north-eastern corner of a box around the area. Their longitudes may
     /// lie beyond the edge of the map.
     fn corners(&self) -> [Point; 2] {
         let (half_width, half_height) = match self.shape {
@@ -94,7 +94,7 @@ impl Area {
         ]
     }
 
-    /// The step at which a cell is about as large as the area. Near the poles cells are narrow.
+    /// Returns the step at which a cell is about as large as the area. Near the poles cells are narrow.
     fn first_step(&self) -> u32 {
         let radius = match self.shape {
             Shape::Circle { radius } => radius,
@@ -178,7 +178,7 @@ mod tests {
         (longitude, latitude).prop_map(|(longitude, latitude)| Point { longitude, latitude })
     }
 
-    /// From a meter to more than there is.
+    /// Generates lengths in meters, from one meter to more than the earth's circumference.
     fn any_length() -> impl Strategy<Value = f64> {
         (0.0..8.0).prop_map(|exponent| 10_f64.powf(exponent))
     }

@@ -15,20 +15,22 @@ use std::ops::Range;
 
 use super::globe::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 
-/// How often the map is halved in each direction for scores.
+/// The number of times that the map is halved in each direction to get the cells that scores stand for.
 pub(super) const STEPS: u32 = 26;
 
-/// Columns and rows at a step.
+/// Returns the number of columns, and equally of rows, into which the map is divided at precision `step`.
 fn cells(step: u32) -> f64 {
     f64::from(1_u32 << step)
 }
 
-/// Where `value` lies between `-max` and `max`, in whole cells.
+/// Returns the index of the cell that contains `value`, on an axis from `-max` to `max` that is divided into
+/// `2^step` cells.
 fn index(value: f64, max: f64, step: u32) -> u32 {
     ((value + max) / (2.0 * max) * cells(step)) as u32
 }
 
-/// Where a cell begins.
+/// Returns the coordinate at which cell `index` begins, on an axis from `-max` to `max` that is divided into
+/// `2^step` cells.
 fn edge(index: f64, max: f64, step: u32) -> f64 {
     -max + index / cells(step) * (2.0 * max)
 }
@@ -37,7 +39,8 @@ pub(super) fn encode(point: Point) -> u64 {
     interleave(Cell::around(point, STEPS))
 }
 
-/// The middle of a cell. What no point has as its score comes out somewhere on the map.
+/// Returns the center of the cell that a score stands for. A score that no point would get still decodes to
+/// some place on the map.
 pub(super) fn decode(score: u64) -> Point {
     let middle = |index: u32, max: f64| {
         let index = f64::from(index);
@@ -49,7 +52,7 @@ pub(super) fn decode(score: u64) -> Point {
     }
 }
 
-/// The point as a geohash, the notation of geohash.org: 5 bits a letter, on a map that goes to the
+/// Returns the point as a geohash, the notation of geohash.org: 5 bits a letter, on a map that goes to the
 /// poles. The last letter, for which there are no bits left, is a zero.
 pub(super) fn geohash(point: Point) -> String {
     const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
@@ -59,7 +62,7 @@ pub(super) fn geohash(point: Point) -> String {
     (1..=10).map(letter).chain(['0']).collect()
 }
 
-/// A square of the grid after so many halvings.
+/// A square of the grid that results from halving the map `step` times in each direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Cell {
     pub step: u32,
@@ -73,25 +76,26 @@ impl Cell {
         Self { step, column, row: index(point.latitude, LATITUDE_MAX, step) }
     }
 
-    /// Columns and rows that there are at this step, without the ones on the edge.
+    /// Returns the number of columns, and equally of rows, at this cell's step. That is the first index
+    /// beyond the edge of the map.
     pub(super) fn end(self) -> u32 {
         1 << self.step
     }
 
-    /// The scores of all points within.
+    /// Returns the range of the scores of all points within the cell.
     pub(super) fn scores(self) -> Range<u64> {
         let finer = 2 * (STEPS - self.step);
         let cell = interleave(self);
         cell << finer..(cell + 1) << finer
     }
 
-    /// In degrees, from west to east.
+    /// The longitudes that the cell covers, in degrees from west to east.
     pub(super) fn longitudes(self) -> Range<f64> {
         let column = f64::from(self.column);
         edge(column, LONGITUDE_MAX, self.step)..edge(column + 1.0, LONGITUDE_MAX, self.step)
     }
 
-    /// In degrees, from south to north.
+    /// The latitudes that the cell covers, in degrees from south to north.
     pub(super) fn latitudes(self) -> Range<f64> {
         let row = f64::from(self.row);
         edge(row, LATITUDE_MAX, self.step)..edge(row + 1.0, LATITUDE_MAX, self.step)
@@ -102,7 +106,8 @@ fn interleave(cell: Cell) -> u64 {
     spread(cell.column) << 1 | spread(cell.row)
 }
 
-/// How far bits move apart, and which places they take then.
+/// The stages of [`spread`]: the distance by which bits move in each, and the mask of the positions that they
+/// then take.
 const SPREAD: [(u32, u64); 5] = [
     (16, 0x0000_ffff_0000_ffff),
     (8, 0x00ff_00ff_00ff_00ff),
@@ -111,12 +116,13 @@ const SPREAD: [(u32, u64); 5] = [
     (1, 0x5555_5555_5555_5555),
 ];
 
-/// Puts a 0 before every bit.
+/// Spreads 32 bits over 64 by putting a zero before each, so that two numbers can be interleaved.
 fn spread(bits: u32) -> u64 {
     SPREAD.iter().fold(u64::from(bits), |bits, (distance, places)| (bits | bits << distance) & places)
 }
 
-/// The opposite of [`spread`]; the bits between are ignored.
+/// Gathers the bits at even positions into one number, which undoes [`spread`]. The bits between them are
+/// ignored.
 fn every_other_bit(bits: u64) -> u32 {
     let (_, places) = SPREAD[4];
     let mut bits = bits & places;

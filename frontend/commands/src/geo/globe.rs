@@ -1,13 +1,13 @@
 //! Points on a globe and the distances between them.
 
-/// In meters, as Redis has it.
+/// The radius of the earth in meters, with the value that Redis uses.
 const RADIUS: f64 = 6_372_797.560_856;
 
 pub(super) const LONGITUDE_MAX: f64 = 180.0;
-/// Where the square map of the web ends: both poles are cut off.
+/// The largest valid latitude, in degrees. The square Web Mercator map ends there, so both poles are cut off.
 pub const LATITUDE_MAX: f64 = 85.051_128_78;
 
-/// In degrees, within the map.
+/// A position on the earth, in degrees, within the map's limits on longitude and latitude.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Point {
     pub longitude: f64,
@@ -15,13 +15,13 @@ pub struct Point {
 }
 
 impl Point {
-    /// `None` outside of the map.
+    /// Creates a point from coordinates in degrees, or returns `None` if they lie outside the map.
     pub fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let is_inside = longitude.abs() <= LONGITUDE_MAX && latitude.abs() <= LATITUDE_MAX;
         is_inside.then_some(Self { longitude, latitude })
     }
 
-    /// In meters, along the great circle (haversine formula).
+    /// Returns the great-circle distance to `other` in meters, by the haversine formula.
     pub fn distance(self, other: Self) -> f64 {
         let half_sine = |a: f64, b: f64| ((b.to_radians() - a.to_radians()) / 2.0).sin();
         let across = half_sine(self.longitude, other.longitude);
@@ -33,19 +33,19 @@ impl Point {
         2.0 * RADIUS * (along * along + cosines * across * across).sqrt().asin()
     }
 
-    /// In meters, of the two circles of latitude.
+    /// Returns the north-south distance between the latitudes of the two points, in meters.
     pub(super) fn distance_north(self, other: Self) -> f64 {
         RADIUS * (other.latitude.to_radians() - self.latitude.to_radians()).abs()
     }
 }
 
-/// Degrees of latitude that a distance in meters spans.
+/// Returns the degrees of latitude that a distance in meters spans.
 pub fn degrees_north(distance: f64) -> f64 {
     (distance / RADIUS).to_degrees()
 }
 
-/// Degrees of longitude that a distance in meters spans at most, at any latitude up to this one of
-/// the map; never more than 180.
+/// Returns the degrees of longitude that a distance in meters spans at most, at any latitude up to this one
+/// of the map; never more than 180.
 pub fn degrees_east(distance: f64, latitude: f64) -> f64 {
     let half_angle = distance / RADIUS / 2.0;
     let sine = half_angle.min(std::f64::consts::FRAC_PI_2).sin() / latitude.to_radians().cos();

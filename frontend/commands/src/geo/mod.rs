@@ -15,7 +15,7 @@ use tercet_common::value::Score;
 pub use self::globe::{LATITUDE_MAX, Point, Unit, degrees_east, degrees_north};
 use super::{Args, Command, CommandError, double};
 
-/// The rows of this group.
+/// The command table's rows for the geospatial commands.
 pub const COMMANDS: &[Command] = &[
     add::GEOADD,
     read::GEOPOS,
@@ -30,12 +30,12 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 impl Point {
-    /// The middle of the cell that a score means.
+    /// Returns the point at the center of the cell that a sorted set's score stands for.
     fn of_score(score: Score) -> Self {
         cell::decode(score.get() as u64)
     }
 
-    /// Takes longitude and latitude.
+    /// Parses a longitude and a latitude from the next two arguments.
     fn parse(args: &mut Args) -> Result<Self, CommandError> {
         let mut number = || double::parse(&args.next_bytes()?).ok_or(CommandError::NOT_A_FLOAT);
         let (longitude, latitude) = (number()?, number()?);
@@ -46,7 +46,7 @@ impl Point {
 }
 
 impl Unit {
-    /// By its abbreviation, in any case.
+    /// Returns the unit with the abbreviation `m`, `km`, `ft` or `mi`, ignoring case.
     pub fn named(word: &[u8]) -> Option<Self> {
         match &word.to_ascii_lowercase()[..] {
             b"m" => Some(Self::METERS),

@@ -9,12 +9,12 @@ const EDGES_PER_WORK: usize = 8;
 
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Polygon {
-    /// The last one is joined to the first.
+    /// The polygon's vertices in order. The last one is joined to the first.
     pub vertices: Vec<Point>,
 }
 
 impl Polygon {
-    /// The point of the globe above the mean of the vertices. Distances count from there.
+    /// Returns the point of the globe above the mean of the vertices. Distances count from there.
     pub(super) fn center(&self) -> Point {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for vertex in &self.vertices {
@@ -26,7 +26,7 @@ impl Polygon {
         Point { longitude: y.atan2(x).to_degrees(), latitude: z.atan2(x.hypot(y)).to_degrees() }
     }
 
-    /// The south-western and the north-eastern corner of the box around it.
+    /// Returns the south-western and the north-eastern corner of the polygon's bounding box.
     pub(super) fn corners(&self) -> [Point; 2] {
         [f64::min, f64::max].map(|pick| {
             let extreme = |of: fn(&Point) -> f64| self.vertices.iter().map(of).reduce(pick).unwrap_or(0.0);
@@ -34,7 +34,8 @@ impl Polygon {
         })
     }
 
-    /// Whether a ray from the point to the east crosses an odd number of edges.
+    /// Returns whether the polygon contains `point`, by testing whether a ray from it to the east crosses an
+    /// odd number of edges.
     pub(super) fn contains(&self, point: Point) -> bool {
         spend(self.vertices.len() / EDGES_PER_WORK);
         let is_crossed = |(from, to): &(&Point, &Point)| {

@@ -1,4 +1,4 @@
-//! The arguments of searches.
+//! Parses the arguments of GEOSEARCH, GEORADIUS and their variants.
 
 use tercet_common::Key;
 use tercet_common::value::SortedSet;
@@ -11,13 +11,13 @@ use crate::{Args, CommandError, double, parse_i64};
 /// The argument form that a command's name implies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Form {
-    /// GEOSEARCH
+    /// The arguments are those of GEOSEARCH.
     Search,
-    /// GEOSEARCHSTORE
+    /// The arguments are those of GEOSEARCHSTORE.
     SearchStore,
-    /// GEORADIUS
+    /// The arguments are those of GEORADIUS, or of its read-only variant.
     Radius { is_read_only: bool },
-    /// GEORADIUSBYMEMBER
+    /// The arguments are those of GEORADIUSBYMEMBER, or of its read-only variant.
     RadiusByMember { is_read_only: bool },
 }
 
@@ -29,17 +29,18 @@ pub(super) enum Order {
 
 #[derive(Clone, Debug)]
 pub(super) struct Query {
-    /// `None` where it depends on a member, and there is no set.
+    /// The area to search. It is `None` if its position depends on a member and the sorted set does not
+    /// exist.
     pub area: Option<Area>,
     pub unit: Unit,
     pub order: Option<Order>,
     pub count: Option<usize>,
-    /// Stop as soon as there are enough, whether or not nearer ones exist.
+    /// The option ANY: the search stops as soon as it has enough members, whether or not nearer ones exist.
     pub any: bool,
     pub with_distance: bool,
     pub with_score: bool,
     pub with_coordinates: bool,
-    /// STORE or STOREDIST, with the key.
+    /// The key in which STORE or STOREDIST puts the result, if the result is to be stored.
     pub destination: Option<Key>,
     pub store_distance: bool,
 }

@@ -37,7 +37,8 @@ pub(super) const GEODIST: Command = Command {
     ..GEOPOS
 };
 
-/// Answers for each member with something about the point where it is.
+/// Builds a call that looks up the position of each named member, and answers with an array of the results of
+/// `show`.
 fn of_each(mut args: Args, show: fn(Option<Point>) -> Reply) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let names = args.rest();
@@ -48,7 +49,7 @@ fn of_each(mut args: Args, show: fn(Option<Point>) -> Reply) -> Result<Call, Com
     }))
 }
 
-/// With 17 digits behind the point at most, as Redis shows them.
+/// Returns a point's longitude and latitude as a reply, with at most 17 decimal places, as Redis shows them.
 pub(super) fn coordinates(point: Point) -> Reply {
     let number = |value: f64| {
         let text = format!("{value:.17}");
@@ -57,7 +58,7 @@ pub(super) fn coordinates(point: Point) -> Reply {
     Reply::array([number(point.longitude), number(point.latitude)])
 }
 
-/// With 4 digits behind the point.
+/// Returns a distance as a reply, converted to `unit` and written with 4 decimal places.
 pub(super) fn distance(unit: Unit, meters: f64) -> Reply {
     Reply::bulk(format!("{:.4}", unit.of_meters(meters)))
 }

@@ -113,12 +113,12 @@ fn search(mut args: Args, command: &'static str, form: Form) -> Result<Call, Com
     }))
 }
 
-/// A member within the area.
+/// A member of the sorted set that lies within the search area.
 struct Place {
     name: Bytes,
     score: Score,
     point: Point,
-    /// From the center, in meters.
+    /// The member's distance from the center of the search area, in meters.
     distance: f64,
 }
 
@@ -171,7 +171,7 @@ mod tests {
         Store::check(&format!("{SICILY}{script}"));
     }
 
-    /// The distances are Valkey's.
+    /// The expected distances are those that Valkey gives.
     #[test]
     fn polygons() {
         check(
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         check(
             r#"
             geosearch g byradius 1 km asc desc => -ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for geosearch

@@ -48,7 +48,8 @@ pub(super) const HDEL: Command = Command {
     ..HSET
 };
 
-/// `answer` makes the reply of the number of new fields.
+/// Parses a command that sets pairs of fields and values. `answer` turns the number of new fields into the
+/// reply.
 fn hset(mut args: Args, name: &str, answer: fn(usize) -> Reply) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     if !args.len().is_multiple_of(2) {
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             hset h a 1 b => -ERR wrong number of arguments for 'hset' command

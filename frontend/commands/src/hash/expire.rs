@@ -52,7 +52,8 @@ pub(super) const HPERSIST: Command = Command {
     ..HEXPIRE
 };
 
-/// When the new time is to be taken. A field without one counts as if it expired last.
+/// The condition under which a hash field gets a new expiry. A field without an expiry counts as expiring
+/// last.
 #[derive(Clone, Copy)]
 enum Condition {
     Always,
@@ -116,7 +117,8 @@ fn expire(mut args: Args, unit: Unit, base: Base, command: &'static str) -> Resu
     }))
 }
 
-/// Redis's code for what became of a field.
+/// Sets the expiry of one field, and returns Redis's code for the result: -2 if the field is missing, 0 if
+/// the condition fails, 1 if the expiry is set, and 2 if that time has come already.
 fn retime(hash: &mut Hash, name: &Bytes, condition: Condition, at: UnixMillis, now: UnixMillis) -> i64 {
     let Some(field) = hash.get(name, now) else { return -2 };
     if !condition.allows(field.expires_at, at) {
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             hexpire h 10 fields 1 => -ERR wrong number of arguments for 'hexpire' command

@@ -10,7 +10,8 @@ use crate::{Args, CommandError, parse_i64};
 /// The latest time at which Redis lets a field expire: in the year 4199.
 const EXPIRES_AT_MAX: UnixMillis = UnixMillis((1 << 46) - 1);
 
-/// Takes the fields, which end the command. `bad_count` is the error if their number is none.
+/// Takes `FIELDS`, a count, and that many field names, which must end the command. `bad_count` is the error
+/// if the count is not a positive integer.
 pub(super) fn next_fields(args: &mut Args, bad_count: &'static str) -> Result<Vec<Bytes>, CommandError> {
     if !args.take_keyword("FIELDS") {
         return Err(CommandError::text(
@@ -48,7 +49,7 @@ pub(super) fn options_first(args: Args, width: usize) -> Args {
 
 pub(super) const BAD_COUNT: &str = "ERR Number of fields must be a positive integer";
 
-/// When fields are to expire, as a client says it to a command.
+/// The expiry that a client has given for hash fields, with the name of the command that it was given to.
 #[derive(Clone, Copy)]
 pub(super) struct Expiry {
     deadline: Deadline,

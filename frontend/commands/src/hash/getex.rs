@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             hgetex h ex x foo 1 a => -ERR value is not an integer or out of range

@@ -1,4 +1,4 @@
-//! Hashes.
+//! The commands on hashes, including the expiry of single fields.
 
 mod edit;
 mod expire;
@@ -15,7 +15,7 @@ use tercet_common::{Key, UnixMillis};
 
 use super::{Call, Command, Event, Lookup, Reply};
 
-/// The rows of this group.
+/// The command table's rows for the hash commands.
 pub const COMMANDS: &[Command] = &[
     edit::HDEL,
     read::HEXISTS,
@@ -60,7 +60,7 @@ pub fn remove_expired_fields(key: Key) -> Call {
     remove.with_lookup(Lookup::Silent)
 }
 
-/// The event for fields that were given this expiry.
+/// Returns the event for fields that were given this expiry.
 fn expiry_event(expires_at: Option<UnixMillis>, now: UnixMillis) -> Event {
     Event::hash(match expires_at {
         None => "hpersist",

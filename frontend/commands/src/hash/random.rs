@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             hrandfield h x => -ERR value is not an integer or out of range

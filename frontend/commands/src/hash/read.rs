@@ -81,7 +81,7 @@ fn one(mut args: Args, answer: fn(Option<Field>) -> Reply) -> Result<Call, Comma
     Ok(Call::read(key, move |view| Ok(answer(field(view, &name)?))))
 }
 
-/// A field of the first key's hash.
+/// Returns the unexpired field `name` of the hash at the view's first key, if there is one.
 pub(super) fn field(view: &View<'_>, name: &[u8]) -> Result<Option<Field>, CommandError> {
     Ok(view.hash(0)?.and_then(|hash| hash.get(name, view.now())))
 }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_expired_is_not_seen() {
+    fn expired_fields_are_invisible() {
         Store::check(
             r#"
             hset h a 1 b 2 => :2

@@ -39,12 +39,12 @@ struct Options {
     must_exist: Option<bool>,
     /// Set the fields only if all exist (`FXX`), or if none does (`FNX`).
     existing: Option<bool>,
-    /// `None`: the fields do not expire.
+    /// The change to the fields' expiry. With `None`, the fields do not expire.
     retime: Option<Retime>,
 }
 
 impl Options {
-    /// Takes all that stands before `FIELDS`, and that word.
+    /// Parses the options that precede `FIELDS`, and takes that word too.
     fn parse(args: &mut Args) -> Result<Self, CommandError> {
         let mut options = Self::default();
         while !args.take_keyword("FIELDS") {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             hsetex h fields 2 a 1 => -ERR wrong number of arguments for 'hsetex' command

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             httl h fields 1 => -ERR wrong number of arguments for 'httl' command

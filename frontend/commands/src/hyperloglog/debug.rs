@@ -51,7 +51,7 @@ fn pfdebug(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// Whether the value was sparse.
+/// Stores the sketch in the dense encoding if it is sparse, and returns whether it was sparse.
 fn pack_densely(view: &mut View<'_>, mut sketch: Sketch) -> Result<bool, CommandError> {
     sketch.check()?;
     let is_sparse = sketch.encoding() == Encoding::Sparse;

@@ -6,12 +6,12 @@ pub(super) const BYTES: usize = REGISTERS * 6 / 8;
 
 const REGISTER_MASK: u16 = 0b11_1111;
 
-/// The place of a register: its first byte, and the bits to skip there.
+/// Returns the place of a register: its first byte, and the bits to skip there.
 fn place(register: usize) -> (usize, u32) {
     (register * 6 / 8, (register * 6 % 8) as u32)
 }
 
-/// The two bytes that a register may reach over; there is nothing behind the last byte.
+/// Returns the two bytes that a register may reach over; there is nothing behind the last byte.
 fn pair(packed: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([packed[at], packed.get(at + 1).copied().unwrap_or(0)])
 }
@@ -31,7 +31,7 @@ fn set(packed: &mut [u8], register: usize, rank: u8) {
     }
 }
 
-/// Gives a register at least this rank; whether that changed it.
+/// Raises a dense register to at least `rank`, and returns whether that changed it.
 pub(super) fn raise(packed: &mut [u8], register: usize, rank: u8) -> bool {
     let is_higher = rank > get(packed, register);
     if is_higher {

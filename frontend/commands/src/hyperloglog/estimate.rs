@@ -1,20 +1,21 @@
-//! From an element to its register, and from all registers to a number.
+//! The arithmetic of HyperLogLog: maps an element to its register, and estimates the cardinality from all
+//! registers.
 //!
 //! An element's hash picks a register, which keeps the longest run of zeros seen in the rest of
 //! such a hash (plus one). The estimate is that of Otmar Ertl, "New cardinality estimation
 //! algorithms for HyperLogLog sketches" (2017), as in Redis.
 
-/// Bits of a hash that pick the register.
+/// The number of bits of an element's hash that select its register.
 const INDEX_BITS: u32 = 14;
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
-/// Bits of a hash in which zeros are counted.
+/// The number of bits of an element's hash in which zeros are counted.
 const ZERO_BITS: u32 = u64::BITS - INDEX_BITS;
 /// The highest rank that a hash can have; registers of six bits could hold more.
 const RANK_MAX: usize = ZERO_BITS as usize + 1;
-/// Values that a register can hold.
+/// The number of different values that a register can hold.
 const RANKS: usize = 64;
 
-/// The register of an element, and the rank that it must have at least.
+/// Returns the register of an element, and the rank that it must have at least.
 pub(super) fn place(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element);
     let rank = (hash >> INDEX_BITS).trailing_zeros().min(ZERO_BITS) + 1;
@@ -40,7 +41,7 @@ fn murmur64a(bytes: &[u8]) -> u64 {
     hash ^ hash >> SHIFT
 }
 
-/// How many different elements left these registers, about.
+/// Estimates the number of distinct elements from the ranks of all registers.
 pub(super) fn estimate(registers: &[u8]) -> u64 {
     let mut counts = [0_u32; RANKS];
     for rank in registers {
@@ -58,7 +59,7 @@ pub(super) fn estimate(registers: &[u8]) -> u64 {
     (alpha * all * all / sum).round() as u64
 }
 
-/// Corrects for registers that are full, by their share's complement.
+/// Computes the estimator's correction for full registers. `x` is the share of registers that are not full.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
@@ -75,7 +76,7 @@ fn tau(mut x: f64) -> f64 {
     }
 }
 
-/// Corrects for registers that are empty, by their share.
+/// Computes the estimator's correction for empty registers. `x` is their share of all registers.
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;

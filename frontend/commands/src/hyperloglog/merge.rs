@@ -32,7 +32,8 @@ fn pfmerge(args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// The destination takes part like the sources. One that is packed densely makes the result so.
+/// Merges the sketches of all keys of the view, including the destination. The result is dense if any of them
+/// is.
 fn merge(view: &View<'_>) -> Result<Sketch, CommandError> {
     let mut ranks = vec![0; REGISTERS];
     let mut is_dense = false;

@@ -19,16 +19,16 @@ use tercet_common::Key;
 use self::sketch::Sketch;
 use super::{Args, Command, CommandError, View};
 
-/// The rows of this group.
+/// The command table's rows for the HyperLogLog commands.
 pub const COMMANDS: &[Command] =
     &[add::PFADD, count::PFCOUNT, merge::PFMERGE, debug::PFDEBUG, selftest::PFSELFTEST];
 
-/// A key's sketch; `None` where there is no key.
+/// Parses the sketch stored in key number `at`, or returns `None` if the key does not exist.
 fn sketch(view: &View<'_>, at: usize) -> Result<Option<Sketch>, CommandError> {
     view.string(at)?.map(|bytes| Sketch::parse(&bytes)).transpose()
 }
 
-/// The arguments of a command that takes keys only.
+/// Takes all arguments as keys, of which there must be at least one.
 fn keys(mut args: Args) -> Result<Vec<Key>, CommandError> {
     let mut keys = vec![args.next_key()?];
     while !args.is_empty() {

@@ -29,13 +29,14 @@ pub(super) enum Encoding {
     Sparse = 1,
 }
 
-/// See the module.
+/// A HyperLogLog sketch, parsed from the string in which Redis's format stores it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sketch {
     encoding: Encoding,
-    /// The last count, and whether it is out of date.
+    /// The cached cardinality, with a flag bit that says whether it is out of date.
     count: u64,
-    /// Packed as the encoding says. Sparse ones may be damaged until [`Self::check`].
+    /// The registers, packed according to `encoding`. Sparse registers may be damaged until [`Self::check`]
+    /// has accepted them.
     registers: Vec<u8>,
 }
 
@@ -45,7 +46,7 @@ pub(super) fn raise_in_place(
     view: &mut View<'_>,
     places: &[(usize, u8)],
 ) -> Result<Option<bool>, CommandError> {
-    /// Four registers fill three bytes.
+    /// The smallest group of dense registers that ends at a byte boundary: four registers fill three bytes.
     const GROUP: (usize, usize) = (4, 3);
     if view.string_len(0)? != Some(HEADER_BYTES + dense::BYTES) {
         return Ok(None);
@@ -71,12 +72,12 @@ pub(super) fn raise_in_place(
 }
 
 impl Sketch {
-    /// Has seen nothing.
+    /// Creates an empty sketch in the sparse encoding.
     pub(super) fn new() -> Self {
         Self { encoding: Encoding::Sparse, count: OUT_OF_DATE, registers: sparse::empty() }
     }
 
-    /// `WRONGTYPE` for a string that is none.
+    /// Parses a sketch from a stored string. Returns `WRONGTYPE` if the string is not a HyperLogLog.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, CommandError> {
         let wrong = || CommandError::text("WRONGTYPE Key is not a valid HyperLogLog string value.");
         let (header, registers) = bytes.split_at_checked(HEADER_BYTES).ok_or_else(wrong)?;
@@ -101,7 +102,8 @@ impl Sketch {
         bytes.into()
     }
 
-    /// `INVALIDOBJ` for runs that do not make up all registers.
+    /// Validates the registers, and returns `INVALIDOBJ` if the runs of a sparse sketch do not cover all of
+    /// them exactly.
     pub(super) fn check(&self) -> Result<(), CommandError> {
         if self.encoding == Encoding::Dense || sparse::is_valid(&self.registers) {
             return Ok(());
@@ -113,12 +115,12 @@ impl Sketch {
         self.encoding
     }
 
-    /// Of a sparse one.
+    /// Iterates over the runs of equal registers. The sketch must have the sparse encoding.
     pub(super) fn runs(&self) -> impl Iterator<Item = sparse::Run> {
         sparse::runs(&self.registers)
     }
 
-    /// About how many elements it has seen.
+    /// Returns the estimated number of distinct elements, from the cached count if that is up to date.
     pub(super) fn count(&self) -> Result<u64, CommandError> {
         if self.count & OUT_OF_DATE == 0 {
             return Ok(self.count);
@@ -128,7 +130,7 @@ impl Sketch {
         Ok(estimate(&ranks))
     }
 
-    /// Raises each of these registers to what it is here.
+    /// Raises each register in `ranks` to at least the value that it has in this sketch.
     pub(super) fn merge_into(&self, ranks: &mut [u8]) -> Result<(), CommandError> {
         self.check()?;
         let raise = |(to, rank): (&mut u8, u8)| *to = rank.max(*to);
@@ -142,7 +144,8 @@ impl Sketch {
         Ok(())
     }
 
-    /// Gives a register at least this rank; whether that changed it. To be checked first.
+    /// Raises a register to at least `rank`, and returns whether that changed it. The caller must first
+    /// validate the sketch with [`Self::check`].
     pub(super) fn raise(&mut self, register: usize, rank: u8) -> bool {
         if self.encoding == Encoding::Sparse {
             let max = SPARSE_BYTES_MAX - HEADER_BYTES;
@@ -162,12 +165,13 @@ impl Sketch {
         is_changed
     }
 
-    /// The last count is not to be trusted.
+    /// Marks the cached count as out of date.
     pub(super) fn outdate(&mut self) {
         self.count |= OUT_OF_DATE;
     }
 
-    /// To be checked first.
+    /// Converts the sketch to the dense encoding, unless it has that already. The caller must first validate
+    /// the sketch with [`Self::check`].
     pub(super) fn pack_densely(&mut self) {
         if self.encoding == Encoding::Dense {
             return;

@@ -14,16 +14,16 @@ const RANKED_LEN_MAX: usize = 4;
 /// How many runs are looked at for neighbours to join after a change.
 const JOINED_RUNS: usize = 5;
 
-/// Registers that are alike, one behind the other.
+/// A run of consecutive registers that have the same rank.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Run {
     pub rank: u8,
     pub len: usize,
-    /// Bytes that it takes.
+    /// The number of bytes that the encoded run takes.
     pub width: usize,
 }
 
-/// The run at the start of `packed`; `None` at the end, or where it is cut off.
+/// Returns the run at the start of `packed`; `None` at the end, or where it is cut off.
 fn first(packed: &[u8]) -> Option<Run> {
     let low = |byte: u8| usize::from(byte & 0x3f);
     Some(match *packed {
@@ -60,7 +60,7 @@ fn push(out: &mut Vec<u8>, rank: u8, len: usize) {
     }
 }
 
-/// All registers zero.
+/// Returns the sparse encoding of a sketch whose registers are all zero.
 pub(super) fn empty() -> Vec<u8> {
     let mut packed = Vec::new();
     push(&mut packed, 0, REGISTERS);
@@ -71,7 +71,7 @@ pub(super) fn empty() -> Vec<u8> {
 pub(super) enum Raised {
     Unchanged,
     Changed,
-    /// The registers must be packed densely to hold this.
+    /// The sparse encoding cannot hold the new rank, so the registers must be packed densely.
     DoesNotFit,
 }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_changes_nothing() {
+    fn a_raise_that_does_not_fit_leaves_the_registers_unchanged() {
         let mut packed = empty();
         assert_eq!(raise(&mut packed, 5, 1, 3), Raised::DoesNotFit);
         assert_eq!(packed, empty());

@@ -74,12 +74,12 @@ fn edit_arrays(
     replies(path, results, NO_ARRAY)
 }
 
-/// A negative index counts from the end.
+/// Converts an array index to one that counts from the start. A negative `index` counts from the end.
 fn from_start(index: i64, len: usize) -> i64 {
     if index < 0 { index + len as i64 } else { index }
 }
 
-/// The nearest item that exists; 0 for an empty array.
+/// Returns the position of the existing item that is nearest to a client's `index`, or 0 for an empty array.
 fn nearest(index: i64, len: usize) -> usize {
     (from_start(index, len).max(0) as usize).min(len.saturating_sub(1))
 }

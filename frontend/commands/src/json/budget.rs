@@ -9,14 +9,17 @@ use crate::{CommandError, Limits};
 
 /// Scanning or copying this many bytes counts as a step, as does visiting a value.
 pub(super) const BYTES_PER_STEP: usize = 32;
-/// Enough to visit each value of a document 16 times, since a value takes at least 2 bytes.
+/// The number of steps allowed for each byte of a document. It is enough to visit each value 16 times, since
+/// a value takes at least 2 bytes.
 const STEPS_PER_DOCUMENT_BYTE: usize = 8;
-/// The limits follow `value-bytes-max`, but not below this.
+/// The smallest size in bytes from which the budget's limits are derived. Above it, they follow
+/// `value-bytes-max`.
 const SCALE_MIN: usize = 1024 * 1024;
 
 pub(super) struct Budget {
     steps: usize,
-    /// Memory that is left for matches and the reply. Whoever drops those may raise it again.
+    /// The memory that is left for matches and the reply, in bytes. Code that drops matches may raise it
+    /// again.
     pub(super) bytes: usize,
 }
 
@@ -26,12 +29,13 @@ impl Budget {
         Self { steps: scale / 4, bytes: scale.saturating_mul(4) }
     }
 
-    /// Allows for passes over this many more bytes of a document or an argument.
+    /// Raises the step limit to allow for passes over `text_len` more bytes of a document or an argument.
     pub(super) fn allow(&mut self, text_len: usize) {
         self.steps = self.steps.saturating_add(text_len.saturating_mul(STEPS_PER_DOCUMENT_BYTE));
     }
 
-    /// To be called before the work. It also moves a long command to a thread of its own.
+    /// Charges `steps` to the budget, and fails if too few are left. Call it before doing the work. The
+    /// charge also moves a long command to a thread of its own.
     pub(super) fn step(&mut self, steps: usize) -> Result<(), CommandError> {
         self.steps = self.steps.checked_sub(steps).ok_or(error("ERR the path takes too many steps"))?;
         spend(steps);
@@ -42,7 +46,8 @@ impl Budget {
         self.step(1 + bytes / BYTES_PER_STEP)
     }
 
-    /// For finding a child, or the number of children.
+    /// Charges the cost of finding a child of `node`, or of counting its children. A container that is stored
+    /// as text must be scanned for that.
     pub(super) fn look_into(&mut self, node: &Node) -> Result<(), CommandError> {
         match node {
             Node::Text(text) if text.kind().is_container() => self.scan(text.as_bytes().len()),
@@ -56,14 +61,15 @@ impl Budget {
         Ok(())
     }
 
-    /// The text of a value, to be looked at and dropped.
+    /// Returns the text of a node for brief inspection. It charges the scan, but not the memory, so the
+    /// caller must not keep the text.
     pub(super) fn read(&mut self, json: &Json, node: &Node) -> Result<Text, CommandError> {
         let text = json.text(node);
         self.scan(text.as_bytes().len())?;
         Ok(text)
     }
 
-    /// The text of a value, for the reply.
+    /// Returns the text of `node` for use in the reply, and charges its size to the budget.
     pub(super) fn keep(&mut self, json: &Json, node: &Node) -> Result<Text, CommandError> {
         let text = self.read(json, node)?;
         self.hold(text.as_bytes().len())?;

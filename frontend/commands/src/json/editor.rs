@@ -9,7 +9,7 @@ use super::path::{Match, Path};
 use super::{NO_KEY, NO_PATH, error};
 use crate::{CommandError, Event, Limits, Reply, View};
 
-/// Steps for one change, beside those for its text and its location.
+/// The number of steps that one change costs, besides those for its text and its location.
 const CHANGE_STEPS: usize = 8;
 
 /// Changes a document within the limits.
@@ -71,7 +71,8 @@ pub(super) fn edit_each<T>(
     })
 }
 
-/// A reply for each match, or for a legacy path that of the last match of the wanted kind.
+/// Combines the results of a write: an array with a reply for each match, or for a legacy path the reply of
+/// the last match of the wanted kind. `none_fits` is the error if there is no such match.
 pub(super) fn replies(
     path: &Path,
     results: Vec<Option<Reply>>,
@@ -108,7 +109,8 @@ impl Editor<'_> {
         self.changed()
     }
 
-    /// See [`Json::splice`].
+    /// Replaces a range of the children at `location` by `new`, within the limits and the budget. See
+    /// [`Json::splice`].
     pub(super) fn splice(
         &mut self,
         location: &[u32],

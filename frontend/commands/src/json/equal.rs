@@ -1,4 +1,4 @@
-//! Comparing values.
+//! Compares JSON values for equality and order.
 
 use std::cmp::Ordering;
 
@@ -7,14 +7,14 @@ use tercet_common::value::json::{Json, Kind, Text};
 use super::budget::Budget;
 use crate::{CommandError, Limits};
 
-/// Whether `1` equals `1.0`.
+/// The rule for comparing JSON numbers, which decides whether `1` equals `1.0`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Numbers {
     ByValue,
     ByKindAndValue,
 }
 
-/// The order of two numbers, or of two other scalars of one kind.
+/// Returns the order of two numbers, or of two other scalars of one kind.
 pub(super) fn order(a: &Text, b: &Text) -> Option<Ordering> {
     match (a.kind(), b.kind()) {
         (Kind::Null, Kind::Null) | (Kind::Boolean, Kind::Boolean) => Some(a.to_bool().cmp(&b.to_bool())),
@@ -33,7 +33,8 @@ pub fn are_equal(a: &Json, b: &Json) -> bool {
     equal(a.to_text(), b.to_text(), Numbers::ByKindAndValue, &mut unlimited) == Ok(true)
 }
 
-/// The order of an object's members does not count.
+/// Returns whether two JSON values are equal, ignoring the order of an object's members. `numbers` says how
+/// numbers compare.
 pub(super) fn equal(a: Text, b: Text, numbers: Numbers, budget: &mut Budget) -> Result<bool, CommandError> {
     let mut waiting = vec![(a, b)];
     while let Some((a, b)) = waiting.pop() {

@@ -76,7 +76,7 @@ fn get(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// An array of the matches, or for a legacy path the first one.
+/// Returns the JSON text that a query yields: an array of all matches, or for a legacy path the first match.
 fn shown(
     json: &Json,
     query: &Query,
@@ -92,7 +92,8 @@ fn shown(
     }
 }
 
-/// An object with a member for each path. One JSONPath among them makes all count as such.
+/// Builds the JSON object that has a member with the matches of each path. If any path is a JSONPath, all are
+/// treated as such.
 fn by_path(json: &Json, paths: &[Path], budget: &mut Budget) -> Result<Text, CommandError> {
     let (are_legacy, mut seen, mut members) = (paths.iter().all(Path::is_legacy), HashSet::new(), Vec::new());
     for path in paths.iter().filter(|path| seen.insert(path.as_str())) {
@@ -103,7 +104,7 @@ fn by_path(json: &Json, paths: &[Path], budget: &mut Budget) -> Result<Text, Com
     Ok(Text::container(Kind::Object, members))
 }
 
-/// For each path an array of its matches.
+/// Builds the reply of JSON.GET that holds, for each path, an array of its matches in the given format.
 fn expanded(
     json: &Json,
     paths: &[Path],

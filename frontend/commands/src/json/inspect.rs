@@ -96,13 +96,14 @@ pub(super) const DEBUG: Command = Command {
 /// The reply for one value; `None` if it is of another kind than the command wants.
 type Described = Result<Option<Reply>, CommandError>;
 
-/// How a command that describes each match answers where there is nothing to describe.
+/// The replies that an inspecting JSON command gives when it has no value to describe.
 pub(super) struct Inspection {
-    /// With a JSONPath, and with a legacy path.
+    /// The replies for a missing key: the first if the path is a JSONPath, the second if it is a legacy path.
     pub(super) no_key: [Result<Reply, CommandError>; 2],
-    /// With a legacy path. If it is no error, neither is bad syntax.
+    /// The reply if a legacy path matches nothing. If this reply is not an error, a legacy path with bad
+    /// syntax gets it too.
     pub(super) no_match: Result<Reply, CommandError>,
-    /// With a legacy path.
+    /// The error if a legacy path matches a value of a kind that the command cannot describe.
     pub(super) other_kind: CommandError,
 }
 
@@ -110,7 +111,8 @@ impl Inspection {
     pub(super) const DEFAULT: Self =
         Self { no_key: [Err(NO_KEY), Ok(Reply::Null)], no_match: Err(NO_PATH), other_kind: NO_PATH };
 
-    /// For `key [path]`.
+    /// Parses the arguments `key [path]` into a call that answers with the result of `describe` for the
+    /// matches.
     pub(super) fn parse(
         self,
         mut args: Args,

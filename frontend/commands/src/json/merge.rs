@@ -44,7 +44,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// The recursion is as deep as the patch.
+/// Applies a JSON merge patch to the value at `location`. The recursion is as deep as the patch.
 fn merge(editor: &mut Editor<'_>, location: &mut Location, patch: &Text) -> Result<(), CommandError> {
     if patch.kind() != Kind::Object || editor.node(location)?.kind() != Kind::Object {
         let value = without_nulls(patch, editor.budget)?;
@@ -73,7 +73,8 @@ fn merge(editor: &mut Editor<'_>, location: &mut Location, patch: &Text) -> Resu
     Ok(())
 }
 
-/// The result of patching a value that is no object.
+/// Returns a merge patch without its null members, which is the result of applying it to a value that is not
+/// an object.
 fn without_nulls(patch: &Text, budget: &mut Budget) -> Result<Text, CommandError> {
     if patch.kind() != Kind::Object {
         return Ok(patch.clone());

@@ -32,7 +32,7 @@ pub const MODULE_NAME: &str = "ReJSON";
 /// The release of that module whose replies these are: 8.8.0.
 pub const MODULE_VERSION: i64 = 80_800;
 
-/// The rows of this group.
+/// The command table's rows for the JSON commands.
 pub const COMMANDS: &[Command] = &[
     set::SET,
     set::MSET,
@@ -105,7 +105,8 @@ fn value(word: &Bytes) -> Result<Text, CommandError> {
     parse(word, "")
 }
 
-/// Like [`value`], for an operand. Only the errors differ.
+/// Parses a JSON value that a command takes as an operand. It differs from [`value`] only in the text of its
+/// errors.
 fn operand(word: &Bytes) -> Result<Text, CommandError> {
     parse(word, "ERR ")
 }

@@ -7,12 +7,12 @@ use super::budget::Budget;
 use super::error;
 use crate::{CommandError, Reply};
 
-/// The white space of JSON.GET.
+/// The white space with which JSON.GET formats its reply.
 #[derive(Default, PartialEq)]
 pub(super) struct Layout {
     pub(super) indent: Bytes,
     pub(super) newline: Bytes,
-    /// Behind a colon.
+    /// The text that is written after the colon of each object member.
     pub(super) space: Bytes,
 }
 
@@ -55,7 +55,7 @@ pub(super) const WRONG_FORMAT: CommandError = error("ERR wrong reply format");
 pub(super) const NEEDS_RESP3: CommandError = error("ERR FORMAT argument is not supported on RESP2");
 
 impl Format {
-    /// `text` is the command's name for [`Self::Text`].
+    /// Parses the value of the option FORMAT. `text` is the word by which this command names [`Self::Text`].
     pub(super) fn parse(word: &[u8], text: &str) -> Result<Self, CommandError> {
         match word {
             b"EXPAND" => Ok(Self::Expand),
@@ -82,13 +82,13 @@ impl Format {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Style {
-    /// Maps and booleans.
+    /// Values are expanded with RESP3's maps and booleans.
     Resp3,
     /// JSON.RESP: a container is an array that begins with its bracket.
     Bracketed,
 }
 
-/// The recursion is as deep as the value.
+/// Converts a JSON value to a nested reply in the given style. The recursion is as deep as the value.
 pub(super) fn expand(text: &Text, style: Style, budget: &mut Budget) -> Result<Reply, CommandError> {
     budget.scan(text.as_bytes().len())?;
     budget.hold(size_of::<Reply>())?;

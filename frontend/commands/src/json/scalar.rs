@@ -49,7 +49,8 @@ pub(super) const STRAPPEND: Command = Command {
     ..GROW
 };
 
-/// The result is an integer if both numbers are.
+/// Parses an arithmetic JSON command. It applies `of_integers` if both numbers are integers, which gives an
+/// integer, and otherwise `of_floats`.
 fn compute(
     mut args: Args,
     event: &'static str,

@@ -61,7 +61,7 @@ fn set(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// `FORMAT JSON`, which changes nothing.
+/// Parses the option `FORMAT JSON` or `FORMAT STRING`, which is accepted but changes nothing.
 pub(super) fn input_format(args: &mut Args) -> Result<(), CommandError> {
     if !args.take_keyword("FORMAT") {
         return Err(CommandError::SYNTAX);
@@ -92,7 +92,8 @@ fn mset(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// Returns whether anything was set.
+/// Sets the value at `path` in key number `at` if the condition allows it, and returns whether anything was
+/// set.
 fn store(
     view: &mut View<'_>,
     at: usize,

@@ -20,7 +20,8 @@ fn nested(depth: usize) -> String {
     r#"{"a":"#.repeat(depth) + "1" + &"}".repeat(depth)
 }
 
-/// `testdata/record_json.py` describes the file. `JSON_RECORDING` names a longer one.
+/// Replays a recording of Redis's replies, which `testdata/record_json.py` describes. The variable
+/// `JSON_RECORDING` can name a longer one.
 #[test]
 fn commands_are_answered_as_by_redis() {
     let file = std::env::var("JSON_RECORDING")

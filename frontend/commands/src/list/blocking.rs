@@ -94,7 +94,7 @@ mod tests {
     use crate::list::tests::check;
 
     #[test]
-    fn what_is_there_is_taken() {
+    fn available_items_are_popped_at_once() {
         check(
             r#"
             rpush a 1 2 3 4 5 => :5
@@ -112,9 +112,9 @@ mod tests {
         );
     }
 
-    /// Here nobody waits.
+    /// The test store never blocks, so a command that finds nothing answers null at once.
     #[test]
-    fn nothing_is_null() {
+    fn empty_keys_give_null() {
         check(
             "
             blpop a b 0 => nil-array
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         check(
             "
             blpop a s 0 => -WRONGTYPE Operation against a key holding the wrong kind of value

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         check(
             "
             lset l 0 a => -ERR no such key

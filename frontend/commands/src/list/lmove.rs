@@ -31,8 +31,8 @@ pub(super) const RPOPLPUSH: Command = Command {
     ..LMOVE
 };
 
-/// `ends`: from and to which end, where the arguments do not say so. `waits`: the last one says how
-/// long.
+/// Parses a command that moves an item between lists. `ends` gives the source and destination ends if the
+/// arguments do not. With `waits`, the last argument is a timeout.
 pub(super) fn call(mut args: Args, ends: Option<(End, End)>, waits: bool) -> Result<Call, CommandError> {
     let (source, destination) = (args.next_key()?, args.next_key()?);
     let (from, to) = match ends {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         check(
             r#"
             lmove none s left left => nil

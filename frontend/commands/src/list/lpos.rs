@@ -22,11 +22,13 @@ pub(super) const LPOS: Command = Command {
 };
 
 struct Options {
-    /// Which match is the first wanted one: 1 is the first, -1 the last.
+    /// The RANK option, which names the first match to report: 1 is the first match in the list, and -1 the
+    /// last.
     rank: i64,
-    /// How many matches are wanted; 0 means all. `None`: one, which is not answered as an array.
+    /// The option COUNT: the number of matches to return, where 0 means all. With `None`, one match is
+    /// returned, and not as an array.
     count: Option<i64>,
-    /// How many items are looked at; 0 means all.
+    /// The option MAXLEN: the number of items to examine, where 0 means all.
     maxlen: i64,
 }
 
@@ -59,7 +61,7 @@ impl Options {
         Ok(options)
     }
 
-    /// The places of the matches, in the direction of the search.
+    /// Returns the places of the matches, in the direction of the search.
     fn search(&self, list: &List, wanted: &Bytes) -> Vec<usize> {
         let limit = |number: i64| match usize::try_from(number) {
             Ok(0) | Err(_) => usize::MAX,
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         check(
             "
             lpos s a => -WRONGTYPE Operation against a key holding the wrong kind of value

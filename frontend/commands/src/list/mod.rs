@@ -1,4 +1,4 @@
-//! Lists.
+//! The commands on lists, including those that block.
 
 mod blocking;
 mod edit;
@@ -13,7 +13,7 @@ use tercet_common::value::List;
 
 use super::{Args, Command, CommandError, Event};
 
-/// The rows of this group.
+/// The command table's rows for the list commands.
 pub const COMMANDS: &[Command] = &[
     push::LPUSH,
     push::RPUSH,
@@ -42,14 +42,14 @@ pub const COMMANDS: &[Command] = &[
 /// An end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
-    /// The first item.
+    /// The head of the list, where its first item is.
     Left,
-    /// The last item.
+    /// The tail of the list, where its last item is.
     Right,
 }
 
 impl End {
-    /// `LEFT` or `RIGHT`.
+    /// Parses the keyword `LEFT` or `RIGHT`.
     fn parse(args: &mut Args) -> Result<Self, CommandError> {
         if args.take_keyword("LEFT") {
             Ok(Self::Left)
@@ -90,7 +90,7 @@ mod tests {
     use crate::testing::Store;
     use crate::{Entry, key};
 
-    /// A script on a store that has the string `v` at `s`.
+    /// Runs a test script on a store that has the string `v` at the key `s`.
     #[track_caller]
     pub(super) fn check(script: &str) {
         let mut store = Store::default();

@@ -109,7 +109,7 @@ fn reply(items: Vec<Bytes>) -> Reply {
     Reply::array(items.into_iter().map(Reply::Bulk))
 }
 
-/// Of a number that is not negative.
+/// Converts a non-negative number to `usize`, saturating if it does not fit.
 fn to_usize(number: i64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         check(
             "
             lpop s => -WRONGTYPE Operation against a key holding the wrong kind of value

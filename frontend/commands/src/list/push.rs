@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         check(
             "
             lpush s a => -WRONGTYPE Operation against a key holding the wrong kind of value

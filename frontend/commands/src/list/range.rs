@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         check(
             "
             llen s => -WRONGTYPE Operation against a key holding the wrong kind of value

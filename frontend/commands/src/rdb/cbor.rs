@@ -6,7 +6,7 @@ use tercet_common::value::json::{DEPTH_MAX, Text};
 use super::RestoreError;
 use super::codec::Cursor;
 
-/// Major types.
+/// CBOR's major type for unsigned integers.
 const UNSIGNED: u8 = 0;
 const NEGATIVE: u8 = 1;
 const BYTES: u8 = 2;
@@ -19,7 +19,7 @@ const SIMPLE: u8 = 7;
 /// Redis's own tag for an array of bfloat16, which are the high halves of 32-bit floats.
 const BFLOAT_16: u64 = 0x1_0000;
 
-/// The value as JSON text of at most `max` bytes.
+/// Converts a CBOR value to JSON text of at most `max` bytes.
 pub(super) fn to_json(cbor: &[u8], max: usize) -> Result<Vec<u8>, RestoreError> {
     tercet_common::pages::spend(cbor.len() / 4);
     let mut converter = Converter { input: Cursor::new(cbor), out: Vec::new(), max };
@@ -35,7 +35,7 @@ pub(super) fn float(number: f64) -> Result<Text, RestoreError> {
     Text::from_float(number).ok_or(RestoreError::Format)
 }
 
-/// IEEE 754 with 16 bits.
+/// Decodes an IEEE 754 half-precision float. Infinities become NaN.
 fn half(bits: u64) -> f64 {
     let (exponent, fraction) = ((bits >> 10 & 0x1f) as i32, (bits & 0x3ff) as f64);
     let magnitude = match exponent {
@@ -46,7 +46,7 @@ fn half(bits: u64) -> f64 {
     if bits & 0x8000 == 0 { magnitude } else { -magnitude }
 }
 
-/// A float of 2, 4 or 8 bytes.
+/// Converts the bits of a float that is 2, 4 or 8 bytes wide to JSON text.
 fn float_of(bits: u64, width: usize) -> Result<Text, RestoreError> {
     float(match width {
         2 => half(bits),
@@ -70,7 +70,8 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
-    /// The major type, its argument, and the number of bytes that the argument took.
+    /// Reads the head of a CBOR item: its major type, its argument, and the number of bytes that the argument
+    /// took.
     fn head(&mut self) -> Result<(u8, u64, usize), RestoreError> {
         let first = self.input.byte()?;
         let width = match first & 0x1f {
@@ -86,7 +87,8 @@ impl<'a> Converter<'a> {
         self.input.take(usize::try_from(len).map_err(|_| RestoreError::Format)?)
     }
 
-    /// The recursion ends at [`DEPTH_MAX`].
+    /// Converts the next CBOR item to JSON text. The recursion into arrays and maps is limited to
+    /// [`DEPTH_MAX`].
     fn value(&mut self, depth: usize) -> Result<(), RestoreError> {
         match self.head()? {
             (UNSIGNED, number, _) => self.put(number.to_string().as_bytes()),
@@ -113,7 +115,7 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Little-endian numbers. Floats keep their exact values.
+    /// Converts a CBOR typed array of little-endian numbers to a JSON array. Floats keep their exact values.
     fn typed_array(&mut self, tag: u64) -> Result<(), RestoreError> {
         let width = match tag {
             64 | 72 => 1,

@@ -15,15 +15,17 @@ use bytes::Bytes;
 use super::{RestoreError, lzf};
 use crate::parse_i64;
 
-/// The two high bits of a length's first byte.
+/// The two high bits of a length's first byte if the length fits the remaining six.
 const LEN_6_BITS: u8 = 0b00;
 const LEN_14_BITS: u8 = 0b01;
 const ENCODED: u8 = 0b11;
-/// With `0b10` the whole first byte tells how wide the length is.
+/// The first byte of a length that follows in 32 bits. If the two high bits are `0b10`, the whole first byte
+/// tells how wide the length is.
 const LEN_32_BITS: u8 = 0x80;
 const LEN_64_BITS: u8 = 0x81;
 
-/// With [`ENCODED`] the six low bits tell what follows.
+/// The tag of a string that is stored as an 8-bit integer. Such tags are the six low bits of a first byte
+/// whose high bits are [`ENCODED`].
 const ENCODED_I8: u8 = 0;
 const ENCODED_I16: u8 = 1;
 const ENCODED_I32: u8 = 2;
@@ -32,7 +34,8 @@ const ENCODED_LZF: u8 = 3;
 /// The minimum overhead of a collection's element.
 const ELEMENT_BYTES: usize = 8;
 
-/// Bytes that are read from the front. A value that ends too early is damaged.
+/// A cursor that reads bytes from the front of a slice. Reading past the end is an error, because the value
+/// is then damaged.
 #[derive(Clone, Copy)]
 pub(super) struct Cursor<'a> {
     rest: &'a [u8],
@@ -82,38 +85,39 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// An integer as clients see it.
+/// Returns an integer as the decimal text that clients see.
 pub(super) fn decimal(number: i64) -> Bytes {
     Bytes::from(number.to_string())
 }
 
-/// Reads a value out of hostile bytes. What comes out is never larger than the limit, however well
-/// it was compressed.
+/// A decoder of RDB values from untrusted bytes. Its output is never larger than its limit, however well the
+/// input was compressed.
 pub(super) struct Reader<'a> {
     pub bytes: Cursor<'a>,
-    /// How many bytes may still come out.
+    /// The number of bytes that may still be decoded before the size limit is exceeded.
     left: usize,
     max: usize,
 }
 
 enum Length {
     Number(u64),
-    /// No length, but one of the `ENCODED_` ways.
+    /// A specially encoded string follows instead of a length. The byte is one of the `ENCODED_` constants.
     Encoded(u8),
 }
 
 impl<'a> Reader<'a> {
-    /// `max`: how many bytes may come out.
+    /// Creates a reader of `bytes` that decodes at most `max` bytes of values.
     pub(super) fn new(bytes: &'a [u8], max: usize) -> Self {
         Self { bytes: Cursor::new(bytes), left: max, max }
     }
 
-    /// How many bytes may come out in all.
+    /// Returns the limit on the total number of decoded bytes.
     pub(super) fn max(&self) -> usize {
         self.max
     }
 
-    /// To be called before so many bytes are kept.
+    /// Charges `bytes` against the limit on the decoded size, and fails if that exceeds it. Call it before
+    /// keeping that many bytes.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), RestoreError> {
         self.left = self.left.checked_sub(bytes).ok_or(RestoreError::TooLarge { max: self.max })?;
         Ok(())
@@ -132,7 +136,7 @@ impl<'a> Reader<'a> {
         }))
     }
 
-    /// A length, or any other number that is written as one.
+    /// Reads a length, or any other number that is encoded as one.
     pub(super) fn number(&mut self) -> Result<u64, RestoreError> {
         match self.length()? {
             Length::Number(number) => Ok(number),
@@ -144,7 +148,8 @@ impl<'a> Reader<'a> {
         usize::try_from(self.number()?).map_err(|_| RestoreError::Format)
     }
 
-    /// A string that is only looked into.
+    /// Reads a string that the caller only inspects and does not keep. It is borrowed from the input where
+    /// possible.
     pub(super) fn blob(&mut self) -> Result<Cow<'a, [u8]>, RestoreError> {
         let number = match self.length()? {
             Length::Number(len) => {
@@ -174,13 +179,15 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A string that becomes an element, or a part of one.
+    /// Reads a string that becomes a collection's element or a part of one, and charges the element's
+    /// overhead too.
     pub(super) fn element(&mut self) -> Result<Bytes, RestoreError> {
         self.spend(ELEMENT_BYTES)?;
         self.string()
     }
 
-    /// Elements that were packed into one string, whose bytes are spent already.
+    /// Collects the elements that were packed into one string, and charges the overhead of each. Their bytes
+    /// were charged with that string.
     pub(super) fn elements(
         &mut self,
         packed: impl Iterator<Item = Result<Bytes, RestoreError>>,

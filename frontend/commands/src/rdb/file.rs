@@ -18,7 +18,7 @@ pub static CHECKSUM: Crc<u64, Table<16>> = CRC64;
 pub const HEADER_BYTES: usize = 9;
 /// The oldest version that is written: that of Redis 5.
 pub const VERSION_MIN: u16 = write::VERSION_9;
-/// Older files have no checksum.
+/// The first RDB version whose files end with a checksum.
 pub const VERSION_CHECKSUM: u16 = 5;
 
 const VALKEY_SLOT_IMPORT: u8 = 243;
@@ -33,7 +33,8 @@ const EXPIRY_SECONDS: u8 = 253;
 const SELECT: u8 = 254;
 pub const END: u8 = 255;
 
-/// Redis skips auxiliary fields that it does not know.
+/// The name of the auxiliary field that carries a value's media type. Redis skips auxiliary fields that it
+/// does not know.
 const AUX_MEDIA_TYPE: &[u8] = b"tercet-media-type";
 const AUX_STREAM_DATABASE: &[u8] = b"repl-stream-db";
 
@@ -41,7 +42,7 @@ const AUX_STREAM_DATABASE: &[u8] = b"repl-stream-db";
 pub enum Item {
     /// The following keys are in this database.
     Select(u64),
-    /// The next key expires.
+    /// The next key in the file expires at this time.
     Expiry(UnixMillis),
     Key(Bytes, Value),
     /// A key whose value was skipped.
@@ -78,13 +79,14 @@ pub fn header(version: u16) -> String {
     format!("REDIS{version:04}")
 }
 
-/// The version in a header. A newer version than we know is fine as long as its items are known.
+/// Returns the version in a header. A newer version than we know is fine as long as its items are known.
 pub fn version(header: &[u8; HEADER_BYTES]) -> Option<u16> {
     let digits = header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY"))?;
     str::from_utf8(digits).ok()?.parse().ok().filter(|version| *version > 0)
 }
 
-/// The item at the start of `bytes`, and its length. Unpacked it takes at most `bytes_max`.
+/// Reads the item at the start of `bytes`, and returns it with its encoded length. The unpacked item may take
+/// at most `bytes_max` bytes.
 pub fn read_item(bytes: &[u8], version: u16, bytes_max: usize) -> Result<(Item, usize), FileError> {
     let mut input = Reader::new(bytes, bytes_max);
     match (item(&mut input, version), input.bytes.missing) {
@@ -94,7 +96,7 @@ pub fn read_item(bytes: &[u8], version: u16, bytes_max: usize) -> Result<(Item, 
     }
 }
 
-/// The name of the key at the start of `bytes`, whatever its value is like.
+/// Returns the name of the key at the start of `bytes`, whatever its value is like.
 pub fn key_of_item(bytes: &[u8]) -> Option<Bytes> {
     let (_, rest) = bytes.split_first().filter(|(kind, _)| **kind < kind::KEY_METADATA)?;
     Reader::new(rest, KEY_BYTES_MAX).string().ok()
@@ -148,7 +150,7 @@ fn skip_numbers(input: &mut Reader<'_>, count: u64) -> Result<Item, RestoreError
     (0..count).try_for_each(|_| input.number().map(drop)).map(|()| Item::Hint)
 }
 
-/// The value in a reply to DUMP. Unlike RESTORE this takes every version, as [`version`] does.
+/// Returns the value in a reply to DUMP. Unlike RESTORE this takes every version, as [`version`] does.
 pub fn read_dump(payload: &[u8], bytes_max: usize) -> Result<Value, FileError> {
     let (body, version) = unseal(payload)?;
     read::payload(body, version, bytes_max)

@@ -22,7 +22,8 @@ pub(super) fn module_type_name(id: u64) -> String {
     (0..NAME_CHARACTERS).rev().map(character).map(char::from).collect()
 }
 
-/// Tagged fields: integers (1, 2), floats (3, 4), strings (5), the end (0). Returns whether there was a string.
+/// Skips the tagged fields of a module's value, and returns whether one was a string. The tags are 1 and 2
+/// for integers, 3 and 4 for floats, 5 for strings, and 0 for the end.
 pub(super) fn skip_module_fields(input: &mut Reader<'_>) -> Result<bool, RestoreError> {
     let mut has_string = false;
     loop {
@@ -46,8 +47,8 @@ pub(super) fn skip_key_metadata(input: &mut Reader<'_>) -> Result<(), RestoreErr
     Ok(())
 }
 
-/// A count, an optional index of the last insertion, then each element's index, tag and data: a
-/// string (0, 3), an integer (1) or a double (2).
+/// Skips a value of Redis's array type: a count, an optional index of the last insertion, then each element's
+/// index, tag and data. The data is a string (tags 0 and 3), an integer (1) or a double (2).
 pub(super) fn skip_array(input: &mut Reader<'_>) -> Result<(), RestoreError> {
     let count = input.number()?;
     if input.number()? != 0 {

@@ -7,7 +7,7 @@ use super::codec::{Reader, push_string};
 use super::{RestoreError, open, seal};
 
 pub(super) const FUNCTION: u8 = 245;
-/// Of release candidates of Redis 7.0.
+/// The opcode under which the release candidates of Redis 7.0 stored functions.
 const FUNCTION_BEFORE_7_0: u8 = 246;
 
 /// The version that Redis 7.0 writes; it was the first to have functions.
@@ -22,7 +22,7 @@ pub fn dump_functions<'a>(texts: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
     seal(payload, VERSION)
 }
 
-/// The texts of the libraries in a payload of at most `bytes_max` bytes, unpacked. The error is
+/// Returns the texts of the libraries in a payload of at most `bytes_max` bytes, unpacked. The error is
 /// Redis's text with its prefix.
 pub fn restore_functions(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, String> {
     let in_words = |error: RestoreError| format!("ERR {error}");

@@ -17,7 +17,7 @@ const TYPE_NAME: u64 = 0x45e2_5238_df91_2c00 >> ENCODING_BITS;
 const ENCODING_BITS: u32 = 10;
 const TEXT_ENCODING: u64 = 3;
 
-/// Each field of a module's value begins with one of these.
+/// The tag that ends a module's value. Each field of such a value begins with a tag that gives its type.
 pub(super) const END: u64 = 0;
 const SIGNED: u64 = 1;
 const UNSIGNED: u64 = 2;
@@ -33,7 +33,7 @@ fn encoding(module_id: u64) -> Option<u64> {
     (module_id >> ENCODING_BITS == TYPE_NAME).then_some(module_id & ((1 << ENCODING_BITS) - 1))
 }
 
-/// Writes the payload after the type.
+/// Appends the RDB encoding of a JSON document, which follows the type byte in a payload.
 pub(super) fn write(json: &Json, out: &mut Vec<u8>) {
     push_number(out, TYPE_NAME << ENCODING_BITS | TEXT_ENCODING);
     push_number(out, STRING);
@@ -41,7 +41,7 @@ pub(super) fn write(json: &Json, out: &mut Vec<u8>) {
     push_number(out, END);
 }
 
-/// Reads the payload after the module's id.
+/// Reads a JSON document from the part of a payload that follows the module's id. That id tells the encoding.
 pub(super) fn read(module_id: u64, input: &mut Reader<'_>) -> Result<Json, RestoreError> {
     let mut json = Vec::new();
     match encoding(module_id).ok_or(RestoreError::Format)? {
@@ -68,7 +68,8 @@ pub(super) fn read(module_id: u64, input: &mut Reader<'_>) -> Result<Json, Resto
     Ok(Json::new(text))
 }
 
-/// Checks the type of the next field.
+/// Takes the type tag of a module value's next field, and fails unless it is `expected`. Returns the reader,
+/// positioned at the field's content.
 pub(super) fn field<'r, 'a>(
     input: &'r mut Reader<'a>,
     expected: u64,

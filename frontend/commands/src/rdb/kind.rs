@@ -3,10 +3,10 @@
 pub(super) const STRING: u8 = 0;
 pub(super) const LIST: u8 = 1;
 pub(super) const SET: u8 = 2;
-/// Scores are decimal text.
+/// A sorted set whose scores are stored as decimal text.
 pub(super) const ZSET: u8 = 3;
 pub(super) const HASH: u8 = 4;
-/// Scores are doubles.
+/// A sorted set whose scores are stored as binary doubles.
 pub(super) const ZSET_2: u8 = 5;
 pub(super) const MODULE: u8 = 7;
 pub(super) const HASH_ZIPMAP: u8 = 9;
@@ -14,30 +14,32 @@ pub(super) const LIST_ZIPLIST: u8 = 10;
 pub(super) const SET_INTSET: u8 = 11;
 pub(super) const ZSET_ZIPLIST: u8 = 12;
 pub(super) const HASH_ZIPLIST: u8 = 13;
-/// Many ziplists.
+/// A list that is stored as a sequence of ziplists.
 pub(super) const LIST_QUICKLIST: u8 = 14;
 pub(super) const STREAM: u8 = 15;
 pub(super) const HASH_LISTPACK: u8 = 16;
 pub(super) const ZSET_LISTPACK: u8 = 17;
-/// Many listpacks, and large items on their own.
+/// A list that is stored as a sequence of listpacks, with large items on their own.
 pub(super) const LIST_QUICKLIST_2: u8 = 18;
-/// With what is known of deleted entries.
+/// A stream that also stores the metadata about its deleted entries.
 pub(super) const STREAM_2: u8 = 19;
 pub(super) const SET_LISTPACK: u8 = 20;
-/// With the time at which consumers last got something.
+/// A stream that also stores the time at which each consumer last received entries.
 pub(super) const STREAM_3: u8 = 21;
-/// In Valkey's numbering: a hash with an expiry for each field.
+/// A hash with an expiry for each field, in Valkey's numbering.
 pub(super) const VALKEY_HASH_2: u8 = 22;
-/// The two forms after these, as the release candidates of Redis 7.4 wrote them.
+/// The form in which the release candidates of Redis 7.4 wrote [`HASH_METADATA`]. `HASH_LISTPACK_EX_RC` is
+/// their form of [`HASH_LISTPACK_EX`].
 pub(super) const HASH_METADATA_RC: u8 = 22;
 pub(super) const HASH_LISTPACK_EX_RC: u8 = 23;
-/// With an expiry for each field. So with the next.
+/// A hash with an expiry for each field. [`HASH_LISTPACK_EX`] is its packed form.
 pub(super) const HASH_METADATA: u8 = 24;
 pub(super) const HASH_LISTPACK_EX: u8 = 25;
-/// With what idempotent producers have added.
+/// A stream that also stores the message ids that idempotent producers have added.
 pub(super) const STREAM_4: u8 = 26;
-/// With pending entries that no consumer holds.
+/// A stream that may have pending entries which no consumer holds.
 pub(super) const STREAM_5: u8 = 27;
 pub(super) const ARRAY: u8 = 28;
-/// No type: what modules have attached to a key comes before its type.
+/// The opcode of the metadata that modules have attached to a key. It is not a value type, and comes before
+/// the key's type.
 pub(super) const KEY_METADATA: u8 = 243;

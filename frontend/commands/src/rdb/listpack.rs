@@ -36,7 +36,7 @@ pub(super) fn items(
     Ok(std::iter::from_fn(move || item(&mut rest).transpose()))
 }
 
-/// `None` at the end.
+/// Reads the next item of a listpack, or returns `None` at the end marker.
 fn item(rest: &mut Cursor<'_>) -> Result<Option<Bytes>, RestoreError> {
     let before = rest.len();
     let head = rest.byte()?;
@@ -64,7 +64,7 @@ fn item(rest: &mut Cursor<'_>) -> Result<Option<Bytes>, RestoreError> {
     Ok(Some(item))
 }
 
-/// How many bytes say the length of an entry.
+/// Returns the number of bytes in the trailer that holds the length of an entry of `len` bytes.
 fn trailer_width(len: usize) -> usize {
     match len {
         0..=127 => 1,
@@ -75,7 +75,7 @@ fn trailer_width(len: usize) -> usize {
     }
 }
 
-/// The length of the entry that Redis makes of an item.
+/// Returns the length of the entry that Redis makes of an item.
 pub(crate) fn item_bytes(item: &[u8]) -> usize {
     let head = match (parse_i64(item), item.len()) {
         (Some(number), _) => return integer_bytes(number),
@@ -97,7 +97,7 @@ pub(crate) fn integer_bytes(number: i64) -> usize {
     }
 }
 
-/// Packs items one by one.
+/// A builder of a listpack, to which items are appended one by one.
 pub(super) struct Packer {
     bytes: Vec<u8>,
     count: u16,

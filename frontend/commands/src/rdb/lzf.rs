@@ -9,17 +9,18 @@
 use super::RestoreError;
 use super::codec::Cursor;
 
-/// No block grows by more when it is unpacked: three bytes stand for at most 264.
+/// The largest factor by which an LZF block can grow when it is unpacked: three bytes stand for at most 264.
 const GROWTH_MAX: usize = 88;
 
-/// A compressed string whose length may be true.
+/// An LZF-compressed string whose claimed unpacked length is plausible.
 pub(super) struct Block<'a> {
     packed: &'a [u8],
     len: usize,
 }
 
 impl<'a> Block<'a> {
-    /// `len`: how many bytes it says to hold.
+    /// Wraps a compressed block that claims to unpack to `len` bytes. It fails if no block of this size can
+    /// hold that many.
     pub(super) fn new(packed: &'a [u8], len: usize) -> Result<Self, RestoreError> {
         let is_possible = len <= packed.len().saturating_mul(GROWTH_MAX);
         if is_possible { Ok(Self { packed, len }) } else { Err(RestoreError::Format) }

@@ -41,14 +41,15 @@ use super::Limits;
 
 const CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// The newest that RESTORE takes: Redis 8.8.
+/// The newest RDB version that RESTORE accepts, which is that of Redis 8.8.
 const VERSION_MAX: u16 = 14;
-/// That of Valkey 9. From here on Valkey numbers new types in its own way.
+/// The RDB version of Valkey 9. From this version on, Valkey numbers new types in its own way.
 const VERSION_VALKEY: u16 = 80;
 const VERSION_BYTES: usize = 2;
 const CRC_BYTES: usize = 8;
 
-/// When no field of a hash has expired: a payload has them all, with their expiries.
+/// A time at which no hash field has expired yet. A payload holds all fields with their expiries, so hashes
+/// are accessed as of this time.
 const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
 
 /// Why a payload was refused. Redis's own texts, where it has one.
@@ -62,7 +63,7 @@ pub enum RestoreError {
     TooLarge { max: usize },
 }
 
-/// The reply to DUMP.
+/// Serializes a value as the payload that DUMP returns and RESTORE takes.
 pub fn dump(value: &Value) -> Bytes {
     let (kind, version) = write::form(value);
     let mut payload = vec![kind];
@@ -82,7 +83,7 @@ fn seal(mut payload: Vec<u8>, version: u16) -> Bytes {
     payload.into()
 }
 
-/// The value in such a payload, from whatever server.
+/// Decodes the value in a DUMP payload, whichever server has made it.
 pub fn restore(payload: &[u8], limits: &Limits) -> Result<Value, RestoreError> {
     let (body, version) = open(payload)?;
     match read::payload(body, version, limits.value_bytes_max) {
@@ -93,14 +94,14 @@ pub fn restore(payload: &[u8], limits: &Limits) -> Result<Value, RestoreError> {
     }
 }
 
-/// The result of [`unseal`], if RESTORE takes that version.
+/// Opens a payload like [`unseal`], but refuses an RDB version that RESTORE does not accept.
 fn open(payload: &[u8]) -> Result<(&[u8], u16), RestoreError> {
     let (body, version) = unseal(payload)?;
     let is_known = version <= VERSION_MAX || version == VERSION_VALKEY;
     if is_known { Ok((body, version)) } else { Err(RestoreError::Envelope) }
 }
 
-/// The payload without its envelope, and its version.
+/// Verifies a payload's checksum, and returns its body and its RDB version.
 fn unseal(payload: &[u8]) -> Result<(&[u8], u16), RestoreError> {
     let (checked, crc) = payload.split_last_chunk::<CRC_BYTES>().ok_or(RestoreError::Envelope)?;
     let (body, version) = checked.split_last_chunk::<VERSION_BYTES>().ok_or(RestoreError::Envelope)?;

@@ -1,4 +1,4 @@
-//! Values in all forms in which Redis and Valkey write them.
+//! Decodes values from all the RDB encodings in which Redis and Valkey write them.
 
 use bytes::Bytes;
 use tercet_common::value::{Field, Hash, List, Score, Set, SortedSet};
@@ -12,16 +12,18 @@ use super::{
 };
 use crate::{double, parse_i64};
 
-/// How an item of [`kind::LIST_QUICKLIST_2`] is written: on its own, or many in a listpack.
+/// The tag of a node of [`kind::LIST_QUICKLIST_2`] that holds one item on its own, rather than many in a
+/// listpack.
 const NODE_PLAIN: u64 = 1;
 const NODE_PACKED: u64 = 2;
 
-/// In [`kind::ZSET`] these lengths of a score stand for a score.
+/// The length byte that stands for the score NaN in [`kind::ZSET`], where a few special lengths replace the
+/// score's text.
 const SCORE_NAN: u8 = 253;
 const SCORE_INFINITE: u8 = 254;
 const SCORE_MINUS_INFINITE: u8 = 255;
 
-/// The value in a DUMP payload without its envelope.
+/// Returns the value in a DUMP payload without its envelope.
 pub(super) fn payload(body: &[u8], version: u16, bytes_max: usize) -> Result<Value, FileError> {
     let mut input = Reader::new(body, bytes_max);
     let mut kind = input.bytes.byte()?;
@@ -74,7 +76,8 @@ pub(super) fn value(
     }))
 }
 
-/// The id of the module's type, then its fields.
+/// Reads a module's value: the id of its type, then its fields. A type that Tercet does not have is returned
+/// as [`Foreign`].
 fn module_value(input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, RestoreError> {
     let id = input.number()?;
     let name = foreign::module_type_name(id);
@@ -120,7 +123,7 @@ fn items(kind: u8, input: &mut Reader<'_>) -> Result<Vec<Bytes>, RestoreError> {
     Ok(items)
 }
 
-/// Items that lie in one string.
+/// Reads the items of a collection that is packed into one string, in the encoding that `kind` names.
 fn packed(kind: u8, input: &mut Reader<'_>) -> Result<Vec<Bytes>, RestoreError> {
     let blob = input.blob()?;
     match kind {
@@ -133,7 +136,7 @@ fn packed(kind: u8, input: &mut Reader<'_>) -> Result<Vec<Bytes>, RestoreError> 
     }
 }
 
-/// Items in groups of `N`, none left over.
+/// Splits the items into groups of `N`, and fails if any are left over.
 fn grouped<const N: usize>(items: &[Bytes]) -> Result<&[[Bytes; N]], RestoreError> {
     match items.as_chunks() {
         (groups, []) => Ok(groups),
@@ -141,7 +144,8 @@ fn grouped<const N: usize>(items: &[Bytes]) -> Result<&[[Bytes; N]], RestoreErro
     }
 }
 
-/// No member comes twice.
+/// Rejects a payload that names a member twice. `earlier` is the previous entry that inserting the member has
+/// returned.
 fn once<T>(earlier: Option<T>) -> Result<(), RestoreError> {
     if earlier.is_none() { Ok(()) } else { Err(RestoreError::Format) }
 }
@@ -198,7 +202,8 @@ fn hash(items: Vec<Bytes>) -> Result<Hash, RestoreError> {
     Ok(hash)
 }
 
-/// A field has its distance to the earliest expiry plus one, or 0 if it does not expire.
+/// Reads a hash whose fields may expire. Each field stores its distance from the `earliest` expiry plus one,
+/// or 0 if it does not expire.
 fn plain_expiring_hash(earliest: i64, input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
     for _ in 0..input.number()? {
@@ -215,7 +220,8 @@ fn plain_expiring_hash(earliest: i64, input: &mut Reader<'_>) -> Result<Hash, Re
     Ok(hash)
 }
 
-/// A listpack of names, values and expiries, these 0 for fields that do not expire.
+/// Reads a hash from a listpack of names, values and expiries. The expiry is 0 for a field that does not
+/// expire.
 fn expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
     for [name, value, expires_at] in grouped(&packed(kind::HASH_LISTPACK_EX, input)?)? {
@@ -228,7 +234,8 @@ fn expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     Ok(hash)
 }
 
-/// Name, value and expiry of each field; the expiry is negative if there is none.
+/// Reads a hash in Valkey's form, which has the name, value and expiry of each field. The expiry is negative
+/// if there is none.
 fn valkey_expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
     for _ in 0..input.number()? {

@@ -18,10 +18,10 @@ use crate::stream::added_up_to;
 
 const FLAG_DELETED: i64 = 1;
 const FLAG_SAME_FIELDS: i64 = 2;
-/// How much a listpack takes, as Redis has it by default.
+/// The maximum number of stream entries in one listpack, which is Redis's default.
 const PACKED_ENTRIES_MAX: usize = 100;
 const PACKED_BYTES_MAX: usize = 4_096;
-/// Stands for a number of entries read that is not known.
+/// The value that RDB stores if a group's number of entries read is not known.
 const UNKNOWN: u64 = u64::MAX;
 
 pub(super) fn read(kind: u8, input: &mut Reader<'_>) -> Result<Stream, RestoreError> {
@@ -152,7 +152,7 @@ pub(super) fn read_id(input: &mut Reader<'_>) -> Result<StreamId, RestoreError> 
     Ok(StreamId { ms: input.number()?, seq: input.number()? })
 }
 
-/// The oldest type that can hold all of a stream.
+/// Returns the oldest type that can hold all of a stream.
 pub(super) fn kind_of(stream: &Stream) -> u8 {
     if stream.has_time_index() && stream.groups().any(|group| stream.nacked_count(group.number) > 0) {
         kind::STREAM_5
@@ -163,7 +163,7 @@ pub(super) fn kind_of(stream: &Stream) -> u8 {
     }
 }
 
-/// As [`kind_of`] says.
+/// Appends the RDB encoding of `stream` to `out`, in the form that [`kind_of`] chooses for it.
 pub(super) fn write(stream: &Stream, out: &mut Vec<u8>) {
     let kind = kind_of(stream);
     let nodes = pack_entries(stream);
@@ -185,7 +185,7 @@ pub(super) fn write(stream: &Stream, out: &mut Vec<u8>) {
     }
 }
 
-/// Listpacks, each with its first id.
+/// Packs a stream's entries into listpacks, and returns each with the id of its first entry.
 fn pack_entries(stream: &Stream) -> Vec<(StreamId, Vec<u8>)> {
     let mut nodes = Vec::new();
     let (mut node, mut bytes) = (Vec::new(), 0);
@@ -203,7 +203,8 @@ fn pack_entries(stream: &Stream) -> Vec<(StreamId, Vec<u8>)> {
     nodes
 }
 
-/// `None` without entries.
+/// Packs stream entries into one listpack, and returns it with the first entry's id. Returns `None` if there
+/// are no entries.
 fn pack(entries: &[(StreamId, Vec<Bytes>)]) -> Option<(StreamId, Vec<u8>)> {
     let (first, words) = entries.first()?;
     let fields: Vec<&Bytes> = words.iter().step_by(2).collect();

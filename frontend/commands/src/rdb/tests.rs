@@ -200,7 +200,7 @@ fn type_22_is_read_by_the_version_of_its_payload() {
 }
 
 #[test]
-fn what_modules_attach_to_a_key_is_dropped() {
+fn module_metadata_of_a_key_is_dropped() {
     assert_eq!(restored(b"\xf3\x01name\x02\x05\x05\x02xy\x00\x00\x01v", MAX), Ok(Value::String("v".into())));
 }
 
@@ -261,7 +261,8 @@ fn any_value() -> impl Strategy<Value = Value> {
     ]
 }
 
-/// Entries with steps between their ids. Some are then pending, and some deleted.
+/// Builds a stream from entries and the steps between their ids. Some entries are then made pending, and some
+/// deleted.
 fn stream_of(entries: Vec<(u8, Vec<[Bytes; 2]>)>) -> Value {
     let (mut stream, mut id) = (Stream::default(), StreamId { ms: 1, seq: 0 });
     stream.create_group("group".into(), id, None);

@@ -1,4 +1,4 @@
-//! Values in their plainest form.
+//! Encodes values for RDB, each in the plainest encoding that can hold it.
 
 use tercet_common::Value;
 use tercet_common::value::Hash;
@@ -6,14 +6,14 @@ use tercet_common::value::Hash;
 use super::codec::{push_number, push_string};
 use super::{BEFORE_ALL, bloom, json, kind, stream};
 
-/// Redis 5, 7.0, 7.4, 8.6 and 8.8.
+/// The RDB version of Redis 5. The constants that follow are those of Redis 7.0, 7.4, 8.6 and 8.8.
 pub(super) const VERSION_9: u16 = 9;
 const VERSION_10: u16 = 10;
 const VERSION_12: u16 = 12;
 const VERSION_13: u16 = 13;
 const VERSION_14: u16 = 14;
 
-/// The type to write, and the first RDB version that has it (9 at least).
+/// Returns the type to write, and the first RDB version that has it (9 at least).
 pub(super) fn form(value: &Value) -> (u8, u16) {
     match value {
         Value::String(_) | Value::Rope(_) => (kind::STRING, VERSION_9),
@@ -31,7 +31,7 @@ pub(super) fn form(value: &Value) -> (u8, u16) {
     }
 }
 
-/// Writes the payload after the type.
+/// Appends the RDB encoding of a value, which follows the type byte in a payload.
 pub(super) fn value(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::String(bytes) => push_string(out, bytes),

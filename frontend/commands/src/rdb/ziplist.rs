@@ -32,7 +32,7 @@ pub(super) fn items(
     Ok(std::iter::from_fn(move || item(&mut rest).transpose()))
 }
 
-/// `None` at the end.
+/// Reads the next item of a ziplist, or returns `None` at the end marker.
 fn item(rest: &mut Cursor<'_>) -> Result<Option<Bytes>, RestoreError> {
     match rest.byte()? {
         END if rest.is_empty() => return Ok(None),

@@ -14,7 +14,7 @@ use super::codec::Cursor;
 const END: u8 = 0xff;
 const LONG_LENGTH: u8 = 0xfe;
 
-/// Fields and values in turn.
+/// Iterates over the field names and values of a zipmap, alternately.
 pub(super) fn items(
     packed: &[u8],
 ) -> Result<impl Iterator<Item = Result<Bytes, RestoreError>>, RestoreError> {
@@ -28,7 +28,7 @@ pub(super) fn items(
     }))
 }
 
-/// `None` at the end.
+/// Reads the next field name or value of a zipmap, or returns `None` at the end marker.
 fn item(rest: &mut Cursor<'_>, is_value: bool) -> Result<Option<Bytes>, RestoreError> {
     let len = match rest.byte()? {
         END if rest.is_empty() && !is_value => return Ok(None),

@@ -74,7 +74,7 @@ pub(super) const SDIFFSTORE: Command = Command {
     ..SUNIONSTORE
 };
 
-/// Makes one set of several.
+/// A set operation, which combines several sets into one.
 type Combine = fn(&[&Set]) -> Set;
 
 fn reply(mut args: Args, combine: Combine) -> Result<Call, CommandError> {
@@ -101,7 +101,7 @@ fn store(mut args: Args, combine: Combine, event: &'static str) -> Result<Call, 
     }))
 }
 
-/// A missing key is an empty set.
+/// Applies `combine` to the sets at the view's keys `places`. A missing key counts as an empty set.
 fn combined(view: &View<'_>, places: Range<usize>, combine: Combine) -> Result<Set, CommandError> {
     let empty = Set::default();
     let sets: Vec<&Set> =
@@ -109,7 +109,7 @@ fn combined(view: &View<'_>, places: Range<usize>, combine: Combine) -> Result<S
     Ok(combine(&sets))
 }
 
-/// The members that all sets have, in the order of the smallest.
+/// Returns the members that all sets have, in the order of the smallest.
 fn common(sets: &[&Set]) -> impl Iterator<Item = Bytes> {
     let mut sets = sets.to_vec();
     sets.sort_by_key(|set| set.len());
@@ -126,7 +126,7 @@ fn union(sets: &[&Set]) -> Set {
     sets.iter().flat_map(|set| set.iter()).collect()
 }
 
-/// The members that only the first set has.
+/// Returns the members that only the first set has.
 fn difference(sets: &[&Set]) -> Set {
     let Some((first, others)) = sets.split_first() else { return Set::default() };
     let other_members: usize = others.iter().map(|set| set.len()).sum();

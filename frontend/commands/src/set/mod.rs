@@ -1,4 +1,4 @@
-//! Sets.
+//! The commands on sets.
 
 mod combine;
 mod edit;
@@ -8,7 +8,7 @@ mod scan;
 
 use super::Command;
 
-/// The rows of this group.
+/// The command table's rows for the set commands.
 pub const COMMANDS: &[Command] = &[
     edit::SADD,
     read::SCARD,

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             spop s => nil

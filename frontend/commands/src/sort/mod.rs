@@ -15,7 +15,7 @@ use self::order::Order;
 use self::pattern::Pattern;
 use super::{Access, Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply, View};
 
-/// The rows of this group.
+/// The command table's rows for SORT and SORT_RO.
 pub const COMMANDS: &[Command] = &[SORT, SORT_RO];
 
 const SORT: Command = Command {
@@ -43,19 +43,19 @@ const SORT_RO: Command = Command {
 };
 
 struct Options {
-    /// `None`: BY names no key, so nothing is sorted.
+    /// The order to sort by. It is `None` if the BY pattern names no key, and then nothing is sorted.
     order: Option<Order>,
     descending: bool,
     offset: i64,
-    /// Negative: all.
+    /// The number of items that LIMIT asks for. A negative count means all items.
     count: i64,
     get: Vec<Pattern>,
     is_stored: bool,
     is_from_script: bool,
 }
 
-/// For a set that is stored unsorted or given to a script, as in Redis: the same set always gives
-/// the same order.
+/// The alphabetical order of the items themselves. As in Redis, it applies to a set that would be stored or
+/// given to a script unsorted, so that the same set always gives the same order.
 static BY_NAME: Order = Order { by: Pattern::Item, alpha: true };
 
 fn call(mut args: Args, may_store: bool) -> Result<Call, CommandError> {
@@ -112,7 +112,8 @@ fn call(mut args: Args, may_store: bool) -> Result<Call, CommandError> {
     }))
 }
 
-/// Makes a list of the last key of the call, and answers its length.
+/// Stores the items as a list in the call's last key, and returns the list's length as the reply. An empty
+/// result deletes that key.
 fn store(view: &mut View<'_>, items: Vec<Option<Bytes>>) -> Reply {
     let destination = view.places().end - 1;
     let mut list = List::default();
@@ -128,7 +129,7 @@ fn store(view: &mut View<'_>, items: Vec<Option<Bytes>>) -> Reply {
 }
 
 impl Options {
-    /// The elements that the command answers or stores.
+    /// Returns the elements that the command answers or stores.
     fn result(&self, view: &View<'_>) -> Result<Vec<Option<Bytes>>, CommandError> {
         let items = self.items(view)?;
         if self.get.is_empty() {
@@ -139,7 +140,7 @@ impl Options {
         pairs.map(|(pattern, item)| pattern.find(view, item)).collect()
     }
 
-    /// The items of the result, in order.
+    /// Returns the items of the result, in order.
     fn items(&self, view: &View<'_>) -> Result<Vec<Bytes>, CommandError> {
         let Some(Entry { value, .. }) = view.entry(0) else { return Ok(Vec::new()) };
         let order = match value {
@@ -161,7 +162,7 @@ impl Options {
         order.sort(view, items, window, self.descending)
     }
 
-    /// The items of the result in the order that the value itself has.
+    /// Returns the items of the result in the order that the value itself has.
     fn unsorted(&self, value: &Value) -> Result<Vec<Bytes>, CommandError> {
         let stretch = |len: usize| match self.window(len) {
             window if self.descending => len - window.end..len - window.start,
@@ -185,7 +186,7 @@ impl Options {
         Ok(items)
     }
 
-    /// The places of the result among `len` items in order.
+    /// Returns the range of positions that LIMIT selects among `len` sorted items.
     fn window(&self, len: usize) -> Range<usize> {
         let start = usize::try_from(self.offset.max(0)).map_or(len, |start| start.min(len));
         let count = usize::try_from(self.count).unwrap_or(len).min(len - start);
@@ -193,7 +194,8 @@ impl Options {
     }
 }
 
-/// Sees to it that the keys are there that the patterns find for the items.
+/// Makes sure that the view has all keys that the patterns name for these items. If any are missing, the
+/// command is run again with them.
 fn need<'a>(
     view: &View<'_>,
     items: &[Bytes],

@@ -9,16 +9,16 @@ use super::Pattern;
 use crate::{CommandError, View, double};
 
 pub(super) struct Order {
-    /// Finds what items are compared by.
+    /// The pattern that finds the value by which each item is compared.
     pub by: Pattern,
-    /// Compares bytes instead of numbers.
+    /// Whether the values are compared as bytes instead of as numbers.
     pub alpha: bool,
 }
 
 struct Weighed {
     weight: Weight,
     item: Bytes,
-    /// Its place before.
+    /// The item's position before sorting.
     place: usize,
 }
 
@@ -29,7 +29,7 @@ enum Weight {
 }
 
 impl Order {
-    /// The items at the places of `window`, once all are in order. Costs O(n + m log m) for m of n
+    /// Sorts the items, and returns those at the positions of `window`. It costs O(n + m log m) for m of n
     /// items.
     pub(super) fn sort(
         &self,
@@ -68,7 +68,8 @@ impl Order {
             .ok_or(CommandError::text("ERR One or more scores can't be converted into double"))
     }
 
-    /// Equal numbers are in the order of their items; equal texts stay as they were.
+    /// Compares two items by their weights. Equal numbers are ordered by their items, and equal texts compare
+    /// as equal, so that they keep their order.
     fn compare(&self, a: &Weighed, b: &Weighed) -> Ordering {
         match a.weight.partial_cmp(&b.weight) {
             Some(Ordering::Equal) | None if !self.alpha => a.item.cmp(&b.item),
@@ -77,7 +78,8 @@ impl Order {
     }
 }
 
-/// As C reads a number: after any spaces and up to a zero byte. An empty text is 0.
+/// Parses a sort weight as C reads a number: leading white space is skipped, and a zero byte ends the text.
+/// An empty text is 0.
 fn parse(text: &[u8]) -> Option<f64> {
     let text = text.split(|byte| *byte == 0).next()?;
     let is_space = |b: &u8| b.is_ascii_whitespace() || *b == b'\x0b';

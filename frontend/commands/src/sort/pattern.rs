@@ -10,7 +10,7 @@ use crate::{CommandError, View};
 pub(super) enum Pattern {
     /// `#`: the item itself.
     Item,
-    /// Without `*`: nothing, for every item.
+    /// A pattern without `*`, which finds no value for any item.
     Nothing,
     /// `before*after`: the string at this key, with the item in the place of `*`.
     /// `before*after->field`: this field of the hash.
@@ -18,12 +18,12 @@ pub(super) enum Pattern {
 }
 
 impl Pattern {
-    /// Of GET.
+    /// Parses the pattern of a GET option, in which `#` stands for the item itself.
     pub(super) fn get(text: Bytes) -> Self {
         if text == "#" { Self::Item } else { Self::by(text) }
     }
 
-    /// Of BY, where `#` has no meaning of its own.
+    /// Parses the pattern of a BY option, in which `#` has no special meaning.
     pub(super) fn by(text: Bytes) -> Self {
         let Some(star) = text.iter().position(|b| *b == b'*') else { return Self::Nothing };
         let (before, after) = (text.slice(..star), text.slice(star + 1..));
@@ -39,7 +39,8 @@ impl Pattern {
         matches!(self, Self::Key { .. })
     }
 
-    /// Refuses it unless a hash tag before the `*` keeps all its keys in the slot of what is sorted.
+    /// Refuses the pattern unless a hash tag before its `*` keeps all the keys that it names in the hash slot
+    /// of `sorted`.
     pub(super) fn check_slot(&self, option: &str, sorted: &Key) -> Result<(), CommandError> {
         let Self::Key { before, .. } = self else { return Ok(()) };
         let tag_end = before.iter().skip_while(|b| **b != b'{').position(|b| *b == b'}');
@@ -52,7 +53,7 @@ impl Pattern {
         )))
     }
 
-    /// The key to look at for an item of what is sorted. `None` also where it would be too long to
+    /// Returns the key to look at for an item of what is sorted. `None` also where it would be too long to
     /// exist.
     pub(super) fn key(&self, sorted: &Key, item: &Bytes) -> Option<Key> {
         let Self::Key { before, after, .. } = self else { return None };
@@ -61,7 +62,8 @@ impl Pattern {
         Key::new(sorted.database(), name).ok()
     }
 
-    /// `None`: there is no such key or field, or the key holds another type.
+    /// Returns the value that the pattern names for `item`. Returns `None` if there is no such key or field,
+    /// or the key holds another type.
     pub(super) fn find(&self, view: &View<'_>, item: &Bytes) -> Result<Option<Bytes>, CommandError> {
         if *self == Self::Item {
             return Ok(Some(item.clone()));

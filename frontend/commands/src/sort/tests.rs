@@ -3,7 +3,7 @@ use bytes::Bytes;
 use crate::testing::Store;
 use crate::{Entry, key};
 
-/// A script on a store with some weights, hashes, a list, a set and a sorted set.
+/// Runs a test script on a store with some weights, hashes, a list, a set and a sorted set.
 #[track_caller]
 fn check(script: &str) {
     let mut store = Store::default();
@@ -157,7 +157,7 @@ fn a_pattern_finds_the_destination_as_it_was() {
 }
 
 #[test]
-fn what_redis_refuses() {
+fn invalid_input_is_refused_as_in_redis() {
     check(
         "
         sort w_1 => -WRONGTYPE Operation against a key holding the wrong kind of value

@@ -32,12 +32,12 @@ pub(super) const ZINCRBY: Command = Command {
     ..ZADD
 };
 
-/// Which members may get a score.
+/// The options NX, XX, GT and LT of ZADD, which decide whether a member may get a new score.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Rules {
-    /// NX
+    /// NX: only members that are not in the set yet get a score.
     pub only_new: bool,
-    /// XX
+    /// XX: only members that are in the set already get a score.
     pub only_known: bool,
     /// GT: known members get higher scores only.
     pub only_up: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Rules {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// By the rules.
+    /// The options NX, XX, GT or LT kept the member from getting the score.
     Refused,
     /// The member has this score already.
     Same,
@@ -72,7 +72,7 @@ impl Rules {
         if old.is_some() { Outcome::Changed } else { Outcome::Added }
     }
 
-    /// The new score; `None` if the rules refuse it.
+    /// Adds `increment` to a member's score, and returns the new score, or `None` if the rules refuse it.
     fn increment(
         self,
         set: &mut SortedSet,
@@ -139,7 +139,8 @@ fn zadd(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// Takes these words off the front, in any order and number, and notes which were there.
+/// Takes any of the given keywords from the front of the arguments, in any order and number, and sets the
+/// flag of each that was there.
 pub(crate) fn take_flags<const N: usize>(args: &mut Args, mut options: [(&str, &mut bool); N]) {
     while let Some((_, flag)) = options.iter_mut().find(|(word, _)| args.take_keyword(word)) {
         **flag = true;
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             zadd z nx xx 1 a => -ERR XX and NX options at the same time are not compatible

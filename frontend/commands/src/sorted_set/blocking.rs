@@ -71,7 +71,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn what_is_there_is_taken_and_nothing_is_null() {
+    fn available_members_are_popped_and_empty_keys_give_null() {
         Store::check(
             r#"
             zadd z 1 a 2 b 3 c 4 d => :4
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             "
             rpush l 1 => :1

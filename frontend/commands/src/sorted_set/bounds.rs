@@ -1,4 +1,4 @@
-//! Which members a command means: those within some ranks, scores or names.
+//! The bounds by which a command selects members of a sorted set: a range of ranks, of scores or of names.
 
 use std::ops::{Bound, Range};
 
@@ -17,11 +17,11 @@ pub(super) enum By {
 
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Bounds {
-    /// Inclusive; -1 is the last.
+    /// A range of ranks that includes both ends. The rank -1 is the last member.
     Ranks(i64, i64),
     Scores(Bound<Score>, Bound<Score>),
     Names(Bound<Bytes>, Bound<Bytes>),
-    /// From the end of all names, or to their beginning.
+    /// A range of names that is always empty, because it starts at `+` or ends at `-`.
     Nothing,
 }
 
@@ -47,8 +47,8 @@ impl Bounds {
         }
     }
 
-    /// The ranks meant. `is_reverse`: ranks are counted from the highest member, as they are with
-    /// ZREVRANGE.
+    /// Returns the range of ranks in `set` that the bounds select. With `is_reverse`, a client's ranks count
+    /// from the highest member, as they do with ZREVRANGE.
     pub(super) fn ranks(&self, set: &SortedSet, is_reverse: bool) -> Range<usize> {
         match self {
             Self::Ranks(start, end) => {
@@ -64,7 +64,8 @@ impl Bounds {
     }
 }
 
-/// `1.5`, `(1.5` or `-inf`, as C's `strtod` reads it: after spaces, to the first NUL; nothing is 0.
+/// Parses a score bound such as `1.5`, `(1.5` or `-inf`, as C's `strtod` reads it: after spaces, and up to
+/// the first NUL. An empty text is 0.
 fn score(text: &[u8]) -> Option<Bound<Score>> {
     let (is_excluded, text) = match text.strip_prefix(b"(") {
         Some(rest) => (true, rest),
@@ -76,7 +77,7 @@ fn score(text: &[u8]) -> Option<Bound<Score>> {
     Some(if is_excluded { Bound::Excluded(score) } else { Bound::Included(score) })
 }
 
-/// One end of a range of names.
+/// The lower or upper bound of a lexicographical range of member names.
 enum NameBound {
     Lowest,
     Highest,
@@ -92,7 +93,7 @@ impl From<NameBound> for Bound<Bytes> {
     }
 }
 
-/// `-`, `+`, `[name` or `(name`.
+/// Parses a bound of a lexicographical range: `-`, `+`, `[name` or `(name`.
 fn name(text: &Bytes) -> Option<NameBound> {
     match &text[..] {
         b"-" => Some(NameBound::Lowest),

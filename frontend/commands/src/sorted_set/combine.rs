@@ -94,7 +94,7 @@ enum Operation {
     Difference,
 }
 
-/// The use of the result.
+/// How a command delivers the combined sorted set: as its members, as their count, or stored in a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Answer {
     Members,
@@ -107,13 +107,13 @@ enum Aggregate {
     Sum,
     Min,
     Max,
-    /// Sums up as if every score were 1.
+    /// The weighted scores are summed as if every score were 1.
     Count,
 }
 
 #[derive(Clone)]
 struct Options {
-    /// One for each key.
+    /// The factors by which the sources' scores are multiplied, one for each source key.
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
@@ -257,13 +257,15 @@ impl Source {
     }
 }
 
-/// Infinity times 0, and infinity minus infinity, count as 0.
+/// Converts a computed number to a score. NaN, as from infinity times 0 or infinity minus infinity, becomes
+/// zero.
 fn score(value: f64) -> Score {
     Score::new(value).unwrap_or_default()
 }
 
 impl Aggregate {
-    /// One source's contribution for a member.
+    /// Returns the amount that one source adds to a member's score: the weighted score, or just the weight
+    /// under COUNT.
     fn weigh(self, weight: f64, value: f64) -> f64 {
         if matches!(self, Self::Count) { weight } else { weight * value }
     }
@@ -300,7 +302,8 @@ fn union(sources: &[(&Source, f64)], aggregate: Aggregate) -> SortedSet {
     scores.into_iter().collect()
 }
 
-/// The members that all sources have. The first one is to be the smallest.
+/// Iterates over the members that all sources have, with their aggregated scores. The caller should put the
+/// smallest source first.
 fn common<'a>(
     sources: &'a [(&'a Source, f64)],
     aggregate: Aggregate,
@@ -318,7 +321,7 @@ fn common<'a>(
     })
 }
 
-/// The members of the first source that no other has.
+/// Returns the members of the first source that no other has.
 fn difference(sources: &[Source]) -> SortedSet {
     let Some((first, others)) = sources.split_first() else { return SortedSet::default() };
     // Either every member is looked for in all others, or their members are taken away one by one.
@@ -434,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             zunion 0 x => -ERR at least 1 input key is needed for 'zunion' command

@@ -1,4 +1,4 @@
-//! Sorted sets.
+//! The commands on sorted sets, including those that block.
 
 mod add;
 mod blocking;
@@ -18,7 +18,7 @@ use tercet_common::value::{Score, SortedSet};
 pub(crate) use self::add::{Outcome, Rules, take_flags};
 use super::{Command, CommandError, Entry, Event, Reply, View, double};
 
-/// The rows of this group.
+/// The command table's rows for the sorted set commands.
 pub const COMMANDS: &[Command] = &[
     add::ZADD,
     add::ZINCRBY,
@@ -57,13 +57,13 @@ pub const COMMANDS: &[Command] = &[
     combine::ZDIFFSTORE,
 ];
 
-/// A score as ZADD takes it.
+/// Parses a score as ZADD accepts it.
 fn parse_score(text: &[u8]) -> Result<Score, CommandError> {
     double::parse(text).and_then(Score::new).ok_or(CommandError::NOT_A_FLOAT)
 }
 
-/// Replaces what the key at `at` holds. The reply is the number of members; without any the key is
-/// deleted.
+/// Stores `set` in key number `at`, and returns the number of its members as the reply. An empty set deletes
+/// the key.
 pub(crate) fn store(view: &mut View<'_>, at: usize, set: SortedSet, event: &'static str) -> Reply {
     let reply = Reply::length(set.len());
     if set.is_empty() {

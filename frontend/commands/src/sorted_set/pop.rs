@@ -47,7 +47,7 @@ pub(super) const ZMPOP: Command = Command {
     ..ZPOPMIN
 };
 
-/// Where members are taken off.
+/// The end of a sorted set from which members are popped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
     Lowest,

@@ -82,14 +82,15 @@ pub(super) const ZRANGESTORE: Command = Command {
 struct Query {
     bounds: Bounds,
     is_reverse: bool,
-    /// Members to skip, and how many to take then; a negative number takes all.
+    /// The option LIMIT: the number of members to skip, and the number to take after that. A negative number
+    /// takes all.
     limit: (i64, i64),
     with_scores: bool,
 }
 
 impl Query {
-    /// `by` and `is_reverse` are what the command's name says; what it leaves open, the client may
-    /// say.
+    /// Parses the arguments of a range command. `by` and `is_reverse` are given if the command's name fixes
+    /// them; otherwise the client's options decide.
     fn parse(
         args: &mut Args,
         by: Option<By>,
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             zrange z a 1 => -ERR value is not an integer or out of range

@@ -1,4 +1,4 @@
-//! Finding the group that a command names.
+//! Looks up the consumer group that a command names, with Redis's errors for a missing one.
 
 use bytes::Bytes;
 use tercet_common::Key;
@@ -6,7 +6,7 @@ use tercet_common::value::{Group, Stream};
 
 use crate::{CommandError, Event, View, quoted};
 
-/// The group of the first key, for XPENDING, XCLAIM and XAUTOCLAIM.
+/// Returns the group of the first key, for XPENDING, XCLAIM and XAUTOCLAIM.
 pub(super) fn of_key(view: &View<'_>, name: &Bytes) -> Result<Group, CommandError> {
     let group = view.stream(0)?.and_then(|stream| stream.group(name));
     group.ok_or_else(|| {
@@ -15,7 +15,7 @@ pub(super) fn of_key(view: &View<'_>, name: &Bytes) -> Result<Group, CommandErro
     })
 }
 
-/// The group of a stream that exists, for XGROUP and XINFO.
+/// Returns the group of a stream that exists, for XGROUP and XINFO.
 pub(super) fn of_stream(stream: &Stream, key: &Key, name: &Bytes) -> Result<Group, CommandError> {
     stream.group(name).ok_or_else(|| {
         let (key, name) = (quoted(key.as_bytes()), quoted(name));

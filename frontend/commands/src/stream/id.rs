@@ -1,4 +1,4 @@
-//! Ids and intervals of ids as clients write them.
+//! Parses stream ids and intervals of ids as clients write them.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -11,12 +11,13 @@ use crate::{Args, CommandError};
 pub(super) const INVALID: CommandError =
     CommandError::Text(Cow::Borrowed("ERR Invalid stream ID specified as stream command argument"));
 
-/// `ms-seq`, or `ms` alone, which stands for `ms-0`.
+/// Parses a stream id of the form `ms-seq`, or `ms` alone, which stands for `ms-0`.
 pub(super) fn parse(word: &[u8]) -> Result<StreamId, CommandError> {
     parse_with(word, 0)
 }
 
-/// The same, where `-` is the lowest and `+` the highest id, and `seq` completes an `ms` alone.
+/// Parses a stream id that bounds a range. `-` is the lowest id, `+` is the highest, and an id that gives
+/// only milliseconds gets the sequence number `seq`.
 pub(super) fn parse_edge(word: &[u8], seq: u64) -> Result<StreamId, CommandError> {
     match word {
         b"-" => Ok(StreamId::MIN),
@@ -34,7 +35,7 @@ fn parse_with(word: &[u8], seq: u64) -> Result<StreamId, CommandError> {
     ms.zip(seq).map(|(ms, seq)| StreamId { ms, seq }).ok_or(INVALID)
 }
 
-/// Leading zeros and a plus sign are allowed, as in Redis.
+/// Parses one of the two numbers of a stream id. Leading zeros and a plus sign are allowed, as in Redis.
 pub(super) fn parse_part(word: &[u8]) -> Option<u64> {
     std::str::from_utf8(word).ok()?.parse().ok()
 }
@@ -49,7 +50,7 @@ pub(super) fn next_counted(
     (0..count.ok_or(CommandError::text(too_few))?).map(|_| args.next_bytes()).collect()
 }
 
-/// The ends of an interval. `(` in front of one leaves that id out.
+/// Parses the two ends of an interval of ids. A `(` in front of an end leaves that id out.
 pub(super) fn parse_interval(start: &[u8], end: &[u8]) -> Result<RangeInclusive<StreamId>, CommandError> {
     Ok(parse_start(start)?..=parse_end(end)?)
 }

@@ -39,12 +39,13 @@ pub(crate) const RECEIPTS_MAX: u64 = 10_000;
 /// The sender of a message, from XADD's options.
 pub(super) struct Sender {
     producer: Bytes,
-    /// `None`: it follows from the content.
+    /// The id that the producer gave the message, or `None` if the id is derived from the entry's content.
     message: Option<Bytes>,
 }
 
 impl Sender {
-    /// Takes the option if it comes next.
+    /// Takes the option IDMP or IDMPAUTO into `given` if it comes next, and returns whether it did. A second
+    /// such option is an error.
     pub(super) fn take(args: &mut Args, given: &mut Option<Self>) -> Result<bool, CommandError> {
         let is_automatic = args.len() > 1 && args.take_keyword("idmpauto");
         if !(is_automatic || args.len() > 2 && args.take_keyword("idmp")) {
@@ -66,13 +67,13 @@ impl Sender {
         Ok(true)
     }
 
-    /// The producer and its id for the message with these fields and values.
+    /// Returns the producer and its id for the message with these fields and values.
     pub(super) fn identify(self, words: &[Bytes]) -> (Bytes, Bytes) {
         (self.producer, self.message.unwrap_or_else(|| content_id(words)))
     }
 }
 
-/// A hash of the fields and values in which their order does not count. It is the one that Redis
+/// Returns a hash of the fields and values in which their order does not count. It is the one that Redis
 /// computes, so that imported receipts go on matching.
 fn content_id(words: &[Bytes]) -> Bytes {
     let (mut sums, mut xors) = ([0_u64; 2], [0_u64; 2]);
@@ -112,7 +113,8 @@ fn xcfgset(mut args: Args) -> Result<Call, CommandError> {
     .unwatched())
 }
 
-/// The duration and the number of receipts, where they are given.
+/// Parses the options IDMP-DURATION and IDMP-MAXSIZE, and returns the duration in seconds and the number of
+/// receipts, where they are given.
 fn parse_limits(args: &mut Args) -> Result<[Option<u64>; 2], CommandError> {
     let options =
         [("IDMP-DURATION", DURATION_SECS_MAX, "seconds"), ("IDMP-MAXSIZE", RECEIPTS_MAX, "entries")];
@@ -167,7 +169,7 @@ mod tests {
     use super::*;
     use crate::testing::{Store, words};
 
-    /// Taken from what Redis 8.8 answers to DUMP after `XADD s IDMPAUTO p * …`.
+    /// The expected ids come from Redis 8.8's reply to DUMP after `XADD s IDMPAUTO p * …`.
     #[test]
     fn content_ids_are_those_of_redis() {
         for (content, id) in [
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_bound_what_is_remembered_and_a_change_forgets_all() {
+    fn limits_bound_the_receipts_and_changing_them_clears_all() {
         Store::check(
             r#"
             xadd s idmp p a * f v => "1700000000000-0"

@@ -1,4 +1,4 @@
-//! Streams.
+//! The commands on streams and their consumer groups.
 
 mod group;
 mod id;
@@ -33,7 +33,7 @@ pub(crate) use self::progress::added_up_to;
 pub(crate) use self::xreadgroup::next_claim;
 use super::{Command, CommandError, Keys, View};
 
-/// The rows of this group.
+/// The command table's rows for the stream commands.
 pub const COMMANDS: &[Command] = &[
     xack::XACK,
     xdelex::XACKDEL,
@@ -57,17 +57,17 @@ pub const COMMANDS: &[Command] = &[
     xtrim::XTRIM,
 ];
 
-/// Where the subcommands of XGROUP and XINFO have their key.
+/// The position of the key in the subcommands of XGROUP and XINFO.
 const KEY_OF_SUBCOMMAND: Keys = Keys { first: 2, last: 2, step: 1 };
 
-/// Where the count of an entry's deliveries stops. XNACK FATAL marks entries with it.
+/// The value at which an entry's delivery count saturates. XNACK FATAL marks entries with it.
 const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 fn one_more(deliveries: u64) -> u64 {
     deliveries.saturating_add(1).min(DELIVERIES_MAX)
 }
 
-/// The stream of the first key, for commands that do not create one.
+/// Returns the stream of the first key, for commands that do not create one.
 fn existing_mut<'a>(view: &'a mut View<'_>) -> Result<&'a mut Stream, CommandError> {
     view.stream(0)?.ok_or(CommandError::text("ERR no such key"))?;
     view.stream_mut(0)

@@ -1,4 +1,4 @@
-//! Where Redis would divide a stream into nodes, because trimming with `~` removes only whole ones.
+//! Computes how Redis would divide a stream into nodes, because trimming with `~` removes only whole nodes.
 //!
 //! Nodes are not stored. They are worked out from the first entry on, so they are those of Redis as
 //! long as entries have left only in whole nodes. `rdb/stream.rs` shows the layout of a node.
@@ -8,10 +8,11 @@ use tercet_common::value::{Stream, StreamEntry, StreamId};
 use crate::EncodingLimits;
 use crate::rdb::listpack::{EMPTY_BYTES, integer_bytes, item_bytes};
 
-/// Bounds the cost of a trim. Nodes beyond this many bytes are assumed to be like the last one.
+/// The maximum number of bytes of nodes that are measured, which bounds the cost of a trim. Later nodes are
+/// assumed to be like the last one measured.
 const MEASURED_BYTES_MAX: usize = 1024 * 1024;
 
-/// How many of the first `wanted` entries lie in nodes that end within the first `limit` entries.
+/// Returns how many of the first `wanted` entries lie in nodes that end within the first `limit` entries.
 pub(super) fn in_whole_nodes(stream: &Stream, limits: &EncodingLimits, wanted: usize, limit: usize) -> usize {
     if wanted == 0 || limit >= stream.len() {
         return wanted;
@@ -41,7 +42,7 @@ struct Node<'a> {
     /// The fields of the first entry. An entry with the same ones stores only its values.
     fields: Vec<&'a [u8]>,
     len: usize,
-    /// Without the item that holds `len`.
+    /// The size of the node's listpack in bytes, without the item that holds `len`.
     bytes: usize,
 }
 

@@ -6,8 +6,8 @@
 
 use tercet_common::value::{Group, Stream, StreamId};
 
-/// How many entries are left for a group, if that is known. A client may set counters that make it
-/// negative.
+/// Returns the number of entries that a group has yet to read, if that is known. A client may set counters
+/// that make it negative.
 pub(super) fn lag(stream: &Stream, group: &Group) -> Option<i64> {
     let added = stream.counters().entries_added;
     if added == 0 || stream.is_empty() {
@@ -21,14 +21,15 @@ pub(super) fn lag(stream: &Stream, group: &Group) -> Option<i64> {
     Some(added.wrapping_sub(read) as i64)
 }
 
-/// The group's count of entries once it delivers the next one, which has this id.
+/// Returns the group's count of entries read after it has delivered its next entry, which has this id.
+/// Returns `None` if that count cannot be known.
 pub(super) fn read_after(stream: &Stream, group: &Group, id: StreamId) -> Option<u64> {
     let is_sure = !is_behind_all(stream, group) && !has_holes_after(stream, group.last_delivered_id);
     let counted = group.entries_read.filter(|_| is_sure).map(|read| read.saturating_add(1));
     counted.or_else(|| added_up_to(stream, id))
 }
 
-/// How many entries were ever added up to this id, where that can be said.
+/// Returns how many entries were ever added up to this id, where that can be said.
 pub(crate) fn added_up_to(stream: &Stream, id: StreamId) -> Option<u64> {
     let counters = stream.counters();
     let (added, len) = (counters.entries_added, stream.len() as u64);
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_trimmed_is_no_lag() {
+    fn trimmed_entries_do_not_count_as_lag() {
         let mut store = store("xgroup create s g 0 => +OK");
         read(&mut store, 1);
         store.script("xtrim s maxlen 2 => :3");
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_knows_what_is_behind_an_id_in_the_middle() {
+    fn lag_is_unknown_for_a_group_created_in_the_middle() {
         check(&mut store("xgroup create s g 3 => +OK"), "nil", "nil");
         check(&mut store("xgroup create s g 1 => +OK"), "nil", ":4");
         check(&mut store("xgroup create s g $ => +OK"), "nil", ":0");

@@ -11,49 +11,51 @@ use crate::{Args, Awaited, Bookmark, Call, CommandError, KeyUse, Reply, View, Wa
 /// A parsed XREAD or XREADGROUP.
 #[derive(Clone, Debug)]
 pub(super) struct Reading {
-    /// Each key once, however often it is asked for.
+    /// The keys of the streams to read. A key appears once, even if the command names it several times.
     keys: Vec<Key>,
-    /// With BLOCK.
+    /// How the command waits for entries, if it has the option BLOCK.
     wait: Option<Wait>,
-    /// At most so many entries of each stream.
+    /// The maximum number of entries to return from each stream.
     count: usize,
     member: Option<Member>,
     streams: Vec<Wanted>,
 }
 
-/// For whom XREADGROUP reads.
+/// The group and consumer for which XREADGROUP reads, with the options that only this command has.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) group: Bytes,
     pub(super) consumer: Bytes,
-    /// Without NOACK: entries are pending until they are acknowledged.
+    /// Whether delivered entries stay pending until they are acknowledged. NOACK turns that off.
     pub(super) acknowledges: bool,
-    /// With CLAIM: pending entries that have been idle for this long come before new ones.
+    /// The idle time of the option CLAIM, in milliseconds. Pending entries that have been idle for this long
+    /// are delivered before new ones.
     pub(super) claim_after_ms: Option<i64>,
 }
 
 #[derive(Clone, Debug)]
 struct Wanted {
-    /// The place of the key.
+    /// The position of the stream's key in the view.
     at: usize,
-    /// Redis looks at the key first, and then minds what the id looks like.
+    /// The position to read from, or the error in its id. The error is deferred because Redis checks the key
+    /// first.
     from: Result<From, CommandError>,
 }
 
-/// Where to read from.
+/// The position in a stream from which XREAD or XREADGROUP reads.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum From {
     After(StreamId),
-    /// `$`: what is added from then on.
+    /// `$`: read only the entries that are added after the command arrives.
     End,
     /// `+`: the last entry.
     Last,
-    /// `>`: what nobody of the group has got.
+    /// `>`: read the entries that have not been delivered to any consumer of the group.
     New,
 }
 
 impl Reading {
-    /// `grouped`: the command is XREADGROUP.
+    /// Parses the arguments of XREAD, or of XREADGROUP if `grouped` is set.
     pub(super) fn parse(args: &mut Args, grouped: bool) -> Result<Self, CommandError> {
         let (mut count, mut block, mut names, mut acknowledges) = (usize::MAX, None, None, true);
         let mut claim_after_ms = None;
@@ -128,8 +130,8 @@ impl Reading {
         read.unwatched()
     }
 
-    /// Finds out what `$` and `+` mean. Fails where a key holds something else, a group is missing
-    /// or an id is wrong.
+    /// Resolves `$` and `+` to ids. It fails if a key holds another type, a group is missing, or an id is
+    /// malformed.
     fn settle(&mut self, view: &View<'_>) -> Result<(), CommandError> {
         for wanted in &mut self.streams {
             let stream = view.stream(wanted.at)?;
@@ -149,7 +151,7 @@ impl Reading {
         Ok(())
     }
 
-    /// A reader that waits keeps the positions of its first look.
+    /// Makes a blocked reader continue from the positions of its first run, which the bookmark keeps.
     fn follow_bookmark(&mut self) {
         let Some(Wait { bookmark: Some(bookmark), .. }) = &self.wait else { return };
         let position = |wanted: &Wanted| if let Ok(From::After(id)) = wanted.from { Some(id) } else { None };
@@ -159,7 +161,7 @@ impl Reading {
         }
     }
 
-    /// The streams that have something, with their entries. `None`: none has.
+    /// Reads all requested streams, and returns a reply with those that have entries, or `None` if none has.
     fn look(&self, view: &mut View<'_>) -> Result<Option<Reply>, CommandError> {
         let mut found = Vec::new();
         for Wanted { at, from } in &self.streams {

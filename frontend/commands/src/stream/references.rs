@@ -4,15 +4,16 @@ use tercet_common::value::{Stream, StreamId};
 
 use crate::Args;
 
-/// `KEEPREF | DELREF | ACKED`
+/// The option `KEEPREF`, `DELREF` or `ACKED`, which says how deleting an entry treats the groups that still
+/// refer to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum References {
-    /// The entry stays pending where it is.
+    /// A deleted entry stays pending in the groups in which it is pending.
     #[default]
     Keep,
-    /// It ceases to be pending in all groups.
+    /// The deleted entry is also removed from the pending entries of all groups.
     Delete,
-    /// It is deleted only if all groups have read and acknowledged it.
+    /// The entry is deleted only if all groups have read and acknowledged it.
     Respect,
 }
 

@@ -1,4 +1,4 @@
-//! How replies show ids and entries.
+//! Builds the parts of replies that show stream ids and entries.
 
 use tercet_common::value::{Pending, Stream, StreamEntry, StreamId};
 
@@ -8,12 +8,12 @@ pub(super) fn id(id: StreamId) -> Reply {
     Reply::bulk(id.to_string())
 }
 
-/// `[id, [field, value, …]]`
+/// Formats a stream entry as the reply `[id, [field, value, …]]`.
 pub(super) fn entry(entry: StreamEntry) -> Reply {
     Reply::array([id(entry.id), Reply::array(entry.words().map(Reply::Bulk))])
 }
 
-/// `[id, [field, value, …], idle, deliveries]`, as XREADGROUP answers with CLAIM.
+/// Formats an entry as `[id, [field, value, …], idle, deliveries]`, as XREADGROUP answers with CLAIM.
 pub(super) fn claimed(entry: StreamEntry, idle_ms: i64, deliveries: u64) -> Reply {
     Reply::array([
         id(entry.id),
@@ -27,7 +27,7 @@ pub(super) fn number(number: u64) -> Reply {
     Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-/// The name of the consumer that holds an entry; empty for a nacked one.
+/// Returns the name of the consumer that holds an entry; empty for a nacked one.
 pub(super) fn holder(stream: &Stream, pending: &Pending) -> Reply {
     Reply::Bulk(stream.holder(pending).map(|consumer| consumer.name).unwrap_or_default())
 }

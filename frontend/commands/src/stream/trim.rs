@@ -12,18 +12,18 @@ use crate::{Args, CommandError, EncodingLimits};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Trim {
     keep: Keep,
-    /// `~`: only whole nodes go.
+    /// Whether `~` was given, so that only whole nodes are removed.
     is_approximate: bool,
-    /// LIMIT, which needs `~`; 0 for no limit.
+    /// The option LIMIT, which bounds the number of entries to remove and needs `~`. Zero means no limit.
     limit: Option<usize>,
     references: References,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Keep {
-    /// So many entries.
+    /// MAXLEN: trimming keeps this number of the newest entries.
     Len(usize),
-    /// From this id on.
+    /// MINID: trimming keeps the entries with this id or a higher one.
     From(StreamId),
 }
 
@@ -79,7 +79,8 @@ fn release_first(stream: &mut Stream, count: usize) {
     }
 }
 
-/// The ranks of up to `count` entries that all groups have read and acknowledged, `among` the first.
+/// Returns the ranks of up to `count` entries that all groups have read and acknowledged, out of the first
+/// `among` entries.
 fn acknowledged(stream: &Stream, among: usize, count: usize) -> Vec<Range<usize>> {
     let Some(first) = stream.first() else { return Vec::new() };
     let read_by_all = stream.groups().map(|group| group.last_delivered_id).min().unwrap_or(StreamId::MAX);
@@ -102,18 +103,18 @@ fn acknowledged(stream: &Stream, among: usize, count: usize) -> Vec<Range<usize>
     runs
 }
 
-/// `MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`, as its
-/// options come.
+/// The trimming options `MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`,
+/// collected while they are parsed.
 #[derive(Default)]
 pub(super) struct TrimOptions {
-    /// And whether `~` was given.
+    /// The threshold of MAXLEN or MINID if one was given, and whether `~` made it approximate.
     keep: Option<(Keep, bool)>,
     limit: Option<usize>,
     references: Option<References>,
 }
 
 impl TrimOptions {
-    /// Takes the next arguments if they are an option of these.
+    /// Takes the next arguments if they are a trimming option, and returns whether they were.
     pub(super) fn take(&mut self, args: &mut Args) -> Result<bool, CommandError> {
         if References::take(args, &mut self.references) {
             return Ok(true);
@@ -146,7 +147,8 @@ impl TrimOptions {
         Ok(true)
     }
 
-    /// `None`: nothing is to be trimmed.
+    /// Checks that the parsed options fit together, and returns the trimming that they ask for, or `None` if
+    /// they ask for none.
     pub(super) fn finish(self) -> Result<Option<Trim>, CommandError> {
         let error = |text| Err(CommandError::text(text));
         let references = self.references.unwrap_or_default();

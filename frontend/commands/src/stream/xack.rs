@@ -37,7 +37,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn xack_ends_what_is_pending() {
+    fn xack_removes_pending_entries() {
         Store::check(
             r#"
             xack s g x => :0

@@ -61,7 +61,7 @@ struct Addition {
     id: NewId,
     /// A producer and its id for this message.
     message: Option<(Bytes, Bytes)>,
-    /// Fields and values in turn.
+    /// The field names and values of the new entry, alternately.
     words: Vec<Bytes>,
 }
 
@@ -95,7 +95,8 @@ impl Addition {
         Ok(reply::id(id))
     }
 
-    /// The id that the message has got already, if it is a duplicate.
+    /// Counts the message as a duplicate and returns the id of its original entry, if the stream has a
+    /// receipt for it.
     fn count_duplicate(&self, stream: &mut Stream, now: UnixMillis) -> Option<StreamId> {
         let (producer, message) = self.message.as_ref().filter(|_| self.id == NewId::Now)?;
         let original = stream.receipt(producer, message, now)?;
@@ -105,12 +106,12 @@ impl Addition {
     }
 }
 
-/// Which id an entry is to get.
+/// The id that a client of XADD requests for the new entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum NewId {
-    /// `*`
+    /// `*`: the id is generated from the present time.
     Now,
-    /// `ms-*`
+    /// `ms-*`: the id has these milliseconds, and its sequence number is generated.
     At(u64),
     Exactly(StreamId),
 }
@@ -126,7 +127,7 @@ impl NewId {
         }
     }
 
-    /// The id behind the last one; `None` where no number of this millisecond is left.
+    /// Returns the id for an entry that is added after `last`, or `None` if no sequence number is left.
     fn after(self, last: StreamId, now: UnixMillis) -> Option<StreamId> {
         match self {
             Self::Now => last.next_at(now),

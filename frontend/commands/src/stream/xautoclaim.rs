@@ -24,7 +24,7 @@ pub(super) const XAUTOCLAIM: Command = Command {
 };
 
 const COUNT_DEFAULT: usize = 100;
-/// So many pending entries are looked at for each that may be claimed.
+/// The number of pending entries that XAUTOCLAIM examines for each entry that it may claim.
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
@@ -61,7 +61,7 @@ struct Sweep {
     idle_ms_min: i64,
     start: StreamId,
     count: usize,
-    /// The answer is ids only, and this counts as no delivery.
+    /// The option JUSTID: the reply has only ids, and the claim does not count as a delivery.
     just_id: bool,
 }
 

@@ -43,16 +43,16 @@ struct Claim {
     ids: Vec<StreamId>,
     delivered: Option<Delivered>,
     deliveries: Option<u64>,
-    /// Entries that are not pending are taken as well.
+    /// The option FORCE: entries that are not pending are claimed as well.
     force: bool,
-    /// The answer is ids only, and this counts as no delivery.
+    /// The option JUSTID: the reply has only ids, and the claim does not count as a delivery.
     just_id: bool,
     last_id: StreamId,
 }
 
 #[derive(Clone, Copy)]
 enum Delivered {
-    /// So many milliseconds ago.
+    /// The delivery time is set to this number of milliseconds before the present.
     Ago(i64),
     At(i64),
 }
@@ -123,7 +123,8 @@ impl Claim {
         Some(if self.just_id { reply::id(id) } else { reply::entry(entry) })
     }
 
-    /// A time that makes no sense is taken for now: clients work it out by clocks of their own.
+    /// Returns the delivery time to record for claimed entries. A time that is negative or in the future
+    /// becomes `now`, because clients compute it by their own clocks.
     fn delivered_at(&self, now: UnixMillis) -> UnixMillis {
         let at = match self.delivered {
             None => now.0,
@@ -134,7 +135,8 @@ impl Claim {
     }
 }
 
-/// Whether nobody got an entry for so long. That always holds for a nacked one.
+/// Returns whether a pending entry was last delivered at least `idle_ms_min` milliseconds ago. A nacked entry
+/// always counts as idle.
 pub(super) fn is_idle(pending: &Pending, idle_ms_min: i64, now: UnixMillis) -> bool {
     idle_ms_min <= 0 || pending.is_nacked() || now.0.saturating_sub(pending.delivered_at.0) >= idle_ms_min
 }
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn options_say_what_is_noted() {
+    fn options_set_the_recorded_delivery_state() {
         let mut store = Store::default();
         store.script(START);
         store.script(

@@ -38,7 +38,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn xdel_deletes_what_is_there() {
+    fn xdel_deletes_existing_entries() {
         Store::check(
             r#"
             xdel s x => :0

@@ -64,7 +64,8 @@ fn xackdel(mut args: Args) -> Result<Call, CommandError> {
 
 struct Deletion {
     references: References,
-    /// Not parsed yet: without a stream or group, Redis does not mind what they look like.
+    /// The ids of the entries to delete, still unparsed, because Redis does not check their syntax if the
+    /// stream or group is missing.
     ids: Vec<Bytes>,
 }
 
@@ -87,7 +88,8 @@ impl Deletion {
         Reply::Array(vec![MISSING; self.ids.len()])
     }
 
-    /// With a group, only the ids that are pending in it count, and it acknowledges them.
+    /// Deletes the named entries, and answers with a status code for each id. With a `group`, only ids that
+    /// are pending in that group count, and they are acknowledged there.
     fn run(&self, view: &mut View<'_>, group: Option<u64>) -> Result<Reply, CommandError> {
         let ids = self.ids.iter().map(|word| id::parse(word)).collect::<Result<Vec<_>, _>>()?;
         let stream = view.stream_mut(0)?;
@@ -114,7 +116,7 @@ impl Deletion {
 mod tests {
     use crate::testing::Store;
 
-    /// Of four entries, the group g has got three, and h two.
+    /// Runs `script` on a stream of four entries, of which the group `g` has received three and `h` two.
     #[track_caller]
     fn check(script: &str) {
         let mut store = Store::default();

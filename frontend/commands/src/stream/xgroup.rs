@@ -77,12 +77,13 @@ const SUBCOMMAND: Command = Command {
     run: None,
 };
 
-/// Where a group is to go on.
+/// The position in a stream after which a consumer group continues to read.
 #[derive(Clone)]
 enum Position {
-    /// `$`
+    /// `$`: the group continues after the stream's last id.
     End,
-    /// Redis looks at the key first, and then minds what the id looks like.
+    /// The id after which the group reads, or the error in that id. The error is deferred because Redis
+    /// checks the key first.
     After(Result<StreamId, CommandError>),
 }
 
@@ -141,7 +142,7 @@ fn parse_set_id(mut args: Args) -> Result<Call, CommandError> {
     .unwatched())
 }
 
-/// `ENTRIESREAD count`, where -1 means that it is not known.
+/// Parses `ENTRIESREAD count`. A count of -1 means that it is not known, and gives `None`.
 fn parse_entries_read(args: &mut Args, subcommand: &str) -> Result<Option<u64>, CommandError> {
     if args.len() < 2 || !args.take_keyword("entriesread") {
         return Err(wrong_subcommand_arity("XGROUP", subcommand));

@@ -62,7 +62,7 @@ const SUBCOMMAND: Command = Command {
     run: None,
 };
 
-/// How many entries FULL shows of each list unless COUNT says so.
+/// The number of entries that XINFO STREAM FULL shows of each list if COUNT is not given.
 const COUNT_DEFAULT: usize = 10;
 
 fn parse_consumers(mut args: Args) -> Result<Call, CommandError> {
@@ -96,7 +96,8 @@ fn parse_stream(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// `[FULL [COUNT count]]`: how many entries to show of each list; `None` without FULL.
+/// Parses `[FULL [COUNT count]]`, and returns the number of entries to show of each list, or `None` without
+/// FULL.
 fn parse_full(args: &mut Args) -> Result<Option<usize>, CommandError> {
     if args.is_empty() {
         return Ok(None);

@@ -35,7 +35,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
 struct Nack {
     ids: Vec<StreamId>,
     deliveries: Deliveries,
-    /// Entries that are not pending become so.
+    /// Whether entries of the stream that are not pending in the group are made pending.
     force: bool,
 }
 
@@ -81,7 +81,8 @@ impl Nack {
         Ok(Self { ids, deliveries, force })
     }
 
-    /// `false` if there is nothing to give back.
+    /// Gives one entry back to the group, so that it can be delivered again. Returns `false` if there is no
+    /// such entry to give back.
     fn give_back(&self, stream: &mut Stream, group: u64, id: StreamId) -> bool {
         let before = match stream.pending(group, id) {
             Some(pending) => pending.deliveries,
@@ -102,7 +103,7 @@ impl Nack {
 mod tests {
     use crate::testing::Store;
 
-    /// A consumer holds three of four entries.
+    /// Runs `script` on a stream of four entries, three of which one consumer holds.
     #[track_caller]
     fn check(script: &str) {
         let mut store = Store::default();

@@ -54,7 +54,7 @@ fn summary(stream: &Stream, group: u64) -> Reply {
     Reply::array([count, reply::id(first.id), reply::id(last), consumers])
 }
 
-/// Which pending entries to show.
+/// The filter by which the extended form of XPENDING selects pending entries.
 struct Selection {
     idle_ms_min: i64,
     ids: RangeInclusive<StreamId>,

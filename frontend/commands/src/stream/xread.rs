@@ -26,7 +26,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     Reading::parse(&mut args, false).map(Reading::into_call)
 }
 
-/// `None`: there is nothing behind the id.
+/// Returns the replies for up to `count` entries after the id in `from`, or `None` if there are none.
 pub(super) fn entries(stream: &Stream, from: From, count: usize) -> Option<Vec<Reply>> {
     let From::After(id) = from else { return None };
     let entries: Vec<Reply> =
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_gets_what_comes_after_the_first_look() {
+    fn a_blocked_reader_gets_entries_added_after_its_first_run() {
         let mut store = Store::default();
         let mut call =
             parse(Args::new("xread", Store::DATABASE, crate::testing::words("block 1500 streams s $")))

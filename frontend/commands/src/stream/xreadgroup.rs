@@ -31,8 +31,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     Reading::parse(&mut args, true).map(Reading::into_call)
 }
 
-/// Entries of one stream for a consumer, who is made if need be. `None`: there are no new ones. The
-/// group exists.
+/// Delivers entries of one stream to a consumer, which is created if necessary. Returns `None` if there are
+/// no new entries. The group must exist.
 pub(super) fn entries(
     stream: &mut Stream,
     member: &Member,
@@ -77,14 +77,15 @@ fn claim(
     idle.into_iter().map(deliver).collect()
 }
 
-/// When CLAIM will find its next entry in a group, unless the stream changes.
+/// Returns the time at which a read with CLAIM will find its next entry in `group`, unless the stream
+/// changes. Returns `None` if the group is missing or has nothing to claim.
 pub(crate) fn next_claim(stream: &Stream, group: &[u8], idle_ms_min: i64) -> Option<UnixMillis> {
     let mut pending = stream.pending_by_time(stream.group(group)?.number);
     let first = pending.find(|pending| stream.get(pending.id).is_some())?;
     Some(UnixMillis(if first.is_nacked() { 0 } else { first.delivered_at.0.saturating_add(idle_ms_min) }))
 }
 
-/// The consumer's pending entries, delivered once more.
+/// Delivers up to `count` of the consumer's own pending entries once more, starting after the id `after`.
 fn history(
     stream: &mut Stream,
     consumer: &Consumer,

@@ -50,7 +50,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
 struct Wanted {
     last_id: StreamId,
     entries_added: Option<u64>,
-    /// Zero leaves it as it is.
+    /// The new value for the stream's highest deleted id. Zero leaves that id unchanged.
     max_deleted_id: StreamId,
 }
 

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::digest::{DIGITS, digest};
 use crate::{Args, CommandError, View};
 
-/// `NX | XX`: whether a key must exist. Repeating one of them is no error.
+/// Takes `NX` or `XX` if it comes next, records in `must_exist` whether the key must exist, and returns
+/// whether it took one. Repeating an option is no error, but giving both is.
 pub(crate) fn take_presence(args: &mut Args, must_exist: &mut Option<bool>) -> Result<bool, CommandError> {
     let said = [("NX", false), ("XX", true)].into_iter().find(|(word, _)| args.take_keyword(word));
     match said {
@@ -14,7 +15,7 @@ pub(crate) fn take_presence(args: &mut Args, must_exist: &mut Option<bool>) -> R
     }
 }
 
-/// `IFEQ value | IFNE value | IFDEQ digest | IFDNE digest`
+/// A condition on a string's current value: `IFEQ value`, `IFNE value`, `IFDEQ digest` or `IFDNE digest`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Comparison {
     pub(super) operator: Operator,
@@ -30,7 +31,7 @@ pub(super) enum Operator {
 }
 
 impl Comparison {
-    /// Takes a comparison if one comes next.
+    /// Takes the option IFEQ, IFNE, IFDEQ or IFDNE with its operand, if one comes next.
     pub(super) fn take(args: &mut Args) -> Option<Self> {
         use Operator::{DigestEqual, DigestNotEqual, Equal, NotEqual};
         let words = [("IFEQ", Equal), ("IFNE", NotEqual), ("IFDEQ", DigestEqual), ("IFDNE", DigestNotEqual)];
@@ -38,7 +39,7 @@ impl Comparison {
         Some(Self { operator, operand: args.next_bytes().ok()? })
     }
 
-    /// Whether it holds for the first key. A missing key is unequal to everything.
+    /// Returns whether the comparison holds for the view's first key. A missing key is unequal to everything.
     pub(super) fn holds(&self, view: &View<'_>) -> Result<bool, CommandError> {
         let value = || view.read_string(0, 0..usize::MAX);
         let is_equal = match (view.string_len(0)?, self.operator) {

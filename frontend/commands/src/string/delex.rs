@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             delex k ifeq => -ERR wrong number of arguments for 'delex' command

@@ -26,7 +26,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::read(key, |view| Ok(Reply::bulk_or_null(view.string(0)?.map(|value| digest(&value).into())))))
 }
 
-/// XXH3 with 64 bits. Clients compute it themselves, so it must be Redis's.
+/// Returns a value's 64-bit XXH3 hash in hexadecimal. Clients compute it themselves, so it must be the same
+/// as Redis's.
 pub(super) fn digest(value: &[u8]) -> String {
     format!("{:0DIGITS$x}", xxh3_64(value))
 }

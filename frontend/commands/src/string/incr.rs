@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_integer() {
+    fn non_integers_are_rejected() {
         Store::check(
             r#"
             incrby k 1.0 => -ERR value is not an integer or out of range

@@ -30,7 +30,7 @@ struct Options {
     lower: Option<Bytes>,
     upper: Option<Bytes>,
     saturates: bool,
-    /// `ENX`
+    /// The option ENX, under which a key that has an expiry keeps it.
     keeps_expiry: bool,
 }
 
@@ -62,7 +62,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// Takes the old value. Returns the new one, unless the increment is refused, and the reply.
+/// A function that applies the increment to the old value. It returns the new value, unless the increment is
+/// refused, and the reply.
 type Step = Box<dyn Fn(Option<Bytes>) -> Result<(Option<String>, [Reply; 2]), CommandError> + Send>;
 
 impl Options {
@@ -166,7 +167,7 @@ fn integer(word: &[u8], what: &str) -> Result<i64, CommandError> {
     parse_i64(word).ok_or_else(|| CommandError::text(format!("ERR {what} is not an integer or out of range")))
 }
 
-/// `None` for an infinity.
+/// Parses a decimal argument, and returns `None` for an infinity. `what` names the argument in the error.
 fn float(word: &[u8], what: &str) -> Result<Option<Decimal>, CommandError> {
     match Parsed::parse(word) {
         Some(Parsed::Finite(number)) => Ok(Some(number)),
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             increx k byint => -ERR syntax error

@@ -89,7 +89,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     Ok(answer.slow())
 }
 
-/// Refuses a table that is too large.
+/// Fails if the LCS table for strings of `a` and `b` bytes would take more than `table_bytes_max` bytes.
 fn check_table(a: usize, b: usize, table_bytes_max: usize) -> Result<(), CommandError> {
     match (a + 1).checked_mul(b + 1) {
         Some(cells) if cells <= table_bytes_max / size_of::<u32>() => Ok(()),
@@ -99,7 +99,7 @@ fn check_table(a: usize, b: usize, table_bytes_max: usize) -> Result<(), Command
     }
 }
 
-/// `a[run.a..][..run.len]` equals `b[run.b..][..run.len]`.
+/// A stretch that both strings have in common: `a[run.a..][..run.len]` equals `b[run.b..][..run.len]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Run {
     a: usize,
@@ -119,8 +119,8 @@ impl Run {
     }
 }
 
-/// The common subsequence as runs of neighbours, the last one first. Where two are equally long,
-/// Redis's choice.
+/// Returns the longest common subsequence as runs of adjacent bytes, the last run first. Ties are broken as
+/// Redis breaks them.
 fn common_runs(a: &[u8], b: &[u8]) -> Vec<Run> {
     let width = b.len() + 1;
     let mut table = vec![0_u32; (a.len() + 1) * width];
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             lcs a => -ERR wrong number of arguments for 'lcs' command

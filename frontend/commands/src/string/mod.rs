@@ -23,7 +23,7 @@ mod setrange;
 pub(crate) use self::condition::take_presence;
 use super::{Command, CommandError};
 
-/// The rows of this group.
+/// The command table's rows for the string commands.
 pub const COMMANDS: &[Command] = &[
     append::APPEND,
     incr::DECR,

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             msetex 0 a 1 => -ERR invalid numkeys value

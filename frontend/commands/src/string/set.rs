@@ -48,7 +48,7 @@ pub(super) fn put(view: &mut View<'_>, value: &Bytes, deadline: Option<Deadline>
 struct Options {
     must_exist: Option<bool>,
     comparison: Option<Comparison>,
-    /// Answers the old value.
+    /// Whether the option GET was given, so that the reply is the old value.
     get: bool,
     keep_ttl: bool,
 }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_input_is_refused_as_in_redis() {
         Store::check(
             r#"
             set k => -ERR wrong number of arguments for 'set' command

@@ -7,8 +7,9 @@ use super::View;
 use crate::CommandError;
 
 impl View<'_> {
-    /// Must precede the creation of a filter. An earlier release's worker would accept it into the
-    /// transaction log, and then refuse its row at every checkpoint.
+    /// Fails unless all workers can store Bloom filters. Call it before creating a filter: an earlier
+    /// release's worker would accept it into the transaction log, and then refuse its row at every
+    /// checkpoint.
     pub(crate) fn admit_bloom(&self) -> Result<(), CommandError> {
         if self.server.refuses_bloom_filters() {
             return Err(CommandError::text("ERR upgrade all workers before creating a Bloom filter"));
@@ -24,7 +25,8 @@ impl View<'_> {
         }
     }
 
-    /// To be changed in place.
+    /// Returns the Bloom filter of key number `at`, to be changed in place. Returns `None` for a missing key,
+    /// and `WRONGTYPE` for another type.
     pub fn bloom_mut(&mut self, at: usize) -> Result<Option<&mut Bloom>, CommandError> {
         self.bloom(at)?;
         Ok(match self.slot_mut(at).entry.as_mut().map(|entry| &mut entry.value) {

@@ -22,7 +22,8 @@ impl View<'_> {
         }
     }
 
-    /// To be changed in place.
+    /// Returns the JSON document of key number `at`, to be changed in place. Returns `None` for a missing
+    /// key, and `WRONGTYPE` for another type.
     pub fn json_mut(&mut self, at: usize) -> Result<Option<&mut Json>, CommandError> {
         self.json(at)?;
         Ok(match self.slot_mut(at).entry.as_mut().map(|entry| &mut entry.value) {

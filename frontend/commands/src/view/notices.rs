@@ -1,4 +1,5 @@
-//! How a command records keyspace events and messages. Whoever runs it sends them after the commit.
+//! Lets a command record keyspace events and messages. The code that runs the command sends them after the
+//! commit.
 
 use hashbrown::HashSet;
 use tercet_common::Value;
@@ -29,7 +30,8 @@ impl<'a> View<'a> {
         self.notify_each(event, None);
     }
 
-    /// The same, with a second event behind each key's first.
+    /// Records `event` for each key of the view, followed by `second` if that is given. A key that is named
+    /// twice gets the event `new` only once.
     pub(crate) fn notify_each(&mut self, event: Event, second: Option<Event>) {
         let mut seen = HashSet::new();
         for at in self.places() {
@@ -55,7 +57,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// For a destination that is replaced by a result, or deleted if the result is empty.
+    /// Records the event for a destination key that a command has replaced by its result. If an empty result
+    /// has deleted the key, it records `del` instead.
     pub fn notify_stored(&mut self, at: usize, event: Event) {
         if self.exists(at) {
             self.notify(at, event);
@@ -102,7 +105,7 @@ impl<'a> View<'a> {
         hash.next_expiry().is_some_and(|at| at.is_over(self.now))
     }
 
-    /// The notices that the command has recorded, in order.
+    /// Returns the notices that the command has recorded, in order.
     pub fn into_notices(self) -> Vec<Notice> {
         self.notices
     }

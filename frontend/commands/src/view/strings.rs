@@ -20,7 +20,8 @@ impl View<'_> {
         }
     }
 
-    /// Bytes past the end are left out. Check the type with [`Self::string_len`] first.
+    /// Returns a range of the bytes of the string in key number `at`. Bytes past the end are left out. Check
+    /// the type with [`Self::string_len`] first.
     pub fn read_string(&self, at: usize, range: Range<usize>) -> Bytes {
         match self.entry(at).map(|entry| &entry.value) {
             Some(Value::String(all)) => all.slice(range.start.min(all.len())..range.end.min(all.len())),

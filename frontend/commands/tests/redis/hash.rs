@@ -2,7 +2,7 @@ use tercet_commands::Random;
 
 use crate::same::{check, one_of};
 
-/// Words in capitals are drawn anew each time.
+/// The templates of the commands to compare. Words in capitals are replaced by random arguments each time.
 const COMMANDS: &[&str] = &[
     "hset KEY FIELD VALUE",
     "hset KEY FIELD VALUE FIELD VALUE FIELD VALUE",
@@ -26,7 +26,8 @@ const COMMANDS: &[&str] = &[
     "srem KEY 1",
 ];
 
-/// Fractions are such that binary numbers hold them: Redis adds in binary.
+/// Draws a random argument for the placeholder `word`. Its fractions are exact in binary, because Redis adds
+/// in binary.
 fn draw(random: &mut Random, word: &str, _: usize) -> String {
     match word {
         "KEY" => one_of(random, &["x", "y"]),

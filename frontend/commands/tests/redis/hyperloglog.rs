@@ -1,4 +1,4 @@
-//! The same additions leave the same bytes.
+//! Checks that the same additions leave the same HyperLogLog bytes here as in a real Redis server.
 
 use bytes::Bytes;
 use tercet_commands::testing::{Store, words};
@@ -18,7 +18,8 @@ impl Both {
         assert_eq!(self.tercet.run(&words), self.redis.run(&words), "{line}");
     }
 
-    /// All but the last count, which PFCOUNT keeps in Redis only.
+    /// Asserts that both servers store the same bytes at `key`, apart from the cached count, which PFCOUNT
+    /// keeps in Redis only.
     fn compare(&mut self, key: &str) {
         let ours = &self.tercet.entries[&name(key)].value;
         let Reply::Bulk(theirs) = self.redis.line(&format!("get {key}")) else {

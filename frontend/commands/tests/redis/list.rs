@@ -2,8 +2,8 @@ use tercet_commands::Random;
 
 use crate::same::{check, one_of};
 
-/// Words in capitals are drawn anew each time. Left out is BY with ALPHA and LIMIT: in which order
-/// Redis then has items of one weight is chance.
+/// The templates of the commands to compare, whose words in capitals are drawn at random. BY with ALPHA and
+/// LIMIT is left out, because Redis then orders items of equal weight arbitrarily.
 const COMMANDS: &[&str] = &[
     "rpush KEY ITEM ITEM ITEM",
     "lpush KEY ITEM ITEM",

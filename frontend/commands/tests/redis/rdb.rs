@@ -37,7 +37,7 @@ fn stream_content(redis: &mut Server, key: &str) -> String {
     format!("{:?}", pairs.iter().filter(of_the_stream).collect::<Vec<_>>())
 }
 
-/// Takes a key's value from there to here and back.
+/// Checks a key's DUMP payload on a round trip from Redis through Tercet and back.
 fn check(redis: &mut Server, key: &str) {
     let Reply::Bulk(theirs) = redis.line(&format!("dump {key}")) else { panic!("nothing at {key}") };
     check_payload(redis, key, &theirs);
@@ -207,7 +207,7 @@ fn sealed(body: &[u8], version: u16) -> Bytes {
     payload.into()
 }
 
-/// Entries are given as they are encoded, without the length of the one before.
+/// Builds a ziplist from encoded entries, which are given without the length of the previous entry.
 fn ziplist(entries: &[&[u8]]) -> Vec<u8> {
     let (mut packed, mut last, mut last_len) = (vec![0; 10], 10, 0);
     for entry in entries {
@@ -227,7 +227,7 @@ fn ziplist(entries: &[&[u8]]) -> Vec<u8> {
     packed
 }
 
-/// Of short entries.
+/// Builds a listpack from encoded entries, each short enough for its length to fit one byte.
 fn listpack(entries: &[&[u8]]) -> Vec<u8> {
     let entries_len = entries.iter().map(|entry| entry.len() + 1).sum::<usize>();
     let mut packed = (entries_len as u32 + 7).to_le_bytes().to_vec();

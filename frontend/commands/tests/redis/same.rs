@@ -1,12 +1,12 @@
-//! The same commands get the same replies, in whatever order they come.
+//! Checks that commands get the same replies here as from a real Redis server, in whatever order they come.
 
 use tercet_commands::testing::{Store, words};
 use tercet_commands::{Random, Reply, double};
 
 use crate::server::Server;
 
-/// Runs as many `steps` of random commands here and there. `draw` puts something else in the place
-/// of a template's word; it is told the step.
+/// Runs `steps` random commands on both Tercet and Redis, and compares the replies. `draw` replaces each word
+/// of a template, and is told the step.
 #[track_caller]
 pub(crate) fn check(templates: &[&str], steps: usize, draw: fn(&mut Random, &str, usize) -> String) {
     let Some(mut redis) = Server::start() else { return };
@@ -26,7 +26,7 @@ pub(crate) fn one_of(random: &mut Random, words: &[&str]) -> String {
     words[random.below(words.len())].to_owned()
 }
 
-/// A reply as RESP2 has it.
+/// Converts a reply to the form that it has in RESP2.
 fn narrow(reply: Reply) -> Reply {
     match reply {
         Reply::Array(items) | Reply::Set(items) => Reply::array(items.into_iter().map(narrow)),

@@ -14,7 +14,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// `None`: the test is skipped.
+    /// Starts a Redis server and connects to it. Returns `None` if Redis is not installed and the test is to
+    /// be skipped.
     pub(crate) fn start() -> Option<Self> {
         let redis = (!skip_without(PROGRAM)).then(|| Redis::start(&[]).expect("Redis starts"))?;
         Some(Self { peer: redis.connect().expect("a connection"), _redis: redis })

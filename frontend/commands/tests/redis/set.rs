@@ -2,8 +2,8 @@ use tercet_commands::Random;
 
 use crate::same::{check, one_of};
 
-/// Words in capitals are drawn anew each time. All members are integers: others have no order in
-/// Redis 7.0.
+/// The templates of the commands to compare, whose words in capitals are drawn at random. All members are
+/// integers, because others have no order in Redis 7.0.
 const COMMANDS: &[&str] = &[
     "sadd KEY MEMBER MEMBER MEMBER MEMBER",
     "sadd KEY MEMBER MEMBER",

@@ -2,7 +2,7 @@ use tercet_commands::Random;
 
 use crate::same::{check, one_of};
 
-/// Words in capitals are drawn anew each time.
+/// The templates of the commands to compare. Words in capitals are replaced by random arguments each time.
 const SORTED_SETS: &[&str] = &[
     "zadd KEY RULES SCORE NAME SCORE NAME SCORE NAME",
     "zadd KEY RULES SCORE NAME SCORE NAME",
@@ -52,8 +52,8 @@ const PLACES: &[&str] = &[
     "zrange z 0 -1 withscores",
 ];
 
-/// No score is a fraction that needs more digits in Redis 7.0 than in 7.2, or -0, which Redis shows
-/// as such in some replies.
+/// Draws a random argument for the placeholder `word`. The scores avoid fractions that need more digits in
+/// Redis 7.0 than in 7.2, and -0, which Redis shows as such in some replies.
 fn draw(random: &mut Random, word: &str, _: usize) -> String {
     match word {
         "KEY" => one_of(random, &["x", "y", "z"]),

@@ -2,8 +2,9 @@ use tercet_commands::Random;
 
 use crate::same::{check, one_of};
 
-/// Words in capitals are drawn anew each time. Left out is what differs between versions of Redis
-/// (counters of groups, consumers who got nothing) and what depends on the clock.
+/// The templates of the commands to compare, whose words in capitals are drawn at random. They avoid behavior
+/// that depends on the clock or differs between versions of Redis (counters of groups, consumers that
+/// received nothing).
 const COMMANDS: &[&str] = &[
     "xadd KEY NEXT f v",
     "xadd KEY NEXT f v g w",

@@ -1,4 +1,4 @@
-//! From Redis's dialect of JSONPath to the syntax of RFC 9535.
+//! Translates Redis's dialect of JSONPath to the syntax of RFC 9535.
 //!
 //! | Redis | RFC 9535 | Why |
 //! |---|---|---|
@@ -16,17 +16,18 @@ use std::fmt::Write;
 use super::INVALID;
 use crate::CommandError;
 
-/// Brackets and parentheses within each other. It bounds the recursion here, in the parser and in
-/// filters.
+/// The maximum nesting depth of brackets and parentheses in a path. It bounds the recursion here, in the
+/// parser and in filters.
 const NESTING_MAX: usize = 24;
-/// Function calls within each other. The parser backtracks, and may read each level four times.
+/// The maximum nesting depth of function calls in a path. The parser backtracks, and may read each level four
+/// times.
 const CALL_NESTING_MAX: u32 = 4;
 /// The largest integer of RFC 9535.
 const INTEGER_MAX: i128 = (1 << 53) - 1;
 
 const TOO_NESTED: CommandError = super::error("ERR the path is nested too deeply");
 
-/// `path` begins with `$`.
+/// Translates a path in Redis's dialect to the syntax of RFC 9535. `path` must begin with `$`.
 pub(super) fn translate(path: &str) -> Result<String, CommandError> {
     let mut input = Input { rest: path, nesting: 0 };
     match input.operand()? {
@@ -35,7 +36,7 @@ pub(super) fn translate(path: &str) -> Result<String, CommandError> {
     }
 }
 
-/// How often the parser may read a byte of a translated path.
+/// Returns an upper bound on how often the parser reads each byte of a translated path.
 pub(super) fn passes(translated: &str) -> Result<usize, CommandError> {
     let (mut open, mut deepest, mut before) = (Vec::new(), 0, b' ');
     // Translated strings have no quotation marks inside.
@@ -97,7 +98,8 @@ impl<'a> Input<'a> {
         taken
     }
 
-    /// The text between brackets or parentheses, of which the first has been taken.
+    /// Translates the text up to the closing bracket or parenthesis `close`. The opening one has been taken
+    /// already.
     fn group(&mut self, close: &str) -> Result<String, CommandError> {
         self.nesting += 1;
         if self.nesting > NESTING_MAX {
@@ -117,7 +119,8 @@ impl<'a> Input<'a> {
         Ok(out)
     }
 
-    /// An operand, and its comparison with the next one if an operator follows.
+    /// Translates the operand `left`, together with its comparison to the next operand if an operator
+    /// follows.
     fn comparison(&mut self, left: Operand) -> Result<String, CommandError> {
         let Some(operator) = self.take_any(&["=~", "==", "!=", "<=", ">=", "<", ">"]) else {
             return Ok(left.plain());
@@ -155,7 +158,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// A name without quotes or a star, put in brackets.
+    /// Translates an unquoted member name or a star to a selector in brackets.
     fn shorthand(&mut self) -> Option<String> {
         match self.take_while(|c| c.is_ascii_alphanumeric() || !c.is_ascii() || "-_`~+#%$^/:".contains(c)) {
             "" => self.take("*").then(|| "[*]".to_owned()),
@@ -163,7 +166,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// A string whose first quote has been taken. A backslash that begins no escape stays, for
+    /// Translates a string whose opening quote has been taken. A backslash that begins no escape is kept, for
     /// regular expressions.
     fn string(&mut self, quote: &str) -> Result<String, CommandError> {
         let (mut out, mut chars) = (String::from('"'), self.rest.chars());

@@ -15,11 +15,11 @@ use super::select::Selection;
 use crate::CommandError;
 use crate::json::equal::{Numbers, equal, order};
 
-/// The orders for which a comparison holds.
+/// A comparison operator, given as the test of whether an ordering satisfies it.
 type Wanted = fn(Ordering) -> bool;
 
 impl Selection<'_> {
-    /// `current` is what `@` stands for.
+    /// Evaluates a filter expression, in which `@` stands for the node `current`.
     pub(super) fn test(&mut self, filter: &Filter, current: &Node) -> Result<bool, CommandError> {
         self.budget.step(1)?;
         let free = self.budget.bytes;

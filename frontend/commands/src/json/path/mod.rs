@@ -94,7 +94,8 @@ impl Path {
         Ok(Query(parse_json_path(&standard).map_err(|_| INVALID)?.segments))
     }
 
-    /// Like [`Self::parse`], for the commands that take bad syntax for a path without matches.
+    /// Parses the path like [`Self::parse`], but returns `None` for bad syntax. Some commands treat such a
+    /// path as one without matches.
     pub(super) fn parse_leniently(&self, budget: &mut Budget) -> Result<Option<Query>, CommandError> {
         match self.parse(budget) {
             Err(error) if error == INVALID => Ok(None),
@@ -104,7 +105,7 @@ impl Path {
 }
 
 impl Query {
-    /// The matches in JSONPath's order. A value may be matched more than once.
+    /// Returns the matches in JSONPath's order. A value may be matched more than once.
     pub(super) fn select(&self, json: &Json, budget: &mut Budget) -> Result<Vec<Match>, CommandError> {
         Selection::new(json, budget).run(&self.0, json.root())
     }
@@ -127,7 +128,7 @@ impl ParsedPath {
         Path::new(word)?.parse(&mut Budget::new(Limits::default())).map(Self)
     }
 
-    /// The text of each match.
+    /// Returns the JSON text of each value in `json` that the path matches.
     pub fn select(&self, json: &Json) -> Result<Vec<Text>, CommandError> {
         let mut budget = Budget::new(Limits::default());
         budget.allow(json.text_len());
@@ -135,7 +136,7 @@ impl ParsedPath {
     }
 }
 
-/// The matches that lie in no other match, each once and the last first. Changing or removing one
+/// Returns the matches that lie in no other match, each once and the last first. Changing or removing one
 /// then leaves the locations of the following ones intact.
 pub(super) fn outermost(mut matches: Vec<Match>) -> impl ExactSizeIterator<Item = Match> {
     matches.sort_unstable_by(|a, b| a.location.cmp(&b.location));

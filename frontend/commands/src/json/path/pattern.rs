@@ -11,9 +11,10 @@ use crate::json::budget::Budget;
 use crate::json::error;
 
 const PATTERN_BYTES_MAX: usize = 4 * 1024;
-/// Patterns that come from the document may all differ.
+/// The maximum number of compiled patterns that are cached. A limit is needed because patterns that come from
+/// the document may all differ.
 const KEPT_MAX: usize = 16;
-/// Steps for compiling: for any pattern, for each of its bytes, and for each range of characters.
+/// The number of steps that compiling any pattern costs. Its bytes and its ranges of characters cost extra.
 const COMPILE_STEPS: usize = 2_000;
 const STEPS_PER_BYTE: usize = 200;
 const STEPS_PER_RANGE: usize = 20;
@@ -31,7 +32,8 @@ struct Pattern {
 }
 
 impl Patterns {
-    /// A pattern with bad syntax matches nothing, as in Redis.
+    /// Returns whether the regular expression `pattern` matches `subject`. A pattern with bad syntax matches
+    /// nothing, as in Redis.
     pub(super) fn test(
         &mut self,
         pattern: &str,
@@ -69,7 +71,7 @@ fn compile(source: &str, budget: &mut Budget) -> Result<Option<Pattern>, Command
     Ok(Some(Pattern { regex: Regex::new(source).map_err(|_| TOO_LARGE)?, states: size(&tree, |_| 1) }))
 }
 
-/// The size of a pattern with its repetitions written out.
+/// Returns the size of a pattern with its repetitions written out.
 fn size(tree: &Hir, of_class: fn(&Class) -> usize) -> usize {
     let (mut total, mut waiting) = (0_usize, vec![(tree, 1_usize)]);
     while let Some((tree, mut copies)) = waiting.pop() {

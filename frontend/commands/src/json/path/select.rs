@@ -29,7 +29,8 @@ impl<'a> Selection<'a> {
         Self { json, budget, patterns: Patterns::default() }
     }
 
-    /// Locations count from `start`.
+    /// Returns the nodes that the path's `segments` select from `start`. Their locations are relative to
+    /// `start`.
     pub(super) fn run(&mut self, segments: &[Segment], start: Node) -> Result<Vec<Match>, CommandError> {
         let (mut matches, mut held) = (vec![Match { location: Location::new(), node: start }], 0);
         for segment in segments {
@@ -122,7 +123,8 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// RFC 9535, section 2.3.4.2.
+/// Returns the indexes that a slice selects in an array of `len` items, as RFC 9535, section 2.3.4.2, defines
+/// them.
 fn slice_indexes(start: Option<i64>, end: Option<i64>, step: i64, len: i64) -> impl Iterator<Item = usize> {
     let (low, high) = if step < 0 { (-1, len - 1) } else { (0, len) };
     let bound = |index: i64| if index < 0 { index + len } else { index }.clamp(low, high);
