@@ -3,23 +3,25 @@
 use crate::Result;
 use crate::errors::{TIMEOUT, out_of_memory};
 
-/// A step takes about as long as visiting one document, so this is some tens of microseconds.
+/// The number of steps between cancellation checks. A step takes about as long as visiting one document, so
+/// this is some tens of microseconds.
 pub(crate) const STEPS_PER_CHECK: usize = 2048;
 /// Scanning or copying this many bytes counts as a step.
 const BYTES_PER_STEP: usize = 64;
-/// All that a query allocates for sets of documents, rows and its reply.
+/// The maximum number of bytes that one query may allocate for sets of documents, rows and its reply.
 pub const QUERY_BYTES_MAX: usize = if cfg!(test) { 1 << 24 } else { 1 << 30 };
 
 pub(crate) struct Budget<'a> {
     stop: &'a mut dyn FnMut() -> bool,
-    /// Since the last call of `stop`.
+    /// The number of steps charged since the last call of `stop`.
     steps: usize,
     bytes: usize,
     pub(crate) bytes_max: usize,
 }
 
 impl<'a> Budget<'a> {
-    /// For a query that has allocated `bytes` so far.
+    /// Creates the budget of a query that has allocated `bytes` so far, and may allocate `bytes_max` in all.
+    /// `stop` is called at intervals, and ends the query by returning true.
     pub(crate) fn new(stop: &'a mut dyn FnMut() -> bool, bytes: usize, bytes_max: usize) -> Self {
         Self { stop, steps: 0, bytes, bytes_max }
     }
@@ -28,12 +30,13 @@ impl<'a> Budget<'a> {
         self.bytes
     }
 
-    /// For work that counts its own steps.
+    /// Returns the cancellation check, for work that counts its own steps.
     pub(crate) fn stop(&mut self) -> &mut dyn FnMut() -> bool {
         self.stop
     }
 
-    /// To be called before the work, so that a caller who counts the checks can stop it in time.
+    /// Charges `steps` of work, and fails with a timeout if a cancellation check says to stop. Call it before
+    /// the work, so that a caller who counts the checks can stop that work in time.
     #[inline]
     pub(crate) fn step(&mut self, steps: usize) -> Result<()> {
         self.steps += steps;

@@ -20,17 +20,19 @@ use crate::geometry::{Shape, Surface};
 use crate::pipeline::Membership;
 use crate::text::{lowercase, tokenize};
 
-/// In a sequence of terms, it stands between two values of one field.
+/// The marker that separates two values of one field in a sequence of terms.
 pub(crate) const GAP: u32 = u32::MAX;
-/// For [`spend`]: tokenizing this many bytes takes about as long as visiting a record.
+/// The number of bytes whose tokenizing takes about as long as visiting one record. It converts text lengths
+/// to the unit of [`spend`].
 const BYTES_PER_RECORD: usize = 4;
-/// Of all fields together. Many may name the same value, so the limit on a value does not bound them.
+/// The maximum size of all fields of one document together, in bytes. Many fields may name the same value, so
+/// the limit on a value does not bound them.
 const DOCUMENT_BYTES_MAX: usize = if cfg!(test) { 1 << 18 } else { 1 << 26 };
 
 /// A value, ready to be inserted into an index of the definition that made it.
 #[derive(Clone)]
 pub struct Document {
-    /// One for each field of the schema.
+    /// The document's values, one for each field of the schema.
     pub(crate) fields: Vec<FieldValue>,
     pub(crate) expires_at: Option<UnixMillis>,
     pub(crate) norms: Norms,
@@ -41,7 +43,7 @@ pub struct Document {
 #[derive(Clone, Default)]
 pub(crate) struct FieldValue {
     pub content: Content,
-    /// See [`Field::keeps_original`].
+    /// The field's original text, for the fields that keep it. See [`Field::keeps_original`].
     pub original: Option<Name>,
     pub expires_at: Option<UnixMillis>,
 }
@@ -52,7 +54,8 @@ pub(crate) enum Content {
     Missing,
     /// JSON's null. The field is present, but has nothing to be found by.
     Null,
-    /// It does not fit the field's type or is too large, and hides the whole document.
+    /// The value does not fit the field's type or is too large. Such a field hides the whole document from
+    /// searches.
     Invalid,
     Terms(Terms),
     Numbers(SmallVec<[f64; 1]>),
@@ -64,29 +67,32 @@ pub(crate) enum Content {
 /// The words or tags of a field.
 #[derive(Clone, Default)]
 pub(crate) struct Terms {
-    /// Each with the number of its occurrences.
+    /// The distinct terms of the field, each with the number of its occurrences.
     pub distinct: Vec<(Name, u32)>,
-    /// Places in `distinct`, or [`GAP`].
+    /// The field's terms in their order, as positions in `distinct`, with [`GAP`] between two values.
     pub sequence: Vec<u32>,
 }
 
-/// What scorers divide by. Each word counts with the weight of its field.
+/// The statistics of a document by which scorers divide its score. Each word counts with the weight of its
+/// field.
 #[derive(Clone, Copy)]
 pub(crate) struct Norms {
     pub length: u32,
-    /// Of the most frequent word.
+    /// The weighted number of occurrences of the document's most frequent word.
     pub frequency_max: u32,
 }
 
 impl Document {
-    /// An estimate of its bytes. An index grows by a few times as much at most.
+    /// Returns an estimate of the document's size in bytes. Inserting it grows an index by at most a few
+    /// times as much.
     pub fn memory(&self) -> usize {
         self.memory
     }
 }
 
 impl FieldValue {
-    /// Without the bytes that were copied from the key's value.
+    /// Returns the size of this field value in bytes, without the bytes that were copied from the key's
+    /// value.
     fn overhead(&self) -> usize {
         let items = match &self.content {
             Content::Missing | Content::Null | Content::Invalid => 0,
@@ -101,8 +107,8 @@ impl FieldValue {
 }
 
 impl Definition {
-    /// `None` for a value of another type, or one that FILTER leaves out. Like a command, it may be
-    /// [interrupted](tercet_common::pages).
+    /// Extracts the document that the index keeps for a key. Returns `None` for a value of another type, or
+    /// one that FILTER leaves out. Like a command, the extraction may be [interrupted](tercet_common::pages).
     pub fn document(
         &self,
         key: &[u8],
@@ -148,7 +154,7 @@ fn within_limits<T>(bytes_left: &Cell<usize>, work: impl FnOnce(&mut Budget) -> 
 struct Extractor<'a> {
     schema: &'a Schema,
     field: &'a Field,
-    /// Of [`DOCUMENT_BYTES_MAX`].
+    /// The number of bytes that the document may still take, out of [`DOCUMENT_BYTES_MAX`].
     bytes_left: &'a Cell<usize>,
 }
 
@@ -309,7 +315,8 @@ impl Norms {
     }
 }
 
-/// Each value is an array of numbers, or they all are the numbers of one vector.
+/// Converts JSON values to vectors. Either each value is an array of numbers, or the values together are the
+/// numbers of one vector. Returns `None` if they do not fit `space`.
 fn vectors(space: Space, values: &[Text]) -> Option<Vec<Vector>> {
     if let Some(numbers) = values.iter().map(Text::to_float).collect::<Option<Vec<_>>>() {
         return Some(vec![space.convert(&numbers).ok()?]);
@@ -321,7 +328,7 @@ fn vectors(space: Space, values: &[Text]) -> Option<Vec<Vector>> {
     values.iter().map(vector).collect()
 }
 
-/// `longitude,latitude`, or with a space between them.
+/// Parses a point from `longitude,latitude`, or from the two numbers with a space between them.
 pub(crate) fn parse_point(text: &[u8]) -> Option<Point> {
     let mut numbers =
         text.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty()).map(double::parse);

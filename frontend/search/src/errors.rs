@@ -16,7 +16,7 @@ pub(crate) const fn error(text: &'static str) -> CommandError {
     CommandError::Text(Cow::Borrowed(text))
 }
 
-/// An error that quotes a client's word in the place of `{}`.
+/// Returns an error that quotes a client's word in the place of `{}`.
 pub(crate) fn about(template: &str, word: &[u8]) -> CommandError {
     CommandError::text(template.replacen("{}", &quoted(word).replace(['\r', '\n'], " "), 1))
 }

@@ -1,4 +1,4 @@
-//! Parts of replies.
+//! Helpers that build parts of the replies of search commands.
 
 use bytes::Bytes;
 use tercet_commands::Reply;
@@ -7,7 +7,7 @@ pub(crate) fn status(text: &'static str) -> Reply {
     Reply::Simple(text.into())
 }
 
-/// A name that a client chose: a simple string as in Redis, if that can hold it.
+/// Returns a name that a client chose: a simple string as in Redis, if that can hold it.
 pub(crate) fn label(name: &Bytes) -> Reply {
     match std::str::from_utf8(name) {
         Ok(text) if !text.contains(char::is_control) => Reply::Simple(text.to_owned().into()),

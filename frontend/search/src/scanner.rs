@@ -6,9 +6,9 @@ use crate::Result;
 use crate::errors::{about, check_limit};
 use crate::text::{is_in_word, span};
 
-/// Bounds the recursion of the parsers.
+/// The maximum nesting depth of a query or expression, which bounds the recursion of the parsers.
 const DEPTH_MAX: usize = 128;
-/// How much of the text an error quotes.
+/// The number of bytes of the text that a syntax error quotes.
 const CONTEXT_BYTES: usize = 24;
 
 #[derive(Clone, Copy)]
@@ -23,7 +23,7 @@ impl<'a> Scanner<'a> {
         Self { rest: text, len: text.len(), depth: 0 }
     }
 
-    /// The next byte after white space.
+    /// Returns the next byte after white space.
     pub(crate) fn peek(&mut self) -> Option<u8> {
         self.rest = self.rest.trim_ascii_start();
         self.rest.first().copied()
@@ -54,7 +54,8 @@ impl<'a> Scanner<'a> {
         self.rest.split_off(..len).unwrap_or_default()
     }
 
-    /// Also takes escaped bytes, with their backslashes.
+    /// Takes the longest run of bytes that `is_wanted` accepts. Escaped bytes are taken too, with their
+    /// backslashes.
     pub(crate) fn take_while(&mut self, is_wanted: impl Fn(u8) -> bool) -> &'a [u8] {
         self.take(span(self.rest, is_wanted))
     }
@@ -63,7 +64,8 @@ impl<'a> Scanner<'a> {
         Some(self.take_while(is_in_word)).filter(|word| !word.is_empty()).ok_or_else(|| self.error())
     }
 
-    /// What lies between the next byte and its next unescaped occurrence.
+    /// Takes a quoted text, and returns it without its quotes. The next byte is the quote, and its next
+    /// unescaped occurrence ends the text.
     pub(crate) fn quoted(&mut self) -> Result<&'a [u8]> {
         let quote = self.take(1);
         let text = self.take_while(|byte| [byte] != quote);

@@ -1,4 +1,4 @@
-//! One index over keys in memory, for tests and fuzzing.
+//! A single index over keys in memory, for tests and fuzzing.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ impl Server {
         }
     }
 
-    /// A data command may change only its first key.
+    /// Runs a search command or a data command, and returns its reply. A data command may change only its
+    /// first key.
     pub fn run(&mut self, command: &[Bytes]) -> Reply {
         let name = String::from_utf8_lossy(&command[0]).to_ascii_lowercase();
         if name.starts_with("ft.") {

@@ -8,7 +8,7 @@ use frostem::{Algorithm, Stemmer};
 use crate::Result;
 use crate::errors::about;
 
-/// Words of other lengths are their own stems.
+/// The lengths in bytes of the words that are stemmed. Words of other lengths are their own stems.
 const STEMMED_BYTES: RangeInclusive<usize> = 4..=128;
 
 pub(crate) const STOP_WORDS: [&str; 33] = [
@@ -32,7 +32,7 @@ impl Language {
         self.0.name()
     }
 
-    /// The stem of a word in lower case, if it differs from the word.
+    /// Returns the stem of a word in lower case, if it differs from the word.
     pub(crate) fn stem(self, word: &[u8]) -> Option<Cow<'_, str>> {
         let word = std::str::from_utf8(word).ok().filter(|word| STEMMED_BYTES.contains(&word.len()))?;
         Some(Stemmer::new(self.0).stem(word)).filter(|stem| stem != word && !stem.is_empty())
@@ -44,7 +44,7 @@ pub(crate) fn is_in_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'\\' | 0x80..)
 }
 
-/// The length of the start of `text` whose bytes are wanted or escaped by a backslash.
+/// Returns the length of the start of `text` whose bytes are wanted or escaped by a backslash.
 pub(crate) fn span(text: &[u8], is_wanted: impl Fn(u8) -> bool) -> usize {
     let mut len = 0;
     while let Some(&byte) = text.get(len) {
@@ -66,8 +66,8 @@ pub(crate) fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
         .collect()
 }
 
-/// For parameters and quoted strings, which clients send with escapes or without. A backslash escapes only
-/// punctuation and white space there, so `C:\temp` stays as it is.
+/// Removes the escapes from a parameter or quoted string, which clients send with escapes or without. A
+/// backslash escapes only punctuation and white space there, so `C:\temp` stays as it is.
 pub(crate) fn unescape_punctuation(text: &[u8]) -> Cow<'_, [u8]> {
     if !text.contains(&b'\\') {
         return text.into();
@@ -81,7 +81,8 @@ pub(crate) fn unescape_punctuation(text: &[u8]) -> Cow<'_, [u8]> {
     .collect()
 }
 
-/// Letter by letter, so that a prefix stays a prefix. Of text that is not UTF-8, only ASCII changes.
+/// Converts a text to lower case letter by letter, so that a prefix stays a prefix. In text that is not
+/// UTF-8, only ASCII letters change.
 pub(crate) fn lowercase<'a>(text: impl Into<Cow<'a, [u8]>>) -> Cow<'a, [u8]> {
     let mut text = text.into();
     if !text.is_ascii()
@@ -95,12 +96,12 @@ pub(crate) fn lowercase<'a>(text: impl Into<Cow<'a, [u8]>>) -> Cow<'a, [u8]> {
     text
 }
 
-/// The words of a text, in lower case and without escapes.
+/// Returns the words of a text, in lower case and without escapes.
 pub(crate) fn tokenize(text: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
     locate_words(text).map(|(_, word)| word)
 }
 
-/// Like [`tokenize`], with the place of each word.
+/// Splits a text into lower-case words like [`tokenize`], and gives each word's byte range in the text.
 pub(crate) fn locate_words(text: &[u8]) -> impl Iterator<Item = (Range<usize>, Cow<'_, [u8]>)> {
     let mut end = 0;
     let words = std::iter::from_fn(move || {

@@ -9,7 +9,7 @@ use tercet_commands::{CommandError, double};
 use crate::Result;
 use crate::errors::{about, bad_value};
 
-/// More than any keyword has.
+/// The number of bytes of a word that are compared with keywords. It is more than any keyword has.
 const KEYWORD_BYTES_MAX: usize = 32;
 
 #[derive(Clone, Copy)]
@@ -52,18 +52,18 @@ impl<'a> Words<'a> {
         self.0.split_off(..count).ok_or_else(|| bad_value(option, format_args!("{count} arguments")))
     }
 
-    /// A count, and that many words.
+    /// Takes a count and then that many words, and returns the words. `option` is named in errors.
     pub(crate) fn list(&mut self, option: &str) -> Result<&'a [Bytes]> {
         let count = self.integer(option)?;
         self.several(count, option)
     }
 
-    /// `[AS name]`
+    /// Takes `AS name` if it comes next, and returns the name.
     pub(crate) fn alias(&mut self) -> Result<Option<&'a Bytes>> {
         self.eat("AS").then(|| self.value("AS")).transpose()
     }
 
-    /// `[ASC | DESC]`: whether it is the latter.
+    /// Takes an optional `ASC` or `DESC`, and returns whether it was `DESC`.
     pub(crate) fn descending(&mut self) -> bool {
         !self.eat("ASC") && self.eat("DESC")
     }
@@ -73,7 +73,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// A word in capitals, to be matched with keywords.
+/// Returns a word in capitals, to be matched with keywords.
 pub(crate) fn keyword(word: &[u8]) -> SmallVec<[u8; KEYWORD_BYTES_MAX]> {
     word.iter().take(KEYWORD_BYTES_MAX).map(u8::to_ascii_uppercase).collect()
 }
@@ -88,7 +88,7 @@ pub(crate) fn integer(word: &[u8], option: &str) -> Result<usize> {
     number.ok_or_else(|| bad_value(option, "a whole number that is not negative"))
 }
 
-/// A finite number that is not negative.
+/// Parses a finite number that is not negative. `option` is named in the error.
 pub(crate) fn magnitude(word: &[u8], option: &str) -> Result<f64> {
     let number = double::parse(word).filter(|number| (0.0..f64::INFINITY).contains(number));
     number.ok_or_else(|| bad_value(option, "a number that is not negative"))

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 const INLINE_BYTES_MAX: usize = 22;
 
-/// Cheap to clone. Equal strings have equal representations.
+/// A byte string that is usually short, such as a key, word or tag. It is cheap to clone, and equal strings
+/// have equal representations.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Name {
     Inline { len: u8, bytes: [u8; INLINE_BYTES_MAX] },

@@ -6,14 +6,15 @@ const LEAF_LEN_MAX: usize = if cfg!(test) { 8 } else { 256 };
 
 #[derive(Clone, Default)]
 pub(crate) struct Sorted<T> {
-    /// None is empty.
+    /// The items in ascending order, divided into leaves that clones share. No leaf is empty.
     leaves: Vec<Arc<Vec<T>>>,
-    /// One between each two leaves: above all items to its left, and not above any to its right.
+    /// The boundaries between neighboring leaves. Each is greater than all items to its left, and not greater
+    /// than any item to its right.
     separators: Vec<T>,
 }
 
 impl<T: Ord + Clone> Sorted<T> {
-    /// Leaves have room to spare.
+    /// The estimated memory per item, in bytes. It exceeds the item's size because leaves have room to spare.
     pub(crate) const ITEM_BYTES: usize = size_of::<T>() * 3 / 2;
 
     fn leaf_of(&self, item: &T) -> usize {
@@ -55,7 +56,7 @@ impl<T: Ord + Clone> Sorted<T> {
         self.leaves.iter().flat_map(|leaf| leaf.iter())
     }
 
-    /// The items from `first` on, leaf by leaf.
+    /// Iterates over the items that are not less than `first`, as one slice for each leaf.
     pub(crate) fn slices_from<'a>(&'a self, first: &T) -> impl Iterator<Item = &'a [T]> + Clone + use<'a, T> {
         let mut leaves = self.leaves[self.leaf_of(first)..].iter().map(|leaf| &leaf[..]);
         let head = leaves.next().map(|leaf| &leaf[leaf.partition_point(|item| item < first)..]);

@@ -9,10 +9,11 @@ use roaring::RoaringBitmap;
 
 use super::{Name, PagedMap};
 
-/// Ends a chain. No entry has this number.
+/// The entry number that ends a chain. No entry has this number.
 const END: u32 = 0;
 
-/// A new entry gets the lowest free number. So numbers are dense, and do not depend on the hashes.
+/// A hash table that gives each name a number and a value. A new entry gets the lowest free number, so
+/// numbers are dense, and do not depend on the hashes.
 #[derive(Clone, Default)]
 pub(crate) struct Table<V> {
     entries: PagedMap<Entry<V>>,
@@ -44,7 +45,7 @@ impl<V: Clone + Default> Table<V> {
         self.number_max
     }
 
-    /// Without what the values point to.
+    /// Returns the table's size in bytes, without the heap memory that its values point to.
     pub(crate) fn memory(&self) -> usize {
         self.memory
     }

@@ -1,4 +1,4 @@
-//! One field of a schema.
+//! The definition of one field in an index's schema.
 
 use bytes::Bytes;
 use tercet_common::DataType;
@@ -20,20 +20,21 @@ pub(crate) const METRICS: [(&str, Metric); 3] =
     [("COSINE", Metric::Cosine), ("L2", Metric::L2), ("IP", Metric::InnerProduct)];
 
 pub(crate) struct Field {
-    /// The location, as the client wrote it.
+    /// The field's location in the key's value, as the client wrote it.
     pub identifier: Bytes,
     pub location: Location,
-    /// What queries call it.
+    /// The name by which queries refer to the field.
     pub name: Bytes,
     pub kind: Kind,
     pub is_sortable: bool,
     /// UNF: a sortable field keeps its case. As in Redis, it is implied for JSON and for numbers.
     pub is_unnormalized: bool,
-    /// Not NOINDEX.
+    /// Whether queries can search the field. The option NOINDEX turns that off.
     pub is_searchable: bool,
     pub indexes_missing: bool,
     pub indexes_empty: bool,
-    /// Only for FT.INFO: suffixes can be searched in any field.
+    /// Whether the field was defined with a suffix trie. Only FT.INFO uses this, because suffixes can be
+    /// searched in any field.
     pub has_suffix_trie: bool,
 }
 
@@ -48,7 +49,8 @@ pub(crate) enum Kind {
 }
 
 impl Field {
-    /// `identifier [AS name] type [option …]`
+    /// Parses a field of a schema, `identifier [AS name] type [option …]`, whose identifier has been taken
+    /// already.
     pub(super) fn parse(identifier: &Bytes, words: &mut Words, data_type: DataType) -> Result<Self> {
         let name = words.alias()?.unwrap_or(identifier);
         let kind = words.next().ok_or_else(|| about("Field `{}` does not have a type", name))?;
@@ -126,7 +128,7 @@ impl Field {
         }
     }
 
-    /// What an occurrence of a word counts for. `None` if it is no TEXT field.
+    /// Returns the weight of each occurrence of a word in this field, or `None` if it is not a TEXT field.
     pub(crate) fn weight(&self) -> Option<f64> {
         match self.kind {
             Kind::Text { weight, .. } => Some(weight),
@@ -148,7 +150,7 @@ impl Kind {
     }
 }
 
-/// `FLAT | HNSW count name value …`
+/// Parses the definition of a vector field: `FLAT | HNSW count name value …`.
 fn parse_vector(words: &mut Words) -> Result<Kind> {
     let mut hnsw = choose(words, "VECTOR", &[("FLAT", None), ("HNSW", Some(Hnsw::default()))])?;
     let mut words = Words(words.list("VECTOR")?);

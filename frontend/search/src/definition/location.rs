@@ -1,4 +1,4 @@
-//! Where a field is in a key's value.
+//! The location of an indexed field within a key's value.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ pub(crate) enum Location {
 
 pub(crate) struct Path {
     written: ParsedPath,
-    /// Strictly, `$n` names a member called "$n". In a document without one, it stands for `$.n`.
+    /// The fallback path `$.n` for a path `$n`. Strictly, `$n` names a member called "$n"; the fallback
+    /// applies in a document without one.
     with_dot: Option<ParsedPath>,
 }
 

@@ -1,4 +1,4 @@
-//! What FT.CREATE and FT.ALTER say about an index.
+//! The definition of an index, as FT.CREATE and FT.ALTER give it.
 
 mod field;
 mod location;
@@ -33,7 +33,7 @@ pub struct Definition(pub(crate) Arc<Schema>);
 pub struct Addition(pub(crate) Vec<Bytes>);
 
 pub(crate) struct Schema {
-    /// See [`Definition::arguments`].
+    /// The arguments that define the index. See [`Definition::arguments`].
     arguments: Vec<Bytes>,
     name: Bytes,
     prefixes: Vec<Bytes>,
@@ -43,7 +43,7 @@ pub(crate) struct Schema {
     pub filter: Option<KeyFilter>,
     pub language: Language,
     pub score: f64,
-    /// Options that change nothing in what the index keeps. FT.INFO lists them.
+    /// The options that do not affect the index's contents. They are kept because FT.INFO lists them.
     pub options: Vec<&'static str>,
     pub custom_stop_words: Option<Vec<Bytes>>,
     pub stop_words: HashSet<Vec<u8>>,
@@ -52,7 +52,7 @@ pub(crate) struct Schema {
 }
 
 impl Definition {
-    /// From the arguments of FT.CREATE.
+    /// Parses a definition from the arguments of FT.CREATE, and refuses one that is too large.
     pub(crate) fn parse(args: &[Bytes]) -> Result<Self> {
         let bytes = args.iter().map(|word| 1 + word.len()).sum();
         check_limit(bytes, DEFINITION_BYTES_MAX, "bytes in the definition of an index")?;
@@ -71,7 +71,7 @@ impl Definition {
         }
     }
 
-    /// Whether it is `old` with more fields.
+    /// Returns whether this definition is `old` with fields added, as FT.ALTER adds them.
     pub fn extends(&self, old: &Self) -> bool {
         let added = self.0.arguments.strip_prefix(&old.0.arguments[..]);
         added.is_some_and(|added| old.altered(&Addition(added.to_vec())).is_ok())
@@ -87,7 +87,8 @@ impl Definition {
         &self.0.name
     }
 
-    /// At least one. An index of all keys has the empty prefix.
+    /// Returns the prefixes of the keys that the index covers. There is at least one: an index of all keys
+    /// has the empty prefix.
     pub fn prefixes(&self) -> &[Bytes] {
         &self.0.prefixes
     }
@@ -189,7 +190,7 @@ impl Schema {
         Ok(())
     }
 
-    /// The place of a field in `fields`.
+    /// Returns the position in `fields` of the field with this name.
     pub(crate) fn find(&self, name: &[u8]) -> Option<usize> {
         self.field_numbers.get(name).copied()
     }

@@ -39,7 +39,7 @@ pub(crate) enum Relation {
     Disjoint,
 }
 
-/// Cheap to clone.
+/// A geometric figure with its bounding box. It is cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Shape(Figure, Bounds);
 
@@ -51,7 +51,7 @@ enum Figure {
 
 struct Polygon {
     shell: Ring,
-    /// They lie within the shell, and share no area.
+    /// The holes of the polygon. They lie within the shell, and do not overlap each other.
     holes: Vec<Ring>,
 }
 
@@ -65,7 +65,7 @@ impl Shape {
         polygon.holes.iter().chain([&polygon.shell]).map(Ring::memory).sum()
     }
 
-    /// Both must be on the same surface.
+    /// Returns whether this shape has the given relation to `other`. Both shapes must be on the same surface.
     pub(crate) fn is(&self, relation: Relation, other: &Self, budget: &mut Budget) -> Result<bool> {
         budget.step(1)?;
         match relation {
@@ -127,7 +127,7 @@ impl Polygon {
         Ok(self.shell.covers(&other.shell, budget)? && !any(&self.holes, |hole| cuts_into(hole, budget))?)
     }
 
-    /// Whether it has a point in common with the line of a ring.
+    /// Returns whether the polygon has a point in common with the boundary of the ring `line`.
     fn meets(&self, line: &Ring, budget: &mut Budget) -> Result<bool> {
         let Parts { inside, on, .. } = self.shell.trace(line, budget)?;
         let swallows = |hole: &Ring| hole.trace(line, budget).map(|parts| parts.inside && !parts.on);

@@ -7,21 +7,24 @@ use super::{Surface, invalid};
 use crate::Result;
 use crate::budget::Budget;
 
-/// Enough to find a hemisphere that holds a ring with three degrees to spare.
+/// The maximum number of rounds in the search for a hemisphere that holds a ring. It suffices if the ring
+/// leaves three degrees to spare.
 const CENTER_ROUNDS: usize = 400;
 const HEIGHT_MIN: f64 = 1e-6;
 const STEPS_PER_EDGE: usize = 8;
 
 pub(super) struct Ring {
-    /// At least three, with the area to their left. The first is not repeated.
+    /// The ring's vertices, ordered so that its area lies to their left. There are at least three, and the
+    /// first is not repeated at the end.
     vertices: Vec<Vertex>,
-    /// Its product with each vertex is positive.
+    /// A direction whose dot product with each vertex is positive, so that the ring lies in the hemisphere
+    /// around it.
     center: Vector,
     surface: Surface,
     pub bounds: Bounds,
 }
 
-/// Where a point or a line has parts, as seen from a ring.
+/// Whether a point or a line has parts inside a ring, on its boundary, and outside it.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Parts {
     pub inside: bool,
@@ -30,7 +33,8 @@ pub(super) struct Parts {
 }
 
 impl Ring {
-    /// The vertices may run in either direction.
+    /// Creates a ring from a closed list of vertices, which may run in either direction. It needs three
+    /// points, and must end with its first.
     pub(super) fn new(mut vertices: Vec<Vertex>, surface: Surface, budget: &mut Budget) -> Result<Self> {
         vertices.dedup();
         if vertices.len() < 4 || vertices.pop() != Some(vertices[0]) {
@@ -72,7 +76,8 @@ impl Ring {
         Ok(touches)
     }
 
-    /// Counts the edges that a ray from the point crosses.
+    /// Finds out whether a point lies inside, on or outside the ring, by counting the edges that a ray from
+    /// it crosses.
     pub(super) fn locate(&self, point: Vertex, budget: &mut Budget) -> Result<Parts> {
         let mut inside = false;
         budget.step(1)?;
@@ -89,8 +94,8 @@ impl Ring {
         Ok(Parts { inside, on: false, outside: !inside })
     }
 
-    /// Where the line of another ring runs. It can change sides only where it meets this one, so it is enough
-    /// to see which way it leaves each such place.
+    /// Finds out whether the boundary of the ring `line` runs inside, on or outside this ring. It can change
+    /// sides only where it meets this ring, so it is enough to see which way it leaves each such place.
     pub(super) fn trace(&self, line: &Self, budget: &mut Budget) -> Result<Parts> {
         let mut parts = self.locate(line.vertices[0], budget)?;
         self.for_close_edges(line, budget, &mut |own, other| {
@@ -118,7 +123,7 @@ impl Ring {
         Ok(!self.trace(other, budget)?.outside)
     }
 
-    /// Whether the two have some area in common.
+    /// Returns whether this ring and `other` enclose some area in common.
     pub(super) fn overlaps(&self, other: &Self, budget: &mut Budget) -> Result<bool> {
         Ok(self.trace(other, budget)?.inside || other.covers(self, budget)?)
     }
@@ -156,7 +161,8 @@ impl Ring {
     }
 }
 
-/// The direction of a hemisphere that holds all vertices. As in a perceptron, each one outside pulls it closer.
+/// Returns the direction of a hemisphere that holds all vertices. As in a perceptron, each one outside pulls
+/// it closer.
 fn hemisphere(vertices: &[Vertex], budget: &mut Budget) -> Result<Vector> {
     let mut center = [0.0; 3];
     for _ in 0..CENTER_ROUNDS {

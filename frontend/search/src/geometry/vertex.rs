@@ -7,9 +7,9 @@ use robust::{Coord3D, orient3d};
 
 use super::Surface;
 
-/// Products of coordinates must not overflow.
+/// The largest magnitude of a flat coordinate. It keeps products of coordinates from overflowing.
 const COORDINATE_MAX: f64 = 1e100;
-/// More than the error of a sine or a cosine.
+/// A margin that exceeds the rounding error of a sine or a cosine.
 const ROUNDING: f64 = 1e-12;
 
 pub(super) type Vector = [f64; 3];
@@ -21,7 +21,7 @@ pub(super) struct Vertex {
     x: f64,
 }
 
-/// A box in space, with its faces.
+/// An axis-aligned bounding box in three dimensions, which includes its faces.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Bounds {
     pub min: Vector,
@@ -29,7 +29,8 @@ pub(crate) struct Bounds {
 }
 
 impl Vertex {
-    /// `None` if a coordinate is out of range.
+    /// Creates a vertex from plane coordinates, or from longitude and latitude in degrees. Returns `None` if
+    /// a coordinate is out of range.
     pub(super) fn new(x: f64, y: f64, surface: Surface) -> Option<Self> {
         match surface {
             Surface::Flat => (x.abs() <= COORDINATE_MAX && y.abs() <= COORDINATE_MAX)
@@ -45,20 +46,21 @@ impl Vertex {
         }
     }
 
-    /// 1 if it is to the left of the line from `a` to `b`, -1 if to the right, and 0 if on it.
+    /// Returns 1 if this vertex is to the left of the line from `a` to `b`, -1 if it is to the right, and 0
+    /// if it is on the line.
     pub(super) fn side(self, a: Self, b: Self) -> i8 {
         let volume = volume(a, b, self);
         i8::from(volume > 0.0) - i8::from(volume < 0.0)
     }
 
-    /// The ends are part of the edge.
+    /// Returns whether this vertex lies on the edge from `a` to `b`, including its ends.
     pub(super) fn is_on(self, a: Self, b: Self) -> bool {
         let towards = |end: Self| from_fn(|axis| end.at[axis] - self.at[axis]);
         dot(towards(a), towards(b)) <= 0.0 && self.side(a, b) == 0
     }
 }
 
-/// The determinant of the three vectors. Its sign is exact.
+/// Returns the determinant of the three vectors. Its sign is exact.
 pub(super) fn volume(a: Vertex, b: Vertex, c: Vertex) -> f64 {
     if a.x == b.x && b.x == c.x {
         return 0.0;
@@ -78,7 +80,7 @@ pub(super) fn cross([a, b]: [Vertex; 2], [c, d]: [Vertex; 2]) -> bool {
 }
 
 impl Bounds {
-    /// It holds the vertices, and all of the surface between them.
+    /// Returns a box that contains the vertices, and all of the surface between them.
     pub(super) fn around(vertices: &[Vertex], surface: Surface) -> Self {
         let along = |axis: usize| vertices.iter().map(move |vertex| vertex.at[axis]);
         let min: Vector = from_fn(|axis| along(axis).fold(f64::INFINITY, f64::min));

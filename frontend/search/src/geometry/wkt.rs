@@ -33,7 +33,7 @@ impl Shape {
     }
 }
 
-/// `(item, …)`, with at least one.
+/// Parses a parenthesized list of one or more items that are separated by commas.
 fn list<T>(input: &mut Scanner, mut item: impl FnMut(&mut Scanner) -> Result<T>) -> Result<Vec<T>> {
     input.expect("(")?;
     let mut items = vec![item(input)?];

@@ -1,4 +1,4 @@
-//! All that an index keeps about one field.
+//! The data that an index keeps about one field, for all of its documents.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::definition::{Field, Kind};
 use crate::document::{Content, FieldValue, Terms};
 use crate::text::Language;
 
-/// The parts for other types than the field's stay empty, and allocate nothing.
+/// The index data of one field. The parts for other types than the field's stay empty, and allocate nothing.
 #[derive(Clone, Default)]
 pub(crate) struct Column {
     pub terms: Dictionary,
@@ -45,12 +45,12 @@ impl Column {
         }
     }
 
-    /// Without the documents in which this field has expired.
+    /// Returns `documents` without those in which this field has expired.
     pub(crate) fn unexpired(&self, documents: Set) -> Set {
         if self.expired.is_disjoint(&documents) { documents } else { Arc::new(&*documents - &self.expired) }
     }
 
-    /// The column, unless this field has expired in the document.
+    /// Returns the column, unless this field has expired in the document.
     pub(crate) fn unless_expired(&self, document: u32) -> Option<&Self> {
         (!self.expired.contains(document)).then_some(self)
     }

@@ -12,7 +12,7 @@ use super::{Documents, Index, Ranges, set_member};
 use crate::document::FieldValue;
 use crate::pipeline::Membership;
 
-/// What has expired in a document.
+/// The part of a document that has expired.
 #[derive(Clone, Copy)]
 enum Expired {
     Key,
@@ -22,7 +22,8 @@ enum Expired {
 }
 
 impl Index {
-    /// The index without what has expired, only to be read.
+    /// Returns the index as it is at `now`, without expired documents and fields. The result must only be
+    /// read.
     pub(crate) fn as_of(&self, now: UnixMillis) -> Cow<'_, Self> {
         if !self.has_expired(now) {
             return Cow::Borrowed(self);
@@ -49,7 +50,7 @@ impl Index {
         Cow::Owned(index)
     }
 
-    /// How many keys and fields [`Self::as_of`] has to mask.
+    /// Returns how many keys and fields [`Self::as_of`] has to mask.
     pub(crate) fn count_expired(&self, now: UnixMillis) -> usize {
         self.timers().map(|(times, _)| times.count_due(now)).sum()
     }
@@ -61,7 +62,7 @@ impl Index {
         }
     }
 
-    /// The keys of the documents in which something has expired at `to` that had not at `from`.
+    /// Returns the keys of the documents in which something has expired at `to` that had not at `from`.
     pub fn expiring_between(&self, from: UnixMillis, to: UnixMillis) -> Vec<Bytes> {
         let due =
             self.timers().fold(RoaringBitmap::new(), |due, (times, _)| due | times.due_between(from, to));

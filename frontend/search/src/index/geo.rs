@@ -6,7 +6,7 @@ use tercet_commands::geo::{LATITUDE_MAX, Point, degrees_east, degrees_north};
 
 use super::ranges::{Ranked, Region};
 
-/// A band is 3.5 km wide.
+/// The number of bands into which the index divides each degree. A band is 3.5 km wide.
 const BANDS_PER_DEGREE: f64 = 32.0;
 
 #[derive(Clone, Copy)]

@@ -11,10 +11,10 @@ use crate::geometry::SURFACES;
 use crate::reply::{label, map, status};
 use crate::text::Language;
 
-/// What FT.INFO reports beyond the index's contents.
+/// The figures that FT.INFO reports in addition to the index's contents.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Status {
-    /// From 0 to 1, while the index is being built.
+    /// The progress of the index's build, from 0 to 1, or `None` if it is not being built.
     pub progress: Option<f64>,
     pub uses: u64,
     pub cursors: usize,
@@ -119,7 +119,8 @@ fn megabytes(bytes: usize) -> Reply {
     ratio(bytes, 1 << 20)
 }
 
-/// All count the cursors of this index, which may be the only one that the client is allowed to see.
+/// Builds the cursor statistics of FT.INFO. All figures count only the cursors of this index, which may be
+/// the only one that the client is allowed to see.
 fn cursor_stats(open: usize) -> Reply {
     map(["global_idle", "global_total", "index_total"].map(|name| (name, Reply::length(open))))
 }

@@ -31,30 +31,32 @@ use crate::pipeline::Membership;
 /// A set of document numbers.
 pub(crate) type Set = Arc<RoaringBitmap>;
 
-/// A clone is a snapshot, and can be changed on its own. The two share what neither has changed.
+/// A search index over the documents of one definition. A clone is a snapshot, and can be changed on its own.
+/// The two share the parts that neither has changed.
 #[derive(Clone)]
 pub struct Index {
     definition: Definition,
     pub(crate) documents: Arc<Documents>,
-    /// One for each field of the schema.
+    /// The indexed data of each field, in the order of the schema.
     pub(crate) columns: Vec<Arc<Column>>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct Documents {
     pub keys: Table<()>,
-    /// Those that can be found.
+    /// The documents that searches can find.
     pub visible: Set,
-    /// Those with an invalid field. They are in the columns too, because that field may expire.
+    /// The documents that searches cannot find because they have an invalid field. They are in the columns
+    /// too, because that field may expire.
     pub hidden: RoaringBitmap,
-    /// Of each key.
+    /// The scoring statistics of each key's document, by document number.
     pub norms: PagedMap<Norms>,
     /// The sum of the lengths in `norms`.
     pub length: u64,
     expiries: Ranges<UnixMillis>,
-    /// Those that FILTER leaves out at present. They are neither visible nor hidden.
+    /// The documents that FILTER leaves out at present. They are neither visible nor hidden.
     excluded: RoaringBitmap,
-    /// See [`Membership::reversals`].
+    /// The times at which FILTER's verdict on each document changes. See [`Membership::reversals`].
     reversals: Ranges<UnixMillis>,
 }
 
@@ -119,12 +121,12 @@ impl Index {
         set_member(Arc::make_mut(&mut documents.visible), number, belongs && !is_hidden);
     }
 
-    /// An estimate of the bytes in use. Room that is kept for reuse does not count.
+    /// Returns an estimate of the bytes in use. Room that is kept for reuse does not count.
     pub fn memory(&self) -> usize {
         self.documents.memory() + self.columns.iter().map(|column| column.memory()).sum::<usize>()
     }
 
-    /// How many documents can be found.
+    /// Returns the number of documents that searches can find.
     pub fn len(&self) -> usize {
         self.documents.visible.len() as usize
     }
@@ -133,19 +135,19 @@ impl Index {
         self.documents.visible.is_empty()
     }
 
-    /// How many documents cannot be found, because a value does not fit its field's type.
+    /// Returns how many documents cannot be found, because a value does not fit its field's type.
     pub fn failures(&self) -> usize {
         self.documents.hidden.len() as usize
     }
 
-    /// The keys of the documents that can be found.
+    /// Returns the keys of the documents that can be found.
     pub fn keys(&self, now: UnixMillis) -> Vec<Bytes> {
         let name = |number| Bytes::copy_from_slice(self.documents.keys.name(number));
         self.as_of(now).documents.visible.iter().map(name).collect()
     }
 
-    /// The keys of the documents with `count` numbers from `first` on, also of those that cannot be found, and the
-    /// number to go on with. A document keeps its number until it is removed.
+    /// Returns the keys of the documents with `count` numbers from `first` on, also of those that cannot be
+    /// found, and the number to go on with. A document keeps its number until it is removed.
     pub fn keys_by_number(&self, first: u32, count: u32) -> (impl Iterator<Item = Bytes>, Option<u32>) {
         let (keys, end) = (&self.documents.keys, first.saturating_add(count));
         let numbers = (first..end)
@@ -155,7 +157,8 @@ impl Index {
         (names, (end <= keys.number_max()).then_some(end))
     }
 
-    /// The background work that the graphs of vectors have left. Answers are complete without it.
+    /// Returns the amount of background work that the vector graphs have left. Answers are complete without
+    /// that work.
     pub fn backlog(&self) -> usize {
         self.columns
             .iter()
@@ -164,7 +167,8 @@ impl Index {
             .sum()
     }
 
-    /// Prepares some of the backlog, which may take a millisecond. A snapshot can do it.
+    /// Plans one step of the vector graphs' backlog, which may take a millisecond. It can be called on a
+    /// snapshot.
     pub fn plan(&self) -> Option<Step> {
         let fields = self.columns.iter().enumerate();
         let fields = fields.filter_map(|(field, column)| Some((field, column.vectors.as_ref()?)));
@@ -172,7 +176,7 @@ impl Index {
         Some(Step { field, step: vectors.plan()? })
     }
 
-    /// Applies what this index, or a snapshot of it, has planned.
+    /// Applies a step of work on a vector field, which this index or a snapshot of it has planned.
     pub fn apply(&mut self, Step { field, step }: Step) {
         let vectors = Arc::make_mut(&mut self.columns[field]).vectors.as_mut();
         vectors.expect("the step is of this index").apply(step);
@@ -205,7 +209,7 @@ fn set_member(set: &mut RoaringBitmap, number: u32, is_member: bool) {
     }
 }
 
-/// A set of numbers that come in any order.
+/// Builds a bitmap from numbers that may be unsorted and repeated.
 pub(crate) fn set_of(mut numbers: Vec<u32>) -> RoaringBitmap {
     let bytes = numbers.iter().max().map_or(0, |max| *max as usize / 8 + 1);
     if numbers.len() * 32 <= bytes {

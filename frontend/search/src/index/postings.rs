@@ -7,12 +7,13 @@ use smallvec::SmallVec;
 
 use super::Set;
 
-/// Most terms are rare, and a list is smaller and quicker to change than a bitmap.
+/// The maximum length of postings that are kept as a list. Most terms are rare, and a list is smaller and
+/// quicker to change than a bitmap.
 const LIST_LEN_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 #[derive(Clone)]
 pub(crate) enum Postings {
-    /// Sorted.
+    /// The document numbers as a sorted list.
     List(SmallVec<[u32; 4]>),
     Bitmap(Set),
 }
@@ -64,7 +65,7 @@ impl Postings {
         }
     }
 
-    /// Whether it has one of these documents.
+    /// Returns whether the postings include any of `documents`.
     pub(crate) fn meets(&self, documents: &RoaringBitmap) -> bool {
         match self {
             Self::Bitmap(set) => !set.is_disjoint(documents),

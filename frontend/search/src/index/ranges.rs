@@ -16,7 +16,7 @@ const SIGN: u64 = 1 << 63;
 const ENTRIES_PER_STEP: usize = 4;
 
 pub(crate) trait Ranked: Copy + PartialEq {
-    /// What it is sorted by.
+    /// Returns the integer by which this value is sorted in the index.
     fn rank(self) -> u64;
 }
 
@@ -25,12 +25,12 @@ pub(crate) trait Region<T> {
     /// Whether all values with the ranks of [`Self::cover`] are in the region.
     const IS_COVER_EXACT: bool;
 
-    /// Includes the ranks of all its values.
+    /// Returns ranges of ranks that include the ranks of all values in the region, and possibly others.
     fn cover(&self) -> Vec<RangeInclusive<u64>>;
     fn contains(&self, value: T) -> bool;
 }
 
-/// Both ends are included.
+/// A range of numbers that includes both `min` and `max`.
 #[derive(Clone, Copy)]
 pub(crate) struct Interval {
     pub min: f64,
@@ -93,18 +93,18 @@ impl<T: Ranked> Ranges<T> {
         self.values.get(document).map_or(&[], |values| values)
     }
 
-    /// The value that a document is sorted by.
+    /// Returns the value that a document is sorted by.
     pub(crate) fn first(&self, document: u32) -> Option<T> {
         self.values(document).first().copied()
     }
 
-    /// The document with the lowest value, and its first value.
+    /// Returns the document with the lowest value, and its first value.
     pub(super) fn lowest(&self) -> Option<(u32, T)> {
         let &(_, document) = self.entries.iter().next()?;
         Some((document, self.first(document)?))
     }
 
-    /// The `count` of these documents that sort first. `None` if fewer have a value.
+    /// Returns the `count` documents of `among` that sort first, or `None` if fewer than that have a value.
     pub(crate) fn top(
         &self,
         among: &RoaringBitmap,
@@ -124,7 +124,7 @@ impl<T: Ranked> Ranges<T> {
         Ok(Some(set_of(top)))
     }
 
-    /// The documents with a value in the region. Those that are not `among` may be left out.
+    /// Returns the documents with a value in the region. Those that are not `among` may be left out.
     pub(crate) fn search<R: Region<T>>(
         &self,
         region: &R,
@@ -182,12 +182,12 @@ impl<T: Ranked> Ranges<T> {
 }
 
 impl Ranges<UnixMillis> {
-    /// The documents with a time that is over.
+    /// Returns the documents that have a time which has passed at `now`.
     pub(super) fn due(&self, now: UnixMillis) -> RoaringBitmap {
         set_of(self.before(now).flatten().map(|(_, document)| *document).collect())
     }
 
-    /// The documents with a time that is over at `to`, and was not at `from`.
+    /// Returns the documents with a time that is over at `to`, and was not at `from`.
     pub(super) fn due_between(&self, from: UnixMillis, to: UnixMillis) -> RoaringBitmap {
         if from >= to {
             return RoaringBitmap::new();

@@ -22,7 +22,7 @@ pub(crate) struct Shapes {
     heap_bytes: usize,
 }
 
-/// All shapes of a class are narrower than this.
+/// Returns the width that all shapes of a class are narrower than.
 fn width_max(class: i32) -> f64 {
     if class == LAST_CLASS { f64::INFINITY } else { (1_u64 << (2 * class)) as f64 * 1e-9 }
 }
@@ -38,7 +38,7 @@ impl Ranked for Bounds {
     }
 }
 
-/// All boxes that overlap it.
+/// A bounding box, used as a search region, stands for all boxes that overlap it.
 impl Region<Self> for Bounds {
     const IS_COVER_EXACT: bool = false;
 
@@ -61,7 +61,7 @@ impl Shapes {
         self.heap_bytes -= self.shapes.set(document, shape.cloned()).as_ref().map_or(0, Shape::heap_bytes);
     }
 
-    /// Those of the documents whose shape has this relation to `other`.
+    /// Returns the documents of `among` whose shape has the given relation to `other`.
     pub(crate) fn search(
         &self,
         relation: Relation,

@@ -12,7 +12,8 @@ use crate::collections::{Name, PagedMap, Sorted, Table};
 use crate::document::{GAP, Terms};
 use crate::text::Language;
 
-/// Between 4 bytes and spare room in a list, and 2 bytes or less in a bitmap.
+/// The estimated size of one posting, in bytes. A posting takes 4 bytes plus spare room in a list, and 2
+/// bytes or less in a bitmap.
 const POSTING_BYTES: usize = 4;
 const NAME_BYTES: usize = Sorted::<(Name, u32)>::ITEM_BYTES;
 
@@ -20,23 +21,23 @@ type Numbers = SmallVec<[u32; 32]>;
 
 #[derive(Clone, Default)]
 pub(crate) struct Dictionary {
-    /// Each has at least one document.
+    /// The terms of the field. Each occurs in at least one document.
     terms: Table<Term>,
     by_name: Sorted<(Name, u32)>,
     /// The terms that differ from their stems. So a word is stemmed once, not in every document.
     by_stem: Sorted<(Name, u32)>,
     language: Option<Language>,
-    /// For each document: numbers of terms, or [`GAP`].
+    /// The terms of each document in their order, as term numbers or [`GAP`].
     sequences: PagedMap<Arc<[u32]>>,
     postings: usize,
-    /// Of `by_name`, `by_stem` and what `sequences` point to.
+    /// The size in bytes of `by_name`, `by_stem` and the slices that `sequences` points to.
     memory: usize,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct Term {
     pub documents: Postings,
-    /// Those of them that have it more than once.
+    /// The documents in which the term occurs more than once.
     pub repeating: Postings,
 }
 
@@ -65,19 +66,21 @@ impl Dictionary {
         self.sequences.get(document).map_or(&[], |sequence| sequence)
     }
 
-    /// In the order of their names.
+    /// Iterates over the names and numbers of the terms that begin with `prefix`, in the order of their
+    /// names.
     pub(crate) fn with_prefix<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = &'a (Name, u32)> {
         let terms = self.by_name.slices_from(&(Name::new(prefix), 0)).flatten();
         terms.take_while(move |(name, _)| name.starts_with(prefix))
     }
 
-    /// Without the term that is the stem itself.
+    /// Iterates over the numbers of the terms that have this stem, except the term that equals the stem
+    /// itself.
     pub(crate) fn with_stem(&self, stem: &[u8]) -> impl Iterator<Item = u32> {
         let terms = self.by_stem.slices_from(&(Name::new(stem), 0)).flatten();
         terms.map_while(move |(name, number)| (**name == *stem).then_some(*number))
     }
 
-    /// Touches only the postings that change.
+    /// Replaces the terms of a document. Only the postings that change are touched.
     pub(super) fn set(&mut self, document: u32, terms: &Terms) {
         let mut numbers: Numbers = terms
             .distinct

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tercet_commands::{Reply, double};
 
-/// Of a number that is not whole, as in Redis.
+/// The number of significant digits with which a number that is not whole is written, as in Redis.
 const SIGNIFICANT_DIGITS: usize = 12;
 
-/// Cells of different types are never equal, and sort in the order of the variants.
+/// A value in a row of a query's table. Cells of different types are never equal, and sort in the order of
+/// the variants.
 #[derive(Clone, Default, Debug)]
 pub(super) enum Cell {
     Number(f64),
     Text(Bytes),
-    /// Of numbers and texts.
+    /// A list whose items are numbers and texts.
     List(Arc<[Cell]>),
     #[default]
     Null,
@@ -55,7 +56,7 @@ impl Cell {
         }
     }
 
-    /// A list's items, or else the cell itself unless it is null.
+    /// Returns a list's items, or else the cell itself unless it is null.
     pub(super) fn items(&self) -> &[Self] {
         match self {
             Self::List(items) => items,
@@ -71,7 +72,7 @@ impl Cell {
         }
     }
 
-    /// What it shares counts too: a reply will repeat that.
+    /// Returns the cell's size in bytes. Shared data counts in full, because a reply will repeat it.
     pub(super) fn memory(&self) -> usize {
         let heap = match self {
             Self::Text(text) => text.len(),
@@ -81,7 +82,7 @@ impl Cell {
         size_of::<Self>() + heap
     }
 
-    /// Null comes last in either direction.
+    /// Compares two cells for sorting. Null comes last in either direction.
     pub(super) fn order(&self, other: &Self, is_descending: bool) -> Ordering {
         if is_descending && !self.is_null() && !other.is_null() { other.cmp(self) } else { self.cmp(other) }
     }
@@ -144,12 +145,12 @@ impl Hash for Cell {
     }
 }
 
-/// One zero, and one NaN.
+/// Normalizes a number, so that -0 becomes 0 and every NaN becomes the same NaN.
 fn canonical(number: f64) -> f64 {
     if number.is_nan() { f64::NAN } else { number + 0.0 }
 }
 
-/// A whole number in full, and any other like C's `%.12g`.
+/// Formats a whole number in full, and any other like C's `%.12g`.
 fn format(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < i64::MAX as f64 {
         return (number as i64).to_string();

@@ -20,7 +20,8 @@ type Binary = fn(&Cell, &Cell) -> Cell;
 
 /// The precedence of `^`, which groups from the right.
 const POWER: u8 = 6;
-/// Each with its precedence. An operator comes before those that it begins with.
+/// The binary operators of expressions, each with its token and precedence. An operator comes before any
+/// whose token is a prefix of its own.
 const OPERATORS: [(&str, u8, Binary); 14] = [
     ("||", 1, |a, b| (a.is_true() || b.is_true()).into()),
     ("&&", 2, |a, b| (a.is_true() && b.is_true()).into()),
@@ -38,7 +39,7 @@ const OPERATORS: [(&str, u8, Binary); 14] = [
     ("^", POWER, |a, b| compute(a, b, f64::powf)),
 ];
 
-/// Running it leaves one value on the stack.
+/// An expression, compiled for a stack machine. Running its instructions leaves one value on the stack.
 pub(super) struct Expression(Vec<Instruction>);
 
 enum Instruction {
@@ -46,7 +47,7 @@ enum Instruction {
     Column(Slot),
     Unary(fn(&Cell) -> Cell),
     Binary(Binary),
-    /// With this many arguments.
+    /// Calls the function with this number of arguments from the stack.
     Call(Function, usize),
 }
 
@@ -74,7 +75,8 @@ impl Expression {
         })
     }
 
-    /// `stack` only saves an allocation for each row.
+    /// Evaluates the expression for one row. `stack` is scratch space, which saves an allocation for each
+    /// row.
     pub(super) fn evaluate(
         &self,
         rows: &Rows,
@@ -105,7 +107,7 @@ fn compute(a: &Cell, b: &Cell, operator: fn(f64, f64) -> f64) -> Cell {
     a.to_number().zip(b.to_number()).map(|(a, b)| operator(a, b)).into()
 }
 
-/// As numbers if one of them is a number.
+/// Compares two cells, as numbers if either is a number. Returns `None` if they cannot be compared.
 fn compare(a: &Cell, b: &Cell) -> Option<Ordering> {
     match (a, b) {
         (Cell::Number(_), _) | (_, Cell::Number(_)) => a.to_number()?.partial_cmp(&b.to_number()?),
@@ -121,7 +123,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// Operands, joined by operators of at least this precedence.
+    /// Parses operands that are joined by operators with a precedence of at least `lowest`.
     fn binary(&mut self, lowest: u8) -> Result<()> {
         self.input.descend()?;
         self.operand()?;
@@ -130,7 +132,8 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// What follows `(`. A chain such as `((a || b) || c)` needs no recursion.
+    /// Parses the rest of a parenthesized expression, after its `(`. A chain such as `((a || b) || c)` needs
+    /// no recursion.
     fn brackets(&mut self) -> Result<()> {
         let mut open = 1_usize;
         while self.input.eat("(") {
@@ -140,7 +143,8 @@ impl Parser<'_> {
         (0..open).try_for_each(|_| self.operations(0).and_then(|()| self.input.expect(")")))
     }
 
-    /// What follows the first operand of [`Self::binary`].
+    /// Parses the operators and operands that follow the first operand of [`Self::binary`], while their
+    /// precedence is at least `lowest`.
     fn operations(&mut self, lowest: u8) -> Result<()> {
         while let Some(&(_, precedence, operator)) =
             OPERATORS.iter().find(|(token, precedence, _)| *precedence >= lowest && self.input.eat(token))
@@ -189,7 +193,7 @@ impl Parser<'_> {
         double::parse_clamped(self.input.take(len)).ok_or_else(|| self.input.error())
     }
 
-    /// A constant or a call.
+    /// Parses an operand that begins with a name: the constant `inf` or `null`, or a function call.
     fn name(&mut self) -> Result<Instruction> {
         let name = self.input.word()?;
         if !self.input.eat("(") {

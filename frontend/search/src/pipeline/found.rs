@@ -16,32 +16,32 @@ use crate::index::Index;
 pub struct Found {
     plan: Plan,
     rows: Rows,
-    /// One for each row, or none.
+    /// The keys whose values must be supplied: one for each row, or none if no values are needed.
     wanted: Vec<Bytes>,
     /// The supplied rows that [`Self::shortlist`] has not ruled out.
     contenders: HashSet<usize>,
     now: UnixMillis,
-    /// [`Budget::bytes`]
+    /// The number of bytes that the query has allocated so far, as [`Budget::bytes`] counts them.
     bytes: usize,
     bytes_max: usize,
 }
 
-/// What a column takes from each key.
+/// The part of each key's value that is loaded into a column.
 #[derive(Clone)]
 pub(super) enum Load {
     Field(Location, Form),
-    /// A list of names, each followed by its value.
+    /// The whole value is loaded, as a list of names that are each followed by their value.
     Whole(Form),
 }
 
 /// How the matches of a JSONPath become a cell.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Form {
-    /// The first, as text.
+    /// The first value is loaded, as text.
     Text,
-    /// The first, as a number if it is one.
+    /// The first value is loaded, as a number if it is one.
     Typed,
-    /// The text of an array, as dialect 3 has it.
+    /// All matches are loaded, as the text of a JSON array. Dialect 3 does this.
     AllMatches,
 }
 
@@ -74,18 +74,19 @@ impl Found {
         })
     }
 
-    /// The keys whose values the reply needs.
+    /// Returns the keys whose values the reply needs.
     pub fn wanted(&self) -> &[Bytes] {
         &self.wanted
     }
 
-    /// Takes what it needs of the value that `wanted()[at]` had at the time of the search. Like a
+    /// Fills row `at` from the value that the key `wanted()[at]` had at the time of the search. Like a
     /// command, it may be [interrupted](tercet_common::pages), and can then be repeated.
     pub fn supply(&mut self, at: usize, value: &Value) -> Result<()> {
         self.supply_as_of(at, value, self.now)
     }
 
-    /// Like [`Self::supply`], but the expiry of the value's fields is judged by this time.
+    /// Fills row `at` from its key's value, like [`Self::supply`], but judges the expiry of the value's
+    /// fields by `time`.
     pub fn supply_as_of(&mut self, at: usize, value: &Value, time: UnixMillis) -> Result<()> {
         for (slot, load) in &self.plan.loads {
             let cell = load.read(value, time)?;
@@ -97,8 +98,8 @@ impl Found {
         Ok(())
     }
 
-    /// If a sort comes next, the rows that cannot reach its page keep only what it sorts by. So a page
-    /// does not need the memory of all matches.
+    /// Adds a supplied row to the contenders for the page, if the next stage is a sort. Rows that cannot
+    /// reach the page keep only their sort keys, so a page does not need the memory of all matches.
     fn shortlist(&mut self, row: usize) {
         let Some(Stage::Sort { keys, max }) = self.plan.stages.front() else { return };
         self.contenders.insert(row);
@@ -116,7 +117,8 @@ impl Found {
         }
     }
 
-    /// To be called once all values are supplied. `stop` is as for [`Index::search`].
+    /// Runs the remaining stages, and builds the answer. Call it once all wanted values are supplied. `stop`
+    /// is the cancellation check, as in [`Index::search`].
     pub fn finish(mut self, is_resp3: bool, stop: &mut dyn FnMut() -> bool) -> Result<Answer> {
         let budget = &mut Budget::new(stop, self.bytes, self.bytes_max);
         self.plan.stages.iter().try_for_each(|stage| self.rows.run(stage, budget))?;

@@ -22,9 +22,10 @@ const TIME_FORMAT: &str = "%FT%TZ";
 pub(super) enum Function {
     OfNumber(fn(f64) -> f64),
     OfTime(fn(DateTime<Utc>) -> i64),
-    /// `None` stands for null.
+    /// A function of any cells, which returns `None` for null.
     General(fn(&[Cell]) -> Option<Cell>),
-    /// Like `General`, but each byte of the arguments may become as large as a cell.
+    /// A function of any cells whose result may take a whole cell for each byte of its arguments. That memory
+    /// is charged before the call.
     Expanding(fn(&[Cell]) -> Option<Cell>),
 }
 
@@ -77,7 +78,8 @@ impl Function {
         Ok(function)
     }
 
-    /// With as many arguments as it was found for.
+    /// Calls the function, and charges the work to `budget`. `args` must hold the number of arguments that
+    /// the function was looked up with.
     pub(super) fn call(self, args: &[Cell], budget: &mut Budget) -> Result<Cell> {
         budget.step(4)?;
         Ok(match self {
@@ -109,7 +111,8 @@ fn contains(args: &[Cell]) -> Option<Cell> {
     Some(Cell::Number(memmem::find_iter(text(&args[0])?, text(&args[1])?).count() as f64))
 }
 
-/// A negative offset counts from the end. A negative count leaves that many bytes off the end.
+/// Returns the part of a text that an offset and a count select. A negative offset counts from the end. A
+/// negative count leaves that many bytes off the end.
 fn substring(args: &[Cell]) -> Option<Cell> {
     let within = |cell: &Cell, len: usize| {
         let number = cell.to_number()?.trunc();
@@ -136,7 +139,8 @@ fn format(args: &[Cell]) -> Option<Cell> {
     Some(Cell::Text(out.into()))
 }
 
-/// `split(text, separators, padding)`
+/// Implements `split(text, separators, padding)`. The separators default to a comma, and the padding to a
+/// space.
 fn split(args: &[Cell]) -> Option<Cell> {
     let byte_set = |at: usize, default: &[u8]| {
         let mut set = [false; 256];
@@ -165,7 +169,8 @@ fn format_time(args: &[Cell]) -> Option<Cell> {
     Some(Cell::Text(out.into()))
 }
 
-/// What the format leaves out is taken from the start of the year or the day.
+/// Parses a text as a time, with an optional format, and returns its Unix time in seconds. Parts that the
+/// format leaves out are taken from the start of the year or the day.
 fn parse_time(args: &[Cell]) -> Option<Cell> {
     let (format, mut parsed) = (args.get(1).map_or(Some(TIME_FORMAT), string)?, Parsed::new());
     chrono::format::parse(&mut parsed, string(&args[0])?, StrftimeItems::new(format)).ok()?;
@@ -180,7 +185,8 @@ fn parse_time(args: &[Cell]) -> Option<Cell> {
     Some(Cell::Number(parsed.to_datetime().ok()?.timestamp() as f64))
 }
 
-/// In meters, to a hundredth. Each point is one text or two numbers.
+/// Returns the distance between two points in meters, rounded to a hundredth. Each point is given as one text
+/// or as two numbers.
 fn geo_distance(args: &[Cell]) -> Option<Cell> {
     let mut args = args.iter();
     let mut point = || {

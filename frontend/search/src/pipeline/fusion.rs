@@ -14,7 +14,7 @@ use crate::index::Index;
 use crate::query::{self, Matches, Parsed, Scoring};
 use crate::request::{Hybrid, Method, Selection};
 
-/// For its place in a map or a sort.
+/// The number of budget steps that each result costs for its place in a map or a sort.
 const STEPS_PER_RESULT: usize = 8;
 
 /// Documents with their scores, the best first.
@@ -22,7 +22,8 @@ type Ranking = Vec<(u32, f64)>;
 
 #[derive(Default)]
 struct Scores {
-    /// From the text and from the vector, if that search has found the document.
+    /// The document's scores from the text search and from the vector search. Each is `None` if that search
+    /// has not found it.
     parts: [Option<f64>; 2],
     fused: f64,
 }
@@ -92,7 +93,7 @@ impl Index {
     }
 }
 
-/// The documents of both rankings, the best first.
+/// Fuses the two rankings by `method`, and returns the documents of both with their scores, the best first.
 fn fuse(rankings: [Ranking; 2], method: Method, budget: &mut Budget) -> Result<(Vec<u32>, Vec<Scores>)> {
     let mut all = BTreeMap::<u32, Scores>::new();
     for (part, ranking) in rankings.into_iter().enumerate() {

@@ -10,13 +10,14 @@ use crate::budget::Budget;
 pub(super) struct Group {
     pub keys: Vec<Slot>,
     pub folds: Vec<Fold>,
-    /// For random samples.
+    /// The seed from which reducers draw random samples.
     pub seed: u64,
 }
 
 pub(super) struct Fold {
     pub reducer: Reducer,
-    /// None for [`Reducer::Count`], two for [`Reducer::FirstBy`], and otherwise one.
+    /// The columns that the reducer reads: none for [`Reducer::Count`], two for [`Reducer::FirstBy`], and
+    /// otherwise one.
     pub inputs: Vec<Slot>,
     pub output: Slot,
 }
@@ -45,7 +46,7 @@ impl Group {
         self.keys.iter().chain(self.folds.iter().flat_map(|fold| &fold.inputs)).copied()
     }
 
-    /// A row for each group, in the order of their first members.
+    /// Groups the rows, and returns a table with one row for each group, in the order of their first members.
     pub(super) fn run(&self, rows: &Rows, budget: &mut Budget) -> Result<Rows> {
         let groups = self.partition(rows, budget)?;
         let mut result =
@@ -66,7 +67,8 @@ impl Group {
         Ok(result)
     }
 
-    /// A row whose keys are lists is in the group of each combination of their items.
+    /// Divides the rows into groups by their keys. A row whose keys are lists is in the group of each
+    /// combination of their items.
     fn partition<'a>(&self, rows: &'a Rows, budget: &mut Budget) -> Result<Vec<Members<'a>>> {
         let (mut groups, mut numbers, mut key) = (Vec::<Members>::new(), HashMap::new(), Vec::new());
         for row in 0..rows.len {
@@ -132,7 +134,7 @@ fn mean(numbers: &[f64]) -> f64 {
     numbers.iter().sum::<f64>() / numbers.len() as f64
 }
 
-/// The standard deviation of a sample.
+/// Returns the standard deviation of a sample.
 fn deviation(numbers: &[f64]) -> f64 {
     if numbers.len() < 2 {
         return 0.0;
@@ -141,7 +143,7 @@ fn deviation(numbers: &[f64]) -> f64 {
     (numbers.iter().map(|number| (number - mean).powi(2)).sum::<f64>() / (numbers.len() - 1) as f64).sqrt()
 }
 
-/// By the nearest rank.
+/// Returns the quantile `fraction` of the numbers by the nearest-rank method, or NaN if there are none.
 fn quantile(mut numbers: Vec<f64>, fraction: f64) -> f64 {
     if numbers.is_empty() {
         return f64::NAN;

@@ -16,9 +16,9 @@ use crate::text::locate_words;
 
 pub(super) struct Highlighter {
     tags: [Bytes; 2],
-    /// By their names in the reply: the places in the schema of the fields to mark.
+    /// The fields to highlight, as a map from each field's name in the reply to its position in the schema.
     fields: HashMap<Bytes, usize>,
-    /// By field.
+    /// The words to highlight, keyed by their field's position in the schema.
     words: HashMap<usize, HashSet<Vec<u8>>>,
 }
 

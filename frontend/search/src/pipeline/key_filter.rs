@@ -15,12 +15,13 @@ use crate::errors::check_limit;
 use crate::request::Selection;
 
 const INPUTS_MAX: usize = 1024;
-/// A verdict covers the past too, because a search may have an earlier time than the indexing that it waits for.
+/// The time from which FILTER's verdicts are computed. They cover the past too, because a search may have an
+/// earlier time than the indexing that it waits for.
 const EPOCH: UnixMillis = UnixMillis(0);
 
 pub(crate) struct KeyFilter {
     expression: Expression,
-    /// By slot.
+    /// The inputs that the FILTER expression reads, indexed by slot.
     inputs: Vec<Input>,
 }
 
@@ -29,11 +30,13 @@ enum Input {
     Field { location: Location, is_numeric: bool },
 }
 
-/// When a key belongs to its index. That can change without a write, because the fields of a hash expire.
+/// Whether FILTER admits a key to its index, and when that changes. It can change without a write, because
+/// the fields of a hash expire.
 #[derive(Clone, Default)]
 pub(crate) struct Membership {
     pub is_excluded: bool,
-    /// Ascending. Once one is over, the opposite holds.
+    /// The times at which the verdict flips, in ascending order. Once one has passed, the opposite verdict
+    /// holds.
     pub reversals: Vec<UnixMillis>,
 }
 

@@ -1,5 +1,5 @@
-//! From matches to a reply. Each query becomes a [`Plan`]: stages over a table
-//! that begins with a row for each match.
+//! Turns the matches of a query into its reply. Each query becomes a [`Plan`]: stages over a table that
+//! begins with a row for each match.
 //!
 //! A column is filled only when a stage or the reply needs it. The stages run against the index
 //! until one needs a value that only a key has. So keys are read just for the rows that are left by
@@ -37,7 +37,7 @@ use crate::query::{self, Matches, Scoring};
 use crate::request::{Query, Question, Selection};
 use crate::text::lowercase;
 
-/// Masking an expired document only sets a bit.
+/// The number of expired documents whose masking counts as one budget step. Masking one only sets a bit.
 const EXPIRED_PER_STEP: usize = 4;
 
 impl Index {
@@ -120,7 +120,7 @@ impl Run<'_> {
         Ok((self.plan, rows))
     }
 
-    /// The matches in their order, without those that the first stage is known to drop.
+    /// Returns the matches in their order, without those that the first stage is known to drop.
     fn first_rows(&self, budget: &mut Budget) -> Result<Vec<u32>> {
         let Scoring { index, matches, .. } = self.scoring;
         let total = matches.documents.len() as usize;
@@ -149,7 +149,8 @@ impl Run<'_> {
         Ok(matches.documents.iter().take(count).collect())
     }
 
-    /// FT.SEARCH without SORTBY ranks by words and weights. KNN does so only if the scores are asked for.
+    /// Returns whether the results are ordered by score. FT.SEARCH without SORTBY ranks by words and weights.
+    /// KNN does so only if the scores are asked for.
     fn is_by_score(&self) -> bool {
         let Shape::Documents { score, .. } = self.plan.shape else { return false };
         let matches = self.scoring.matches;

@@ -15,13 +15,13 @@ use crate::request::Paging;
 type Fields = Vec<(Reply, Reply)>;
 
 pub(super) enum Shape {
-    /// FT.SEARCH
+    /// The reply of FT.SEARCH, which lists documents.
     Documents { key: Slot, score: Option<Slot>, has_payloads: bool, sort_key: Option<Slot> },
-    /// FT.AGGREGATE
+    /// The reply of FT.AGGREGATE, which lists rows, with the paging of its cursor if it has one.
     Rows(Option<Paging>),
-    /// FT.HYBRID
+    /// The reply of FT.HYBRID, which lists the fused results.
     Fused,
-    /// FT.TAGVALS
+    /// The reply of FT.TAGVALS, which lists these tags.
     Tags(Vec<Bytes>),
 }
 
@@ -31,13 +31,13 @@ pub(super) enum Output {
         slot: Slot,
         shows_null: bool,
     },
-    /// Those fields of the document that no property hides. It comes last.
+    /// Outputs all fields of the document that no property of the same name hides. This output comes last.
     Whole(Slot),
 }
 
 pub enum Answer {
     Reply(Reply),
-    /// The reply is its first [`Cursor::read`].
+    /// The query has opened a cursor. Its reply is the cursor's first [`Cursor::read`].
     Cursor(Cursor),
     Timed(Timed),
 }
@@ -69,7 +69,8 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// The next rows with the cursor's id, or with 0 if it is done. A `count` stays in force.
+    /// Returns the next page of rows with the cursor's id, or with 0 if the cursor is done. A given `count`
+    /// also applies to later reads.
     pub fn read(&mut self, id: u64, count: Option<usize>, is_resp3: bool) -> Reply {
         self.paging.count = count.filter(|count| *count > 0).unwrap_or(self.paging.count);
         self.is_done = self.rows.len() < self.paging.count;
@@ -78,17 +79,18 @@ impl Cursor {
         Reply::array([page, Reply::Integer(if self.is_done() { 0 } else { id.cast_signed() })])
     }
 
-    /// As in Redis, only a page that is not full ends it. Clients read or delete it after a full one.
+    /// Returns whether the cursor has ended. As in Redis, only a page that is not full ends it, so clients
+    /// read or delete it after a full one.
     pub fn is_done(&self) -> bool {
         self.is_done
     }
 
-    /// Its size in bytes before the first read.
+    /// Returns the size in bytes that the cursor had before its first read.
     pub fn memory(&self) -> usize {
         self.memory
     }
 
-    /// How long it is to be kept without a read.
+    /// Returns how long the cursor is to be kept without being read.
     pub fn idle_max(&self) -> Duration {
         self.paging.idle_max
     }
@@ -159,7 +161,8 @@ fn fields(plan: &Plan, rows: &Rows, row: usize, budget: &mut Budget) -> Result<F
     Ok(fields)
 }
 
-/// Its first character tells the type.
+/// Encodes a sort key for the reply. The first character tells the type: `#` for a number, and `$` for a
+/// text.
 fn sort_key_reply(cell: &Cell) -> Reply {
     match cell {
         Cell::Number(number) => Reply::bulk(format!("#{}", double::format(*number))),
@@ -172,7 +175,8 @@ fn rows_reply(total: usize, rows: Vec<Fields>, is_resp3: bool) -> Reply {
     envelope(total, rows.into_iter().map(|fields| [("extra_attributes", Reply::Map(fields))]), is_resp3)
 }
 
-/// RESP3 names the parts of each result. RESP2 lists them all after the count.
+/// Wraps the results and their total in a reply. RESP3 names the parts of each result, and RESP2 lists them
+/// all after the count.
 fn envelope(
     total: usize,
     results: impl Iterator<Item = impl IntoIterator<Item = (&'static str, Reply)>>,

@@ -21,7 +21,7 @@ use crate::query::Probe;
 use crate::request::{Aggregate, Hybrid, Operation, Projection, Reduction, Search, Selection};
 
 const PROPERTIES_MAX: usize = 2048;
-/// Parsing a JSONPath is slow, and its tree is large.
+/// The number of budget steps for each byte of a JSONPath. Parsing a path is slow, and its tree is large.
 const STEPS_PER_PATH_BYTE: usize = 32;
 const MEMORY_PER_PATH_BYTE: usize = 128;
 
@@ -29,25 +29,26 @@ const MEMORY_PER_PATH_BYTE: usize = 128;
 pub(super) type Slot = usize;
 
 pub(super) struct Plan {
-    /// For each slot: what the index still has to fill it with.
+    /// The value from the index that each slot still has to be filled with, if any.
     pub sources: Vec<Option<Source>>,
     /// The slots that are filled from the keys.
     pub loads: Vec<(Slot, Load)>,
-    /// Those that have yet to run.
+    /// The stages that have yet to run, in order.
     pub stages: VecDeque<Stage>,
     pub outputs: Vec<Output>,
     pub highlighter: Option<Box<Highlighter>>,
     pub shape: Shape,
 }
 
-/// A value that the index has.
+/// A value with which the index can fill a column, without reading the key.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Source {
     Key,
     Score,
-    /// From this probe.
+    /// The document's distance from the query vector of the probe with this number.
     Distance(usize),
-    /// Of this field, as are the next two.
+    /// The numeric value of the field at this position in the schema. `Original` and `Lowercase` name their
+    /// fields in the same way.
     Number(usize),
     Original(usize),
     Lowercase(usize),
@@ -57,7 +58,8 @@ pub(super) enum Stage {
     Apply(Expression, Slot),
     Filter(Expression),
     Group(Group),
-    /// Each key with whether its order is descending. Only the first `max` rows are kept.
+    /// Sorts the rows by `keys`, each a column and whether its order is descending. Only the first `max` rows
+    /// are kept.
     Sort {
         keys: Vec<(Slot, bool)>,
         max: usize,
@@ -101,13 +103,15 @@ type Properties = IndexMap<Bytes, Property, DefaultHashBuilder>;
 #[derive(Clone)]
 struct Property {
     value: Origin,
-    /// What the reply shows instead: a number exactly as it is stored.
+    /// The origin of the value that the reply shows instead of the computed one, so that a number appears
+    /// exactly as it is stored.
     shown: Option<Origin>,
-    /// A document's missing field is left out of the reply. A computed null is not.
+    /// Whether a stage has computed the property. A computed null appears in the reply, whereas a document's
+    /// missing field is left out.
     is_computed: bool,
 }
 
-/// A value gets its slot when it is first used.
+/// The source of a property's value. The value gets its slot when it is first used.
 #[derive(Clone)]
 enum Origin {
     Index(Source),
@@ -121,9 +125,9 @@ pub(super) struct Planner<'a> {
     plan: Plan,
     properties: Properties,
     loads_all: bool,
-    /// Rows no longer stand for documents.
+    /// Whether a grouping has been planned, after which rows no longer stand for documents.
     is_grouped: bool,
-    /// Of FT.HYBRID. Like the key, steps can use it without a LOAD.
+    /// The slot of the combined score of FT.HYBRID. Like the key, steps can use it without a LOAD.
     fused_score: Option<Slot>,
 }
 
@@ -228,7 +232,8 @@ impl<'a> Planner<'a> {
         Ok(self.finish(Shape::Rows(aggregate.paging)))
     }
 
-    /// Also returns the slots for the scores of the text, of the vector and of both, which the caller fills.
+    /// Builds the plan of an FT.HYBRID query. It also returns the slots for the text score, the vector score
+    /// and the combined score, which the caller fills.
     pub(super) fn hybrid(
         mut self,
         hybrid: &Hybrid,
@@ -252,7 +257,7 @@ impl<'a> Planner<'a> {
         Ok((Plan { shape: Shape::Fused, ..self.aggregate(&hybrid.steps, now, budget)? }, slots))
     }
 
-    /// A value that each row has besides the document's fields.
+    /// Returns a value that each row has besides the document's fields.
     fn built_in(&self, name: &[u8]) -> Option<Origin> {
         match name {
             b"__key" => Some(Origin::Index(Source::Key)),
@@ -311,7 +316,8 @@ impl<'a> Planner<'a> {
         Plan { shape, ..self.plan }
     }
 
-    /// FT.SEARCH also sorts by a name that RETURN gives, unless a field or a distance has that name.
+    /// Returns the slot that SORTBY sorts by. FT.SEARCH also sorts by a name that RETURN gives, unless a
+    /// field or a distance has that name.
     fn sort_key(&mut self, name: &[u8], search: &Search, budget: &mut Budget) -> Result<Slot> {
         let is_known = |name: &[u8]| self.schema.find(name).is_some() || self.properties.contains_key(name);
         match search.returned.iter().flatten().find(|it| it.name == name && !is_known(name)) {
@@ -321,7 +327,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The slot of a property. A field of the schema needs no LOAD.
+    /// Returns the slot of a property. A field of the schema needs no LOAD.
     fn resolve(&mut self, name: &[u8], budget: &mut Budget) -> Result<Slot> {
         budget.scan(name.len())?;
         let at = match (self.properties.get_index_of(name), self.schema.find(name)) {
@@ -381,7 +387,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// As in Redis, a SORTABLE text or tag is in lower case unless it is UNF.
+    /// Returns the origin of the value by which field `at` is sorted. As in Redis, a SORTABLE text or tag is
+    /// in lower case unless it is UNF.
     fn sort_value(&self, at: usize) -> Origin {
         let field = &self.schema.fields[at];
         if field.is_sortable && !field.is_unnormalized && field.keeps_original() {

@@ -10,9 +10,10 @@ pub(super) struct Rows {
     pub len: usize,
     /// The count in the reply: `len`, but with the rows that the last LIMIT or MAX has dropped.
     pub total: usize,
-    /// One for each row, or none after a grouping.
+    /// The document number of each row. The list is empty after a grouping.
     pub documents: Vec<u32>,
-    /// By slot. A column has a cell for each row, or none while it is not filled.
+    /// The table's columns, indexed by slot. A column has a cell for each row, or none while it is not
+    /// filled.
     pub columns: Vec<Vec<Cell>>,
 }
 
@@ -69,7 +70,7 @@ impl Rows {
         Ok(rows)
     }
 
-    /// Leaves the `count` of these rows that sort first, and returns the others. Neither are in order.
+    /// Keeps in `rows` the `count` rows that sort first, and returns the others. Neither list is sorted.
     pub(super) fn split_off_last(
         &self,
         rows: &mut Vec<usize>,
@@ -83,7 +84,8 @@ impl Rows {
         rows.split_off(count)
     }
 
-    /// Equal rows keep their order, or reverse it if the last key is descending.
+    /// Compares the rows `a` and `b` by the sort keys. Equal rows keep their order, or reverse it if the last
+    /// key is descending.
     fn order(&self, keys: &[(Slot, bool)], a: usize, b: usize) -> Ordering {
         let by_key = |&(slot, is_descending): &(Slot, bool)| {
             self.columns[slot][a].order(&self.columns[slot][b], is_descending)
@@ -92,7 +94,7 @@ impl Rows {
         keys.iter().map(by_key).find(|order| order.is_ne()).unwrap_or(tie)
     }
 
-    /// Keeps these distinct rows, in this order.
+    /// Keeps only the given rows, in the given order. No row may be named twice.
     fn keep(&mut self, rows: &[usize], budget: &mut Budget) -> Result<()> {
         fn pick<T: Default>(items: &mut Vec<T>, rows: &[usize], budget: &mut Budget) -> Result<()> {
             if !items.is_empty() {

@@ -14,25 +14,26 @@ use crate::index::{Index, Postings, Set, set_of};
 use crate::request::Selection;
 use crate::text::Language;
 
-/// What a query keeps for each word that it names or expands to.
+/// The memory that a query keeps for each word that it names or expands to, in bytes.
 const WORD_BYTES: usize = 256;
 /// Testing this many tags in their order takes as long as looking at the tags of one document.
 const TAGS_PER_DOCUMENT: usize = 4;
-/// For a look-up in a table, and the allocations around it.
+/// The number of budget steps that one lookup in a table costs, including the allocations around it.
 const STEPS_PER_LOOKUP: usize = 16;
 
 pub(crate) struct Matches {
     pub documents: Set,
-    /// KNN: the same documents, the nearest first.
+    /// The matching documents ordered by distance, the nearest first, if the query has a KNN clause.
     pub by_distance: Option<Vec<u32>>,
-    /// For each probe, in the order of documents.
+    /// The neighbors that each vector probe has found, with their distances, sorted by document number.
     distances: Vec<Vec<Neighbor>>,
     pub(super) root: Matched,
 }
 
 /// A clause with its matches.
 pub(super) struct Matched {
-    /// Exact among the candidates that the clause was given, and arbitrary beyond them.
+    /// The documents that match the clause. The set is exact among the candidates that the clause was given,
+    /// and arbitrary beyond them.
     pub documents: Set,
     pub weight: f64,
     pub reason: Reason,
@@ -42,14 +43,15 @@ pub(super) struct Matched {
     is_boosted: bool,
 }
 
-/// What scores and positions come from.
+/// The reason why a clause matches its documents. Scores and word positions are computed from it.
 pub(super) enum Reason {
-    /// It adds nothing to either.
+    /// The clause only selects documents, and contributes neither a score nor word positions.
     Filter,
     /// A filter that the query gives a weight. It adds that to the score.
     Boost,
     All,
-    /// One word or one stem. Its documents are all that have it, candidates or not.
+    /// The clause matches one word or one stem. The occurrences hold all documents that have it, whether they
+    /// are candidates or not.
     Term(SmallVec<[Occurrence; 1]>),
     And(Vec<Matched>),
     Or(Vec<Matched>),
@@ -102,7 +104,8 @@ impl Matches {
         self.root.is_ranked
     }
 
-    /// The field and the number of each term that the query's words stand for, unless they are negated.
+    /// Returns the field and the number of each term that the query's words stand for, unless they are
+    /// negated.
     pub(crate) fn terms(&self) -> Vec<(usize, u32)> {
         let (mut terms, mut clauses) = (Vec::new(), vec![&self.root]);
         while let Some(clause) = clauses.pop() {
@@ -121,7 +124,8 @@ impl Matched {
         Self { documents, weight: 1.0, is_ranked: reason.is_ranked(), is_boosted: false, reason }
     }
 
-    /// Makes its filters count, except those that only narrow down something else that counts.
+    /// Makes the clause's filters count for the score, except those that only narrow down another clause that
+    /// counts.
     fn boost(&mut self) {
         if std::mem::replace(&mut self.is_boosted, true) {
             return;
@@ -147,8 +151,8 @@ impl Reason {
 }
 
 impl Clause {
-    /// Parts of an intersection are matched in this order, because the later ones cost less if few
-    /// candidates are left.
+    /// Returns the clause's place in the order in which the parts of an intersection are matched. The later
+    /// ones cost less if few candidates are left.
     fn turn(&self) -> u8 {
         match self {
             Self::Words { pattern, .. } if !pattern.is_exact() => 1,
@@ -249,8 +253,8 @@ impl Matcher<'_, '_> {
         Ok(Matched::new(documents, Reason::Or(parts)))
     }
 
-    /// As in Redis, the word, its stem, and all words with that stem score as three terms. So the
-    /// form that was asked for ranks first.
+    /// Matches a word and its other forms in the given fields. As in Redis, the word, its stem, and all words
+    /// with that stem score as three terms, so the form that was asked for ranks first.
     fn stem(&mut self, fields: &[usize], word: &[u8]) -> Result<Matched> {
         let stem = self.language.stem(word);
         let stem = stem.as_deref().map(str::as_bytes);

@@ -24,12 +24,12 @@ use crate::index::{Circle, Interval};
 pub(crate) struct Parsed {
     root: Node,
     pub probes: Vec<Probe>,
-    /// KNN: how many of the root's matches the last probe picks.
+    /// The number of the root's matches that the last probe picks, if the query has a KNN clause.
     nearest: Option<usize>,
 }
 
 impl Parsed {
-    /// Whether it looks for a word in this field or a later one.
+    /// Returns whether the query looks for a word in the schema's field `first` or in a later one.
     pub(crate) fn seeks_words_from(&self, first: usize) -> bool {
         let mut nodes = vec![&self.root];
         while let Some(Node { clause, .. }) = nodes.pop() {
@@ -47,16 +47,16 @@ impl Parsed {
 struct Node {
     clause: Clause,
     weight: Option<f64>,
-    /// The most operators on a way from here to a leaf.
+    /// The largest number of operators on a path from this node to a leaf.
     height: usize,
     has_words: bool,
 }
 
-/// Fields are places in the schema.
+/// A condition of a parsed query. Fields are named by their positions in the schema.
 enum Clause {
     All,
     Nothing,
-    /// A word, or any other with its stem.
+    /// Matches a word, or any other word with the same stem.
     Stem {
         fields: Rc<[usize]>,
         word: Vec<u8>,

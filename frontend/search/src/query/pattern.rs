@@ -9,7 +9,7 @@ use crate::budget::Budget;
 use crate::errors::check_limit;
 use crate::index::Dictionary;
 
-/// Of a byte in a pattern with a byte in a term.
+/// The number of comparisons of a pattern's byte with a term's byte that count as one budget step.
 const COMPARISONS_PER_STEP: usize = 8;
 const COMPARISONS_MAX: usize = 1 << 26;
 
@@ -18,9 +18,9 @@ pub(super) enum Pattern {
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
-    /// With `*`, `?` and backslashes.
+    /// A wildcard pattern, in which `*`, `?` and backslashes are special.
     Glob(Vec<u8>),
-    /// Within a Levenshtein distance.
+    /// Matches the terms within a Levenshtein distance of a word.
     Fuzzy {
         word: String,
         edits: usize,
@@ -41,7 +41,7 @@ impl Pattern {
         matches!(self, Self::Exact(_))
     }
 
-    /// What all matching terms begin with.
+    /// Returns the prefix with which all matching terms begin. It may be empty.
     fn prefix(&self) -> &[u8] {
         match self {
             Self::Exact(text) | Self::Prefix(text) => text,
@@ -65,7 +65,7 @@ impl Pattern {
         Ok(terms.next().is_some())
     }
 
-    /// Those of the documents that have a matching tag.
+    /// Returns the members of `documents` that have a tag which matches the pattern.
     pub(super) fn filter(
         &self,
         tags: &Dictionary,
@@ -125,7 +125,8 @@ impl Pattern {
     }
 }
 
-/// Unlike the patterns of KEYS, it goes by characters. On a mismatch, the last star takes one more.
+/// Returns whether `text` matches a wildcard pattern. Unlike the patterns of KEYS, it goes by characters. On
+/// a mismatch, the last star takes one more character.
 fn matches_glob(mut glob: &[u8], mut text: &[u8]) -> bool {
     let mut after_star = None;
     while let [next, later @ ..] = text {
@@ -144,14 +145,16 @@ fn matches_glob(mut glob: &[u8], mut text: &[u8]) -> bool {
     glob.iter().all(|byte| *byte == b'*')
 }
 
-/// Of a text that is not empty. A byte that is not UTF-8 counts as a character.
+/// Returns `text`, which must not be empty, without its first character. A byte that is not valid UTF-8
+/// counts as one character.
 fn skip_character(text: &[u8]) -> &[u8] {
     let len = text[0].leading_ones().max(1) as usize;
     let is_valid = text.get(..len).is_some_and(|bytes| std::str::from_utf8(bytes).is_ok());
     &text[if is_valid { len } else { 1 }..]
 }
 
-/// For a match in quadratic time, which cannot be stopped once it has begun.
+/// Charges in advance for a match that takes quadratic time and cannot be stopped once it has begun. It fails
+/// if the match needs too many comparisons.
 fn charge_product(pattern_len: usize, term_len: usize, budget: &mut Budget) -> Result<()> {
     let comparisons = pattern_len.saturating_mul(term_len);
     check_limit(comparisons, COMPARISONS_MAX, "comparisons of a pattern with one term")?;

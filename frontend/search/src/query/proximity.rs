@@ -11,15 +11,16 @@ use crate::document::GAP;
 use crate::index::{Index, set_of};
 use crate::words::integer;
 
-/// The positions that lie between two values of a JSON array.
+/// The number of word positions that lie between two values of a JSON array.
 const GAP_LEN: usize = 99;
 
-/// Sorted, and not empty.
+/// The word positions of one part of a query in a document. The list is sorted, and not empty.
 type Positions = SmallVec<[usize; 4]>;
 
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) struct Proximity {
-    /// How many other words may lie between the first and the last.
+    /// The number of other words that may lie between the first and the last matching word, or `None` for any
+    /// number.
     slop: Option<usize>,
     pub is_in_order: bool,
 }
@@ -27,7 +28,7 @@ pub(crate) struct Proximity {
 impl Proximity {
     pub(super) const PHRASE: Self = Self { slop: Some(0), is_in_order: true };
 
-    /// -1 stands for any.
+    /// Sets the slop from a client's word. -1 allows any number of words in between.
     pub(crate) fn set_slop(&mut self, word: &[u8]) -> Result<()> {
         self.slop = (word != b"-1").then(|| integer(word, "SLOP")).transpose()?;
         Ok(())
@@ -49,7 +50,8 @@ impl Proximity {
         Ok(set_of(found))
     }
 
-    /// Moves a window over the document, which holds one position of each part.
+    /// Returns whether the parts lie close enough together. It moves a window over the document that holds
+    /// one position of each part.
     fn holds(self, parts: &[Positions], budget: &mut Budget) -> Result<bool> {
         if parts.len() < 2 {
             return Ok(true);
@@ -75,8 +77,8 @@ impl Proximity {
     }
 }
 
-/// What scores are divided by: the root of the sum of the squared distances between neighboring
-/// parts. It is at least 1.
+/// Returns the proximity penalty by which a document's score is divided: the root of the sum of the squared
+/// distances between neighboring parts, rounded down. It is at least 1.
 pub(super) fn penalty(index: &Index, parts: &[Matched], document: u32, budget: &mut Budget) -> Result<f64> {
     let parts = positions(index, parts, document, budget)?;
     let squares: f64 = parts.windows(2).map(|pair| (distance(&pair[0], &pair[1]) as f64).powi(2)).sum();
@@ -92,7 +94,7 @@ fn distance(mut a: &[usize], mut b: &[usize]) -> usize {
     least
 }
 
-/// Of those parts that have words in the document.
+/// Returns the sorted word positions of each part that has words in the document. Other parts are left out.
 fn positions(
     index: &Index,
     parts: &[Matched],

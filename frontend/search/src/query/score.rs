@@ -27,7 +27,7 @@ pub(crate) enum Scorer {
     LegacyBm25,
     DisMax,
     DocumentScore,
-    /// It compares payloads. No document has one, so all score 0.
+    /// The HAMMING scorer, which compares payloads. No document has a payload, so all score 0.
     Hamming,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct Scoring<'a> {
 type Scores = Vec<(u32, f64)>;
 
 impl Scoring<'_> {
-    /// The `count` matches with the highest scores, in order.
+    /// Returns the `count` matches with the highest scores, in order.
     pub(crate) fn best(&self, count: usize, budget: &mut Budget) -> Result<Vec<u32>> {
         // The worst is on top. Scores are not negative, so their bits sort as they do.
         let mut best = BinaryHeap::new();
@@ -74,7 +74,7 @@ impl Scoring<'_> {
         Ok(best.into_sorted_vec().into_iter().map(|(_, document)| document).collect())
     }
 
-    /// The scores of some matches.
+    /// Returns the scores of some matches.
     pub(crate) fn of(&self, documents: &[u32], budget: &mut Budget) -> Result<Vec<f64>> {
         let sums = self.sums(&self.matches.root, &set_of(documents.to_vec()), budget)?;
         let score = |&document: &u32| {
@@ -84,7 +84,7 @@ impl Scoring<'_> {
         documents.iter().map(score).collect()
     }
 
-    /// What a clause adds to the scores of `documents`, which all match it.
+    /// Returns the amount that `clause` adds to the score of each of `documents`, which must all match it.
     fn sums(&self, clause: &Matched, documents: &RoaringBitmap, budget: &mut Budget) -> Result<Scores> {
         budget.step(documents.len() as usize)?;
         budget.allocate(documents.len() as usize * size_of::<(u32, f64)>())?;
@@ -152,7 +152,7 @@ impl Scoring<'_> {
         Ok(())
     }
 
-    /// The inverse document frequency of a term that this many documents have.
+    /// Returns the inverse document frequency of a term that this many documents have.
     fn idf(&self, having: f64) -> f64 {
         let all = self.index.documents.keys.len() as f64;
         match self.scorer {
@@ -180,7 +180,7 @@ impl Scoring<'_> {
         }
     }
 
-    /// What a document's sum is divided by.
+    /// Returns the number by which this scorer divides a document's summed score. It is at least 1.
     fn norm(&self, document: u32) -> f64 {
         let norms = self.index.documents.norms[document];
         match self.scorer {

@@ -7,12 +7,14 @@ use crate::budget::Budget;
 use crate::definition::Definition;
 use crate::query;
 
-/// This check runs inline, so a longer query counts as using them.
+/// The length in bytes of the longest query that is checked for added fields. The check runs inline, so a
+/// longer query is assumed to use them.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
 const PARSED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 impl Query {
-    /// `new` is `old` with more fields. A mere word that is spelled like one of them counts too.
+    /// Returns whether the query may use a field that `new` has added to `old`. A mere word that is spelled
+    /// like such a field counts too.
     pub fn may_use_added_fields(&self, old: &Definition, new: &Definition) -> bool {
         let (schema, first) = (&*new.0, old.0.fields.len());
         let (selection, filter) = match &*self.0 {

@@ -36,7 +36,7 @@ pub(crate) enum Operation {
         keys: Vec<Bytes>,
         reductions: Vec<Reduction>,
     },
-    /// Properties, each with whether its order is descending.
+    /// SORTBY: sorts by these properties, each with whether its order is descending.
     Sort {
         keys: Vec<(Bytes, bool)>,
         max: Option<usize>,
@@ -56,10 +56,10 @@ pub(crate) struct Reduction {
     pub name: Bytes,
 }
 
-/// WITHCURSOR
+/// The options of WITHCURSOR, which make an aggregation return its rows in pages.
 #[derive(Clone, Copy)]
 pub(crate) struct Paging {
-    /// At least 1.
+    /// The number of rows in each page of the cursor. It is at least 1.
     pub count: usize,
     pub idle_max: Duration,
 }
@@ -69,7 +69,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
     Ok(Question::Aggregate(selection, aggregate))
 }
 
-/// The `ignored` keywords may stand between the steps.
+/// Parses the steps of an aggregation. The `ignored` keywords may stand between the steps.
 pub(super) fn parse_steps(
     selection: &mut Selection,
     words: &mut Words,
@@ -115,7 +115,8 @@ pub(super) fn parse_steps(
     Ok(aggregate)
 }
 
-/// As in Redis, a sorted result is one page unless the client says how long it may be.
+/// Appends the default limit if the steps after the last grouping sort without a limit. As in Redis, a sorted
+/// result is one page unless the client says how long it may be.
 fn limit_last_sort(operations: &mut Vec<Operation>) {
     let mut last_steps = operations.iter().rev().take_while(|it| !matches!(it, Operation::Group { .. }));
     if last_steps.clone().any(|it| matches!(it, Operation::Sort { .. }))
@@ -125,7 +126,7 @@ fn limit_last_sort(operations: &mut Vec<Operation>) {
     }
 }
 
-/// `count property [ASC | DESC] … [MAX n]`
+/// Parses the arguments of SORTBY: `count property [ASC | DESC] … [MAX n]`.
 fn parse_sort(words: &mut Words) -> Result<Operation> {
     let (mut list, mut keys) = (Words(words.list("SORTBY")?), Vec::new());
     while let Some(word) = list.next() {
@@ -136,7 +137,7 @@ fn parse_sort(words: &mut Words) -> Result<Operation> {
     Ok(Operation::Sort { keys, max: max.filter(|max| *max > 0) })
 }
 
-/// `count property … [REDUCE …] …`
+/// Parses the arguments of GROUPBY: `count property … [REDUCE …] …`.
 fn parse_group(words: &mut Words) -> Result<Operation> {
     let keys = words.list("GROUPBY")?.iter().map(property).collect();
     let mut reductions = Vec::new();
@@ -146,7 +147,7 @@ fn parse_group(words: &mut Words) -> Result<Operation> {
     Ok(Operation::Group { keys, reductions })
 }
 
-/// `function count argument … [AS name]`
+/// Parses the arguments of REDUCE: `function count argument … [AS name]`.
 fn parse_reduction(words: &mut Words) -> Result<Reduction> {
     let (function, list) = (words.value("REDUCE")?, words.list("REDUCE")?);
     let mut args = Words(list);
@@ -180,7 +181,7 @@ fn parse_reduction(words: &mut Words) -> Result<Reduction> {
     Ok(Reduction { reducer, properties, name })
 }
 
-/// `[COUNT n] [MAXIDLE milliseconds]`
+/// Parses the options of WITHCURSOR: `[COUNT n] [MAXIDLE milliseconds]`.
 fn parse_paging(words: &mut Words) -> Result<Paging> {
     let mut paging = Paging { count: CURSOR_COUNT_DEFAULT, idle_max: CURSOR_IDLE_MAX };
     loop {

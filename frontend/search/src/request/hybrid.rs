@@ -15,7 +15,8 @@ const WINDOW_DEFAULT: usize = 20;
 const METHODS: [(&str, Method); 2] =
     [("RRF", Method::Ranks { constant: 60.0 }), ("LINEAR", Method::Linear { weights: [0.3, 0.7] })];
 
-/// The query of SEARCH is in the [`Selection`].
+/// The parsed arguments of FT.HYBRID, apart from the query of its SEARCH clause, which is in the
+/// [`Selection`].
 pub(crate) struct Hybrid {
     pub text_alias: Option<Bytes>,
     pub similarity: Similarity,
@@ -23,13 +24,13 @@ pub(crate) struct Hybrid {
     pub steps: Aggregate,
 }
 
-/// VSIM
+/// The VSIM clause of FT.HYBRID, which describes its vector search.
 pub(crate) struct Similarity {
     pub field: Bytes,
-    /// `$parameter`, or the bytes themselves.
+    /// The query vector, as `$parameter` or as the bytes themselves.
     pub vector: Bytes,
     pub reach: Reach,
-    /// A query.
+    /// The text of a query that restricts the documents of the vector search.
     pub filter: Bytes,
     pub ef_runtime: Option<usize>,
     pub epsilon: Option<f64>,
@@ -43,7 +44,7 @@ pub(crate) enum Reach {
     Radius(f64),
 }
 
-/// COMBINE
+/// The COMBINE clause of FT.HYBRID, which says how the text and vector rankings are fused.
 pub(crate) struct Fusion {
     pub method: Method,
     /// How many results of each search take part.
@@ -56,7 +57,7 @@ pub(crate) enum Method {
     Ranks {
         constant: f64,
     },
-    /// The weights are of the text's score and of the vector's.
+    /// The combined score is a weighted sum of the text's score and the vector's.
     Linear {
         weights: [f64; 2],
     },
@@ -97,7 +98,7 @@ fn parse_alias(words: &mut Words, alias: &mut Option<Bytes>) -> Result<bool> {
 }
 
 impl Similarity {
-    /// Clients put its options into the counted lists, or after them.
+    /// Parses a VSIM clause. Clients put its options into the counted lists, or after them.
     fn parse(words: &mut Words) -> Result<Self> {
         let mut this = Self {
             field: property(words.value("VSIM")?),
@@ -130,7 +131,8 @@ impl Similarity {
         this.parse_options(words).map(|()| this)
     }
 
-    /// Stops before the first word that is none.
+    /// Parses pairs of option names and values, and stops before the first word that is not an option of
+    /// VSIM.
     fn parse_options(&mut self, words: &mut Words) -> Result<()> {
         while let [name, value, rest @ ..] = words.0 {
             match &keyword(name)[..] {

@@ -50,7 +50,8 @@ pub(crate) enum Question {
 }
 
 impl Request {
-    /// `name` is in lower case, such as `ft.search`.
+    /// Parses a search command from its arguments. `name` is the command's name in lower case, such as
+    /// `ft.search`.
     pub fn parse(name: &str, args: &[Bytes]) -> Result<Self> {
         check_limit(args.len(), ARGUMENTS_MAX, "arguments")?;
         let mut words = Words(args);
@@ -80,7 +81,7 @@ impl Request {
         words.finish().map(|()| request)
     }
 
-    /// The error for a missing index. Libraries expect other words from each command.
+    /// Returns the error for a missing index. Libraries expect other words from each command.
     pub fn unknown_index(&self) -> CommandError {
         match self {
             Self::Query { index, .. } => about("{}: no such index", index),
@@ -91,7 +92,7 @@ impl Request {
 }
 
 impl Query {
-    /// The option TIMEOUT, unless it is 0.
+    /// Returns the option TIMEOUT, unless it is 0.
     pub fn timeout(&self) -> Option<Duration> {
         match &*self.0 {
             Question::Search(selection, _)
@@ -106,7 +107,7 @@ impl Query {
     }
 }
 
-/// `SCHEMA ADD field …`
+/// Parses the arguments of FT.ALTER: `SCHEMA ADD field …`.
 fn parse_addition(words: &mut Words) -> Result<Addition> {
     if words.eat("SKIPINITIALSCAN") {
         return Err(unsupported(b"SKIPINITIALSCAN in FT.ALTER"));
@@ -117,7 +118,7 @@ fn parse_addition(words: &mut Words) -> Result<Addition> {
     Ok(Addition(words.cloned().collect()))
 }
 
-/// `READ index cursor [COUNT n]` or `DEL index cursor`
+/// Parses the arguments of FT.CURSOR: `READ index cursor [COUNT n]` or `DEL index cursor`.
 fn parse_cursor(words: &mut Words) -> Result<Request> {
     let reads = words.eat("READ");
     if !reads && !words.eat("DEL") {

@@ -14,9 +14,10 @@ use crate::words::{Words, keyword};
 pub(super) const COUNT_DEFAULT: usize = 10;
 
 pub(crate) struct Search {
-    /// `None` for the whole document, and empty for only its key.
+    /// The fields that the reply shows of each document: `None` for the whole document, and an empty list for
+    /// only its key.
     pub returned: Option<Vec<Projection>>,
-    /// A property, and whether the order is descending.
+    /// The property that SORTBY names, and whether the order is descending.
     pub sort_by: Option<(Bytes, bool)>,
     pub page: Range<usize>,
     pub with_scores: bool,
@@ -26,13 +27,13 @@ pub(crate) struct Search {
 }
 
 pub(crate) struct Highlight {
-    /// Empty for all TEXT fields.
+    /// The names of the fields to highlight. An empty list means all TEXT fields.
     pub fields: Vec<Bytes>,
-    /// What comes before and after each matching word.
+    /// The opening and closing tags that are put around each matching word.
     pub tags: [Bytes; 2],
 }
 
-/// `identifier [AS name]`, in RETURN or LOAD.
+/// A field that RETURN or LOAD asks for, written as `identifier [AS name]`.
 pub(crate) struct Projection {
     pub identifier: Bytes,
     pub name: Bytes,
@@ -86,7 +87,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
     Ok(Question::Search(selection, search))
 }
 
-/// `[FIELDS count field …] [TAGS open close]`
+/// Parses the options of HIGHLIGHT: `[FIELDS count field …] [TAGS open close]`.
 fn parse_highlight(words: &mut Words) -> Result<Highlight> {
     let mut highlight = Highlight { fields: Vec::new(), tags: ["<b>".into(), "</b>".into()] };
     if words.eat("FIELDS") {
@@ -98,7 +99,7 @@ fn parse_highlight(words: &mut Words) -> Result<Highlight> {
     Ok(highlight)
 }
 
-/// `offset count`
+/// Parses the `offset count` of LIMIT as a range of result positions.
 pub(super) fn parse_limit(words: &mut Words) -> Result<Range<usize>> {
     let offset = words.integer("LIMIT")?;
     Ok(offset..offset.saturating_add(words.integer("LIMIT")?))
@@ -112,7 +113,7 @@ pub(super) fn projections(list: &[Bytes], identifier: fn(&Bytes) -> Bytes) -> Re
     Ok(projections)
 }
 
-/// The name of a property, which may be written with `@` or without.
+/// Returns the name of a property, which may be written with `@` or without.
 pub(super) fn property(word: &Bytes) -> Bytes {
     word.slice(usize::from(word.starts_with(b"@"))..)
 }

@@ -1,4 +1,4 @@
-//! What the queries have in common: which documents match, and how they score.
+//! The options that all kinds of query share: which documents match, and how they are scored.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ impl Selection {
         self.parameters.get(name).ok_or_else(|| about("No such parameter `{}`", name))
     }
 
-    /// Tells the parameters' values from other arguments with the same bytes.
+    /// Returns the addresses of the parameters' values, which distinguish them from other arguments with the
+    /// same bytes.
     pub(super) fn parameter_addresses(&self) -> HashSet<*const u8> {
         self.parameters.values().filter(|value| !value.is_empty()).map(|value| value.as_ptr()).collect()
     }

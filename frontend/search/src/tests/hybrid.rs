@@ -4,7 +4,8 @@ use tercet_commands::testing::show;
 
 use super::script;
 
-/// By the word "tea" the order is a, b. By the vector it is c, b, a, at the distances 0, 1 and 9.
+/// Runs FT.HYBRID with these clauses on three documents. The word "tea" ranks them a, b. The vector ranks
+/// them c, b, a, at the distances 0, 1 and 9.
 fn ask(clauses: &str) -> String {
     let mut server = script(
         r#"

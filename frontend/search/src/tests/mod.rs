@@ -32,7 +32,7 @@ impl Server {
         self.run(&Vec::from_iter(words(command).into_iter().map(fill)))
     }
 
-    /// The count and the keys that a search answers.
+    /// Returns the count and the keys that a search answers.
     #[track_caller]
     fn find(&mut self, query: &str, options: &str) -> (usize, Vec<String>) {
         let reply = self.ask(&format!("ft.search i ? nocontent limit 0 1000 {options}"), query);
@@ -41,7 +41,8 @@ impl Server {
         (total as usize, items[1..].iter().map(|key| show(key).replace('"', "")).collect())
     }
 
-    /// Each query must find these keys, whose names have one character.
+    /// Asserts that each query finds exactly the expected keys, which are given as a sorted string of
+    /// one-character names.
     #[track_caller]
     fn check(&mut self, options: &str, cases: &[(&str, &str)]) {
         for (query, expected) in cases {

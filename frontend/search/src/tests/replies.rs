@@ -1,4 +1,4 @@
-//! What FT.SEARCH and FT.TAGVALS answer.
+//! Tests of the replies of FT.SEARCH and FT.TAGVALS.
 
 use super::script;
 

@@ -11,13 +11,13 @@ use tercet_commands::testing::show;
 
 use super::{Server, cases, script};
 
-/// Each with its stem.
+/// A word of the test vocabulary, with its stem.
 type Word = (&'static str, &'static str);
 const WORDS: &[Word] =
     &[("run", "run"), ("runs", "run"), ("running", "run"), ("cat", "cat"), ("cats", "cat"), ("rat", "rat")];
 const TAGS: &[&str] = &["red", "dark red", "a-b", "a tag that is too long to be kept inline"];
 const KEYS: u8 = 40;
-/// `t` is stemmed, and `u` is not.
+/// The names of the test schema's text fields. `t` is stemmed, and `u` is not.
 const TEXTS: [&str; 2] = ["t", "u"];
 const FIELDS: [(&str, &str); 6] = [
     ("t", "text weight 2"),
@@ -33,9 +33,9 @@ const ORIGIN: &str = r#"params 2 origin "\x00\x00\x00\x00""#;
 struct Record {
     texts: [Vec<Word>; 2],
     tags: Vec<&'static str>,
-    /// A hash has only the first.
+    /// The values of the record's numeric field. A hash stores only the first.
     numbers: Vec<i8>,
-    /// Text takes the place of the numbers.
+    /// Whether the numeric field holds text instead of numbers, which makes the document invalid.
     is_invalid: bool,
     point: Point,
     vector: i8,
@@ -46,7 +46,7 @@ enum Change {
     Write(Record),
     Delete,
     Expire,
-    /// Of a hash.
+    /// Lets the numeric field of a hash expire.
     ExpireNumber,
     Sweep,
 }
@@ -64,7 +64,7 @@ enum Condition {
     },
     Phrase(Vec<Word>),
     Tags(Vec<&'static str>),
-    /// Above the first, up to the second.
+    /// Matches numbers above the first bound and up to the second.
     Between(i8, i8),
     Missing,
     Circle(Point, f64),
@@ -133,7 +133,7 @@ impl Condition {
     }
 }
 
-/// Around the origin and on both sides of the antimeridian, at the equator and near a pole.
+/// Generates points around the origin and on both sides of the antimeridian, at the equator and near a pole.
 fn point() -> impl Strategy<Value = Point> {
     (select(&[0.0, 179.9, -179.9][..]), select(&[0.0, 84.9][..]), -0.1..0.1, -0.1..0.1)
         .prop_map(|(x, y, dx, dy): (f64, f64, f64, f64)| Point { longitude: x + dx, latitude: y + dy })

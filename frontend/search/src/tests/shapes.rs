@@ -12,7 +12,7 @@ fn indexed(surface: &str, shapes: &[&str]) -> Server {
     server
 }
 
-/// The keys that are within the shape, contain it, intersect it, and are disjoint from it.
+/// Returns the keys that are within the shape, contain it, intersect it, and are disjoint from it.
 fn related(server: &mut Server, shape: &str) -> [String; 4] {
     ["within", "contains", "intersects", "disjoint"].map(|relation| {
         server.find(&format!("@s:[{relation} $s]"), &format!("params 2 s {shape:?} dialect 3")).1.concat()

@@ -16,7 +16,8 @@ use crate::text::{lowercase, span, unescape, unescape_punctuation};
 use crate::words::{magnitude, named};
 
 impl<'a> Parser<'a, '_> {
-    /// What follows `@name`, unless that is text.
+    /// Parses the tag, range or comparison condition that follows `@name`. Returns `None` if a text query
+    /// follows instead.
     pub(super) fn condition(&mut self, name: &[u8]) -> Result<Option<Clause>> {
         if self.input.eat_all(&[":", "{"]) {
             return self.tags(name).map(Some);
@@ -29,7 +30,7 @@ impl<'a> Parser<'a, '_> {
         operator.map(|operator| self.comparison(name, operator)).transpose()
     }
 
-    /// What follows `ismissing(@`.
+    /// Parses the rest of an `ismissing` condition, after `ismissing(@`.
     pub(super) fn missing(&mut self) -> Result<Clause> {
         let name = unescape(self.input.word()?);
         self.input.expect(")")?;
@@ -40,7 +41,7 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
-    /// FILTER and GEOFILTER.
+    /// Converts the options FILTER and GEOFILTER to nodes of the query.
     pub(super) fn filter_options(&self) -> Result<Vec<Node>> {
         let numbers =
             self.selection.numeric_filters.iter().map(|(name, interval)| self.numbers(name, *interval));
@@ -80,7 +81,7 @@ impl<'a> Parser<'a, '_> {
         Ok(Pattern::affix(fold(tag), is_open_before, self.input.eat("*")))
     }
 
-    /// Without the white space at its end, unless that is escaped.
+    /// Parses an unquoted tag. Trailing white space is dropped unless it is escaped.
     fn bare_tag(&mut self) -> Result<Cow<'a, [u8]>> {
         let text = self.input.take_while(|byte| !b"{}|*".contains(&byte));
         let mut len = 0;
@@ -111,7 +112,7 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
-    /// What follows `@name:[WITHIN`, or another relation.
+    /// Parses the rest of a GEOSHAPE condition, after `@name:[WITHIN` or the keyword of another relation.
     fn shapes(&mut self, name: &[u8], relation: Relation) -> Result<Clause> {
         let Some(Kind::Shape(surface)) = self.schema.find(name).map(|at| self.schema.fields[at].kind) else {
             return Err(self.input.error_near("Expected a GEOSHAPE field", name));
@@ -126,7 +127,7 @@ impl<'a> Parser<'a, '_> {
         }))
     }
 
-    /// A value, with the `(` before it if there is one.
+    /// Parses a bound of a numeric range, and returns its text with the `(` before it if there is one.
     fn bound(&mut self) -> Result<Cow<'a, [u8]>> {
         let is_exclusive = self.input.eat("(");
         let value = if self.input.eat("-$") {
@@ -165,7 +166,7 @@ fn number(word: &[u8]) -> Result<f64> {
     double::parse_clamped(word).ok_or_else(|| about("Syntax error: `{}` is not a number", word))
 }
 
-/// A `(` excludes the bound after it.
+/// Parses the bounds of a numeric range. A bound is included unless `(` precedes it.
 pub(crate) fn parse_interval(min: &[u8], max: &[u8]) -> Result<Interval> {
     // `None` if no number is on the inner side of an excluded bound.
     let bound = |word: &[u8], inwards: fn(f64) -> f64| match word {

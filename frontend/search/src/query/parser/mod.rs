@@ -32,13 +32,13 @@ use crate::scanner::Scanner;
 use crate::text::{is_in_word, unescape};
 use crate::words::{keyword, magnitude, named};
 
-/// Setting one may look at all parts of its clause.
+/// The maximum number of attributes in one list. Setting one may look at all parts of its clause.
 const ATTRIBUTES_MAX: usize = 32;
 
-/// Any other punctuation only separates words.
+/// The punctuation that has a meaning in queries. Any other punctuation only separates words.
 const OPERATORS: &[u8] = b"()[]{}|-~@:;*%$\"";
 
-/// A name and a value.
+/// The name and the value of an attribute of a query clause.
 type Attribute<'a> = (&'a [u8], Cow<'a, [u8]>);
 
 struct Parser<'a, 'b> {
@@ -48,7 +48,7 @@ struct Parser<'a, 'b> {
     budget: &'a mut Budget<'b>,
     /// The TEXT fields that the query may search.
     text_fields: Rc<[usize]>,
-    /// Those of them in which the next word is searched.
+    /// The fields in which the next word is searched, which are a subset of `text_fields`.
     scope: Rc<[usize]>,
     probes: Vec<Probe>,
 }
@@ -139,7 +139,7 @@ impl<'a> Parser<'a, '_> {
         self.input.expect(")").map(|()| node)
     }
 
-    /// What follows `@`.
+    /// Parses a clause that is restricted to named fields, after its `@`.
     fn field(&mut self) -> Result<Option<Node>> {
         let mut name = unescape(self.input.word()?);
         if let Some(clause) = self.condition(&name)? {
@@ -165,7 +165,8 @@ impl<'a> Parser<'a, '_> {
         Ok(node)
     }
 
-    /// A field of this type. `None` if nothing can be found in it.
+    /// Looks up the field `name`, which must be of the type `kind`, and returns its position in the schema.
+    /// Returns `None` if nothing can be found in it.
     fn find(&self, name: &[u8], kind: &str) -> Result<Option<usize>> {
         let Some(at) = self.schema.find(name) else {
             return if self.is_dialect_1() {
@@ -178,7 +179,7 @@ impl<'a> Parser<'a, '_> {
         Ok((field.kind.name() == kind && field.is_searchable).then_some(at))
     }
 
-    /// `=>{ $name: value; … }`, if that comes next.
+    /// Parses the attributes `=>{ $name: value; … }`, if they come next.
     fn attributes(&mut self) -> Result<Vec<Attribute<'a>>> {
         let mut attributes = Vec::new();
         if self.input.eat_all(&["=>", "{"]) {
@@ -216,7 +217,7 @@ impl<'a> Parser<'a, '_> {
         Ok(())
     }
 
-    /// A number, a name or a parameter, within square or curly brackets.
+    /// Parses a number, a name or a parameter within square or curly brackets.
     fn value(&mut self) -> Result<Cow<'a, [u8]>> {
         if self.input.eat("$") {
             return self.parameter().map(Cow::from);
@@ -227,7 +228,7 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
-    /// What follows `$`.
+    /// Parses the name of a query parameter after its `$`, and returns the parameter's value.
     fn parameter(&mut self) -> Result<&'a [u8]> {
         let name = self.input.word()?;
         self.look_up(name)

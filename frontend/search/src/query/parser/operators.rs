@@ -8,7 +8,7 @@ use crate::Result;
 use crate::errors::check_limit;
 use crate::query::{Clause, Node};
 
-/// Bounds the recursion of all that walks the tree.
+/// The maximum height of a query's tree. It bounds the recursion of all code that walks the tree.
 const HEIGHT_MAX: usize = 300;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -17,12 +17,12 @@ enum Operator {
     Or,
 }
 
-/// What has been read since an opening bracket.
+/// The operands that the parser has read since an opening bracket.
 #[derive(Default)]
 struct Level {
     /// The operands of the operator that binds less tightly.
     loose: Vec<Node>,
-    /// Those of the other. Together they are the next of `loose`.
+    /// The operands of the operator that binds more tightly. Together they form the next operand of `loose`.
     tight: Vec<Node>,
 }
 

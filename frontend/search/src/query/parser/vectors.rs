@@ -16,7 +16,7 @@ use crate::words::{integer, keyword, magnitude, named};
 const PROBES_MAX: usize = 1024;
 
 impl Parser<'_, '_> {
-    /// What follows `=>[`. Returns the number of neighbors.
+    /// Parses a KNN clause after its `=>[`, and returns the number of neighbors that it asks for.
     pub(super) fn nearest(&mut self) -> Result<usize> {
         if !self.value()?.eq_ignore_ascii_case(b"KNN") {
             return Err(self.input.error());
@@ -36,7 +36,8 @@ impl Parser<'_, '_> {
         Ok(count)
     }
 
-    /// What follows `@name:[VECTOR_RANGE`.
+    /// Parses the rest of a vector range condition after `@name:[VECTOR_RANGE`, and adds its probe to the
+    /// query.
     pub(super) fn vector_range(&mut self, name: &[u8]) -> Result<Clause> {
         let radius = magnitude(&self.value()?, "VECTOR_RANGE")?;
         let probe = self.probe(name)?;

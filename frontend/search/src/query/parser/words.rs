@@ -35,7 +35,7 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
-    /// `w'pattern'` or `w'$parameter'`
+    /// Parses `w'pattern'` or `w'$parameter'`, and returns the wildcard pattern.
     pub(super) fn wildcard(&mut self) -> Result<&'a [u8]> {
         self.input.expect("w")?;
         match self.input.quoted()? {
@@ -52,7 +52,8 @@ impl<'a> Parser<'a, '_> {
         !self.is_dialect_1() && span(rest, |byte| byte != b'\'') < rest.len()
     }
 
-    /// As in Redis, `-20` is a word and no negation.
+    /// Returns whether the input continues with a negative integer. As in Redis, `-20` is a word and not a
+    /// negation.
     pub(super) fn is_at_negative_number(&self) -> bool {
         let [b'-', rest @ ..] = self.input.rest else { return false };
         let word = &rest[..span(rest, is_in_word)];
