@@ -9,7 +9,7 @@ pub enum Element {
 }
 
 impl Element {
-    /// In bytes.
+    /// Returns the size of one vector component of this type, in bytes.
     pub fn size(self) -> usize {
         match self {
             Self::Float32 => 4,
@@ -44,7 +44,7 @@ fn narrow(number: f64, fraction_bits: u32) -> u16 {
     u16::from(number.is_sign_negative()) << 15 | magnitude.min(infinity)
 }
 
-/// Simple enough for the compiler to vectorize.
+/// Decodes a little-endian half-precision float. The code is simple enough for the compiler to vectorize.
 #[inline(always)]
 pub(crate) fn decode_float16(bytes: [u8; 2]) -> f32 {
     const SMALLEST: f32 = 1.0 / (1 << 24) as f32;

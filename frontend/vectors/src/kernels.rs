@@ -12,17 +12,18 @@ use prefetch_index::prefetch_index;
 use crate::Vector;
 use crate::element::{Element, decode_bfloat16, decode_float16};
 
-/// Independent sums for each row, which the compiler keeps in vector registers.
+/// The number of independent sums for each row, which the compiler keeps in vector registers.
 const LANES: usize = 16;
-/// The rows that are compared in one pass.
+/// The number of vectors that are compared with the query in one pass.
 const ROWS: usize = 4;
 /// How far prefetching runs ahead of the comparisons.
 const AHEAD_BYTES: usize = 4096;
-/// How much is requested at the start, of the rows that no pass prefetches. The processor continues by itself.
+/// The number of bytes that are prefetched at the start of the rows that no pass prefetches. The processor
+/// continues by itself.
 const START_BYTES: usize = 256;
 const LINE_BYTES: usize = 64;
 
-/// What is summed over the pairs of components.
+/// The quantity that a distance kernel sums over the pairs of components of two vectors.
 #[derive(Clone, Copy)]
 pub(crate) enum Term {
     Product,
@@ -59,7 +60,7 @@ macro_rules! specialize {
     }};
 }
 
-/// Compares two vectors of the same length.
+/// Returns the sum of `term` over the components of two vectors of the same length.
 #[multiversion(targets("x86_64+avx2"))]
 pub(crate) fn compare(term: Term, element: Element, a: &[u8], b: &[u8]) -> f64 {
     specialize!(element, term, |decode| sums(decode, term, a, [b], &[])[0])
@@ -97,13 +98,15 @@ pub(crate) fn compare_all(term: Term, element: Element, vector: &[u8], rows: &[&
     })
 }
 
-/// Spelled out, because the compiler does not inline a closure here.
+/// Returns the bytes of the four vectors that one pass compares. It is spelled out, because the compiler does
+/// not inline a closure here.
 #[inline(always)]
 fn rows_of_pass<'a>([a, b, c, d]: [&[&'a Vector]; ROWS], pass: usize) -> [&'a [u8]; ROWS] {
     [a[pass].bytes(), b[pass].bytes(), c[pass].bytes(), d[pass].bytes()]
 }
 
-/// Also prefetches the `later` rows.
+/// Sums `term` over the component pairs of `vector` and each of `rows`. Meanwhile it prefetches the `later`
+/// rows.
 #[inline(always)]
 fn sums<const ROWS: usize, const SIZE: usize, T: Float>(
     decode: impl Fn([u8; SIZE]) -> T,
@@ -153,13 +156,14 @@ pub(crate) fn prefetch(start: &[u8], len: usize) {
     prefetch_index(start, len - 1);
 }
 
-/// Whole blocks of components, and the remaining components.
+/// Splits a vector's bytes into whole blocks of `LANES` components, and the remaining components.
 #[inline(always)]
 fn split<const SIZE: usize>(bytes: &[u8]) -> (&[[[u8; SIZE]; LANES]], &[[u8; SIZE]]) {
     bytes.as_chunks().0.as_chunks()
 }
 
-/// `black_box` makes the compiler vectorize the main loop and both stages of these additions separately.
+/// Adds up the lanes of each row. `black_box` makes the compiler vectorize the main loop and both stages of
+/// these additions separately.
 #[inline(always)]
 fn totals<const ROWS: usize, T: Float>(lanes: [[T; LANES]; ROWS]) -> [T; ROWS] {
     // A copy, so that the main loop keeps its sums in registers.

@@ -27,7 +27,8 @@ pub use self::paged::PagedMap;
 pub use self::search::{Neighbor, Query, Stopped};
 pub use self::space::{MAX_DIMENSIONS, Metric, Space, Vector, WrongLength};
 
-/// Each document's vectors: at least one, and the [linkable](Space::is_linkable) ones first.
+/// A map from each document to its vectors. A document has at least one, and the
+/// [linkable](Space::is_linkable) ones come first.
 type Documents = PagedMap<SmallVec<[Vector; 1]>>;
 
 /// The vectors of one field, by document number. All of them, and all queries, must come from its [`Space`].
@@ -44,7 +45,8 @@ pub struct Vectors {
 }
 
 impl Vectors {
-    /// Without `hnsw`, every search is exact.
+    /// Creates an empty vector index. With `hnsw` it keeps a graph for approximate searches; without, every
+    /// search is exact.
     pub fn new(space: Space, hnsw: Option<Hnsw>) -> Self {
         let graph = hnsw.map(|hnsw| Arc::new(Graph::new(space, hnsw)));
         Self { space, documents: Arc::default(), stored: 0, graph }
@@ -91,19 +93,20 @@ impl Vectors {
         self.len() == 0
     }
 
-    /// An estimate in bytes. A vector's share of the graph counts from its insertion until it is
-    /// unlinked, so background work never raises the figure.
+    /// Returns an estimate of the index's size in bytes. A vector's share of the graph counts from its
+    /// insertion until it is unlinked, so background work never raises the figure.
     pub fn memory(&self) -> usize {
         let graph = self.graph.as_ref().map_or(0, |graph| graph.memory(self.stored));
         self.documents.memory() + self.stored * self.space.vector_memory() + graph
     }
 
-    /// The distance of the document's nearest vector.
+    /// Returns the distance of the document's nearest vector.
     pub fn distance(&self, document: u32, to: &Vector) -> Option<f64> {
         Some(self.space.least_distance(to, self.documents.get(document)?))
     }
 
-    /// The documents that wait to be linked, and the vectors that wait to be unlinked.
+    /// Returns the number of documents that wait to be linked, plus the number of vectors that wait to be
+    /// unlinked.
     pub fn backlog(&self) -> usize {
         self.graph.as_ref().map_or(0, |graph| graph.backlog())
     }

@@ -7,10 +7,11 @@ use prefetch_index::prefetch_index;
 
 const FANOUT: usize = 64;
 
-/// `None` instead of a page without entries.
+/// A page of the map, which clones share. A page without entries is stored as `None`.
 type Page<T> = Option<Arc<[Option<T>; FANOUT]>>;
 
-/// A clone copies one pointer for every 4096 numbers, and shares all pages with the original.
+/// A copy-on-write map from small numbers to values. A clone copies one pointer for every 4096 numbers, and
+/// shares all pages with the original.
 #[derive(Clone)]
 pub struct PagedMap<T> {
     root: Vec<Page<Arc<[Option<T>; FANOUT]>>>,
@@ -33,7 +34,7 @@ impl<T: Clone> PagedMap<T> {
         self.len == 0
     }
 
-    /// The bytes of the leaves, without what their entries point to.
+    /// Returns the size of the map's leaves in bytes, without the heap memory that their entries point to.
     pub fn memory(&self) -> usize {
         self.leaves * size_of::<[Option<T>; FANOUT]>()
     }
@@ -69,7 +70,7 @@ impl<T: Clone> PagedMap<T> {
         value
     }
 
-    /// In the order of the keys.
+    /// Iterates over the entries in ascending order of their keys.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         entries(0, &self.root).flat_map(|(prefix, branch)| {
             entries(prefix, &branch[..]).flat_map(|(prefix, leaf)| {

@@ -55,7 +55,7 @@ impl Ranking {
         }
     }
 
-    /// The nearest first.
+    /// Returns the candidates that were kept, the nearest first.
     pub(crate) fn finish(self) -> Vec<Candidate> {
         let mut all = self.inside;
         all.extend(self.others);

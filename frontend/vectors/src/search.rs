@@ -12,30 +12,31 @@ use crate::{Vector, Vectors};
 const COMPONENTS_PER_CHECK: usize = 1 << 16;
 /// A comparison of shorter vectors takes about as long as one of this many components.
 const COMPONENTS_MIN: usize = 64;
-/// A scan compares about so many vectors at once.
+/// The approximate number of vectors that a scan compares at once.
 const BATCH: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Query<'a> {
     pub vector: &'a Vector,
-    /// Only these documents. They need not have a vector.
+    /// The documents to which the search is restricted, if any. The set may include documents without a
+    /// vector.
     pub filter: Option<&'a RoaringBitmap>,
     /// Overrides [`crate::Hnsw::ef_runtime`].
     pub ef_runtime: Option<usize>,
     /// Overrides [`crate::Hnsw::epsilon`].
     pub epsilon: Option<f64>,
-    /// Scan, even if there is a graph.
+    /// Whether the search must scan all vectors, even if there is a graph.
     pub exact: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Neighbor {
     pub document: u32,
-    /// Of its nearest vector.
+    /// The distance from the query to the document's nearest vector.
     pub distance: f64,
 }
 
-/// The caller's `stop` returned true.
+/// The error of a search that was given up because the caller's `stop` returned true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stopped;
 
@@ -67,7 +68,7 @@ impl<'a> Query<'a> {
 }
 
 impl Vectors {
-    /// The `k` nearest documents, ordered by distance and then by number. `stop` is asked whether to
+    /// Returns the `k` nearest documents, ordered by distance and then by number. `stop` is asked whether to
     /// give up, once for every 65,536 components that are compared.
     pub fn nearest(
         &self,
@@ -78,7 +79,8 @@ impl Vectors {
         Search { index: self, query, stop, unchecked: 0 }.run(Goal::Nearest(k))
     }
 
-    /// Like [`Self::nearest`], for the documents at a distance of at most `radius`.
+    /// Searches like [`Self::nearest`], but for the documents at a distance of at most `radius` from the
+    /// query.
     pub fn within(
         &self,
         query: &Query,
@@ -105,7 +107,7 @@ impl Search<'_> {
         Ok(ranking.finish().into_iter().map(neighbor).collect())
     }
 
-    /// The documents that pass the filter, and that the graph either proposes or cannot know.
+    /// Returns the documents that pass the filter, and that the graph either proposes or cannot know.
     fn shortlist(&mut self, goal: Goal) -> Result<RoaringBitmap, Abandoned> {
         let Self { index, query, .. } = *self;
         let may_walk = !query.exact && index.space.is_linkable(query.vector);
@@ -125,7 +127,8 @@ impl Search<'_> {
         Ok(documents)
     }
 
-    /// At least `k` documents that pass the filter, and the distance of the farthest.
+    /// Walks the graph for at least `k` near documents that pass the filter, and returns them with the
+    /// distance of the farthest.
     fn propose_nearest(
         &mut self,
         graph: &Graph,
@@ -179,7 +182,7 @@ impl Search<'_> {
         walk.explore(0, &entries, Ranking::new(ef, radius), &passes)
     }
 
-    /// Ranks these documents, or all.
+    /// Offers the documents of `among`, or all documents, to the ranking with their exact distances.
     fn scan(&mut self, among: Option<&RoaringBitmap>, ranking: &mut Ranking) -> Result<(), Stopped> {
         let documents = &self.index.documents;
         match among {
@@ -216,7 +219,8 @@ impl Search<'_> {
         self.rank(&owners, &batch, &mut distances, ranking)
     }
 
-    /// `owners` names the document of each vector. All vectors of a document are next to each other.
+    /// Computes the distances of a batch of vectors, and offers their documents to the ranking. `owners`
+    /// names the document of each vector. All vectors of a document must be next to each other.
     #[inline(never)]
     fn rank(
         &mut self,

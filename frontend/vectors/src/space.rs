@@ -7,37 +7,40 @@ use crate::element::Element;
 use crate::kernels::{Term, compare, compare_all};
 
 pub const MAX_DIMENSIONS: usize = 32_768;
-/// The allocation in which [`Bytes`] counts its references.
+/// The size in bytes of the allocation in which [`Bytes`] counts its references.
 const COUNTER_BYTES: usize = 32;
-/// Below this, a cosine distance is mostly the rounding error of 32-bit sums.
+/// The cosine distance below which a result is mostly the rounding error of 32-bit sums.
 const COSINE_NOISE: f64 = 4.0 * f32::EPSILON as f64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metric {
-    /// One minus the cosine of the angle. A zero vector is at distance 1 from all.
+    /// The distance is one minus the cosine of the angle between the vectors. A zero vector is at distance 1
+    /// from all vectors.
     Cosine,
     /// The square of the Euclidean distance.
     L2,
-    /// One minus the dot product.
+    /// The distance is one minus the dot product of the vectors.
     InnerProduct,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     pub element: Element,
-    /// From 1 to [`MAX_DIMENSIONS`].
+    /// The number of components of each vector, from 1 to [`MAX_DIMENSIONS`].
     pub dimensions: usize,
     pub metric: Metric,
 }
 
-/// Its components may have any value, including NaN. Clones share them.
+/// A vector with its cached squared norm. The components may have any value, including NaN, and clones share
+/// them.
 #[derive(Clone, Debug)]
 pub struct Vector {
     bytes: Bytes,
     squared_norm: f64,
 }
 
-/// Counts bytes for a blob, and components for a list of numbers.
+/// The error for a vector of the wrong length. Lengths count bytes for a blob, and components for a list of
+/// numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrongLength {
     pub expected: usize,
@@ -49,7 +52,7 @@ impl Space {
         self.dimensions * self.element.size()
     }
 
-    /// Reads little-endian components.
+    /// Parses a vector from a blob of little-endian components.
     pub fn parse(&self, blob: &[u8]) -> Result<Vector, WrongLength> {
         if blob.len() != self.blob_len() {
             return Err(WrongLength { expected: self.blob_len(), actual: blob.len() });
@@ -57,7 +60,7 @@ impl Space {
         Ok(self.vector(blob.to_vec()))
     }
 
-    /// Rounds each number to the space's format.
+    /// Builds a vector from a list of numbers, each rounded to the space's format.
     pub fn convert(&self, numbers: &[f64]) -> Result<Vector, WrongLength> {
         if numbers.len() != self.dimensions {
             return Err(WrongLength { expected: self.dimensions, actual: numbers.len() });
@@ -73,8 +76,8 @@ impl Space {
         Vector { squared_norm: compare(Term::Product, self.element, &blob, &blob), bytes: blob.into() }
     }
 
-    /// Has the precision of `f32`, except for [`Element::Float64`]. A NaN is positive, so
-    /// [`f64::total_cmp`] sorts it last.
+    /// Returns the distance between two vectors. It has the precision of `f32`, except for
+    /// [`Element::Float64`]. A NaN is positive, so [`f64::total_cmp`] sorts it last.
     pub fn distance(&self, a: &Vector, b: &Vector) -> f64 {
         let sum = compare(self.term(), self.element, &a.bytes, &b.bytes);
         self.distance_from_sum(a.squared_norm, b.squared_norm, sum)
@@ -91,7 +94,8 @@ impl Space {
         if self.metric == Metric::L2 { Term::SquaredDifference } else { Term::Product }
     }
 
-    /// `a` and `b` are the squared norms of the vectors.
+    /// Converts a kernel's `sum` over two vectors to their distance. `a` and `b` are the squared norms of the
+    /// vectors.
     #[inline(always)]
     fn distance_from_sum(&self, a: f64, b: f64, sum: f64) -> f64 {
         let distance = match self.metric {
@@ -127,7 +131,8 @@ impl Space {
         vector.squared_norm.is_finite() && (self.metric != Metric::Cosine || vector.squared_norm > 0.0)
     }
 
-    /// No vector that is not linkable is nearer than this to any other.
+    /// Returns a lower bound on the distance between a vector that cannot be linked into the graph and any
+    /// other vector.
     pub(crate) fn least_unlinkable_distance(&self) -> f64 {
         if self.metric == Metric::Cosine { 1.0 } else { f64::NEG_INFINITY }
     }
@@ -142,7 +147,7 @@ impl Space {
         }
     }
 
-    /// What [`Vector::memory`] gives for each of its vectors.
+    /// Returns the heap size in bytes of any vector of this space, as [`Vector::memory`] reports it.
     pub(crate) fn vector_memory(&self) -> usize {
         self.blob_len() + COUNTER_BYTES
     }
@@ -153,7 +158,7 @@ impl Vector {
         &self.bytes
     }
 
-    /// Its bytes on the heap.
+    /// Returns the number of bytes that the vector takes on the heap.
     pub fn memory(&self) -> usize {
         self.bytes.len() + COUNTER_BYTES
     }
@@ -173,7 +178,7 @@ impl std::fmt::Display for WrongLength {
 
 impl std::error::Error for WrongLength {}
 
-/// A document's distance, given those of its vectors.
+/// Returns a document's distance, given those of its vectors.
 pub(crate) fn least(distances: impl Iterator<Item = f64>) -> f64 {
     distances.min_by(f64::total_cmp).expect("a document has a vector")
 }
@@ -185,8 +190,9 @@ fn distances_from_sums(space: Space, from: &Vector, to: &[&Vector], sums: &mut [
     }
 }
 
-/// Given their squares. Takes the root of the product where the range allows: that puts equal vectors at a
-/// distance of exactly 0. Either way only one root depends on `b`, so a vectorized loop takes no more.
+/// Returns the product of two norms, given their squares. It takes the root of the product where the range
+/// allows, which puts equal vectors at a distance of exactly 0. Either way only one root depends on `b`, so a
+/// vectorized loop takes no more.
 #[inline(always)]
 fn product_of_norms(a: f64, b: f64) -> f64 {
     let is_normal = (f64::MIN_POSITIVE..=f64::MAX).contains(&(a * b));

@@ -126,7 +126,8 @@ impl Model {
         }
     }
 
-    /// Of the ten nearest, and of a range that holds as many.
+    /// Asserts a recall of at least 95 %, both for the ten nearest neighbors and for a range that holds as
+    /// many.
     #[track_caller]
     fn assert_recall(&mut self, center: f64, filter: Option<&RoaringBitmap>) {
         let (mut nearest, mut within) = (0, 0);

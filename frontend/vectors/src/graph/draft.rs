@@ -9,7 +9,7 @@ use crate::ranking::Candidate;
 /// A graph as it will be after a step.
 pub(super) struct Draft<'a> {
     graph: &'a Graph,
-    /// The node that comes or goes, and its vector.
+    /// The node that the step adds or removes.
     pub(super) node: u32,
     point: &'a Vector,
     links: BTreeMap<(usize, u32), Targets>,
@@ -40,7 +40,7 @@ impl<'a> Draft<'a> {
         self.graph.space.distance(self.point(a), self.point(b))
     }
 
-    /// The nodes other than `origin`, the nearest to it first.
+    /// Returns the nodes other than `origin`, the nearest to it first.
     pub(super) fn by_distance(&self, origin: u32, nodes: &[u32]) -> Vec<Candidate> {
         let others = nodes.iter().filter(|&&id| id != origin);
         let mut candidates: Vec<_> =
@@ -57,7 +57,8 @@ impl<'a> Draft<'a> {
         targets.iter().any(|&target| unbiased(target, self.distance(candidate.id, target)) < direct)
     }
 
-    /// The nearest candidates that lie in different directions: the paper's algorithm 4.
+    /// Selects up to `limit` of the nearest candidates that lie in different directions from `source`. This
+    /// is algorithm 4 of the HNSW paper.
     pub(super) fn diverse(&self, source: u32, candidates: &[Candidate], limit: usize) -> Targets {
         let mut targets = Targets::new();
         for candidate in candidates {
@@ -74,7 +75,8 @@ impl<'a> Draft<'a> {
         targets
     }
 
-    /// If the source then has too many links, it keeps the diverse ones, which may exclude this one.
+    /// Links `source` to `target` in a layer. If the source then has too many links, it keeps the diverse
+    /// ones, which may exclude the new link.
     pub(super) fn add_link(&mut self, layer: usize, source: u32, target: u32) {
         let limit = self.graph.settings.max_links(layer);
         let mut targets = self.targets(layer, source).clone();
@@ -97,7 +99,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Links to a node from the first of the candidates that has room. False if none has.
+    /// Adds a link to `orphan` from the first of the candidates that has room for one. Returns false if none
+    /// has.
     pub(super) fn adopt(&mut self, layer: usize, orphan: u32, candidates: &[Candidate]) -> bool {
         let source = candidates.iter().filter(|source| source.id != self.node).find(|source| {
             let targets = self.targets(layer, source.id);

@@ -40,7 +40,7 @@ impl Graph {
         1 + (u64::MAX / uniform).ilog(self.settings.m as u64) as usize
     }
 
-    /// The nearest nodes in each of the lowest `layers` layers that exist.
+    /// Returns the nearest nodes in each of the lowest `layers` layers that exist.
     fn candidates(&self, target: &Vector, layers: usize) -> Result<Vec<Vec<Candidate>>, Infallible> {
         let mut walk = Walk { graph: self, target, spend: &mut |_| Ok::<_, Infallible>(()) };
         let entries = walk.descend(layers - 1)?;

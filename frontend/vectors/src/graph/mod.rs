@@ -48,13 +48,14 @@ pub(crate) struct Graph {
     nodes: PagedMap<Arc<Node>>,
     /// The vector of each node. Kept apart, because a search needs nothing else of most nodes that it meets.
     points: PagedMap<Vector>,
-    /// The nodes of each layer. None is empty.
+    /// The nodes of each layer. No layer is empty.
     layers: Vec<RoaringBitmap>,
     /// The numbers of removed nodes. Together with those of `nodes`, they count from 0 without a gap.
     free: RoaringBitmap,
     /// The nodes without owners. Searches pass through them until they are unlinked.
     dead: RoaringBitmap,
-    /// By document: the node of each vector that is linked, in the order of its vectors.
+    /// The graph nodes of each document: one for each of its vectors that is linked, in the order of those
+    /// vectors.
     linked: PagedMap<SmallVec<[u32; 4]>>,
     /// The documents with a linkable vector that is not linked yet.
     pub(crate) pending: RoaringBitmap,
@@ -69,22 +70,22 @@ pub(crate) struct Graph {
 #[derive(Clone)]
 #[repr(C)]
 struct Node {
-    /// Gives the address of its first byte, for prefetching.
+    /// An empty marker that gives the address of the node's first byte, for prefetching.
     start: [u8; 0],
     owners: Owners,
-    /// By layer.
+    /// The node's links, indexed by layer.
     links: SmallVec<[Links; 1]>,
 }
 
 #[derive(Clone, Default)]
 struct Links {
-    /// Distinct other nodes of the layer, at most [`Hnsw::max_links`].
+    /// The nodes that this node links to: distinct other nodes of the layer, at most [`Hnsw::max_links`].
     outgoing: Targets,
     /// Exactly the nodes that have this one in `outgoing`.
     incoming: Vec<u32>,
 }
 
-/// Needs no allocation with the default `m`.
+/// The list of the nodes that one node links to in a layer. It needs no allocation with the default `m`.
 type Targets = SmallVec<[u32; INLINE_LINKS]>;
 const INLINE_LINKS: usize = 32;
 
@@ -145,7 +146,7 @@ impl Graph {
         (self.pending.len() + self.dead.len()) as usize
     }
 
-    /// The bytes that it needs once all `stored` vectors are linked, plus those of dead nodes.
+    /// Returns the bytes that the graph needs once all `stored` vectors are linked, plus those of dead nodes.
     pub(crate) fn memory(&self, stored: usize) -> usize {
         /// A node's entries in the tables, its reference counts, and its share of the upper layers.
         const OVERHEAD: usize = 128;
@@ -168,7 +169,7 @@ impl Graph {
         }
     }
 
-    /// Notes a new document.
+    /// Registers a new document, and marks it as pending or unlinkable according to its vectors.
     pub(crate) fn enqueue(&mut self, document: u32, vectors: &[Vector]) {
         self.linked.insert(document, SmallVec::new());
         for vector in vectors {
@@ -189,7 +190,8 @@ impl Graph {
         }
     }
 
-    /// Dead nodes go first: that frees memory, and no new node spends its links on them.
+    /// Plans the next change to the graph, if there is a backlog. Dead nodes go first: that frees memory, and
+    /// no new node spends its links on them.
     pub(crate) fn plan(&self, documents: &Documents) -> Option<Step> {
         if let Some(node) = self.dead.min() {
             return Some(self.plan_unlink(node));
@@ -234,13 +236,13 @@ impl Graph {
         }
     }
 
-    /// The document's first vector that waits to be linked.
+    /// Returns the document's first vector that waits to be linked.
     fn next_vector<'a>(&self, document: u32, documents: &'a Documents) -> Option<&'a Vector> {
         let vector = documents.get(document)?.get(self.linked[document].len())?;
         self.space.is_linkable(vector).then_some(vector)
     }
 
-    /// One more than the largest number that a node has had.
+    /// Returns an upper bound on node numbers: one more than the largest number that a node has had.
     fn number_limit(&self) -> u32 {
         self.nodes.len() as u32 + self.free.len() as u32
     }

@@ -26,7 +26,7 @@ impl Owners {
         }
     }
 
-    /// Those that pass the filter, in ascending order.
+    /// Iterates in ascending order over the documents that own the node's vector and pass the filter.
     pub(crate) fn among(&self, filter: Option<&RoaringBitmap>) -> impl Iterator<Item = u32> {
         let (one, many) = match self {
             Self::None => (None, None),

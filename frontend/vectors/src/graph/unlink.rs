@@ -7,7 +7,8 @@
 use super::draft::Draft;
 use super::{Action, Graph, Links, Step};
 
-/// Bounds a step, in each layer, since any number of nodes may link to one.
+/// The maximum number of links that one step repairs in each layer. A limit is needed because any number of
+/// nodes may link to a dead one.
 const REPAIRS_PER_STEP: usize = 48;
 
 /// A flood fill among the dead node's neighbors.

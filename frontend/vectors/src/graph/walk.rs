@@ -10,15 +10,16 @@ use crate::ranking::{Candidate, Ranking};
 pub(crate) struct Walk<'a, E> {
     pub(crate) graph: &'a Graph,
     pub(crate) target: &'a Vector,
-    /// Is told how many vectors are about to be compared. Its error ends the walk.
+    /// The callback that is told how many vectors are about to be compared. Its error ends the walk.
     pub(crate) spend: &'a mut dyn FnMut(usize) -> Result<(), E>,
 }
 
-/// One bit for each node.
+/// The set of nodes that a walk has visited, with one bit for each node.
 struct Visited(Vec<u64>);
 
 impl<E> Walk<'_, E> {
-    /// Crosses the layers above this one, and returns where to enter it. Empty if the graph is.
+    /// Searches the layers above `layer`, and returns the nodes at which to enter it. The result is empty if
+    /// the graph is.
     pub(crate) fn descend(&mut self, layer: usize) -> Result<Vec<Candidate>, E> {
         let Graph { space, layers, points, .. } = self.graph;
         let Some(id) = layers.last().and_then(|top| top.min()) else { return Ok(Vec::new()) };
@@ -76,7 +77,8 @@ impl Visited {
         Self(vec![0; limit.div_ceil(64) as usize])
     }
 
-    /// Replaces `new` by those of the nodes that are new. A branch on that would often be mispredicted.
+    /// Marks `nodes` as visited, and replaces `new` by those that had not been visited. It avoids a branch on
+    /// that, which would often be mispredicted.
     fn insert_all(&mut self, nodes: &[u32], new: &mut Vec<u32>) {
         new.resize(nodes.len(), 0);
         let mut count = 0;
