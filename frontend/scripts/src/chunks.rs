@@ -10,18 +10,19 @@ use hashbrown::HashMap;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, RegistryKey};
 
-/// The longest code that a trial parses.
+/// The length in bytes of the longest code that a trial run compiles.
 pub(crate) const TRIAL_CODE_BYTES_MAX: usize = 16 * 1024;
-/// Loading this much takes a few milliseconds, once per sandbox.
+/// The size in bytes of the largest bytecode that is kept. Loading this much takes a few milliseconds, once
+/// per sandbox.
 const BYTECODE_BYTES_MAX: usize = 1024 * 1024;
-/// Compiled scripts and libraries that a sandbox keeps.
+/// The maximum number of compiled scripts and libraries that a sandbox keeps.
 const CHUNKS_MAX: usize = 1_000;
 
 /// The bytecode of a long script or library. It only ever comes from our own compiler.
 #[derive(Clone, Debug, Default, Eq)]
 pub(crate) struct Bytecode(OnceLock<Bytes>);
 
-/// A cache does not make its owners differ.
+/// All bytecode caches compare equal, so that the cache does not affect the equality of its owners.
 impl PartialEq for Bytecode {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -31,7 +32,7 @@ impl PartialEq for Bytecode {
 pub(crate) struct Source<'a> {
     /// The SHA-1 of the whole text.
     pub(crate) sha: &'a str,
-    /// The name in error messages.
+    /// The name that error messages give the code.
     pub(crate) name: &'static str,
     pub(crate) code: &'a [u8],
     pub(crate) bytecode: &'a Bytecode,
@@ -58,7 +59,7 @@ impl From<mlua::Error> for CompileError {
 pub(crate) struct Chunks(HashMap<String, RegistryKey>);
 
 impl Chunks {
-    /// Compiles the code, unless it is cached.
+    /// Returns the compiled function of `source`, and compiles the code unless it is cached.
     pub(crate) fn get(
         &mut self,
         lua: &Lua,
@@ -90,7 +91,7 @@ impl Chunks {
     }
 }
 
-/// Empty if the bytecode is too large.
+/// Returns the bytecode of a compiled chunk, or no bytes if it is larger than `BYTECODE_BYTES_MAX`.
 fn dump(chunk: &Function) -> Bytes {
     let bytecode = chunk.dump(false);
     if bytecode.len() <= BYTECODE_BYTES_MAX { Bytes::copy_from_slice(&bytecode) } else { Bytes::new() }

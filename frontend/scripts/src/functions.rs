@@ -15,7 +15,7 @@ use crate::run::with_run;
 use crate::sandbox::{Outcome, Sandbox};
 use crate::script::Flags;
 
-/// Functions of one library.
+/// The maximum number of functions in one library.
 const FUNCTIONS_MAX: usize = 1_000;
 
 const WRONG_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
@@ -32,9 +32,9 @@ pub struct FunctionInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Library {
     pub name: String,
-    /// The whole text, with its first line.
+    /// The library's whole source text, including its first line.
     pub text: Bytes,
-    /// By name.
+    /// The functions that the library registers, sorted by name.
     pub functions: Vec<FunctionInfo>,
     sha: String,
     code_at: usize,
@@ -42,7 +42,8 @@ pub struct Library {
 }
 
 impl Library {
-    /// Without functions: only running the code tells them.
+    /// Creates a library with an empty list of functions, because only running its code reveals them. The
+    /// code begins at byte `code_at` of `text`.
     pub(crate) fn new(name: String, text: Bytes, code_at: usize) -> Self {
         let sha = sha1_smol::Sha1::from(&text).digest().to_string();
         Self { name, text, functions: Vec::new(), sha, code_at, bytecode: Bytecode::default() }
@@ -58,7 +59,7 @@ impl Library {
     }
 }
 
-/// The first line of a library.
+/// The parsed first line of a library: its name, and the offset at which the code begins.
 struct Head {
     name: String,
     code_at: usize,
@@ -205,7 +206,8 @@ fn register(args: &Args<'_>) -> Result<(), Raise> {
     })?
 }
 
-/// Letters, digits and underscores.
+/// Returns whether `name` is valid for a library or function: one or more ASCII letters, digits and
+/// underscores.
 pub(crate) fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
 }

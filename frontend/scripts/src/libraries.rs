@@ -1,4 +1,4 @@
-//! All libraries together: no two functions have the same name.
+//! The set of all loaded function libraries, in which no two functions have the same name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,18 +8,18 @@ use tercet_commands::glob::glob_match;
 
 use crate::functions::{FunctionInfo, Library};
 
-/// By name.
+/// The loaded function libraries, keyed by their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Libraries(BTreeMap<String, Arc<Library>>);
 
 /// The way FUNCTION RESTORE treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestorePolicy {
-    /// Deletes them all.
+    /// All existing libraries are deleted before the restore.
     Flush,
-    /// Keeps them; the same name again is an error.
+    /// Existing libraries are kept, and restoring one of the same name is an error.
     Append,
-    /// Keeps those of other names.
+    /// A restored library replaces an existing one of the same name. The others are kept.
     Replace,
 }
 
@@ -32,7 +32,7 @@ impl Libraries {
         self.0.is_empty()
     }
 
-    /// The library and what it says of the function.
+    /// Looks a function up by name, and returns its library and its description.
     pub fn find(&self, function: &str) -> Option<(&Arc<Library>, &FunctionInfo)> {
         self.0.values().find_map(|library| {
             let at = library.functions.binary_search_by(|info| info.name.as_str().cmp(function)).ok()?;
@@ -40,7 +40,8 @@ impl Libraries {
         })
     }
 
-    /// Errors are Redis's texts, with their prefix.
+    /// Adds a library, which may replace one of the same name only if `replace` is set. It fails if another
+    /// library has one of its functions. Errors are Redis's texts, with their prefix.
     pub fn add(&mut self, library: Library, replace: bool) -> Result<(), String> {
         if self.0.contains_key(&library.name) && !replace {
             return Err(format!("ERR Library '{}' already exists", library.name));
@@ -54,12 +55,12 @@ impl Libraries {
         Ok(())
     }
 
-    /// Whether it was there.
+    /// Deletes the library `name`, and returns whether it existed.
     pub fn delete(&mut self, name: &str) -> bool {
         self.0.remove(name).is_some()
     }
 
-    /// All or none.
+    /// Adds the libraries under the given policy. The change is atomic: after an error, nothing has changed.
     pub fn restore(&mut self, libraries: Vec<Library>, policy: RestorePolicy) -> Result<(), String> {
         let mut restored = if policy == RestorePolicy::Flush { Self::default() } else { self.clone() };
         if policy == RestorePolicy::Replace {
@@ -75,7 +76,7 @@ impl Libraries {
         Ok(())
     }
 
-    /// The reply to FUNCTION LIST for libraries whose names match.
+    /// Returns the reply to FUNCTION LIST for libraries whose names match.
     pub fn list(&self, pattern: Option<&[u8]>, with_code: bool) -> Reply {
         let matches = |library: &&Arc<Library>| {
             pattern.is_none_or(|pattern| glob_match(pattern, library.name.as_bytes(), true))

@@ -5,10 +5,11 @@ use tercet_commands::Reply;
 
 use crate::sandbox::{Limits, Outcome, Sandbox};
 
-/// More than this many are not kept. To make one costs about as much as ten short scripts.
+/// The maximum number of idle sandboxes that are kept. Making one costs about as much as ten short scripts.
 const IDLE_MAX: usize = 16;
 
-/// See the module. As many as are asked for at a time run side by side.
+/// A pool of sandboxes that wait for their next script. It makes new ones on demand, so any number of scripts
+/// can run side by side.
 pub struct Pool {
     idle: Mutex<Vec<Sandbox>>,
     limits: Limits,
@@ -19,7 +20,8 @@ impl Pool {
         Self { idle: Mutex::default(), limits }
     }
 
-    /// Lends a sandbox. The error is one of memory, as a reply.
+    /// Calls `run` with an idle or new sandbox. If there is no memory to make one, it returns that error as a
+    /// reply.
     pub fn lend<T>(&self, run: impl FnOnce(&mut Sandbox) -> T) -> Result<T, Outcome> {
         let idle = self.idle.lock().pop();
         let mut sandbox = match idle {

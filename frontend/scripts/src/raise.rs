@@ -7,21 +7,23 @@ use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
 use crate::run::void_trial;
 
-/// Chunks of ours, which are no place where a script went wrong.
+/// The chunk name of the sandbox's own Lua code. Errors never name such a chunk as the place where a script
+/// went wrong.
 pub(crate) const OWN_CHUNK: &str = "=sandbox";
 
-/// Why a function gave no result.
+/// An error that a library function raises in the script that called it.
 #[derive(Debug)]
 pub(crate) enum Raise {
-    /// As `luaL_error` throws: a text, preceded by the place of the call.
+    /// An error message that is prefixed with the place of the call, as `luaL_error` throws it.
     Text(String),
-    /// As `luaL_argerror` throws: which argument is wrong, from 1, and why.
+    /// A bad argument, as `luaL_argerror` reports it: the argument's position, counted from 1, and the
+    /// reason.
     Argument(usize, String),
-    /// As Redis's own functions throw: a table with this text as `err`.
+    /// An error reply, which is thrown as a table with this text as `err`, as Redis's own functions do.
     Reply(String),
     /// The value that a function of the script threw, unchanged.
     Value(Value),
-    /// Out of memory, or the script is to end.
+    /// An error of Lua itself: memory has run out, or the script is being stopped.
     Lua(Error),
 }
 
@@ -50,7 +52,7 @@ impl Raise {
     }
 }
 
-/// The contents of the userdata.
+/// A thrown error, as it is kept inside a Lua userdata.
 #[derive(Debug, thiserror::Error)]
 enum Thrown {
     #[error("{0}")]
@@ -61,7 +63,7 @@ enum Thrown {
     Value(Value),
 }
 
-/// The error value as Lua's own functions would have thrown it.
+/// Returns the error value as Lua's own functions would have thrown it.
 pub(crate) fn thrown(lua: &Lua, value: Value) -> mlua::Result<Value> {
     if value.as_string().is_some_and(|text| text.as_bytes().ends_with(b"not enough memory")) {
         void_trial(lua);
@@ -80,14 +82,15 @@ pub(crate) fn thrown(lua: &Lua, value: Value) -> mlua::Result<Value> {
     }
 }
 
-/// How an error reply looks to a script.
+/// Builds the table `{err = text}`, by which a script sees an error reply.
 pub(crate) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Value> {
     let table = lua.create_table_with_capacity(0, 1)?;
     table.raw_set("err", text)?;
     Ok(Value::Table(table))
 }
 
-/// `user_script:3: `, the place of the running function's call.
+/// Returns the place of the running function's call as the prefix of an error message, such as
+/// `user_script:3: `.
 fn caller(lua: &Lua) -> String {
     let place = lua.inspect_stack(1, |frame| {
         let source = frame.source();
@@ -110,7 +113,7 @@ fn bad_argument(lua: &Lua, at: usize, why: &str) -> String {
     }
 }
 
-/// A function for scripts.
+/// Wraps a Rust closure as a function that scripts can call, and converts its errors to Lua errors.
 pub(crate) fn function<R: IntoLuaMulti>(
     lua: &Lua,
     run: impl Fn(&Args<'_>) -> Result<R, Raise> + Send + 'static,
@@ -120,7 +123,8 @@ pub(crate) fn function<R: IntoLuaMulti>(
     })
 }
 
-/// Arguments, counted from 1 as in error texts, and converted as by the functions `luaL_check…`.
+/// The arguments of a library function. They are counted from 1, as in error texts, and converted as by the
+/// functions `luaL_check…`.
 pub(crate) struct Args<'a> {
     pub(crate) lua: &'a Lua,
     pub(crate) values: Vec<Value>,
@@ -140,7 +144,7 @@ impl Args<'_> {
         Raise::Argument(at, format!("{expected} expected, got {got}"))
     }
 
-    /// A string, or a number as text.
+    /// Returns argument `at` as a string. A number is converted to text, and any other type is an error.
     pub(crate) fn string(&self, at: usize) -> Result<LuaString, Raise> {
         match self.get(at) {
             Value::String(text) => Ok(text.clone()),
@@ -151,7 +155,7 @@ impl Args<'_> {
         }
     }
 
-    /// A number, or a string that is one.
+    /// Returns argument `at` as a number. A numeric string is converted, and any other value is an error.
     pub(crate) fn number(&self, at: usize) -> Result<f64, Raise> {
         match self.get(at) {
             Value::Integer(n) => Ok(*n as f64),
@@ -163,7 +167,7 @@ impl Args<'_> {
         }
     }
 
-    /// A number without its fraction.
+    /// Returns argument `at` as a number with its fraction cut off.
     pub(crate) fn integer(&self, at: usize) -> Result<i64, Raise> {
         self.number(at).map(|n| n as i64)
     }
@@ -173,7 +177,7 @@ impl Args<'_> {
     }
 }
 
-/// A number; no string is one here.
+/// Returns the value if it is a Lua number. Numeric strings are not converted.
 pub(crate) fn number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(n) => Some(*n as f64),
@@ -182,7 +186,7 @@ pub(crate) fn number(value: &Value) -> Option<f64> {
     }
 }
 
-/// As Lua's `type` says it.
+/// Returns the name that Lua's function `type` gives for `value`.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",

@@ -1,4 +1,4 @@
-//! Between replies and Lua values, by Redis's rules.
+//! Converts replies to Lua values and back, by Redis's rules.
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
@@ -8,13 +8,14 @@ use crate::raise::{error_table, number};
 use crate::run::check;
 use crate::tables;
 
-/// Nested tables in what a script answers.
+/// The maximum nesting depth of the tables in a script's result.
 const DEPTH_MAX: usize = 128;
 const VALUES_PER_CHECK: usize = 1_000;
-/// A value's overhead beside its bytes.
+/// The number of bytes that each value is charged in addition to its content.
 const VALUE_BYTES: usize = 48;
 
-/// A command's reply as the script sees it, in the words of RESP2 or 3.
+/// Converts a command's reply to the Lua value that the script sees, by the rules of RESP version `resp` (2
+/// or 3).
 pub(crate) fn to_lua(lua: &Lua, reply: Reply, resp: u8) -> mlua::Result<Value> {
     let is_old = resp == 2;
     Ok(match reply {
@@ -63,7 +64,8 @@ pub(crate) fn to_lua(lua: &Lua, reply: Reply, resp: u8) -> mlua::Result<Value> {
     })
 }
 
-/// An error text starts with a code.
+/// Makes an error text start with an error code. A text of a single word has none, so `ERR` is put in front
+/// of it.
 pub(crate) fn with_code(text: &str) -> String {
     if text.contains(' ') { text.to_owned() } else { format!("ERR {text}") }
 }
@@ -88,7 +90,8 @@ fn array(lua: &Lua, items: impl IntoIterator<Item = Reply>, resp: u8) -> mlua::R
     Ok(Value::Table(table))
 }
 
-/// No table takes null as a key; there is no such reply.
+/// Sets `table[key]` to `value`, but skips a nil key, which no Lua table accepts. Commands give no replies
+/// with such keys.
 fn set_at(table: &Table, key: Value, value: Value) -> mlua::Result<()> {
     if key.is_nil() { Ok(()) } else { table.raw_set(key, value) }
 }
@@ -125,7 +128,7 @@ pub(crate) struct FromLua<'a> {
     fields: &'a Fields,
     /// The version that the script chose by `redis.setresp`.
     resp: u8,
-    /// Bytes that may still come.
+    /// The number of bytes that the reply may still grow by.
     left: usize,
     count: usize,
 }
@@ -155,7 +158,8 @@ impl<'a> FromLua<'a> {
         Ok(Bytes::copy_from_slice(&text))
     }
 
-    /// For lines: without line ends.
+    /// Converts a Lua string to the text of a one-line reply, with spaces in place of line ends, and charges
+    /// its length to the reply's limit.
     fn line(&mut self, text: &LuaString) -> mlua::Result<String> {
         self.spend(text.as_bytes().len())?;
         Ok(text.to_string_lossy().replace(['\r', '\n'], " "))
@@ -221,7 +225,8 @@ impl<'a> FromLua<'a> {
     }
 }
 
-/// As C converts on the usual machines: what does not fit becomes the lowest number.
+/// Truncates a Lua number to an integer as C does on the usual machines: NaN and numbers out of range become
+/// `i64::MIN`.
 fn truncated(n: f64) -> i64 {
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
     if (-LIMIT..LIMIT).contains(&n) { n as i64 } else { i64::MIN }

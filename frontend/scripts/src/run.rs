@@ -18,10 +18,11 @@ use super::sandbox::Limits;
 const INSTRUCTIONS_PER_CHECK: u32 = 2_000;
 const INSTRUCTIONS_PER_CHECK_IN_TRIAL: u32 = 500;
 
-/// Lies in the app data of the Lua state while a script runs.
+/// The state of one run of a script. It is kept in the app data of the Lua state while the script runs.
 pub(crate) struct Run {
     pub(crate) host: Arc<Mutex<dyn Host>>,
-    /// 2 or 3: how replies of commands look to the script (`redis.setresp`).
+    /// The RESP version, 2 or 3, in which the script sees the replies of commands. `redis.setresp` changes
+    /// it.
     pub(crate) resp: u8,
     pub(crate) random: Rand48,
     pub(crate) json: JsonOptions,
@@ -40,14 +41,15 @@ impl Run {
     }
 }
 
-/// Does something with the run. Nothing in `f` may call Lua functions.
+/// Calls `f` with the state of the current run, and fails if no script is running. `f` must not call Lua
+/// functions.
 pub(crate) fn with_run<R>(lua: &Lua, f: impl FnOnce(&mut Run) -> R) -> Result<R, Raise> {
     let mut run = lua.app_data_mut::<Run>().ok_or_else(|| Raise::text("no script runs"))?;
     Ok(f(&mut run))
 }
 
-/// To be asked before a function makes a text of this length: Lua counts it only when it is
-/// finished.
+/// Fails if a text of `len` bytes would exceed the run's memory limit. A function must call this before it
+/// builds a text, because Lua counts the text's memory only when it is finished.
 pub(crate) fn check_text(lua: &Lua, len: usize) -> Result<(), Raise> {
     let max = with_run(lua, |run| run.limits.memory_bytes_max)?;
     if len <= max {
@@ -64,7 +66,7 @@ pub(crate) fn void_trial(lua: &Lua) {
     }
 }
 
-/// Sees to it that long computations are interrupted, in coroutines too: they inherit the hook.
+/// Installs the hook that checks for cancellation during long computations. Coroutines inherit the hook.
 pub(crate) fn watch(lua: &Lua, limits: Limits) -> mlua::Result<()> {
     let instructions = if limits.is_trial { INSTRUCTIONS_PER_CHECK_IN_TRIAL } else { INSTRUCTIONS_PER_CHECK };
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), look)
@@ -77,7 +79,7 @@ fn look(lua: &Lua, _: &Debug<'_>) -> mlua::Result<VmState> {
     }
 }
 
-/// Fails where the script is to end; functions that may compute for long ask this from time to
+/// Fails if the script is to be stopped. Library functions that may compute for long call this from time to
 /// time.
 pub(crate) fn check(lua: &Lua) -> mlua::Result<()> {
     let is_stopped = lua.app_data_mut::<Run>().is_some_and(|mut run| {
@@ -104,8 +106,8 @@ pub(crate) fn stop(lua: &Lua, why: Stop) -> mlua::Result<()> {
     unwind(lua)
 }
 
-/// From here on every single instruction fails, so that no `pcall` around the current one helps.
-/// Callers of a coroutine keep their own count until it is up; then the same happens to them.
+/// Makes every further instruction of the script fail, so that no enclosing `pcall` can keep it running. The
+/// callers of a coroutine keep their own instruction count until it is up; then the same happens to them.
 fn unwind(lua: &Lua) -> mlua::Result<()> {
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(1), look)
 }

@@ -17,23 +17,23 @@ use crate::run::{Run, void_trial, watch, with_run};
 use crate::script::Script;
 use crate::tables;
 
-/// Garbage that is left to Lua's own collector between runs.
+/// The memory in bytes up to which a sandbox's garbage is left to Lua's own collector between runs.
 const IDLE_MEMORY_MAX: usize = 8 * 1024 * 1024;
 
 /// The limits on a script.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The most that it holds in Lua at a time. At least as much again may be in its reply and in texts
-    /// that a function makes.
+    /// The maximum number of bytes that a script holds in Lua at a time. At least as much again may be in its
+    /// reply and in texts that a function makes.
     pub memory_bytes_max: usize,
-    /// Running out of memory ends the run with [`Stop::Outgrown`] instead of raising an error that
-    /// the script could catch, and the host is asked more often whether to go on.
+    /// Whether this is a trial run. Running out of memory then ends the run with [`Stop::Outgrown`] instead
+    /// of raising an error that the script could catch, and the host is asked more often whether to go on.
     pub is_trial: bool,
 }
 
 impl Limits {
-    /// For a first try on a thread that must not be held up. A single instruction or library call
-    /// cannot be interrupted, so it is the lack of memory that keeps each of them short.
+    /// The limits for a script's first try, on a thread that must not be held up. A single instruction or
+    /// library call cannot be interrupted, so the small memory limit is what keeps each of them short.
     pub const TRIAL: Self = Self { memory_bytes_max: 1024 * 1024, is_trial: true };
 }
 
@@ -50,7 +50,8 @@ pub enum Outcome {
     Stopped(Stop),
 }
 
-/// See the module. Nothing of a run is left for the next one but compiled code.
+/// A Lua state that runs one script after the other. Nothing of a run is left for the next one but compiled
+/// code.
 pub struct Sandbox {
     lua: Lua,
     eval: Function,
@@ -101,7 +102,7 @@ impl Sandbox {
         Ok(Self { lua, eval, load_library, call_function, chunks, fields, limits, is_spent: false })
     }
 
-    /// Whether it is to be thrown away, because it holds too much memory between runs.
+    /// Returns whether the sandbox must be discarded, because it holds too much memory between runs.
     pub fn is_spent(&self) -> bool {
         self.is_spent
     }
@@ -115,7 +116,7 @@ impl Sandbox {
         self.chunks.get(&self.lua, source, self.limits.is_trial)
     }
 
-    /// The functions registered by the library that was just loaded. It can register no more.
+    /// Returns the functions registered by the library that was just loaded. It can register no more.
     pub(crate) fn registered(&self) -> Vec<Registered> {
         self.lua.app_data_mut::<Run>().and_then(|mut run| run.functions.take()).unwrap_or_default()
     }
@@ -143,8 +144,8 @@ impl Sandbox {
         tables::arguments(&self.lua, words)
     }
 
-    /// Carries out `start`, whose answer is true with a value, or false with what [`explain`] says
-    /// of an error.
+    /// Performs one run by calling `start`, and converts its result to an outcome. `start` returns true with
+    /// the script's value, or false with the description of an error that [`explain`] has made.
     pub(crate) fn run(
         &mut self,
         name: &str,
@@ -179,7 +180,7 @@ impl Sandbox {
         }))
     }
 
-    /// An error in Redis's words.
+    /// Formats an error that the script `name` has thrown, with the wording that Redis uses.
     fn describe(&self, error: &Value, name: &str) -> String {
         let Value::Table(error) = error else {
             // Lua could not even explain it: out of memory, mostly.
@@ -195,7 +196,8 @@ impl Sandbox {
         }
     }
 
-    /// Garbage is cheaper to collect now and then than after each run.
+    /// Collects garbage after a run if the sandbox holds too much memory, which is cheaper than collecting
+    /// after each run. If too much remains, the sandbox is marked as spent.
     fn settle(&mut self) {
         if self.lua.used_memory() > IDLE_MEMORY_MAX {
             self.is_spent |=
@@ -208,7 +210,8 @@ fn not_compiled(error: CompileError) -> String {
     format!("ERR Error compiling script (new function): {error}")
 }
 
-/// Told of an uncaught error where it happens: its text, and the place in the script.
+/// Handles an uncaught error at the point where it is thrown, and returns a table with its text and its place
+/// in the script.
 fn explain(lua: &Lua, error: Value) -> mlua::Result<Table> {
     let error = thrown(lua, error)?;
     let explained = lua.create_table()?;

@@ -4,15 +4,17 @@ use bytes::Bytes;
 
 use crate::chunks::{Bytecode, Source};
 
-/// A script by its text.
+/// A Lua script: its text, the SHA-1 that names it, and the flags of its first line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
-    /// Of the whole text, in lower-case hexadecimal digits: the name of the script.
+    /// The SHA-1 of the whole text, in lower-case hexadecimal digits. Clients use it as the script's name.
     pub sha: String,
     pub text: Bytes,
-    /// `None` without a `#!` line: the script may do what its command may.
+    /// The flags of the script's `#!` line. Without that line they are `None`, and the script may do anything
+    /// that its command may.
     pub flags: Option<Flags>,
-    /// Where the code starts: at the end of the `#!` line, so that lines keep their numbers.
+    /// The byte offset in `text` at which the Lua code starts. It is the end of the `#!` line, so that lines
+    /// keep their numbers.
     code_at: usize,
     bytecode: Bytecode,
 }
@@ -57,7 +59,8 @@ impl Flags {
 }
 
 impl Script {
-    /// The error is Redis's text for a wrong `#!` line, with its prefix.
+    /// Creates a script from its text, and parses its `#!` line. The error is Redis's text for a wrong `#!`
+    /// line, with its prefix.
     pub fn new(text: Bytes) -> Result<Self, String> {
         let sha = sha1_smol::Sha1::from(&text).digest().to_string();
         if !text.starts_with(b"#!") {

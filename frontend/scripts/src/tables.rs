@@ -7,11 +7,11 @@
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 
-/// Larger tables are filled under the limit.
+/// The number of entries above which a table is filled under Lua's memory limit.
 const ENTRIES_MAX: usize = 256;
 const TEXT_BYTES_MAX: usize = 64 * 1024;
 
-/// An array of strings. No Lua function may be running: making a string can call a finalizer, which
+/// Builds a Lua array of strings. No Lua function may be running: making a string can call a finalizer, which
 /// raises an error if the stack is full.
 pub(crate) fn arguments(lua: &Lua, words: &[Bytes]) -> mlua::Result<Table> {
     let is_small =

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use support::{eval, sandbox};
 use tercet_scripts::{Outcome, Script, Stop};
 
-/// Whatever a script catches, and whatever its time goes into.
+/// A script is stopped whichever errors it catches, and wherever it spends its time.
 #[test]
 fn endless_scripts_are_stopped() {
     for script in [

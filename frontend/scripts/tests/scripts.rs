@@ -19,9 +19,9 @@ fn replies_are_those_of_redis() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// One run's changes are gone in the next.
+/// The changes that one run makes to Lua's state are gone in the next run.
 #[test]
-fn nothing_lasts() {
+fn no_state_outlasts_a_run() {
     let mut sandbox = sandbox();
     for (script, expected) in [
         ("rawset(string, 'x', 1) return string.x", "-ERR Attempt to modify a readonly table @1"),

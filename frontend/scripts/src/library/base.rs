@@ -1,4 +1,4 @@
-//! Lua's basic functions in a form that gives no way out, and `os.clock`.
+//! Lua's basic functions in a form that lets no script escape the sandbox, and `os.clock`.
 
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, Table, Value};
@@ -7,11 +7,11 @@ use crate::chunks::TRIAL_CODE_BYTES_MAX;
 use crate::raise::{Args, Raise, function, thrown, type_name};
 use crate::run::{check, void_trial, with_run};
 
-/// As in `sandbox.lua`.
+/// The text that `getmetatable` shows for a hidden metatable. It must equal `HIDDEN` in `sandbox.lua`.
 const HIDDEN: &str = "hidden";
 const READ_ONLY: &str = "Attempt to modify a readonly table";
 
-/// The most that `load` may gather from its function.
+/// The maximum number of bytes of source text that `load` may gather from its reader function.
 const CHUNK_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(crate) fn register(lua: &Lua, native: &Table) -> mlua::Result<()> {
@@ -96,7 +96,8 @@ fn call(lua: &Lua, function: &Function) -> Result<Value, Raise> {
     if is_fine { Ok(value) } else { Err(Raise::Value(value)) }
 }
 
-/// Nothing that would last beyond the run can be set.
+/// Implements Lua's `collectgarbage` for scripts. Only `count` and `collect` have an effect, so that a script
+/// cannot change a setting that outlasts its run.
 fn collect_garbage(args: &Args<'_>) -> Result<Value, Raise> {
     let what = if args.len() == 0 { "collect".to_owned() } else { args.string(1)?.to_string_lossy() };
     match what.as_str() {

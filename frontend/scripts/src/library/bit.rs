@@ -4,7 +4,7 @@ use mlua::{Lua, Table};
 
 use crate::raise::{Args, Raise, function};
 
-/// Numbers wrap around, and halves go to the even neighbour.
+/// Converts argument `at` to 32 bits. Numbers wrap around, and halves are rounded to the even neighbour.
 fn bits(args: &Args<'_>, at: usize) -> Result<u32, Raise> {
     const SHIFT: f64 = 6_755_399_441_055_744.0; // 2^52 + 2^51: moves the whole part into the lowest bits.
     Ok((args.number(at)? + SHIFT).to_bits() as u32)
@@ -40,8 +40,8 @@ pub(crate) fn table(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// The lowest digits, eight unless told otherwise; upper case where the number of digits is
-/// negative.
+/// Implements `bit.tohex`, which returns a number's lowest hexadecimal digits: eight unless the second
+/// argument gives a count, and in upper case if that count is negative.
 fn to_hex(args: &Args<'_>) -> Result<String, Raise> {
     let value = bits(args, 1)?;
     let digits = if args.len() < 2 { 8 } else { bits(args, 2)?.cast_signed() };

@@ -6,11 +6,12 @@ use crate::raise::{Args, Raise, function};
 use crate::run::{check, check_text};
 use crate::tables;
 
-/// Deeper tables are written as nil. Circles end there.
+/// The maximum nesting depth of the tables that are encoded. Deeper tables are written as nil, which also
+/// ends cycles.
 const ENCODE_DEPTH_MAX: usize = 16;
-/// Nested collections that are read.
+/// The maximum nesting depth of the collections that are decoded.
 const DECODE_DEPTH_MAX: usize = 1_000;
-/// As much as fits on Lua's stack with some room.
+/// The maximum number of values that one call returns. That many fit on Lua's stack with some room to spare.
 const RESULTS_MAX: usize = 7_999;
 const VALUES_PER_CHECK: usize = 1_000;
 
@@ -69,8 +70,9 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// A length: in the first byte below `short`, else behind one of three codes for 1, 2 and 4
-    /// bytes (the first may be 0: there is none).
+    /// Writes the header for a length. A length below `short` is added to `base` in one byte. Any other
+    /// follows one of the three `codes`, for 1, 2 and 4 bytes; a first code of 0 means that there is no
+    /// 1-byte form.
     fn head(&mut self, len: usize, short: usize, base: u8, codes: &[u8; 3]) {
         let len_4 = u32::try_from(len).unwrap_or(u32::MAX);
         match len {
@@ -142,7 +144,9 @@ impl Writer<'_> {
     }
 }
 
-/// All values, or as many as asked for behind the offset to go on from; that is -1 at the end.
+/// Decodes MessagePack from `offset` on. Without `limit` it returns all values. With one, it returns the
+/// offset to go on from (-1 at the end), followed by up to that many values.
+/// A limit and an offset that are both 0 count as no limit.
 fn unpack(args: &Args<'_>, limit: Option<i64>, offset: i64) -> Result<MultiValue, Raise> {
     let data = args.string(1)?;
     let data = data.as_bytes();
@@ -193,7 +197,7 @@ enum Item {
 struct Open {
     table: Table,
     left: usize,
-    /// The next index of an array; a map has the key of the value that comes.
+    /// The place of the collection's next value: the next index of an array, or the key in a map.
     place: Place,
 }
 
@@ -230,8 +234,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Puts a value where it belongs, and so on with each collection that it completes; the
-    /// outermost comes back.
+    /// Puts a value into the innermost open collection, and does the same with each collection that this
+    /// completes. Returns the outermost value once it is complete.
     fn settle(&self, open: &mut Vec<Open>, mut value: Value) -> Result<Option<Value>, Raise> {
         loop {
             let Some(last) = open.last_mut() else { return Ok(Some(value)) };

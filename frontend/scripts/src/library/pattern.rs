@@ -3,18 +3,18 @@
 
 use std::ops::Range;
 
-/// As in Lua.
+/// The maximum number of captures in a pattern, which is the same as in Lua.
 const CAPTURES_MAX: usize = 32;
-/// Nested tries; each is a frame on the stack.
+/// The maximum nesting depth of match attempts. Each attempt takes a frame on the stack.
 const DEPTH_MAX: usize = 200;
 /// Number of steps between cancellation checks.
 const STEPS_PER_CHECK: u32 = 10_000;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum PatternError {
-    /// In Lua's words.
+    /// Matching failed with this message, which has Lua's wording.
     Text(&'static str),
-    /// The caller said so.
+    /// The caller's cancellation check has stopped the match.
     Stopped,
 }
 
@@ -27,19 +27,19 @@ fn malformed<T>(text: &'static str) -> Result<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Capture {
     Text(Range<usize>),
-    /// `()`: where it stands, from 0.
+    /// A position capture, `()`, with its offset in the text, counted from 0.
     Position(usize),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Match {
     pub(crate) range: Range<usize>,
-    /// Those of the pattern; none where it has none.
+    /// The captures that the pattern defines. The list is empty if it defines none.
     pub(crate) captures: Vec<Capture>,
 }
 
 impl Match {
-    /// The captures for `%1` and for functions: the whole match where there are no captures.
+    /// Returns the captures for `%1` and for functions: the whole match where there are no captures.
     pub(crate) fn captures_or_whole(&self) -> Vec<Capture> {
         if self.captures.is_empty() {
             return vec![Capture::Text(self.range.clone())];
@@ -73,7 +73,8 @@ enum Length {
 }
 
 impl<'a> Matcher<'a> {
-    /// A leading `^` is an anchor if `anchors` says so; `gmatch` knows none.
+    /// Creates a matcher of `pattern` in `text`. A leading `^` is an anchor only if `anchors` is set, because
+    /// `gmatch` has no anchors. `may_go_on` is the cancellation check.
     pub(crate) fn new(
         text: &'a [u8],
         pattern: &'a [u8],
@@ -91,7 +92,7 @@ impl<'a> Matcher<'a> {
         self.is_anchored
     }
 
-    /// The first match that starts at `start` or, without an anchor, behind it.
+    /// Returns the first match that starts at `start` or, without an anchor, behind it.
     pub(crate) fn find(&mut self, start: usize) -> Result<Option<Match>> {
         for at in start..=self.text.len() {
             if let Some(found) = self.match_at(at)? {
@@ -129,7 +130,8 @@ impl<'a> Matcher<'a> {
         if (self.may_go_on)() { Ok(()) } else { Err(PatternError::Stopped) }
     }
 
-    /// [`Self::run`] as a try that may fail.
+    /// Matches with [`Self::run`] one level deeper, as an attempt that the caller may backtrack from. It
+    /// fails if the pattern nests too deeply.
     fn attempt(&mut self, s: usize, p: usize) -> Result<Option<usize>> {
         if self.depth == DEPTH_MAX {
             return malformed("pattern too complex");
@@ -140,7 +142,8 @@ impl<'a> Matcher<'a> {
         end
     }
 
-    /// Matches the pattern from `p` on at `s`; answers where the match ends.
+    /// Matches the pattern from position `p` on against the text at position `s`, and returns where the match
+    /// ends in the text.
     fn run(&mut self, mut s: usize, mut p: usize) -> Result<Option<usize>> {
         loop {
             self.step()?;
@@ -255,7 +258,7 @@ impl<'a> Matcher<'a> {
         Ok(self.text[s..].starts_with(earlier).then_some(s + earlier.len()))
     }
 
-    /// `%bxy`: where the text that opens with x at `s` is closed again.
+    /// Matches `%bxy`: returns the position at which the text that opens with x at `s` is closed again by y.
     fn balance(&mut self, s: usize, p: usize) -> Result<Option<usize>> {
         let (Some(opening), Some(closing)) = (self.at(p), self.at(p + 1)) else {
             return malformed("unbalanced pattern");
@@ -278,7 +281,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Where the single-character class at `p` ends.
+    /// Returns the position in the pattern just after the single-character class that begins at `p`.
     fn class_end(&self, p: usize) -> Result<usize> {
         match self.at(p) {
             Some(b'%') if self.at(p + 1).is_none() => malformed("malformed pattern (ends with '%')"),
@@ -311,7 +314,8 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// `p` is at the set's `[`, `end` behind its `]`.
+    /// Returns whether the byte `c` is in a set of the pattern. `p` is at the set's `[`, and `end` just after
+    /// its `]`.
     fn in_set(&self, c: u8, p: usize, end: usize) -> bool {
         let set = &self.pattern[p + 1..end - 1];
         let (is_inverse, mut set) = match set {
@@ -333,7 +337,8 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// `%a` and its like; an upper-case letter means all others.
+/// Returns whether the byte `c` is in a character class such as `%a`. An upper-case class letter means the
+/// complement.
 fn in_class(c: u8, class: u8) -> bool {
     let is_member = match class.to_ascii_lowercase() {
         b'a' => c.is_ascii_alphabetic(),
@@ -419,7 +424,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the pattern: no panic, and matches lie in the text.
+        /// No pattern causes a panic, and every match lies within the text.
         #[test]
         fn any_pattern_is_fine(text in "[ab()%.\\[\\]-]{0,12}", pattern in "[ab()%.\\[\\]*+?^$1fb-]{0,12}") {
             if let Ok(Some((range, _))) = find(&text, &pattern) {

@@ -12,17 +12,17 @@ const NUMBERS: u64 = 1 << 31;
 pub(crate) struct Rand48(u64);
 
 impl Rand48 {
-    /// 48 bits of the seed count.
+    /// Creates a generator whose state is the low 48 bits of `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed & 0xffff_ffff_ffff)
     }
 
-    /// As `srand48` does.
+    /// Creates a generator from a script's seed, in the same way as C's `srand48`.
     fn of_script(seed: i32) -> Self {
         Self(u64::from(seed.cast_unsigned()) << 16 | 0x330e)
     }
 
-    /// Below 2^31.
+    /// Advances the generator, and returns a number below 2^31.
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & 0xffff_ffff_ffff;
         self.0 >> 17

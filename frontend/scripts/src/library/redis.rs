@@ -1,4 +1,4 @@
-//! `redis`: commands, and what belongs to them.
+//! The Lua table `redis`, through which scripts call commands, build replies and write to the log.
 
 use bytes::Bytes;
 use mlua::{Lua, Table, Value};
@@ -10,13 +10,14 @@ use crate::raise::{Args, Raise, error_table, function};
 use crate::reply::{to_lua, with_code};
 use crate::run::{Run, check, check_text, stop, with_run};
 
-/// The version whose scripts run here.
+/// The Redis version whose scripting interface this sandbox offers.
 const REDIS_VERSION: (u32, u32, u32) = (7, 2, 0);
 
-/// Arguments up to this size in all are below any memory limit.
+/// The total size in bytes up to which a command's arguments need no check, because they are below any memory
+/// limit.
 const UNCHECKED_BYTES_MAX: usize = 64 * 1024;
 
-/// The words of a command share one buffer, and most fit into this.
+/// The initial size in bytes of the buffer that the words of a command share. Most commands fit into it.
 const WORDS_BYTES: usize = 128;
 
 const REPLICATION: [(&str, i64); 5] =
@@ -111,7 +112,8 @@ fn call(args: &Args<'_>, raises: bool) -> Result<Value, Raise> {
     }
 }
 
-/// A table that becomes an error or a status reply.
+/// Builds a table with the single field `field`, which becomes an error reply or a status reply when a script
+/// returns it.
 fn single(args: &Args<'_>, field: &str) -> Result<Value, Raise> {
     let (1, Value::String(text)) = (args.len(), args.get(1)) else {
         return Ok(error_table(args.lua, "ERR wrong number or type of arguments")?);
@@ -151,7 +153,8 @@ fn set_resp(args: &Args<'_>) -> Result<(), Raise> {
     }
 }
 
-/// Accepted and without effect: what a script changes is always on all replicas.
+/// Implements `redis.set_repl`, which checks its argument and has no effect: a script's changes always go to
+/// all replicas.
 fn set_replication(args: &Args<'_>) -> Result<(), Raise> {
     if args.len() != 1 {
         return Err(error("redis.set_repl() requires one argument."));

@@ -1,4 +1,4 @@
-//! Those functions of `string` that may compute for ever in Lua's own form.
+//! Replacements for the functions of Lua's `string` library whose own implementations could compute for ever.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -129,7 +129,7 @@ fn gsub(args: &Args<'_>) -> Result<(Value, usize), Raise> {
     Ok((Value::String(args.lua.create_string(result)?), usize::try_from(count).unwrap_or(0)))
 }
 
-/// Appends what takes the place of a match.
+/// Appends the replacement for one match of `string.gsub` to `result`.
 fn replace(
     lua: &Lua,
     text: &[u8],
@@ -178,7 +178,7 @@ fn fill(lua: &Lua, text: &[u8], found: &Match, template: &[u8], result: &mut Vec
     Ok(())
 }
 
-/// Calls a function of the script so that what it throws stays what it is.
+/// Calls a function of the script under `pcall`, so that any value that it throws is passed on unchanged.
 fn call(lua: &Lua, function: &Function, arguments: MultiValue) -> Result<Value, Raise> {
     let protected: Function = lua.named_registry_value("pcall")?;
     let mut arguments = arguments;

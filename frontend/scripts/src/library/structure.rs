@@ -15,7 +15,7 @@ pub(crate) fn table(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// Goes through a format, keeping byte order and alignment.
+/// A cursor over a `struct` format string, which keeps track of the byte order and alignment.
 struct Format {
     text: Vec<u8>,
     at: usize,
@@ -23,11 +23,11 @@ struct Format {
     align: usize,
 }
 
-/// One option of a format with the bytes that it takes; 0 where the value says so.
+/// A single option of a `struct` format, with its size in bytes. The size is 0 if the value determines it.
 struct Field {
     option: u8,
     size: usize,
-    /// Bytes in front of it.
+    /// The number of alignment bytes in front of the field.
     padding: usize,
 }
 
@@ -50,7 +50,8 @@ impl Format {
         Ok(number.unwrap_or(default))
     }
 
-    /// The next field that stands behind `position` bytes.
+    /// Returns the format's next field, with the padding that it needs after `position` bytes, or `None` at
+    /// the end.
     fn next(&mut self, position: usize) -> Result<Option<Field>, Raise> {
         loop {
             let Some(&option) = self.text.get(self.at) else { return Ok(None) };
@@ -199,10 +200,10 @@ fn unpack(args: &Args<'_>) -> Result<MultiValue, Raise> {
     Ok(MultiValue::from_vec(values))
 }
 
-/// As much as fits on Lua's stack with some room.
+/// The maximum number of values that one call returns. That many fit on Lua's stack with some room to spare.
 const RESULTS_MAX: usize = 7_000;
 
-/// Of little-endian bytes; what is beyond eight of them is lost.
+/// Decodes a little-endian integer as a Lua number. Bytes beyond the first eight are ignored.
 fn integer(bytes: &[u8], is_signed: bool) -> f64 {
     let value = bytes.iter().take(8).rev().fold(0_u64, |value, b| value << 8 | u64::from(*b));
     if !is_signed {

@@ -9,7 +9,8 @@ use tercet_commands::testing::{Store, show, words};
 use tercet_commands::{GROUPS, Reply, double};
 use tercet_scripts::{Host, Limits, LogLevel, Outcome, Sandbox, Script, Stop};
 
-/// Runs data commands. A script may look this often whether it may go on.
+/// A host for tests that runs data commands on a store, and stops a script after a fixed number of
+/// cancellation checks.
 pub(crate) struct Data {
     pub(crate) store: Store,
     pub(crate) looks: usize,
@@ -77,7 +78,7 @@ pub(crate) fn eval(sandbox: &mut Sandbox, text: &str) -> String {
     }
 }
 
-/// A reply as RESP2 has it.
+/// Converts a reply to the form that it has in RESP2.
 fn narrow(reply: Reply) -> Reply {
     match reply {
         Reply::Array(items) | Reply::Set(items) => Reply::array(items.into_iter().map(narrow)),

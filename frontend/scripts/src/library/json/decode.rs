@@ -1,4 +1,4 @@
-//! From JSON to Lua values, without recursion.
+//! Decodes JSON to Lua values for `cjson`, without recursion.
 
 use mlua::{Lua, Table, Value};
 
@@ -25,7 +25,7 @@ enum Token {
 }
 
 impl Token {
-    /// Its name in error messages.
+    /// Returns the name that error messages use for this token.
     fn name(&self) -> &'static str {
         match self {
             Self::ObjectBegin => "T_OBJ_BEGIN",
@@ -161,7 +161,7 @@ impl Reader<'_> {
         Raise::text(format!("Expected {what} but found {} at character {at}", found.name()))
     }
 
-    /// An object's key with its colon.
+    /// Takes `token` as the key of an object member, and consumes the colon after it.
     fn key(&mut self, token: Token) -> Result<Vec<u8>, Raise> {
         let Token::Text(key) = token else { return Err(self.expected("object key string", &token)) };
         match self.next() {
@@ -242,7 +242,7 @@ impl Reader<'_> {
         Token::Text(text)
     }
 
-    /// As much as C's `strtod` would take.
+    /// Reads a number token, taking as much of the input as C's `strtod` would.
     fn number(&mut self) -> Token {
         let rest = &self.text[self.at..];
         if !self.allows_invalid && is_invalid_number(rest) {
@@ -313,7 +313,8 @@ fn float(text: &[u8]) -> Option<(f64, usize)> {
     Some((sign * value, sign_len + len))
 }
 
-/// The character of `\u00e4` or of a surrogate pair, and the length of its escape.
+/// Decodes an escape such as `\u00e4`, or a surrogate pair of them, and returns the character with the length
+/// of its escape.
 fn unicode(text: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {
         let digits = text.get(at..at + 6)?.strip_prefix(b"\\u")?;

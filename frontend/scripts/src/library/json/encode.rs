@@ -1,4 +1,4 @@
-//! From Lua values to JSON, without recursion.
+//! Encodes Lua values as JSON for `cjson`, without recursion.
 
 use mlua::{Function, Lua, LuaString, Table, Value};
 
@@ -107,7 +107,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// The length of a marked table, or the highest index of one whose keys are all positive whole numbers.
+    /// Returns the length of a marked table, or the highest index of one whose keys are all positive whole
+    /// numbers.
     fn array_len(&self, table: &Table) -> Result<Option<i64>, Raise> {
         if let Some(metatable) = table.metatable()
             && metatable.raw_get::<bool>(ARRAY_MARK)?

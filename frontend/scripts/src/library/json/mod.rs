@@ -15,10 +15,10 @@ use crate::run::with_run;
 /// Options that a script may set. They last for its run.
 #[derive(Clone, Debug)]
 pub(crate) struct JsonOptions {
-    /// Write sparse arrays as objects instead of failing.
+    /// Whether sparse arrays are written as objects instead of causing an error.
     sparse_convert: bool,
-    /// An array is sparse if its highest index is above `sparse_safe` and above this many times its
-    /// elements; 0: never.
+    /// The ratio that defines a sparse array: its highest index is above `sparse_safe`, and above this many
+    /// times its number of elements. With 0, no array is sparse.
     sparse_ratio: i64,
     sparse_safe: i64,
     encode_max_depth: i64,
@@ -56,16 +56,16 @@ impl Default for JsonOptions {
     }
 }
 
-/// Nesting beyond this needs more room than Lua has, whatever a script sets.
+/// The maximum nesting depth of JSON, whatever a script sets. Deeper nesting needs more room than Lua has.
 const DEPTH_MAX: i64 = 2_000;
 
 /// A table whose metatable has this field is written as an array, even if it is empty.
 const ARRAY_MARK: &str = "__is_cjson_array";
 
-/// Where a copy of the library keeps its options.
+/// The place where a copy of the `cjson` library keeps its options.
 #[derive(Clone)]
 enum Instance {
-    /// All runs share the table `cjson`, so its options are in the run.
+    /// The global table `cjson`. All runs share that table, so its options are kept in the run.
     Global,
     /// A table from `cjson.new`.
     Private(Arc<Mutex<JsonOptions>>),

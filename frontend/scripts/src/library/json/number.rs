@@ -1,6 +1,6 @@
-//! Numbers as C's `%.14g` writes them.
+//! Formats numbers as C's `%.14g` does.
 
-/// With at most `precision` significant digits.
+/// Formats a number for JSON with at most `precision` significant digits.
 pub(super) fn format(value: f64, precision: usize) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "inf" } else { "-inf" }.to_owned();
@@ -23,7 +23,7 @@ pub(super) fn format(value: f64, precision: usize) -> String {
     trimmed(&format!("{value:.decimals$}")).to_owned()
 }
 
-/// Without zeros at the end of a fraction.
+/// Removes the trailing zeros of a number's fraction, and the decimal point if no fraction is left.
 fn trimmed(digits: &str) -> &str {
     if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }
 }
