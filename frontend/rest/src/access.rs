@@ -25,15 +25,15 @@ use super::observe::Endpoint;
 use super::path;
 use super::problem::{Kind, Problem};
 
-/// Upstash's protocol takes the password in the query, too.
+/// The query parameter in which Upstash's protocol also accepts the password.
 pub(super) const TOKEN_PARAMETER: &str = "_token";
 
-/// The rules of one listener.
+/// The access rules of one HTTP listener: its users, its protected mode and the hosts that it answers for.
 pub(super) struct Access {
     users: Arc<Users>,
     protected_mode: bool,
     allowed_hosts: Vec<String>,
-    /// The listener's address is loopback.
+    /// Whether the listener is bound to a loopback address.
     loopback: bool,
 }
 
@@ -91,7 +91,8 @@ impl Access {
         Ok(Identity { account, is_provisional })
     }
 
-    /// A token is `user:password`, or else the password of `default`.
+    /// Authenticates a request by its Bearer token or Basic credentials. A token is `user:password`, or else
+    /// the password of `default`.
     fn log_in(&self, token: Option<Bytes>, basic: Option<Bytes>) -> Option<Arc<Account>> {
         let attempt =
             |name: &[u8], password: Option<Bytes>| self.users.authenticate(name, password.as_deref());
@@ -164,7 +165,7 @@ impl Access {
     }
 }
 
-/// Whether it is served while the stored users cannot be read.
+/// Returns whether the endpoint is served even while the stored users cannot be read.
 pub(super) fn is_diagnostic(endpoint: Endpoint) -> bool {
     matches!(
         endpoint,
@@ -184,12 +185,12 @@ fn may_be_forged(endpoint: Endpoint, method: &Method, headers: &HeaderMap) -> bo
     }
 }
 
-/// `user:password` from Basic authentication.
+/// Returns the decoded `user:password` of Basic authentication, if the request has it.
 fn basic(headers: &HeaderMap) -> Option<Bytes> {
     BASE64_STANDARD.decode(authorization(headers, b"basic ")?).ok().map(Bytes::from)
 }
 
-/// The Bearer token of a request.
+/// Returns the Bearer token of a request.
 fn token<B>(endpoint: Endpoint, request: &Request<B>) -> Option<Bytes> {
     match (authorization(request.headers(), b"bearer "), endpoint) {
         (Some(token), _) => Some(Bytes::copy_from_slice(token)),
@@ -198,7 +199,7 @@ fn token<B>(endpoint: Endpoint, request: &Request<B>) -> Option<Bytes> {
     }
 }
 
-/// The credentials after the scheme, which is compared without case (RFC 9110, 11.1).
+/// Returns the credentials after the scheme, which is compared without case (RFC 9110, 11.1).
 fn authorization<'a>(headers: &'a HeaderMap, scheme: &[u8]) -> Option<&'a [u8]> {
     let (sent, token) = headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked(scheme.len())?;
     sent.eq_ignore_ascii_case(scheme).then(|| token.trim_ascii())
@@ -212,8 +213,8 @@ fn may_be_a_link(headers: &HeaderMap) -> bool {
     (is_browser || headers.contains_key("sec-fetch-site")) && authorization(headers, b"bearer ").is_none()
 }
 
-/// Browsers send `Sec-Fetch-Site` to loopback addresses and `Origin` with every write; other
-/// clients send neither.
+/// Returns whether a browser has sent the request from another site. Browsers send `Sec-Fetch-Site` to
+/// loopback addresses and `Origin` with every write; other clients send neither.
 fn is_cross_site(headers: &HeaderMap, host: Option<&str>) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return site == "cross-site";
@@ -227,7 +228,7 @@ fn is_cross_site(headers: &HeaderMap, host: Option<&str>) -> bool {
     }
 }
 
-/// `host[:port]` without the port.
+/// Returns the host of `host[:port]`, without the port and without the brackets of an IPv6 address.
 fn host_of(authority: &str) -> &str {
     match authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((v6, _)) => v6,

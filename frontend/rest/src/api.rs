@@ -32,7 +32,8 @@ pub struct Api {
 }
 
 impl Api {
-    /// Event streams and background work end at `shutdown`.
+    /// Starts the HTTP API on a gateway. Its event streams and background work end when `shutdown` is
+    /// cancelled.
     pub fn start(
         gateway: Arc<Gateway>,
         prometheus: Option<PrometheusHandle>,
@@ -48,7 +49,8 @@ impl Api {
         response
     }
 
-    /// A subrequest that was refused because its shard is leaving counts as misdirected.
+    /// Runs a subrequest that has arrived at this frontend. One that was refused because its shard is leaving
+    /// is answered as misdirected.
     pub async fn run_subrequest(&self, mut request: Request, arrival: Arrival) -> Response {
         let router = if arrival.subrequest.has_commands { &self.commands } else { &self.router };
         let leaving = arrival.guard.as_ref().map(|guard| guard.shard.leaving.clone());
@@ -67,13 +69,13 @@ impl Api {
         }
     }
 
-    /// `/metrics`, for a client that has been admitted already.
+    /// Renders the response of `/metrics`, for a client that has been admitted already.
     pub fn metrics(&self) -> Response {
         help::render_metrics(&self.app).into_response()
     }
 }
 
-/// The command that the path names, in Upstash's protocol.
+/// Returns the command that the path names, in Upstash's protocol.
 pub(super) fn path_command(request: &Parts) -> Option<&'static Entry> {
     TABLE.find(request.uri.path().split('/').nth(1)?.as_bytes())
 }
@@ -83,7 +85,7 @@ pub fn only_reads(request: &Parts) -> bool {
     request.method.is_safe() && path_command(request).is_none_or(Entry::is_repeatable_read)
 }
 
-/// The answer to a request that was with the active frontend when that was lost.
+/// Returns the answer to a request that was with the active frontend when that was lost.
 pub fn lost(request: &Parts) -> Response {
     let kind = if only_reads(request) { Kind::ReadUnavailable } else { Kind::Uncertain };
     let problem = Problem::new(kind, "the active frontend was lost before it answered");

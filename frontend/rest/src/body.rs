@@ -21,7 +21,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::{Kind, Problem};
 
-/// A body may take this long per byte on top of its fixed time: what a slow line still manages.
+/// The lowest rate at which a request body must arrive, in bytes per second, on top of its fixed time
+/// allowance. A slow line still manages it.
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 
 pub(super) const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
@@ -30,12 +31,12 @@ pub(super) const OCTET_STREAM: HeaderValue = HeaderValue::from_static("applicati
 pub(super) struct Received {
     pub(super) value: Bytes,
     pub(super) reserved: Reserved,
-    /// Keeps its pass, if it needed one, until the memory is free again.
+    /// Holds the body's permit, if it needed one, until the body's memory is free again.
     _intake: Intake,
 }
 
 impl Received {
-    /// A body whose memory is reserved elsewhere.
+    /// Wraps a body whose memory is reserved elsewhere, and fails if it is longer than `max` bytes.
     pub(super) fn lent(value: Bytes, max: usize) -> Result<Self, Problem> {
         match value.len() {
             len if len > max => Err(OpError::ValueTooLarge { len, max }.into()),
@@ -95,7 +96,7 @@ fn too_slow(received: usize) -> Problem {
     Problem::new(Kind::BodyTimeout, format!("only {received} bytes of the body arrived in time"))
 }
 
-/// An answer that keeps `held` until it is sent.
+/// Builds a response that keeps the memory reservation `held` until its body is sent.
 pub(super) fn respond(content_type: HeaderValue, body: Bytes, held: Reserved) -> Response {
     let mut response = Response::new(Body::new(Pieces::new([body], held)));
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_not_fit_in_memory_is_shed() {
+    async fn bodies_beyond_the_memory_budget_are_shed() {
         let budget = Budget::new(4 * KIB);
         let held = budget.reserve(3 * KIB).unwrap();
         assert_eq!(kind_of(Body::from(vec![0; 2 * KIB]), 1 << 20, LONG, &budget).await, Some(Kind::Busy));

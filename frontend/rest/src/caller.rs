@@ -27,14 +27,15 @@ use super::idempotency::{Idempotency, digest};
 use super::problem::{Kind, Problem};
 use super::subrequest::Arrival;
 
-/// Stands for every HTTP client in ACL LOG.
+/// The client description that ACL LOG shows for every HTTP client.
 pub(super) const CLIENT_INFO: &str = "addr=rest:0";
 
 /// The identity under which the gate admitted a request.
 #[derive(Clone)]
 pub(super) struct Identity {
     pub(super) account: Arc<Account>,
-    /// It was not checked against the stored users, and may only see the state of the cluster.
+    /// Whether the identity could not be checked against the stored users. Such a caller may only see the
+    /// state of the cluster.
     pub(super) is_provisional: bool,
 }
 
@@ -44,7 +45,7 @@ pub(super) struct Caller {
     pub(super) app: Arc<App>,
     pub(super) identity: Identity,
     pub(super) idempotency: Option<Idempotency>,
-    /// Present if the request is a subrequest. Its shard cannot move while a clone of this lives.
+    /// The state of the subrequest, if the request is one. Its shard cannot move while a clone of this lives.
     pub(super) arrival: Option<Arc<Arrival>>,
 }
 
@@ -75,7 +76,7 @@ impl Caller {
         self.arrival.as_ref()?.guard.as_ref()
     }
 
-    /// That of the request's shard.
+    /// Returns the coordinator of the shard that the request runs on.
     pub(super) fn coordinator(&self) -> &Coordinator {
         self.guard().map_or(&self.app.coordinator, ShardGuard::coordinator)
     }
@@ -84,7 +85,8 @@ impl Caller {
         self.guard().is_some_and(|guard| guard.shard.leaving.is_cancelled())
     }
 
-    /// Lets the shard move, for an answer without end. The future is ready when it does.
+    /// Releases the request's hold on its shard, so that an endless answer does not keep the shard from
+    /// moving. The returned future is ready when the shard begins to leave.
     pub(super) fn drop_guard(&mut self) -> impl Future<Output = ()> + use<> {
         let leaving = self.guard().map(|guard| guard.shard.leaving.clone()).unwrap_or_default();
         self.arrival = None;
@@ -101,13 +103,13 @@ impl Caller {
         guard.shard.leaving.run_until_cancelled(work).await.unwrap_or(Err(OpError::MOVING))
     }
 
-    /// A body that is one value.
+    /// Receives a request body that is one value, up to the cluster's limit on the size of a value.
     pub(super) async fn receive(&self, body: Body) -> Result<Received, Problem> {
         self.receive_up_to(body, self.app.coordinator.value_bytes_max()).await
     }
 
-    /// A JSON body, which may be as long as a Redis command. Memory is reserved for its parsed
-    /// form too: many short strings take far more room than their text.
+    /// Receives a JSON body, which may be as long as a Redis command. Memory is reserved for its parsed form
+    /// too, because many short strings take far more room than their text.
     pub(super) async fn receive_json(&self, body: Body) -> Result<Received, Problem> {
         const ELEMENT_BYTES: usize = 96;
         let mut received = self.receive_up_to(body, self.app.gateway.command_bytes_max()).await?;
@@ -126,7 +128,7 @@ impl Caller {
         body::receive(body, bytes_max, self.app.body_time, &self.app.gateway.memory, passes).await
     }
 
-    /// The id of a request that is one transaction on `key`, if it has an `Idempotency-Key`.
+    /// Returns the id of a request that is one transaction on `key`, if it has an `Idempotency-Key`.
     pub(super) async fn command_id(
         &self,
         key: &Key,
@@ -177,7 +179,8 @@ impl Caller {
         self.check(command, key.map(Key::bytes)).map_err(|denial| self.refuse(&denial))
     }
 
-    /// As [`Self::permit`], for leaving something out of an answer: nothing is logged.
+    /// Returns whether the caller may run `command` on `key`. Unlike [`Self::permit`], it logs no denial, so
+    /// it serves to leave items out of an answer.
     pub(super) fn may(&self, command: &'static str, key: Option<&Key>) -> bool {
         key.is_none_or(|key| !key.database().is_hidden()) && self.check(command, key.map(Key::bytes)).is_ok()
     }
@@ -200,7 +203,7 @@ impl Caller {
     }
 }
 
-/// The command that returns a whole value of this type.
+/// Returns the command that returns a whole value of this type.
 fn read_command(data_type: Option<DataType>) -> &'static str {
     match data_type {
         None | Some(DataType::String | DataType::PagedString) => "get",

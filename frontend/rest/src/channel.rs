@@ -13,7 +13,8 @@ use super::caller::Caller;
 use super::problem::{Kind, Problem};
 use super::subrequest::Arrival;
 
-/// Larger replies are converted on another thread, so that other clients do not wait for it.
+/// The size in bytes above which a reply is converted on another thread, so that other clients do not wait
+/// for it.
 const INLINE_BYTES_MAX: usize = 1024 * 1024;
 
 /// A command's name and arguments.
@@ -75,7 +76,7 @@ pub(super) async fn convert<T: Send + 'static>(
     if bytes <= INLINE_BYTES_MAX { Ok(work()) } else { Ok(tercet_runner::aside(work).await?) }
 }
 
-/// The reply as a RESP2 client would read it.
+/// Returns the reply as a RESP2 client would read it.
 fn narrow(reply: Reply) -> Reply {
     let pair = |(first, second)| [narrow(first), narrow(second)];
     match reply {

@@ -34,7 +34,7 @@ pub(super) fn shown(row: &Row, now: UnixMillis) -> Result<Bytes, OpError> {
     })
 }
 
-/// A value, without the fields that have expired by this time.
+/// A value to be serialized as JSON, without the hash fields that have expired by the given time.
 pub(super) struct Json<'a>(pub(super) &'a Value, pub(super) UnixMillis);
 
 impl Serialize for Json<'_> {
@@ -102,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    /// The rendering of `k` after a command.
+    /// Runs a command on an empty store, and returns the rendering of the key `k`.
     fn after(command: &str) -> String {
         let mut store = Store::default();
         store.run(&words(command));

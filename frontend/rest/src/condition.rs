@@ -13,7 +13,8 @@ use utoipa::IntoParams;
 use super::problem::Problem;
 
 pub(super) const CLOCK: HeaderName = HeaderName::from_static("x-tercet-clock");
-/// Clients stop at 8 KiB or so of headers; a clock longer than this is left out.
+/// The maximum number of vector clock entries in a response header. A longer clock is left out, because
+/// clients stop at about 8 KiB of headers.
 const CLOCK_HEADER_ENTRIES_MAX: usize = 64;
 
 /// The conditions of one request.
@@ -32,7 +33,7 @@ pub(super) struct Conditions {
 enum Tags {
     /// `*`: any version.
     Any,
-    /// Without their quotes, weak and strong alike.
+    /// The entity tags that the header lists, without their quotes. Weak and strong tags are treated alike.
     Listed(Vec<String>),
 }
 
@@ -47,8 +48,8 @@ pub(super) enum Verdict {
 }
 
 impl Conditions {
-    /// A condition that cannot be understood is refused: to ignore it would make the write
-    /// unconditional.
+    /// Parses the headers `If-Match` and `If-None-Match`. A condition that cannot be understood is refused,
+    /// because ignoring it would make the write unconditional.
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, Problem> {
         Ok(Self {
             if_match: parse(headers, header::IF_MATCH)?,
@@ -56,7 +57,7 @@ impl Conditions {
         })
     }
 
-    /// The conditions of an operation in a batch.
+    /// Parses the conditions of an operation in a batch, which come as fields rather than headers.
     pub(super) fn of_lines(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Self, Problem> {
         let parse = |name, line: Option<&str>| {
             line.map(|line| parse_line(line).ok_or_else(|| malformed(name))).transpose()
@@ -75,7 +76,8 @@ impl Conditions {
         self.judge_tags(current.map(|ballot| ballot.to_string()).as_slice())
     }
 
-    /// `current` are the tags that stand for the value, without quotes; none if there is no value.
+    /// Checks the conditions against `current`, the unquoted entity tags that stand for the stored value. The
+    /// list is empty if there is no value.
     pub(super) fn judge_tags(&self, current: &[String]) -> Verdict {
         let named = |tags: &Tags| match tags {
             Tags::Any => !current.is_empty(),
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_understood_is_refused() {
+    fn malformed_conditions_are_refused() {
         for value in ["", "1.2.ab.7", "\"a", "\"a\" \"b\"", "\"a\",", "w/\"a\"", "*, \"a\""] {
             assert!(conditions(&[(header::IF_MATCH, value)]).is_err(), "{value}");
         }

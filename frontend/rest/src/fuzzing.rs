@@ -24,7 +24,7 @@ impl Gateway {
         Self(super::router(Arc::new(super::App::new(resp, None, None, CancellationToken::new()))))
     }
 
-    /// The whole answer; a body that breaks off is an error.
+    /// Handles a request, and returns the whole response. A body that breaks off is an error.
     pub async fn answer(&self, request: Request<Body>) -> Result<Response<Bytes>, axum::Error> {
         let Ok(response) = self.0.clone().oneshot(request).await;
         let (head, body) = response.into_parts();

@@ -39,7 +39,8 @@ pub(super) fn collect(app: &App) {
     m::CHANGE_FEEDS.gauge(&[]).set((FEEDS_MAX - app.feeds.available_permits()) as f64);
 }
 
-/// The family `tercet_condition` as text. The recorder cannot remove the series of a condition that has ended.
+/// Renders the metric family `tercet_condition` as text. It bypasses the recorder, which cannot remove the
+/// series of a condition that has ended.
 pub(super) fn conditions(conditions: &[Condition]) -> String {
     let m::Metric { name, help, .. } = m::CONDITION;
     let line = |it: &Condition| {

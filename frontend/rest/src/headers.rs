@@ -5,9 +5,9 @@ use tercet_common::UnixMillis;
 
 use super::problem::{Kind, Problem};
 
-/// Seconds that the value has left, rounded up.
+/// The header that tells how many seconds the value has left, rounded up.
 const TTL: HeaderName = HeaderName::from_static("x-tercet-ttl");
-/// When the value expires, in milliseconds since the Unix epoch.
+/// The header that tells when the value expires, in milliseconds since the Unix epoch.
 const EXPIRES_AT: HeaderName = HeaderName::from_static("x-tercet-expires-at-ms");
 
 /// Whether `Accept` asks for this very type. A wildcard does not count.
@@ -19,7 +19,7 @@ pub(super) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
         .any(|range| is_media_type(range, media_type) && !range.split(';').any(refuses))
 }
 
-/// Compares without case and parameters.
+/// Returns whether the header value `sent` names `media_type`, ignoring case and parameters.
 pub(super) fn is_media_type(sent: &str, media_type: &str) -> bool {
     sent.split(';').next().is_some_and(|name| name.trim().eq_ignore_ascii_case(media_type))
 }
@@ -32,7 +32,8 @@ pub(super) fn describe_expiry(headers: &mut HeaderMap, expires_at: Option<UnixMi
     }
 }
 
-/// Readers of a compressed value could not know that it is compressed.
+/// Refuses a request whose body has a `Content-Encoding`, because readers of the stored value could not know
+/// that it is compressed.
 pub(super) fn refuse_encoded(headers: &HeaderMap) -> Result<(), Problem> {
     let is_plain = |coding: &HeaderValue| coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"identity");
     match headers.get_all(header::CONTENT_ENCODING).iter().all(is_plain) {

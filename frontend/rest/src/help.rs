@@ -188,8 +188,8 @@ pub(super) fn render_metrics(app: &App) -> Result<Response, Problem> {
     Ok(([(header::CONTENT_TYPE, EXPOSITION)], text).into_response())
 }
 
-/// A standby's gauges about the cluster would repeat those of the active frontend, or be left over
-/// from when it was active itself.
+/// Removes the gauges about the cluster from a standby's metrics. They would repeat those of the active
+/// frontend, or be left over from when the standby was active itself.
 fn without_cluster_gauges(text: &str) -> String {
     const OWN: [&str; 7] = [
         "tercet_build_info",
@@ -216,7 +216,8 @@ pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
     Ok(Json(shown_to(&caller, status)).into_response())
 }
 
-/// Judges the status. Leaves out the names of keys and indexes, unless the caller may list keys.
+/// Prepares the cluster's status for a caller: judges its health, and leaves out the names of keys and
+/// indexes unless the caller may list keys.
 pub(super) fn shown_to(caller: &Caller, mut status: ClusterStatus) -> ClusterStatus {
     let may_list = !caller.identity.is_provisional && caller.may("scan", None);
     status.damaged.names.retain(|_| may_list);
@@ -229,7 +230,7 @@ pub(super) async fn unknown_path() -> Problem {
     Problem::new(Kind::UnknownPath, "`GET /` lists what there is")
 }
 
-/// The router adds `Allow`.
+/// Answers a request whose method the resource does not support. The router adds the `Allow` header.
 pub(super) async fn method_not_allowed() -> Problem {
     Problem::new(Kind::MethodNotAllowed, "the `Allow` header lists the methods that this resource knows")
 }

@@ -23,12 +23,12 @@ use super::problem::Problem;
 pub(super) const HEADER: &str = "Idempotency-Key";
 pub(super) const KEY_BYTES_MAX: usize = 255;
 
-/// A writing request with the header.
+/// The identity of a writing request that has an idempotency key, by which a repetition is recognized.
 #[derive(Clone, Copy)]
 pub(super) struct Idempotency {
-    /// A hash of the user and the key, so that nobody is given another user's answer.
+    /// A hash of the user and the idempotency key, so that no user is given another user's answer.
     id: u128,
-    /// A hash of all that decides what the request does.
+    /// A hash of everything in the request that determines its effect.
     fingerprint: u128,
 }
 
@@ -57,12 +57,12 @@ impl Idempotency {
         Ok(Some(Self { id: hash([user, key.as_bytes()]), fingerprint }))
     }
 
-    /// Adds the [`digest`] of the body.
+    /// Returns this identity with the [`digest`] of the request's body mixed into its fingerprint.
     pub(super) fn with(self, digest: u128) -> Self {
         Self { fingerprint: self.fingerprint ^ digest, ..self }
     }
 
-    /// The id of one of the request's transactions, counted from 0, which writes `key`.
+    /// Returns the id of one of the request's transactions, counted from 0, which writes `key`.
     pub(super) async fn id(self, caller: &Caller, nth: usize, key: &Key) -> Result<CommandId, Problem> {
         let (id, fingerprint) =
             (self.id.wrapping_add(nth as u128), Bytes::from(self.fingerprint.to_be_bytes().to_vec()));
@@ -79,12 +79,12 @@ impl Idempotency {
     }
 }
 
-/// A hash of the body, or of the words that were made of it.
+/// Returns a hash of the body, or of the words that were made of it.
 pub(super) fn digest(content: &[Bytes]) -> u128 {
     hash(content.iter().map(|part| &part[..]))
 }
 
-/// The reply of an earlier attempt, given the row of its receipt.
+/// Returns the reply of an earlier attempt, given the row of its receipt.
 pub(super) async fn reply_in(id: &CommandId, row: Option<Arc<Row>>) -> Result<Option<Reply>, Problem> {
     let entry = match row {
         Some(row) => rows::entry(Some(&*loaded(row).await?))?,

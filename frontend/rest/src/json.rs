@@ -24,7 +24,8 @@ pub(super) const JSON: &str = "application/json";
 #[schema(value_type = String)]
 pub(super) struct Text(pub(super) Bytes);
 
-/// See [`Text`].
+/// Renders bytes as a JSON string's text: unchanged if they are UTF-8, and as a Base64 data URL if they are
+/// not, or if they look like such a URL themselves. See [`Text`].
 pub(super) fn as_text(bytes: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.starts_with(DATA_URL) => Cow::Borrowed(text),
@@ -51,7 +52,8 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, Problem
     serde_json::from_slice(json).map_err(|e| Problem::bad_request(format!("unexpected JSON: {e}")))
 }
 
-/// As [`parse`], for a struct: serde alone would also take an array of its fields.
+/// Deserializes a struct like [`parse`], but accepts only a JSON object. Serde alone would also take an array
+/// of the struct's fields.
 pub(super) fn parse_object<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, Problem> {
     match json.trim_ascii_start().first() {
         Some(b'{') => parse(json),
@@ -63,7 +65,7 @@ pub(super) fn to_string(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("all our maps have strings as keys")
 }
 
-/// A JSON answer, which keeps `held` until it is sent.
+/// Builds a JSON response that keeps the memory reservation `held` until it is sent.
 pub(super) fn answer(value: &impl Serialize, held: Reserved) -> Response {
     respond(HeaderValue::from_static(JSON), to_string(value).into(), held)
 }

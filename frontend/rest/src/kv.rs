@@ -1,4 +1,4 @@
-//! `/api/kv/{key}`: one value.
+//! The routes of `/api/kv/{key}`, which read, write and delete one value.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -124,7 +124,8 @@ fn acknowledge(done: &str, written: &Written) -> Response {
     response
 }
 
-/// The words of the API that this one replaces, to the letter.
+/// Returns the text that acknowledges a write and names its replicas. It matches the API that this one
+/// replaces to the letter.
 fn acknowledgement(done: &str, written: &Written) -> String {
     let synchronous = written.synchronous.iter().map(|id| id.as_str()).collect::<Vec<_>>().join(", ");
     let asynchronous = written.asynchronous.as_ref().map_or("None (Quorum fallback used)", |id| id.as_str());

@@ -70,25 +70,25 @@ use self::v1::media_types::{self, RecordWrites};
 /// How much longer than the coordinator a request waits, so that the coordinator's own, better
 /// informed answer at its deadline is the one that clients see.
 const ANSWER_MARGIN: Duration = Duration::from_secs(1);
-/// Clients' lines are slower than the cluster: how much longer than an operation a body may take,
-/// its length apart.
+/// The factor by which a request body may take longer than an operation, apart from the time for its length.
+/// Clients' lines are slower than the cluster.
 const BODY_TIMEOUT_FACTOR: u32 = 2;
 
 /// State shared by the handlers.
 struct App {
-    /// Shared with Redis clients.
+    /// The gateway state that HTTP requests share with Redis clients.
     gateway: Arc<Gateway>,
     coordinator: Coordinator,
     prometheus: Option<PrometheusHandle>,
     process: metrics_process::Collector,
     access: Access,
     requests: RequestMetrics,
-    /// Listings that may start.
+    /// The permits that limit how many listings run at once.
     listings: Arc<Semaphore>,
-    /// Change feeds that may start.
+    /// The permits that limit how many change feeds are open at once.
     feeds: Arc<Semaphore>,
-    /// For large bodies. Redis clients have their own, because they keep a pass while they wait for the
-    /// memory that bodies hold.
+    /// The permits for receiving large request bodies. Redis clients have a separate pool, because they keep
+    /// a permit while they wait for the memory that bodies hold.
     passes: Arc<Semaphore>,
     record_writes: RecordWrites,
     old_records: OldRecords,
@@ -96,7 +96,7 @@ struct App {
     shutdown: CancellationToken,
     /// The time allowed for a body, on top of the time for its size.
     body_time: Duration,
-    /// The time allowed for the coordinator.
+    /// The time that a request allows the coordinator for an answer.
     answer_time: Duration,
 }
 
@@ -129,7 +129,7 @@ impl App {
         }
     }
 
-    /// An app whose background work runs until `shutdown`.
+    /// Creates the handlers' shared state, and starts its background work, which runs until `shutdown`.
     fn start(
         gateway: Arc<Gateway>,
         listener: Option<IpAddr>,
@@ -155,7 +155,7 @@ impl App {
         }
     }
 
-    /// The key that a target names after `prefix`, in the database that it names.
+    /// Returns the key that a target names after `prefix`, in the database that it names.
     fn key(&self, prefix: &str, target: &Uri) -> Result<Key, Problem> {
         let database = self.database(target)?;
         path::key_of(database, prefix, target)

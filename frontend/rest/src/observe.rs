@@ -33,7 +33,7 @@ pub(super) enum Endpoint {
     AdminScrub,
     AdminShards,
     Help,
-    /// No such path, or not with this method.
+    /// The request matches no route: the path is unknown, or does not support the method.
     Unknown,
 }
 
@@ -64,12 +64,14 @@ impl Endpoint {
         (Self::Unknown, "unknown"),
     ];
 
-    /// Whether it answers without a password: the two that orchestrators ask.
+    /// Returns whether the endpoint answers without a password. Only the two probes that orchestrators call
+    /// do.
     pub(super) fn is_open(self) -> bool {
         matches!(self, Self::Healthz | Self::Readyz)
     }
 
-    /// Whether it works on data without giving commands to the dispatcher, which would count their replies.
+    /// Returns whether the endpoint works on data without giving commands to the dispatcher, which would
+    /// count their replies.
     pub(super) fn handles_whole_values(self) -> bool {
         use Endpoint as E;
         matches!(self, E::Get | E::Put | E::Delete | E::List | E::Batch | E::KvPut | E::KvGet | E::KvDelete)
@@ -86,7 +88,7 @@ impl Endpoint {
 pub(super) enum Outcome {
     Ok,
     NotFound,
-    /// The client's mistake, or its precondition that did not hold.
+    /// The request was refused because of the client's mistake, or because its precondition did not hold.
     Refused,
     Unauthorized,
     Busy,
@@ -113,14 +115,14 @@ impl Outcome {
     ];
 }
 
-/// The handles of all endpoints, made once.
+/// The metric handles of all endpoints, which are registered once and shared by all requests.
 pub(super) struct RequestMetrics {
     endpoints: [EndpointMetrics; Endpoint::ALL.len()],
-    /// For the status page: requests other than its own, and those that the cluster could not
-    /// serve.
+    /// The number of answered requests for the status page, without that page's own. `failed` counts those
+    /// that the cluster could not serve.
     pub(super) answered: AtomicU64,
     pub(super) failed: AtomicU64,
-    /// Of requests for data.
+    /// The latencies of requests for data.
     pub(super) latency: tercet_session::latency::Histogram,
 }
 
@@ -143,7 +145,7 @@ impl RequestMetrics {
         }
     }
 
-    /// Starts the clock of one request.
+    /// Starts timing one request. The request counts as cancelled unless it is given another outcome.
     pub(super) fn start(&self, endpoint: Endpoint) -> Observation<'_> {
         Observation {
             all: self,
@@ -155,7 +157,8 @@ impl RequestMetrics {
     }
 }
 
-/// A request under way. Counts it when dropped, so that one whose client left is counted too.
+/// A request that is being measured. It is counted when this is dropped, so that a request whose client has
+/// left is counted too.
 pub(super) struct Observation<'a> {
     all: &'a RequestMetrics,
     endpoint: Endpoint,

@@ -15,7 +15,8 @@ use tokio::sync::Notify;
 
 use super::caller::Caller;
 
-/// About 35 MB. With more records, every request looks for its own.
+/// The maximum number of old records whose hashes are kept, which take about 35 MB. With more records, every
+/// request looks for its own.
 const LISTED_MAX: usize = 1_500_000;
 const PAGE_KEYS: usize = 5_000;
 const ATTEMPTS_MAX: usize = 2;
@@ -23,13 +24,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct OldRecords {
-    /// Holds at least all that exist. `None` until they are listed.
+    /// The hashes of the old records: a superset of those that exist. It is `None` until they are listed.
     listed: Mutex<Option<HashSet<KeyHash>>>,
     wanted: Notify,
 }
 
 impl OldRecords {
-    /// Lists them once a request has asked for one.
+    /// Lists the old records, but only once a request has asked for one.
     pub(super) async fn list(&self, coordinator: &Coordinator) {
         self.wanted.notified().await;
         let is_old =
@@ -70,8 +71,8 @@ impl Caller {
         Ok(row)
     }
 
-    /// As [`Self::elsewhere`], for the write of a record that prepares the request and may be repeated.
-    /// If it fails, the request itself has done nothing.
+    /// Runs a repeatable write of a record that prepares the request, through [`Self::elsewhere`], and
+    /// retries it while its outcome is uncertain. If it fails, the request itself has done nothing.
     pub(super) async fn prepare<T, F: Future<Output = Result<T, OpError>>>(
         &self,
         write: impl Fn() -> F,

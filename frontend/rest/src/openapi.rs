@@ -60,7 +60,7 @@ pub(super) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     document
 });
 
-/// The document, with this cluster's number of databases.
+/// Serves the OpenAPI document, with this cluster's number of databases filled in.
 pub(super) async fn serve(State(app): State<Arc<App>>) -> Json<Value> {
     let mut document = DOCUMENT.clone();
     let operations = members(&mut document["paths"]).flat_map(|(_, item)| members(item));
@@ -106,7 +106,8 @@ fn other_schemas() -> Value {
     })
 }
 
-/// One handler serves several methods and paths here, and each needs an id of its own.
+/// Gives each writing operation of `/api/kv` its own entry and id in the OpenAPI paths. One handler serves
+/// several methods and paths there, but operation ids must be unique.
 fn add_text_writes(paths: &mut Value) {
     for method in ["post", "put", "delete"] {
         paths["/api/kv/{key}"][method]["operationId"] = json!(format!("{method}_text"));

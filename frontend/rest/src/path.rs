@@ -16,10 +16,11 @@ use super::problem::{Kind, Problem};
 
 pub(super) const KV: &str = "/api/kv/";
 
-/// A path segment escapes all but the unreserved characters of RFC 3986.
+/// The bytes that are percent-encoded in a path segment: all but the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// About 317 years, which is far from overflow.
+/// The longest time to live that a request may give, in seconds. It is about 317 years, which is far from
+/// overflow.
 const TTL_SECONDS_MAX: i64 = 10_000_000_000;
 
 pub(super) fn key_of(database: Database, prefix: &str, target: &Uri) -> Result<Key, Problem> {
@@ -30,12 +31,12 @@ pub(super) fn key(database: Database, name: Bytes) -> Result<Key, Problem> {
     Key::new(database, name).map_err(|e| Problem::new(Kind::KeyTooLong, e.to_string()))
 }
 
-/// The bytes after the `nth` slash of a path, up to the next one.
+/// Returns the bytes after the `nth` slash of a path, up to the next one.
 pub(super) fn segment(target: &Uri, nth: usize) -> Result<Bytes, Problem> {
     decode(target.path().split('/').nth(nth).unwrap_or_default())
 }
 
-/// The bytes of a part of a path. A malformed escape is refused rather than taken literally.
+/// Percent-decodes a part of a path. A malformed escape is refused rather than taken literally.
 pub(super) fn decode(raw: &str) -> Result<Bytes, Problem> {
     let malformed = raw.match_indices('%').find(|(at, _)| {
         let digits = raw.as_bytes().get(at + 1..at + 3);
@@ -113,7 +114,8 @@ impl Prefix {
     }
 }
 
-/// The database that a target names with `db`; else 0. `count`: how many there are.
+/// Returns the database that the query parameter `db` names, or database 0 without it. `count` is the number
+/// of databases.
 pub(super) fn database_of(target: &Uri, count: u16) -> Result<Database, Problem> {
     database(query::<Selection>(target)?.db, count)
 }
@@ -127,12 +129,13 @@ pub(super) fn encode_segment(text: &str) -> impl std::fmt::Display {
     utf8_percent_encode(text, SEGMENT)
 }
 
-/// Query parameters, or what is wrong with them.
+/// Deserializes the query parameters of `target`, or returns a bad-request problem that says what is wrong
+/// with them.
 pub(super) fn query<T: DeserializeOwned>(target: &Uri) -> Result<T, Problem> {
     Query::try_from_uri(target).map(|Query(parsed)| parsed).map_err(|e| Problem::bad_request(e.body_text()))
 }
 
-/// The query's names and values as bytes, which need not be UTF-8.
+/// Returns the query's names and values as bytes, which need not be UTF-8.
 pub(super) fn parameters(target: &Uri) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
     let decode = |raw: &str| percent_decode_str(&raw.replace('+', " ")).collect::<Bytes>();
     let pairs = target.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());

@@ -16,7 +16,8 @@ use super::observe::Outcome;
 /// How long a client should wait after a refusal for load.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
-/// A problem's `type`, and all that follows from it.
+/// The kind of an HTTP error. It determines the problem's `type`, and the other facts that all problems of
+/// that type share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     BadRequest,
@@ -58,7 +59,7 @@ pub(super) struct Facts {
     /// The last segment of the `type`, which `GET /problems/{name}` explains.
     pub(super) name: &'static str,
     pub(super) title: &'static str,
-    /// For a person: what it means and what to do.
+    /// An explanation for people of what this kind of problem means, and what to do about it.
     pub(super) meaning: &'static str,
     pub(super) outcome: Outcome,
 }
@@ -348,11 +349,11 @@ impl Kind {
     }
 }
 
-/// Why a request has no result.
+/// An error that a request is answered with: its kind, and the details of this case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Problem {
     pub(super) kind: Kind,
-    /// For a person, about this very request.
+    /// An explanation for people of what went wrong with this particular request.
     pub(super) detail: String,
 }
 

@@ -1,4 +1,5 @@
-//! Which handler serves which path, and the gate in front of them all.
+//! The routing table, which assigns a handler to each path, and the gate that requests pass before their
+//! handler.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -104,13 +105,13 @@ pub(super) fn router(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
-/// For subrequests that hold Redis commands.
+/// Builds the router for subrequests whose body holds Redis commands. It ignores the path.
 pub(super) fn commands_router(app: Arc<App>) -> Router {
     let gated = from_fn_with_state((app.clone(), Endpoint::Upstash), gate);
     Router::new().fallback(upstash::subrequest::run.layer(gated)).with_state(app)
 }
 
-/// The one place that every request goes through: it is measured, and admitted or not.
+/// The middleware that every request goes through. It measures the request, and admits or refuses it.
 async fn gate(
     State((app, endpoint)): State<(Arc<App>, Endpoint)>,
     mut request: Request,
@@ -152,7 +153,8 @@ async fn gate(
     response
 }
 
-/// Each request logs in, so it needs current users: see [`tercet_session::freshness`].
+/// Confirms that this frontend's cached users are current, because each request logs in anew. See
+/// [`tercet_session::freshness`].
 async fn confirm_users(
     gateway: &Arc<Gateway>,
     endpoint: Endpoint,

@@ -1,4 +1,4 @@
-//! The listener: connections in, each with its limits, until shutdown.
+//! The HTTP listener, which accepts connections and serves each within its limits until shutdown.
 
 use std::convert::Infallible;
 use std::io;
@@ -30,13 +30,14 @@ use super::observe::PROTOCOL;
 use super::socket::{ClientSocket, SocketMetrics};
 use super::{ANSWER_MARGIN, App, BODY_TIMEOUT_FACTOR, router};
 
-/// Request line and headers together. The target alone is at most 65,534 bytes (414 above).
+/// The maximum size of the request line and headers together, in bytes. The target alone is at most 65,534
+/// bytes, above which the status is 414.
 const HEADER_BYTES_MAX: usize = 96 * 1024;
 const HEADERS_MAX: usize = 100;
-/// hyper's buffer per connection; must hold a whole head.
+/// The maximum size of hyper's buffer for each connection, in bytes. It must hold a whole request head.
 const BUFFER_BYTES_MAX: usize = 128 * 1024;
-/// A request's head must arrive within this, counted from the end of the answer before: it ends
-/// idle connections too.
+/// The time within which a request's head must arrive, counted from the end of the previous response. It
+/// therefore ends idle connections too.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// A pause after `accept` failed, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -72,7 +73,7 @@ pub async fn serve(
 
 type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
-/// As [`serve`], with any way to answer requests.
+/// Serves HTTP on `listener` like [`serve`], but answers the requests with the given handler.
 pub fn serve_with(
     listener: Listener,
     config: &Config,
@@ -145,9 +146,9 @@ struct Server {
     handler: Handler,
     sockets: SocketMetrics,
     clients: Gauge,
-    /// Ends connections between requests.
+    /// When cancelled, ends each connection between two requests.
     shutdown: CancellationToken,
-    /// Ends them at once.
+    /// When cancelled, ends all connections at once, even during a request.
     abandon: CancellationToken,
 }
 
@@ -187,7 +188,7 @@ impl Server {
     }
 }
 
-/// Counts a connection for as long as it lives.
+/// A guard that counts a connection in the gauge of open connections for as long as it lives.
 struct OpenGauge<'a>(&'a Gauge);
 
 impl<'a> OpenGauge<'a> {

@@ -14,14 +14,14 @@ use tokio::time::{Sleep, sleep};
 
 use super::observe::PROTOCOL;
 
-/// A client that takes nothing of an answer for this long is cut.
+/// The time after which a client is disconnected if it has read nothing of a pending response.
 const STALL: Duration = Duration::from_secs(30);
 /// How long a closed connection is read on. Closing a socket with unread input resets the
 /// connection, and the reset may overtake the answer: a client that sends a body that is too large
 /// would see no 413.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// The handles that all sockets share.
+/// The metric handles that all client sockets share.
 #[derive(Clone)]
 pub(super) struct SocketMetrics {
     bytes_in: Counter,
@@ -43,10 +43,10 @@ pub(super) struct ClientSocket<S> {
     inner: S,
     metrics: SocketMetrics,
     stall_after: Duration,
-    /// Runs while a write waits.
+    /// The timer that runs while a write waits for the client to read.
     stall: Option<Pin<Box<Sleep>>>,
     linger_for: Duration,
-    /// Runs once the write side is closed.
+    /// The timer that limits how long the socket lingers once its write side is closed.
     linger: Option<Pin<Box<Sleep>>>,
 }
 
@@ -59,7 +59,8 @@ impl<S> ClientSocket<S> {
         Self { inner, metrics, stall_after, stall: None, linger_for, linger: None }
     }
 
-    /// Passes a write's result on; one that waits starts the clock, or finds it run out.
+    /// Passes on a write's result, and watches for stalls: a write that has to wait starts the stall timer,
+    /// and fails once that has run out.
     fn watch(&mut self, cx: &mut Context<'_>, write: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match write {
             Poll::Ready(result) => {

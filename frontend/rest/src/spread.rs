@@ -24,12 +24,13 @@ use super::subrequest::{Envelope, Forwarder, Subrequest};
 use super::v1::{batch, keys, resume};
 use super::{App, listing, path, scrub, upstash};
 
-/// After this long without a leader, a frontend shows the cluster as it sees it.
+/// How long a status request waits for a leader. After that, the frontend shows the cluster as it sees it.
 const STATUS_PATIENCE: Duration = Duration::from_secs(1);
-/// The leader has this partition.
+/// A partition that always belongs to the leader's shard, so that a subrequest for it reaches the leader.
 const LEADER: PartitionId = PartitionId::MIN;
 
-/// A request at the frontend that has received it.
+/// A client's request at the frontend that has received it, from where its subrequests are sent to the
+/// shards.
 pub(super) struct Spread {
     pub(super) caller: Caller,
     pub(super) forwarder: Arc<dyn Forwarder>,
@@ -46,7 +47,8 @@ pub(super) fn takes(endpoint: Endpoint, request: &Request) -> bool {
     }
 }
 
-/// `next` is this frontend's own handler.
+/// Serves a client's request in a cluster with several shards, by sending subrequests to the shards that it
+/// needs. `next` is this frontend's own handler.
 pub(super) async fn serve(
     app: &Arc<App>,
     forwarder: Arc<dyn Forwarder>,
@@ -116,7 +118,7 @@ impl Spread {
         Envelope { subrequest, ..self.whole.clone() }
     }
 
-    /// Sends the whole request.
+    /// Sends the whole request as one subrequest to the shard of `partition`, and returns the response.
     pub(super) async fn pass_to(&self, partition: Option<PartitionId>) -> Result<Response, Problem> {
         self.send(&self.envelope(partition)).await
     }
@@ -167,7 +169,7 @@ impl Spread {
     }
 }
 
-/// The problem of a subrequest without a usable answer.
+/// Returns the problem of a subrequest without a usable answer.
 pub(super) fn lost(envelope: &Envelope) -> Problem {
     let kind = if envelope.only_reads { Kind::ReadUnavailable } else { Kind::Uncertain };
     Problem::new(kind, "the shard's frontend was lost before it answered")

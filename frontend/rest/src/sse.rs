@@ -9,7 +9,8 @@ use futures_util::{Stream, StreamExt};
 
 use super::App;
 
-/// Proxies close connections that are silent for 30 seconds or a minute.
+/// The interval between keep-alive messages on an event stream. Proxies close connections that are silent for
+/// 30 seconds or a minute.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// Sends events as fast as the client reads them, until the frontend shuts down.

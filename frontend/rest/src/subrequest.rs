@@ -15,19 +15,22 @@ use tercet_coordinator::OpError;
 use tercet_coordinator::shards::ShardGuard;
 use tokio_util::sync::CancellationToken;
 
-/// Nothing was done, because the shard is elsewhere or leaving. Clients never see it.
+/// The status of a subrequest that did nothing, because its shard is elsewhere or leaving. Clients never see
+/// it.
 pub const MISDIRECTED: StatusCode = StatusCode::MISDIRECTED_REQUEST;
 
-/// It travels beside the request's head, where no client can put it.
+/// The metadata of a subrequest, which is the part of a request that one shard runs. It travels beside the
+/// request's head, so that no client can forge it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Subrequest {
-    /// Absent if any frontend will do.
+    /// The partition whose shard must run the subrequest. It is absent if any frontend will do.
     #[prost(uint32, optional, tag = "1")]
     pub(super) partition: Option<u32>,
-    /// The body holds Redis commands, whatever the path is.
+    /// Whether the body holds Redis commands, whatever the path is.
     #[prost(bool, tag = "2")]
     pub(super) has_commands: bool,
-    /// For a part of a batch: the digest of the whole body, and the places of its operations there.
+    /// The digest of the whole batch's body, if the subrequest is a part of a batch. `places` then holds the
+    /// positions of its operations in that batch.
     #[prost(bytes = "vec", tag = "3")]
     pub(super) digest: Vec<u8>,
     #[prost(uint32, repeated, tag = "4")]
@@ -46,12 +49,13 @@ pub struct Envelope {
     pub subrequest: Subrequest,
     pub head: Parts,
     pub body: Bytes,
-    /// With either of these, it may be repeated after its answer was lost.
+    /// Whether the subrequest only reads. With this flag or `has_receipt`, it may be repeated after its
+    /// answer was lost.
     pub only_reads: bool,
     pub has_receipt: bool,
-    /// How long it waits for its shard.
+    /// How long the subrequest waits for its shard to become available.
     pub patience: Duration,
-    /// Set once a write of the same request has lost its answer.
+    /// A flag that is set once a write of the same client request has lost its answer.
     pub may_have_written: Arc<AtomicBool>,
 }
 
@@ -62,20 +66,24 @@ impl Envelope {
     }
 }
 
-/// Comes with a client's request while there are several shards. It still works once they are merged.
+/// Delivers subrequests to the frontends of their shards. A forwarder comes with a client's request while
+/// there are several shards, and still works once they are merged.
 pub trait Forwarder: Send + Sync {
     fn deliver<'a>(&'a self, envelope: &'a Envelope) -> BoxFuture<'a, Result<Response, OpError>>;
-    /// Cancelled when the process stops.
+    /// Returns a token that is cancelled when the process stops.
     fn closing(&self) -> CancellationToken;
 }
 
 /// A subrequest at the frontend that runs it.
 pub struct Arrival {
     pub subrequest: Subrequest,
-    /// Absent if the subrequest has no partition, or the cluster has one shard.
+    /// The guard that keeps the shard from moving. It is absent if the subrequest has no partition, or the
+    /// cluster has one shard.
     pub guard: Option<ShardGuard>,
-    /// Present if this frontend has sent the subrequest itself, and so has reserved its memory.
+    /// The request body, if this frontend has sent the subrequest itself and so has reserved its memory
+    /// already.
     pub body: Option<Bytes>,
-    /// A command has run and given an error of its own. It may have written, whatever the error says.
+    /// Whether a command has run and given an error of its own. It may then have written, whatever the error
+    /// says.
     pub has_run: AtomicBool,
 }

@@ -47,10 +47,10 @@ async fn mark(caller: Caller, id: WorkerPath, leaving: bool) -> Result<(), Probl
     Ok(caller.app.coordinator.drain(&id, leaving).await?)
 }
 
-/// An object from worker id to [`Entry`], in the order of the status.
+/// The active workers, serialized as an object from worker id to [`Entry`], in the order of the status.
 struct Active(ClusterStatus);
 
-/// One worker, with the names that the original API has.
+/// The description of one worker, with the field names that the original API has.
 #[derive(serde::Serialize)]
 struct Entry<'a> {
     address: &'a str,

@@ -24,7 +24,8 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// `?format=` decides, else `Accept`. `None`: there is no such format.
+    /// Chooses a listing's format by the parameter `format`, or else by `Accept`. Returns `None` if the
+    /// parameter names an unknown format.
     pub(super) fn choose(parameter: Option<&str>, headers: &HeaderMap) -> Option<Self> {
         match parameter {
             Some("json") => Some(Self::Object),
@@ -35,7 +36,7 @@ impl Format {
         }
     }
 
-    /// As the parameter has it.
+    /// Returns the name by which the query parameter selects this format.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Object => "json",
@@ -131,7 +132,7 @@ fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {
     }
 }
 
-/// `{"<incarnation>": counter}`, the incarnation in hexadecimal.
+/// A vector clock that is serialized as `{"<incarnation>": counter}`, with the incarnation in hexadecimal.
 struct Clock<'a>(&'a VectorClock);
 
 impl Serialize for Clock<'_> {

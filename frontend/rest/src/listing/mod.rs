@@ -37,14 +37,16 @@ use super::caller::Caller;
 use super::problem::{Kind, Problem};
 use super::{App, path};
 
-/// Listings that may run at once. Each holds a page of at most the size that a worker sends.
+/// The maximum number of listings that run at once. Each holds a page of at most the size that a worker
+/// sends.
 pub(super) const LISTINGS_MAX: usize = 4;
-/// Rows asked of a worker at a time while streaming. The worker stops earlier where values are
-/// large.
+/// The number of rows that a streaming listing asks a worker for at a time. The worker stops earlier where
+/// values are large.
 const PAGE_ROWS: usize = 500;
-/// Rows that a client may ask for in one page.
+/// The maximum number of rows that a client may ask for in one page.
 const LIMIT_MAX: usize = 10_000;
-/// Encoded bytes handed to the socket at a time; a single larger row makes a larger chunk.
+/// The number of encoded bytes that are handed to the socket at a time. A single larger row makes a larger
+/// chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 const FIRST_PARTITION: PartitionId = PartitionId::new(0).expect("there are partitions");
@@ -138,7 +140,8 @@ fn one_page(page: ScanPage, limit: usize, source: &Source, format: Format) -> Re
     Ok(response)
 }
 
-/// `partition-hash`, the hash in 32 hexadecimal digits. Opaque to clients.
+/// Formats a row id as a listing's cursor: `partition-hash`, with the hash in 32 hexadecimal digits. Clients
+/// treat it as opaque.
 pub(super) fn cursor_text(at: RowId) -> String {
     format!("{}-{:032x}", at.partition, u128::from_be_bytes(at.hash.0))
 }
@@ -151,13 +154,14 @@ pub(super) fn parse_cursor(text: &str) -> Option<RowId> {
     Some(RowId { partition, hash: KeyHash(hash.to_be_bytes()) })
 }
 
-/// Where a listing begins. A malformed cursor is refused by the route that reads it.
+/// Returns the partition in which a listing begins, according to the `cursor` parameter. A missing or
+/// malformed cursor gives the first partition; the route that reads a malformed one refuses it.
 pub(super) fn partition_of_cursor(target: &Uri) -> PartitionId {
     let text = path::parameter(target, "cursor").ok().flatten().unwrap_or_default();
     parse_cursor(&String::from_utf8_lossy(&text)).map_or(FIRST_PARTITION, |at| at.partition)
 }
 
-/// Where pages come from.
+/// The source from which a listing fetches its pages of rows, on behalf of one caller.
 struct Source {
     caller: Caller,
     id: String,
@@ -181,7 +185,7 @@ struct Listing {
     format: Format,
     rows: std::vec::IntoIter<Row>,
     next: Option<RowId>,
-    /// Rows written so far.
+    /// The number of rows that have been written to the response so far.
     written: u64,
     opened: bool,
     closed: bool,
@@ -204,7 +208,7 @@ impl Listing {
         })
     }
 
-    /// The next chunk; `None` after the one that closes the listing.
+    /// Returns the next chunk; `None` after the one that closes the listing.
     async fn chunk(&mut self) -> Result<Option<Bytes>, BoxError> {
         if self.closed {
             return Ok(None);

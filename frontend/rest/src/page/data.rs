@@ -17,7 +17,8 @@ pub(super) fn size_tile(out: &mut Html, status: &ClusterStatus) {
     html!(out, "<div class='card'><h2>Data size</h2><b>{}</b><small>{}</small></div>", value, note);
 }
 
-/// The command box. Its script uses the ordinary routes, which check permissions.
+/// Renders the status page's box for entering commands. Its script uses the ordinary routes, which check
+/// permissions.
 pub(super) fn command_box(out: &mut Html, app: &App) {
     out.append(format_args!(include_str!("command.html"), last_database = app.coordinator.databases() - 1));
 }

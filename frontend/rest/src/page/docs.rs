@@ -9,8 +9,8 @@ use crate::caller::Caller;
 use crate::openapi::DOCUMENT;
 use crate::problem::Kind;
 
-/// The address by which the client has reached us, which a port mapping or a proxy may make differ from
-/// the listener's. It is only fit for examples, because the client chooses it.
+/// Returns the address by which the client has reached us, which a port mapping or a proxy may make differ
+/// from the listener's. It is only fit for examples, because the client chooses it.
 pub(crate) fn base_url(caller: &Caller, headers: &HeaderMap) -> String {
     let config = &caller.app.gateway.config;
     let is_tls = config.tls.is_some() || headers.get("x-forwarded-proto").is_some_and(|name| name == "https");
@@ -165,7 +165,7 @@ fn type_of(out: &mut Html, schema: &Value) {
     }
 }
 
-/// Text with `code` in backticks.
+/// Writes `text` as HTML, and marks the parts between backticks as code.
 fn prose(out: &mut Html, text: &str) {
     for (index, part) in text.split('`').enumerate() {
         if index % 2 == 0 { html!(out, "{}", part) } else { html!(out, "<code>{}</code>", part) }

@@ -12,7 +12,7 @@ use crate::App;
 
 const TITLES: [&str; 2] = ["Redis latency", "HTTP latency"];
 
-/// Numbers of durations, by the middle of their histogram's bin in microseconds.
+/// A latency histogram: the number of durations in each bin, keyed by the middle of the bin in microseconds.
 #[derive(Clone, Default)]
 struct Counts(BTreeMap<u64, u64>);
 
@@ -29,7 +29,8 @@ impl Counts {
         counts
     }
 
-    /// CONFIG RESETSTAT makes counts fall.
+    /// Returns the counts that were added since `earlier`. The subtraction saturates, because CONFIG
+    /// RESETSTAT makes counts fall.
     fn since(mut self, earlier: &Self) -> Self {
         for (micros, count) in &mut self.0 {
             *count = count.saturating_sub(earlier.0.get(micros).copied().unwrap_or(0));
@@ -50,19 +51,20 @@ impl Counts {
     }
 }
 
-/// One series for each of [`TITLES`].
+/// The recent latencies that the status page shows, as one series for each of [`TITLES`].
 #[derive(Default)]
 pub(super) struct Latency([Series; 2]);
 
 #[derive(Default)]
 struct Series {
     total: Counts,
-    /// What each interval added, the newest first.
+    /// The histogram counts that each sampling interval added, newest first.
     samples: VecDeque<Counts>,
 }
 
 impl Latency {
-    /// Leaves out commands that wait because their client asked them to.
+    /// Takes a sample of the latencies of commands and requests. It leaves out commands that wait because
+    /// their client asked them to.
     pub(super) fn sample(&mut self, app: &App) {
         let entries = app.gateway.table.entries().iter();
         let commands = entries

@@ -12,7 +12,7 @@ use crate::{collection, path};
 
 const PREVIEW_BYTES: usize = 400;
 
-/// The key that the form has asked for, if any.
+/// Returns the key that the form has asked for, if any.
 pub(super) fn wanted(caller: &Caller, target: &Uri) -> Result<Option<Key>, Problem> {
     let Some(name) = path::parameter(target, "key")? else { return Ok(None) };
     let key = path::key(caller.app.database(target)?, name)?;
@@ -83,7 +83,7 @@ fn is_binary(bytes: &[u8]) -> bool {
         || bytes.iter().any(|byte| byte.is_ascii_control() && !b"\t\n\r".contains(byte))
 }
 
-/// The first `bytes_max` of the bytes, as in `c3 a4 fe`.
+/// Formats the first `bytes_max` bytes in hexadecimal, as in `c3 a4 fe`, with an ellipsis if there are more.
 fn hexadecimal(bytes: &[u8], bytes_max: usize) -> String {
     let pairs = bytes.iter().take(bytes_max).map(|byte| format!("{byte:02x}"));
     Vec::from_iter(pairs.chain((bytes.len() > bytes_max).then(|| "…".to_owned()))).join(" ")

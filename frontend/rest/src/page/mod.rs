@@ -21,7 +21,8 @@ use sha2::{Digest, Sha256};
 use tercet_coordinator::overview::grouped;
 
 const STYLE: &str = include_str!("style.css");
-/// The files share one scope, and each uses only those before it.
+/// The JavaScript of the pages, concatenated from several files. The files share one scope, and each uses
+/// only those before it.
 const SCRIPT: &str = concat!(
     include_str!("script/bytes.js"),
     include_str!("script/shell.js"),
@@ -33,7 +34,8 @@ const SCRIPT: &str = concat!(
     include_str!("script/command.js"),
 );
 
-/// Allows our style and script by their hashes. `'self'` would allow stored values as scripts.
+/// The pages' Content-Security-Policy, which allows their style and script by hash. `'self'` would allow
+/// stored values as scripts.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
     let [style, script] = [STYLE, SCRIPT].map(|text| BASE64_STANDARD.encode(Sha256::digest(text)));
     format!(
@@ -42,7 +44,7 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// Markup. Text gets into it only through [`html!`], which escapes it.
+/// A buffer of HTML markup. Text gets into it only through [`html!`], which escapes it.
 #[derive(Default)]
 struct Html(String);
 
@@ -61,7 +63,7 @@ impl Html {
         let _ = self.0.write_fmt(markup);
     }
 
-    /// A whole page around this content.
+    /// Wraps this content in a whole HTML page with the given title, and returns it as a response.
     fn into_page(self, title: &str) -> Response {
         let (title, main) = (Escaped(&title), self.0);
         let page =
@@ -86,7 +88,7 @@ impl Display for Escaped<'_> {
     }
 }
 
-/// The beginning of some bytes, with `\xNN` for those that are not text.
+/// Returns the beginning of some bytes, with `\xNN` for those that are not text.
 fn preview(bytes: &[u8], bytes_max: usize) -> String {
     let mut text = String::new();
     for chunk in bytes[..bytes.len().min(bytes_max)].utf8_chunks() {

@@ -21,7 +21,8 @@ pub(crate) struct Rates {
     latency: Mutex<Latency>,
 }
 
-/// Never returns.
+/// Samples the rates of commands, requests and errors and the latencies for the status page, once per
+/// interval. It never returns.
 pub(crate) async fn keep_sampling(app: &App) {
     let totals = || {
         let (resp, rest) = (&app.gateway.stats, &app.requests);

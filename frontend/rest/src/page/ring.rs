@@ -9,7 +9,7 @@ use super::{Html, grouped, html};
 const OUTER_RADIUS: usize = 88;
 const BAND_WIDTH: usize = 13;
 
-/// `marked` is the partition of the key that is being looked up.
+/// Draws the ring as an SVG picture. `marked` is the partition of the key that is being looked up.
 pub(super) fn render(out: &mut Html, ring: &RingConfig, status: &ClusterStatus, marked: Option<PartitionId>) {
     html!(out, "<svg class='ring' viewBox='-100 -100 200 200' role='img' aria-label='Partitions by worker'>");
     for copy in 0..ring.replicas {

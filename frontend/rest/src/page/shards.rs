@@ -4,7 +4,8 @@ use tercet_coordinator::status::ClusterStatus;
 
 use super::{Html, grouped, html};
 
-/// The section is always there, so that an open page shows the shards once there are several.
+/// Renders the status page's section on shards. The section is always there, so that an open page shows the
+/// shards once there are several.
 pub(super) fn render(out: &mut Html, status: &ClusterStatus) {
     html!(out, "<section id='shards' data-live>");
     if status.is_sharded() {

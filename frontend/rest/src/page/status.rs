@@ -16,7 +16,7 @@ use crate::problem::Problem;
 
 const SLOW_COMMANDS_SHOWN: usize = 8;
 const COMMAND_PREVIEW_BYTES: usize = 120;
-/// The classes `c0` to `c7` of the style sheet.
+/// The number of colors for workers, which are the classes `c0` to `c7` of the style sheet.
 const COLORS: usize = 8;
 
 pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Problem> {
@@ -68,7 +68,7 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
     Ok(out.into_page(headline))
 }
 
-/// Returns the headline.
+/// Writes the summary of the cluster's state, and returns its headline.
 fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
     let (tone, headline) = match status.worst() {
         Some(_) if status.epoch == 0 => ("warn", "Waiting for workers"),
@@ -157,7 +157,7 @@ fn is_up(worker: &WorkerStatus) -> bool {
     worker.health == Health::Alive && (worker.breaker == Breaker::Closed || worker.partitions == 0)
 }
 
-/// The tone and the text of a worker's badge: its worst condition, or else its state.
+/// Returns the tone and the text of a worker's badge: its worst condition, or else its state.
 fn state<'a>(status: &'a ClusterStatus, worker: &WorkerStatus) -> (&'static str, &'a str) {
     match status.conditions().iter().find(|it| it.part == worker.id.as_str()) {
         Some(worst) => (tone_of(worst.severity), &worst.name),
@@ -165,7 +165,7 @@ fn state<'a>(status: &'a ClusterStatus, worker: &WorkerStatus) -> (&'static str,
     }
 }
 
-/// The class that gives a worker its color.
+/// Returns the CSS class that gives a worker its color, or `down` if the worker is not up.
 pub(super) fn color(status: &ClusterStatus, id: &WorkerId) -> String {
     let rank = status.workers.iter().filter(|worker| worker.id < *id).count();
     match status.workers.iter().any(|worker| worker.id == *id && is_up(worker)) {

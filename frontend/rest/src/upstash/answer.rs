@@ -101,7 +101,7 @@ impl Serialize for Json<'_> {
     }
 }
 
-/// The event for a push, such as `message,channel,text`. Invalidations have none.
+/// Returns the event for a push, such as `message,channel,text`. Invalidations have none.
 pub(super) fn push_line(push: &Push) -> Option<String> {
     match push {
         Push::Message(message, pattern) => {

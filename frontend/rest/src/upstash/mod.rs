@@ -124,7 +124,8 @@ pub(super) async fn path_command(
     }
 }
 
-/// The words are the path's segments, then the body, then the query's names and values.
+/// Returns the words of a command that is given as a path: the path's segments, then the body, then the
+/// query's names and values.
 fn path_words(target: &Uri, body: &Bytes) -> Result<Words, Problem> {
     let mut words = target.path().split('/').skip(1).map(path::decode).collect::<Result<Words, _>>()?;
     if is_streaming(&words) {
@@ -179,7 +180,8 @@ fn commands(body: &[u8]) -> Result<Vec<Words>, Problem> {
     commands.into_iter().map(words).collect()
 }
 
-/// A string stands for its text, and anything else for its JSON, so a number keeps all its digits.
+/// Converts a JSON array to the words of a command. A string stands for its text, and anything else for its
+/// JSON, so a number keeps all its digits.
 fn words(command: Vec<&RawValue>) -> Result<Words, Problem> {
     if command.is_empty() {
         return Err(Problem::bad_request("ERR empty command"));
@@ -191,7 +193,8 @@ fn words(command: Vec<&RawValue>) -> Result<Words, Problem> {
     command.into_iter().map(word).collect()
 }
 
-/// Refuses what would end the connection, or would not get exactly one reply.
+/// Refuses a command that needs a connection of its own, such as one that would end it, or that would not get
+/// exactly one reply.
 fn check(app: &App, command: &Words) -> Result<(), Problem> {
     let name = app.gateway.table.resolve(command)?.name;
     if STREAMING.contains(&name) {

@@ -24,19 +24,19 @@ use crate::problem::{Kind, Problem};
 use crate::spread::{Spread, lost};
 use crate::{App, json};
 
-/// The commands of one subrequest. A move waits for them.
+/// The maximum number of commands in one subrequest. A move of the shard has to wait for them.
 const COMMANDS_MAX: usize = 1_000;
 const REDIRECTS_MAX: usize = 3;
 
-/// Where a command runs.
+/// The place where a command must run in a cluster with several shards.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
-    /// It has no keys.
+    /// The command has no keys, so it needs no particular shard.
     Frontend,
     Keys(PartitionId),
-    /// As `Keys`, and it may block.
+    /// The command runs on the shard that has this partition, and may block there.
     Waits(PartitionId),
-    /// Only running it tells which shard has its search index.
+    /// The command uses a search index, and only running it tells which shard has that index.
     Index,
     Scan,
     AllShards,
@@ -70,7 +70,8 @@ fn reach(app: &App, command: &Words) -> Result<Reach, Problem> {
     }
 }
 
-/// Whether a command may run again after its reply was lost. One that blocks would miss what came meanwhile.
+/// Returns whether a command may run again after its reply was lost. A blocking read may not, because it
+/// would miss the data that arrived meanwhile.
 fn only_reads(app: &App, command: &Words) -> bool {
     app.gateway
         .table
@@ -124,7 +125,7 @@ fn partition_of_transaction(app: &App, commands: Vec<Words>) -> Result<Option<Pa
     Ok(slot_of_all(all)?.map(PartitionId::of_slot).or(any))
 }
 
-/// The reply of a command in a pipeline whose subrequest has failed.
+/// Returns the reply of a command in a pipeline whose subrequest has failed.
 fn error(Problem { kind, detail }: Problem) -> Reply {
     let code = match kind {
         Kind::Uncertain => "UNCERTAIN ",
@@ -138,10 +139,10 @@ fn error(Problem { kind, detail }: Problem) -> Reply {
 /// A command with its place in the pipeline, and its partition.
 type Placed = (usize, PartitionId, Command);
 
-/// Sends subrequests one after the other.
+/// A sender of the subrequests of one request, which go out one after the other.
 struct Run<'a> {
     spread: &'a Spread,
-    /// For their replies.
+    /// The memory that is reserved for the replies of the subrequests.
     held: Reserved,
 }
 
@@ -150,7 +151,8 @@ impl<'a> Run<'a> {
         Self { spread, held: Reserved::default() }
     }
 
-    /// Commands on keys run side by side in their shards. Any other runs alone, after all earlier ones.
+    /// Runs a pipeline, and returns its replies in order. Commands on keys run side by side in their shards.
+    /// Any other runs alone, after all earlier ones.
     async fn pipeline(&mut self, commands: Vec<Words>) -> Vec<Reply> {
         let (mut replies, mut gathered) = (vec![Reply::Null; commands.len()], Vec::new());
         for (place, words) in commands.into_iter().enumerate() {
@@ -209,7 +211,8 @@ impl<'a> Run<'a> {
         (answered, self.held)
     }
 
-    /// The first command must be for `partition`. The answer has a reply for it.
+    /// Sends commands to the shard of `partition`, and returns its replies. The first command must be for
+    /// that partition, and always gets a reply.
     async fn send(
         &mut self,
         partition: Option<PartitionId>,
@@ -265,7 +268,8 @@ impl<'a> Run<'a> {
         Err(OpError::MOVING.into())
     }
 
-    /// A cursor names its partition. After a shard's last page, it leads to the next shard.
+    /// Runs one page of SCAN on the shard that its cursor names. After a shard's last page, the returned
+    /// cursor leads to the next shard.
     async fn scan(&mut self, words: Words) -> Result<Reply, Problem> {
         let (mut reply, shard) =
             self.at(Some(scan::partition_of(&words[1]).unwrap_or(PartitionId::MAX)), words).await?;
@@ -301,7 +305,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Adds counts and lists up. Of other replies, any one will do.
+/// Joins the replies of all shards: counts are added up, and lists are concatenated. Of other replies, one is
+/// picked at random.
 fn join(replies: Vec<Reply>) -> Reply {
     replies.into_iter().zip(1..).fold(Reply::Null, |joined, (reply, nth)| match (joined, reply) {
         (Reply::Integer(sum), Reply::Integer(count)) => Reply::Integer(sum.saturating_add(count)),
@@ -316,7 +321,7 @@ fn moved_to(reply: &Reply) -> Option<PartitionId> {
     line.strip_prefix("MOVED ")?.split(' ').next()?.parse().ok().map(PartitionId::of_slot)
 }
 
-/// The first partition of the next shard.
+/// Returns the first partition of the shard after the one that has answered, or `None` if that was the last.
 fn after(shard: &Replies) -> Option<PartitionId> {
     PartitionId::new(shard.last.saturating_add(1).try_into().ok()?)
 }

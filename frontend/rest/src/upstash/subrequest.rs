@@ -19,7 +19,7 @@ use crate::problem::Problem;
 pub(super) struct Commands {
     #[prost(message, repeated, tag = "1")]
     pub(super) all: Vec<Command>,
-    /// From the last [`Replies`].
+    /// The state of a blocked command that was interrupted, copied from the last [`Replies`].
     #[prost(message, optional, tag = "2")]
     pub(super) interrupted: Option<Interrupted>,
 }
@@ -34,13 +34,15 @@ pub(super) struct Command {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Replies {
-    /// One for each command that the shard [has](Self::has), or for the first few if it is leaving.
+    /// The replies, one for each command that the shard [has](Self::has). A shard that is leaving may answer
+    /// only the first few.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub(super) all: Vec<Bytes>,
-    /// The only command was blocked when its shard left. Its reply does not count.
+    /// The state of the blocked command, if the only command was blocked when its shard left. Its reply then
+    /// does not count.
     #[prost(message, optional, tag = "2")]
     pub(super) interrupted: Option<Interrupted>,
-    /// The partitions of the shard that has answered.
+    /// The first partition of the shard that has answered. Its partitions run from `first` to `last`.
     #[prost(uint32, tag = "3")]
     pub(super) first: u32,
     #[prost(uint32, tag = "4")]

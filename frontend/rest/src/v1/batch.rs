@@ -29,7 +29,7 @@ use crate::problem::{Kind, Problem, ProblemDocument};
 use crate::subrequest::MISDIRECTED;
 
 const OPERATIONS_MAX: usize = 10_000;
-/// Operations of a batch that is not atomic which run at the same time.
+/// The maximum number of operations of a non-atomic batch that run at the same time.
 const CONCURRENT_MAX: usize = 128;
 
 /// Operations to run in order.
@@ -176,7 +176,8 @@ fn parse(caller: &Caller, database: Database, body: &[u8]) -> Result<(bool, Vec<
     Ok((batch.atomic, batch.operations.into_iter().enumerate().map(parse).collect::<Result<_, _>>()?))
 }
 
-/// Once this holds for a key it stays so, which keeps that key's operations in order.
+/// Returns whether `key` belongs to another shard, or this shard is leaving. Once that is true for a key it
+/// stays true, which keeps that key's operations in order.
 fn is_elsewhere(caller: &Caller, key: &Key) -> bool {
     caller.is_shard_leaving() || !caller.coordinator().partitions().has(key.partition())
 }

@@ -22,7 +22,7 @@ use crate::path::{self, Prefix, Selection};
 use crate::problem::{Kind, Problem};
 use crate::sse;
 
-/// Each feed reads the journals for itself.
+/// The maximum number of open change feeds. Each feed reads the workers' journals for itself.
 pub(crate) const FEEDS_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -81,7 +81,7 @@ pub(crate) async fn follow_changes(
 struct Follower {
     caller: Caller,
     feed: Feed,
-    /// When the last event was sent, if it was a checkpoint.
+    /// The time at which the last event was sent, if that event was a checkpoint.
     quiet_since: Option<Instant>,
     _permit: OwnedSemaphorePermit,
 }
@@ -100,7 +100,7 @@ impl Follower {
         }
     }
 
-    /// `None` for an event that this client does not get.
+    /// Encodes a change as a server-sent event, or returns `None` if this client does not get it.
     fn encode(&mut self, event: Event) -> Option<SseEvent> {
         let named = |name| SseEvent::default().event(name);
         let encoded = match &event {

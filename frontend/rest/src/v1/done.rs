@@ -8,7 +8,7 @@ use super::item::Item;
 
 pub(super) enum Done {
     Found(Item),
-    /// With the tag of the new value.
+    /// The operation created the key. The string is the entity tag of the new value.
     Created(String),
     Replaced(String),
     Deleted,

@@ -9,7 +9,8 @@ use super::value::{AnyValue, Type};
 use crate::collection::Json;
 use crate::json::{self, Text};
 
-/// Sets the ETag of a string's JSON apart from that of its bytes, so that caches keep both.
+/// The suffix that distinguishes the ETag of a string's JSON form from that of its bytes, so that caches keep
+/// both.
 pub(super) const JSON_TAG_SUFFIX: &str = "-json";
 
 pub(super) struct Item {
@@ -18,8 +19,8 @@ pub(super) struct Item {
 }
 
 impl Item {
-    /// The ETag without its quotes: a hash of all that a client can see. Unlike a ballot, it stays
-    /// the same when a repair writes the value again.
+    /// Returns the ETag without its quotes, which is a hash of everything that a client can see of the item.
+    /// Unlike a ballot, it stays the same when a repair writes the value again.
     pub(super) fn tag(&self, now: UnixMillis) -> String {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&[self.entry.value.data_type().code()]);

@@ -1,4 +1,4 @@
-//! `/v1/kv/{key}`: one whole value.
+//! The routes of `/v1/kv/{key}`, which read, write and delete one whole value.
 
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
@@ -20,7 +20,7 @@ use crate::path::{Selection, WriteQuery};
 use crate::problem::Problem;
 
 pub(crate) const PREFIX: &str = "/v1/kv/";
-/// The body is a [`TypedValue`], and not the value's own bytes.
+/// The media type that marks a body as a [`TypedValue`], rather than the value's own bytes.
 const TYPED: &str = "application/vnd.tercet+json";
 
 /// A value of any type. A document that `GET` has returned will do.

@@ -1,4 +1,4 @@
-//! `/v1/kv`: the keys that begin with a prefix.
+//! The route `/v1/kv`, which lists the keys that begin with a prefix.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,8 @@ use crate::listing::{cursor_text, parse_cursor};
 use crate::path::{self, Limit, Prefix, Selection};
 use crate::problem::Problem;
 
-/// After this long, or with this many bytes, a page is sent although it is not full.
+/// The time after which a page of a listing is sent although it is not full. A limit on its bytes has the
+/// same effect.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 const PAGE_BYTES: usize = 4 << 20;
 

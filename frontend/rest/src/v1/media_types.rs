@@ -34,7 +34,7 @@ const EVICTIONS_INTERVAL: Duration = Duration::from_secs(30);
 const SWEPT_AT_ONCE_AFTER_EVICTIONS: usize = 128;
 const SWEEP_PAGE_RECORDS: usize = 500;
 
-/// The stored form, as JSON.
+/// The record of a value's media type, in the form in which it is stored as JSON.
 #[derive(Serialize, Deserialize)]
 struct Record {
     db: u16,
@@ -44,7 +44,8 @@ struct Record {
     media_type: String,
 }
 
-/// The type to keep; `None` for the default, which needs no record.
+/// Validates a client's content type, and returns the type to store. Returns `None` for the default type,
+/// which needs no record.
 pub(super) fn parse(sent: &[u8]) -> Result<Option<String>, Problem> {
     if sent.len() > MEDIA_TYPE_BYTES_MAX || !sent.iter().all(|byte| matches!(byte, b'\t' | b' '..=b'~')) {
         return Err(Problem::bad_request(format!(
@@ -55,7 +56,8 @@ pub(super) fn parse(sent: &[u8]) -> Result<Option<String>, Problem> {
     Ok((!is_default).then(|| String::from_utf8_lossy(sent).into_owned()))
 }
 
-/// The key's record under its old name, if the cluster has had shards. It counts if there is no other.
+/// Returns the key's record under its old name, if the cluster has had shards. It counts if there is no
+/// other.
 pub(super) async fn old_record(caller: &Caller, key: &Key) -> Result<Option<Arc<Row>>, OpError> {
     match caller.app.gateway.failover.was_resharded() {
         true => Box::pin(caller.old_record(&names::media_type(key, false))).await,
@@ -84,7 +86,7 @@ pub(super) fn record(key: &Key, value: &[u8], media_type: &str) -> Bytes {
     json::to_string(&Record { db: key.database().get(), key: Text(key.bytes()), hash, media_type }).into()
 }
 
-/// The type of a value, if the record was written for these very bytes.
+/// Returns the media type that `record` gives a string value, if the record was written for these very bytes.
 pub(super) fn of(value: &Value, record: Option<Entry>) -> Option<String> {
     let (Value::String(value), Value::String(record)) = (value, record?.value) else { return None };
     let record: Record = json::parse(&record).ok()?;
@@ -101,7 +103,7 @@ struct Counts {
     ended: AtomicU64,
 }
 
-/// Counts as a write until it is dropped.
+/// A guard that counts as a write in progress until it is dropped.
 pub(super) struct Writing<'a>(&'a Counts);
 
 impl Default for RecordWrites {
@@ -131,8 +133,8 @@ impl Drop for Writing<'_> {
     }
 }
 
-/// Sweeps every hour, and sooner once evictions may have left half of the records unused. Never
-/// returns.
+/// Deletes unused media type records every hour, and sooner once evictions may have left half of the records
+/// unused. It never returns.
 pub(crate) async fn keep_sweeping(coordinator: &Coordinator) {
     let evicted = || coordinator.hub().size_limit().evicted_keys.load(Ordering::Relaxed);
     let (mut evicted_before, mut kept) = (0, 0);
@@ -156,7 +158,8 @@ pub(crate) async fn keep_sweeping(coordinator: &Coordinator) {
     }
 }
 
-/// Returns how many records are in use.
+/// Deletes the media type records that no value uses, `at_once` at a time, and returns the number of records
+/// that remain.
 async fn sweep(coordinator: &Coordinator, at_once: usize) -> Result<u64, OpError> {
     let databases = Database::MEDIA_TYPES.into();
     let filter = ScanFilter { limit: SWEEP_PAGE_RECORDS, with_data: true, expired_by: None, databases };

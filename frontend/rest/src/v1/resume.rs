@@ -32,7 +32,8 @@ pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
     }))
 }
 
-/// Any shard can run a feed, and one of this frontend saves a hop.
+/// Opens the change feed on a shard. Any shard can run a feed, so one of this frontend is preferred, which
+/// saves a hop.
 async fn open(spread: &Spread) -> Result<Response, Problem> {
     let own =
         spread.caller.app.coordinator.shards().and_then(|shards| Some(shards.map().own().next()?.0.first));
@@ -42,12 +43,13 @@ async fn open(spread: &Spread) -> Result<Response, Problem> {
 struct Relay {
     spread: Spread,
     source: BodyDataStream,
-    /// The beginning of an event.
+    /// The beginning of an event whose end has not arrived yet.
     unsent: BytesMut,
 }
 
 impl Relay {
-    /// One or more whole events. `None` if the feed cannot go on.
+    /// Returns the bytes of one or more whole events, and reopens the feed after the last event id if it
+    /// breaks. Returns `None` if the feed cannot go on.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             let Some(Ok(chunk)) = self.source.next().await else {

@@ -34,7 +34,7 @@ pub(super) struct Operation {
     record: Key,
     conditions: Conditions,
     action: Action,
-    /// The command that it is admitted as: the first that may add data, if there is one.
+    /// The write command as which the operation is admitted: the first that may add data, if there is one.
     write: Option<&'static str>,
     /// The calls on the key.
     calls: Vec<Call>,
@@ -76,7 +76,8 @@ impl Operation {
         Ok(delete)
     }
 
-    /// `ttl` is in seconds, and has been checked.
+    /// Creates an operation that stores `value` at `key` under the given conditions. `ttl` is in seconds, and
+    /// must have been checked.
     pub(super) fn put(
         caller: &Caller,
         key: Key,
@@ -340,7 +341,8 @@ async fn transact(
         .await?
 }
 
-/// The outcome in a receipt: what was done, or the index of the condition that did not hold.
+/// Decodes the outcome in a receipt, which holds either the results of all `count` operations, the index of
+/// the condition that did not hold, or an error.
 fn from_receipt(receipt: Reply, count: usize) -> Result<Vec<Done>, Problem> {
     let done: Option<Vec<_>> = match receipt {
         Reply::Integer(index) => return Err(failed_condition(index as usize, count)),

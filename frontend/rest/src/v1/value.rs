@@ -74,12 +74,12 @@ pub(super) enum NewValue {
         bytes: Bytes,
         media_type: Option<String>,
     },
-    /// Built by calling `command` on an absent key with each list of arguments.
+    /// A collection, which is built by calling `command` on an absent key with each list of arguments.
     Collection {
         command: &'static str,
         calls: Vec<Words>,
     },
-    /// Text that has been checked.
+    /// A JSON document whose text has been validated.
     Json(Bytes),
 }
 
@@ -131,7 +131,8 @@ impl NewValue {
     }
 }
 
-/// Checks the order here, so that no XADD can fail when half of the stream is written.
+/// Converts stream entries to arguments of XADD. It checks that their ids ascend, so that no XADD can fail
+/// when half of the stream is written.
 fn stream_entries(entries: Vec<StreamEntry>) -> Result<Vec<Words>, Problem> {
     let numbers = |entry: &StreamEntry| -> Option<(u64, u64)> {
         let (ms, seq) = entry.id.as_ref()?.split_once('-')?;
@@ -155,7 +156,7 @@ pub(super) struct StreamEntry {
 }
 
 impl StreamEntry {
-    /// As the arguments of XADD.
+    /// Converts the entry to the arguments of XADD: its id or `*`, followed by its fields and values.
     pub(super) fn words(self) -> Result<Words, Problem> {
         let id = self.id.map_or(Ok("*".into()), |id| entry_id(id.into()))?;
         Ok([id]
@@ -165,7 +166,8 @@ impl StreamEntry {
     }
 }
 
-/// Refuses all but `ms-seq`: commands would take other text for an option or a range.
+/// Returns `id` if it has the form `ms-seq`, and refuses any other text, which commands would take for an
+/// option or a range.
 pub(super) fn entry_id(id: Bytes) -> Result<Bytes, Problem> {
     let is_number = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
     match id.split(|byte| *byte == b'-').map(is_number).eq([true, true]) {

@@ -29,15 +29,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// The engine in memory, with what tests want to see and to break.
+/// The in-memory engine, extended by counters that tests can inspect and faults that they can inject.
 pub(crate) struct TestEngine {
     pub(crate) memory: Arc<MemoryEngine>,
-    /// Pages that were asked for.
+    /// The number of listing pages that have been requested.
     pub(crate) pages: AtomicUsize,
-    /// Pages from this one on fail.
+    /// The number of the first listing page that fails. All later pages fail too.
     pub(crate) pages_fail_from: AtomicUsize,
     pub(crate) status: Mutex<ClusterStatus>,
-    /// Operations are kept here and never answered.
+    /// The operations that the engine has swallowed. While this is `Some`, operations are kept here and never
+    /// answered.
     pub(crate) silent: Mutex<Option<Vec<Op>>>,
     /// A transfer makes progress this many times, and then the silent operations are answered.
     pub(crate) pieces_left: Mutex<u64>,
@@ -221,7 +222,7 @@ impl Gateway {
         open_on(stream, request, body).await.unwrap()
     }
 
-    /// A whole answer, or how it broke.
+    /// Sends a request on a new connection, and returns the whole answer or the error that broke it off.
     pub(crate) async fn try_send(
         &self,
         request: Builder,
@@ -254,7 +255,8 @@ impl Gateway {
         self.try_raw(request).await.unwrap()
     }
 
-    /// An error if the gateway does not end the connection in order.
+    /// Sends raw bytes, and reads until the gateway closes. Returns an error if the gateway does not end the
+    /// connection in order.
     pub(crate) async fn try_raw(&self, request: &[u8]) -> std::io::Result<String> {
         let mut stream = TcpStream::connect(self.address).await?;
         stream.write_all(request).await?;

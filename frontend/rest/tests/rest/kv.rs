@@ -1,4 +1,4 @@
-//! One key: the texts to the letter, bytes, versions, errors.
+//! Tests of the routes for a single key: their exact texts, binary values, versions and errors.
 
 use bytes::Bytes;
 use futures_util::stream;

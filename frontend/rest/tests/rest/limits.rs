@@ -77,7 +77,7 @@ async fn the_longest_target_is_a_key() {
 }
 
 #[tokio::test]
-async fn what_is_not_http_is_refused() {
+async fn non_http_input_is_refused() {
     let gateway = start().await;
     for nonsense in [
         b"*1\r\n$4\r\nPING\r\n".as_slice(),

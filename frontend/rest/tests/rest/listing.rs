@@ -12,7 +12,7 @@ use tokio::net::TcpSocket;
 
 use crate::harness::{Gateway, open_on, start};
 
-/// `k0` to `k(count-1)`, each with as many bytes.
+/// Stores the keys `k0` to `k(count-1)`, each with a value of `value_bytes` bytes.
 pub(crate) async fn fill(gateway: &Gateway, count: usize, value_bytes: usize) {
     let coordinator = Coordinator::new(gateway.engine.memory.clone());
     let value = Bytes::from(vec![b'v'; value_bytes]);

@@ -30,7 +30,7 @@ struct Outcome {
     status: u16,
 }
 
-/// An operation without a result.
+/// An operation of a batch that has no result yet.
 struct Unanswered<'a> {
     place: u32,
     partition: PartitionId,

@@ -1,4 +1,4 @@
-//! Fields of hashes.
+//! The HTTP routes for the fields of hashes.
 
 use axum::body::Body;
 use axum::response::Response;

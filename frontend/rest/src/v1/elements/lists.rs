@@ -1,4 +1,4 @@
-//! Items of lists.
+//! The HTTP routes for the items of lists.
 
 use axum::body::Body;
 use axum::response::Response;

@@ -55,7 +55,7 @@ impl FromRequestParts<Arc<App>> for Collection {
 }
 
 impl Collection {
-    /// Runs `command key arguments…`.
+    /// Runs the Redis command `command key arguments…` on this collection, as the request's caller.
     async fn run(&mut self, command: &'static str, arguments: Words) -> Result<Reply, Problem> {
         let key = path::key(self.caller.app.database(&self.target)?, self.key.clone())?;
         let mut channel = Channel::open(&self.caller, key.database());
@@ -71,7 +71,7 @@ impl Collection {
         found(self.run(command, vec![self.element.clone()]).await?)
     }
 
-    /// A page of HSCAN or SSCAN, and the next cursor.
+    /// Runs HSCAN or SSCAN for one page, and returns it with the next cursor, if there are more pages.
     async fn scan(&mut self, command: &'static str) -> Result<(Reply, Option<String>), Problem> {
         let cursor = path::query::<ScanQuery>(&self.target)?.cursor.unwrap_or(0);
         let arguments = vec![word(cursor), "count".into(), word(Limit::of(&self.target)?)];
@@ -80,7 +80,7 @@ impl Collection {
         Ok((page, Some(string(cursor)).filter(|cursor| cursor != "0")))
     }
 
-    /// The first and the last index that the query asks for.
+    /// Returns the first and the last index that the query asks for.
     fn range(&self) -> Result<Words, Problem> {
         let RangeQuery { start, stop } = path::query(&self.target)?;
         Ok(vec![word(start.unwrap_or(0)), word(stop.unwrap_or(-1))])
@@ -120,7 +120,7 @@ fn found(reply: Reply) -> Result<Reply, Problem> {
     if matches!(reply, Reply::Null | Reply::Integer(0)) { Err(not_found()) } else { Ok(reply) }
 }
 
-/// The status for a command that counts the elements which it has added.
+/// Returns the status for a command that counts the elements which it has added.
 fn stored(added: Reply) -> StatusCode {
     if added == Reply::Integer(0) { StatusCode::NO_CONTENT } else { StatusCode::CREATED }
 }

@@ -1,4 +1,4 @@
-//! Members of sets.
+//! The HTTP routes for the members of sets.
 
 use axum::response::Response;
 use http::StatusCode;

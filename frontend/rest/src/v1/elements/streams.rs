@@ -1,4 +1,4 @@
-//! Entries of streams.
+//! The HTTP routes for the entries of streams.
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};

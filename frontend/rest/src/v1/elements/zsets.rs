@@ -1,4 +1,4 @@
-//! Members of sorted sets.
+//! The HTTP routes for the members of sorted sets.
 
 use axum::body::Body;
 use axum::response::Response;
