@@ -3,13 +3,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 
-/// Why a text gives no address to listen on.
+/// The reason why a text cannot be used as a listen address.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ListenError {
-    /// The text is wrong. The field says what was expected.
+    /// The text is not an address. The field describes the form that was expected.
     #[error("{0}")]
     Malformed(String),
-    /// The text may be right: name servers often answer only some time after a machine has started.
+    /// The host name does not resolve. It may still be right, because name servers often answer only some time after a
+    /// machine has started.
     #[error("the name {name} does not resolve: {cause}")]
     Unresolved { name: String, cause: String },
 }
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_dialled_without_a_host_is_on_this_machine() {
+    fn a_dial_address_without_a_host_means_loopback() {
         for (text, address) in [
             ("kv-controller:7379", "kv-controller:7379"),
             ("[::1]:7379", "[::1]:7379"),
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_advertised_is_completed_by_where_one_listens() {
+    fn an_advertised_address_is_completed_from_the_listen_address() {
         let told = |text, listen: &str| advertised(text, listen.parse().unwrap()).ok();
         assert_eq!(told("w1:7380", "0.0.0.0:1").as_deref(), Some("w1:7380"));
         assert_eq!(told("w1.internal", "0.0.0.0:7380").as_deref(), Some("w1.internal:7380"));

@@ -29,7 +29,8 @@ pub struct PasswordArgs {
 }
 
 impl PasswordArgs {
-    /// The password, however it was given.
+    /// Returns the password from the flag, the variable or the password file, or `None` if none was given. An empty
+    /// password file is an error.
     pub fn read(&self) -> anyhow::Result<Option<String>> {
         let password = match (&self.password, &self.password_file) {
             (Some(password), _) => Some(password.clone()),
@@ -63,7 +64,8 @@ pub struct ClientTlsArgs {
 }
 
 impl ClientTlsArgs {
-    /// Loads the files that were named, completed by `defaults`. `None` if there are none.
+    /// Loads the TLS files that the options name, and takes the missing ones from `defaults`. Returns `None` if neither
+    /// names a file.
     pub fn load(&self, defaults: Option<Files>) -> anyhow::Result<Option<Tls>> {
         let defaults = defaults.unwrap_or_default();
         let identity = self.cert.clone().zip(self.key.clone()).map(|(cert, key)| Identity { cert, key });

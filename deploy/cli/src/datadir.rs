@@ -31,13 +31,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::text_file::read_text;
 
-/// Raised when an older `tercet` could not read the directory any more.
+/// The format number of `tercet.json`. It is raised whenever an older `tercet` could no longer read the directory.
 const FORMAT: u32 = 2;
 /// The old format, which stored only a worker count. The workers are w1 up to that number.
 const FORMAT_NUMBERED: u32 = 1;
 pub const WORKERS_DEFAULT: u16 = 4;
 const SECRET_CHARS: usize = 43; // 256 bits
-/// Every entry that we create, except the temporary files of [`DataDir::write`].
+/// The names of all entries that Tercet creates in a data directory, except the temporary files of [`DataDir::write`].
 const ENTRIES: &[&str] = &[
     "tercet.json",
     "lock",
@@ -52,7 +52,7 @@ const ENTRIES: &[&str] = &[
 ];
 /// The suffix of a file that is being written.
 const UNFINISHED: &str = ".new";
-/// Between a worker's name and the time at which its database was set aside.
+/// The text between the worker's name and the timestamp in the name of a database directory that was set aside.
 const SET_ASIDE: &str = ".set-aside-";
 
 /// A data directory that may or may not exist.
@@ -61,7 +61,7 @@ pub struct DataDir {
     root: PathBuf,
 }
 
-/// Describes the cluster in the directory.
+/// The contents of `tercet.json`, which describe the cluster in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     format: u32,
@@ -74,14 +74,14 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The manifest of a new cluster.
+    /// Creates the manifest of a new cluster, with a random cluster id.
     pub fn new(workers: Vec<String>, postgres_major: u32) -> Self {
         let random = Alphanumeric.sample_string(&mut rand::rng(), 12);
         let cluster_id = format!("local-{random}");
         Self { format: FORMAT, workers, drained: Vec::new(), postgres_major, cluster_id }
     }
 
-    /// A name that no worker has had.
+    /// Returns the name for the next worker to be added. No current or drained worker has had that name.
     pub fn next_worker(&self) -> String {
         let number = |id: &String| id.strip_prefix('w')?.parse::<u32>().ok();
         let last = self.workers.iter().chain(&self.drained).filter_map(number).max();
@@ -107,7 +107,7 @@ impl Manifest {
     }
 }
 
-/// The first `n` workers.
+/// Returns the worker names `w1` to `w{n}`.
 fn numbered(n: u16) -> Vec<String> {
     (1..=n).map(|n| format!("w{n}")).collect()
 }
@@ -122,7 +122,7 @@ fn answers(address: SocketAddr) -> std::io::Result<()> {
     stream.peek(&mut [0]).map(drop)
 }
 
-/// How to reach the `tercet up` that is using the directory.
+/// The contents of `running.json`, which tell other commands how to reach the `tercet up` that is using the directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Running {
     pub pid: i32,
@@ -157,7 +157,7 @@ impl DataDir {
         Ok(Self { root })
     }
 
-    /// The given directory, or the user's default one.
+    /// Returns the data directory at `explicit`, or the user's default one if no path is given.
     pub fn locate(explicit: Option<&Path>) -> anyhow::Result<Self> {
         match explicit {
             Some(root) => Self::at(root),
@@ -207,7 +207,8 @@ impl DataDir {
         self.root.join("secrets").join("password")
     }
 
-    /// The running cluster's password, where the caller may read it.
+    /// Returns the clients' password of the running cluster, or `None` if there is none or this user may not read its
+    /// file.
     pub fn password(&self) -> Option<String> {
         read_text(&self.password_file()).ok()
     }
@@ -239,7 +240,7 @@ impl DataDir {
         let _ = std::fs::remove_file(self.root.join("running.json"));
     }
 
-    /// Refuses a directory that is used for something else.
+    /// Fails if the directory has never been used by Tercet and contains foreign files.
     pub fn check_that_it_is_ours(&self) -> anyhow::Result<()> {
         // The lock file is the last thing that a first run creates while setting up.
         let was_in_use = self.root.join("lock").is_file() && self.databases().is_dir();
@@ -460,7 +461,7 @@ fn default_root(root: bool, xdg: Option<PathBuf>, home: Option<PathBuf>) -> Opti
     Some(base.join("tercet"))
 }
 
-/// Creates `dir` and those above it; `dir` gets `mode` whatever the umask.
+/// Creates `dir` and any missing parents. `dir` itself gets `mode`, whatever the umask is.
 pub fn create_dir(dir: &Path, mode: u32) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir)
         .and_then(|()| std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode)))
@@ -488,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_taken_once() {
+    fn a_directory_can_be_locked_only_once() {
         let (_temp, dir) = dir();
         let lock = dir.take(0o700).unwrap();
         let text = dir.take(0o700).unwrap_err().to_string();
@@ -498,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn somebody_else_s_directory_is_left_alone() {
+    fn a_foreign_directory_is_refused() {
         let (_temp, dir) = dir();
         std::fs::create_dir(dir.root()).unwrap();
         std::fs::write(dir.root().join("thesis.tex"), "x").unwrap();
@@ -509,7 +510,7 @@ mod tests {
     /// The run was killed while writing each of its files, and the directory also holds foreign
     /// ones.
     #[test]
-    fn what_a_killed_run_left_is_cleared_and_what_others_left_is_not() {
+    fn temporary_files_of_a_killed_run_are_removed_and_foreign_files_stay() {
         let (_temp, dir) = dir();
         drop(dir.take(0o700).unwrap());
         let left = [
@@ -574,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_worker_is_kept_in_mind_and_not_started() {
+    fn a_drained_worker_is_recorded_and_not_started() {
         let mut manifest = Manifest::new(numbered(10), 15);
         assert!(manifest.drained("w9") && manifest.drained("w10"));
         assert!(!manifest.drained("w9") && !manifest.drained("w11"), "no news");

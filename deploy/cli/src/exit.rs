@@ -1,12 +1,12 @@
-//! Exit codes.
+//! The exit codes that the commands of `tercet` share.
 
 use std::process::ExitCode;
 
-/// Failed, or not ready.
+/// The exit code of a command that has failed, or of a health check whose target is not ready.
 pub const FAILED: u8 = 1;
-/// Bad usage or settings (clap's exit code for that), or the server is unreachable.
+/// The exit code for bad usage or settings, as in clap, and for a server that cannot be reached.
 pub const UNUSABLE: u8 = 2;
-/// `tercet scrub` has found damage, and all of it is repaired.
+/// The exit code of `tercet scrub` when it has found damage and repaired all of it.
 pub const REPAIRED: u8 = 3;
 
 /// Error context that selects the exit code [`UNUSABLE`].

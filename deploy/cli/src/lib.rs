@@ -1,4 +1,4 @@
-//! What the commands of `tercet` share: their common options, their output, and the local data directory.
+//! Code that the commands of `tercet` share: their common options, their output, and the local data directory.
 
 pub mod address;
 pub mod args;

@@ -19,12 +19,14 @@ pub fn is_json() -> bool {
     JSON.load(Ordering::Relaxed)
 }
 
-/// Colour is for terminals, unless NO_COLOR is set (see no-color.org).
+/// Whether output to `stream` should be coloured: it must be a terminal, and `NO_COLOR` must be unset or empty (see
+/// no-color.org).
 pub fn has_color(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Prints one of the two. Returns false if the reader has gone, as `head` does.
+/// Prints `json` if `--json` was given, and `text` otherwise. Returns `false` if the write fails, as it does once a
+/// reader such as `head` has closed the pipe.
 pub fn either(text: impl Display, json: &impl Serialize) -> bool {
     let mut out = std::io::stdout().lock();
     match is_json() {
@@ -47,7 +49,7 @@ pub fn report(result: impl Display + Serialize) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// RFC 3339, in UTC.
+/// Formats a time as RFC 3339 in UTC, with milliseconds.
 pub fn timestamp(at: UnixMillis) -> String {
     let at = DateTime::from_timestamp_millis(at.0).unwrap_or(DateTime::<Utc>::MAX_UTC);
     at.to_rfc3339_opts(SecondsFormat::Millis, true)

@@ -5,11 +5,12 @@ use std::time::Duration;
 const DURATION_UNITS: &[(&str, u64)] =
     &[("ms", 1), ("s", 1_000), ("min", 60_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// Decimal in exactly these spellings, which existing settings rely on.
+/// The decimal size units and their factors. They match only in exactly these spellings, which existing settings rely
+/// on.
 const SI_BYTE_UNITS: &[(&str, u64)] =
     &[("kB", 1_000), ("KB", 1_000), ("MB", 1_000_000), ("GB", 1_000_000_000), ("TB", 1_000_000_000_000)];
 
-/// The units of redis.conf and the binary ones, in any case.
+/// The size units of redis.conf and the binary units, with their factors. They match in upper or lower case.
 const BYTE_UNITS: &[(&str, u64)] = &[
     ("b", 1),
     ("k", 1_000),
@@ -30,13 +31,15 @@ const BYTE_UNITS: &[(&str, u64)] = &[
     ("tib", 1 << 40),
 ];
 
-/// `500ms`, `1.5s`, `2m`, `1h`; `0` needs no unit. To the millisecond.
+/// Parses a duration such as `500ms`, `1.5s`, `2m` or `1h`, to the millisecond. `0` needs no unit. The error describes
+/// the expected form.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let expected = || "a duration such as 500ms, 2s, 1m or 1h".to_owned();
     scaled(text, DURATION_UNITS, false).map(Duration::from_millis).ok_or_else(expected)
 }
 
-/// `64MiB`, `1.5GiB`, `500kB`, `512mb`, `2G`, or a plain number of bytes.
+/// Parses a size such as `64MiB`, `1.5GiB`, `500kB`, `512mb` or `2G`, or a plain number of bytes. The error describes
+/// the expected form.
 pub fn bytes(text: &str) -> Result<usize, String> {
     let expected = || "a size such as 65536, 64KiB, 256MiB or 1GiB".to_owned();
     scaled(text, SI_BYTE_UNITS, true)
@@ -45,7 +48,8 @@ pub fn bytes(text: &str) -> Result<usize, String> {
         .ok_or_else(expected)
 }
 
-/// Multiplies a decimal number by its unit; `None` if the text is malformed or overflows.
+/// Parses a decimal number with one of `units`, and multiplies it by the unit's factor. With `plain`, a whole number
+/// needs no unit. Returns `None` if the text is malformed or the result overflows.
 fn scaled(text: &str, units: &[(&str, u64)], plain: bool) -> Option<u64> {
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -71,7 +75,7 @@ fn scaled(text: &str, units: &[(&str, u64)], plain: bool) -> Option<u64> {
     whole.checked_mul(factor)?.checked_add(part)
 }
 
-/// `350 ms`, `12 s`, `3 min`, `5 h`, `2 d`.
+/// Formats a number of milliseconds in a single, coarse unit, such as `350 ms`, `12 s`, `3 min`, `5 h` or `2 d`.
 pub fn age(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),
