@@ -6,9 +6,10 @@ use bytes::Bytes;
 use redis_protocol::resp2::decode::decode_range;
 use redis_protocol::resp2::types::RangeFrame;
 
-/// A marker, 20 digits and the line's end.
+/// The longest valid header line such as `*3` or `$5`, in bytes: a marker, 20 digits and CRLF.
 const HEAD_BYTES_MAX: u64 = 23;
-/// A length may be a lie, so more than this is allocated only as it arrives.
+/// The most bytes that are allocated for a word in advance. Its stated length may be false, so further memory is
+/// allocated only as the bytes arrive.
 const RESERVED_BYTES_MAX: u64 = 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +22,7 @@ pub(crate) enum Error {
     Io(#[from] io::Error),
 }
 
-/// The words of the next command, at least one, and how many bytes it took.
+/// Reads the next command. Returns its words, of which there is at least one, and the number of bytes consumed.
 pub(crate) fn read(input: &mut impl BufRead) -> Result<(Vec<Bytes>, u64), Error> {
     let mut input = input.take(u64::MAX);
     let mut line = Vec::new();
@@ -66,7 +67,8 @@ fn whole_word(arrived: &[u8]) -> Option<(Bytes, usize)> {
     is_intact.then(|| (Bytes::copy_from_slice(&arrived[start..end]), len))
 }
 
-/// The number in a line such as `*3`.
+/// Reads a header line such as `*3` that starts with `marker`, and returns its number. `line` is a scratch buffer, and
+/// `wrong` is the error message for a malformed line.
 fn head(input: &mut impl BufRead, line: &mut Vec<u8>, marker: u8, wrong: &'static str) -> Result<u64, Error> {
     line.clear();
     let len = input.take(HEAD_BYTES_MAX).read_until(b'\n', line)? as u64;

@@ -16,9 +16,9 @@ use crate::effect::Effect;
 use crate::replication::MARK_BYTES;
 use crate::{Entry, Input, Part, jsonl, rdb, shown};
 
-/// Enough to tell the formats apart, and to show in an error.
+/// The number of leading bytes of a file that are used to recognise its format, and shown if it has none that is known.
 const START_BYTES: usize = 16;
-/// How much white space may precede the first JSON line.
+/// The most bytes of white space that may precede the first line of a JSON file.
 const BLANK_BYTES_MAX: usize = 64 * 1024;
 
 pub struct Dataset {
@@ -32,7 +32,7 @@ pub struct Dataset {
 
 enum Item<'a> {
     Entry(Entry),
-    /// With its position.
+    /// A command of an AOF: its byte position in the file, and its words.
     Command(u64, &'a [Bytes]),
     SearchIndexes,
 }
@@ -76,12 +76,13 @@ impl Dataset {
         Ok(Self { parts, value_bytes_max, replayed, unfinished, has_indexes })
     }
 
-    /// Where the last file is cut off, if it is an AOF that a crash has left so. All before is read.
+    /// Returns a message that says where the last file is cut off, if it is an AOF that ends in an incomplete command
+    /// or transaction, as after a crash. Everything before that position is still read.
     pub fn unfinished(&self) -> Option<&str> {
         self.unfinished.as_deref()
     }
 
-    /// Whether it defines search indexes, which are not among its entries.
+    /// Whether the dataset defines search indexes. Their definitions are not among the entries that it yields.
     pub fn has_indexes(&self) -> bool {
         self.has_indexes
     }
@@ -123,7 +124,8 @@ impl Dataset {
     }
 }
 
-/// Notes the keys that a command needs, and fails if the replay would.
+/// Adds the keys that a command needs to `replayed`, or sets it to `None` if the command may need any key. Fails if
+/// replaying the command would fail.
 fn survey(
     replayed: &mut Option<HashSet<Bytes>>,
     words: &[Bytes],
@@ -145,7 +147,8 @@ fn survey(
     Ok(())
 }
 
-/// Returns where an unfinished command or transaction begins.
+/// Detects the format of one file and passes each of its items to `take`. If the file ends in an incomplete command or
+/// transaction, returns the byte position at which that begins.
 fn read_part(
     input: &mut Input<impl Read>,
     value_bytes_max: usize,

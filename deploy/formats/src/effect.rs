@@ -11,23 +11,23 @@ use tercet_common::Database;
 use crate::command::{is, number};
 use crate::shown;
 
-/// Twice what Redis allows a string by default.
+/// The upper bound on the size of a string during a replay, in bytes. It is twice Redis's default limit.
 const STRING_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 static ROWS: LazyLock<HashMap<&[u8], &Command>> =
     LazyLock::new(|| GROUPS.iter().copied().flatten().map(|row| (row.name.as_bytes(), row)).collect());
 
 pub enum Effect {
-    /// It changes no key and no function.
+    /// The command changes no key and no function.
     None,
     Select(u64),
-    /// `None`: of all databases.
+    /// The command empties this database, or all databases if it is `None`.
     Flush(Option<u64>),
     /// A node of a Redis Cluster drops the keys of these slots.
     FlushSlots(Vec<RangeInclusive<u16>>),
     Swap(u64, u64),
     Function,
-    /// A script with the keys that it declares. Since version 5 Redis writes its effects instead.
+    /// A script, with the keys that it declares. Since version 5, Redis logs a script's effects instead of the script.
     Script(Vec<Bytes>),
     /// A data command that writes. The row is that of the command, not of its subcommand.
     Call(&'static Command, Call),
@@ -39,7 +39,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// `database` is the selected one. No value may grow beyond `value_bytes_max`.
+    /// Classifies the command `words`, which runs with `database` selected. No value may grow beyond `value_bytes_max`.
     pub fn of(database: u64, words: &[Bytes], value_bytes_max: usize) -> Self {
         let Some((name, args)) = words.split_first() else { return Self::None };
         let name = name.to_ascii_lowercase();
@@ -79,7 +79,8 @@ impl Effect {
         })
     }
 
-    /// The keys that it names and may change, each with its database.
+    /// Returns the keys that the command names and may change, each with its database. `selected` is the database in
+    /// which the command runs.
     pub fn written_keys(&self, selected: u64) -> Vec<(u64, Bytes)> {
         match self {
             Self::Call(_, call) => {
@@ -102,7 +103,7 @@ pub(crate) fn limits(value_bytes_max: usize) -> Limits {
     }
 }
 
-/// Why the keys of a command that fails are not loaded.
+/// Returns the message that explains why the keys of a failed command are not loaded.
 pub(crate) fn failure(row: &Command, error: &CommandError) -> String {
     format!("its command {} fails in Tercet: {error}", row.name.to_uppercase())
 }
@@ -127,7 +128,7 @@ fn parse(
     parse(Args::new(row.name, database, args.to_vec()).within(limits))
 }
 
-/// The keys of a command that cannot be parsed.
+/// Returns the keys of a command that cannot be parsed, going by the key positions in its row of the command table.
 fn keys_by_row(row: &Command, words: &[Bytes]) -> Vec<Bytes> {
     let keys = row.keys;
     let (first, last) = match (usize::try_from(keys.first), usize::try_from(keys.last)) {

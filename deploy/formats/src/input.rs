@@ -4,7 +4,8 @@ use std::io::{self, BufRead, Read};
 
 const READ_BYTES: usize = 256 * 1024;
 
-/// It always fills its buffer, so it is for files and not for sockets.
+/// A buffered reader that counts the bytes consumed and can look ahead. Each read from the source waits until the
+/// buffer is full or the input ends, so it suits files and not sockets.
 pub struct Input<R> {
     source: R,
     buffer: Vec<u8>,
@@ -26,7 +27,8 @@ impl<R: Read> Input<R> {
         &self.buffer[self.consumed..]
     }
 
-    /// At least `len` bytes, unless the input ends before. Memory grows only as bytes arrive.
+    /// Returns the buffered input without consuming it: at least `len` bytes, unless the input ends earlier. Memory
+    /// grows only as bytes arrive.
     pub(crate) fn peek(&mut self, len: usize) -> io::Result<&[u8]> {
         if self.buffered().len() < len {
             self.buffer.drain(..self.consumed);

@@ -32,7 +32,7 @@ pub use self::part::Part;
 
 const KEY_BYTES_SHOWN: usize = 200;
 
-/// A key and what it holds.
+/// A key that was read from a source, with its database, value and expiry.
 #[derive(Clone, Debug)]
 pub struct Record {
     pub database: u64,
@@ -48,7 +48,7 @@ impl Record {
     }
 }
 
-/// One thing that a source holds.
+/// One item of a source: a key, a function library, or the media type of a key.
 #[derive(Debug)]
 pub enum Entry {
     Record(Box<Record>),
@@ -56,7 +56,7 @@ pub enum Entry {
     Library(Bytes),
     /// Tercet's record of a `Content-Type`.
     MediaType(Bytes),
-    /// A key whose value cannot be had.
+    /// A key whose value cannot be imported, with the reason for the user.
     Skipped {
         database: u64,
         key: Bytes,
@@ -64,7 +64,7 @@ pub enum Entry {
     },
 }
 
-/// Bytes from outside as they are shown in messages: quoted, escaped and not too long.
+/// Formats untrusted bytes for a message: quoted, escaped, and truncated if they are long.
 pub fn shown(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes[..bytes.len().min(KEY_BYTES_SHOWN)].escape_ascii())
 }

@@ -16,7 +16,7 @@ use crate::aof::manifest;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 const MANIFEST_EXTENSION: &str = "manifest";
-/// Some ten thousand files.
+/// The size limit of an AOF manifest, in bytes. It is enough for about ten thousand files.
 const MANIFEST_BYTES_MAX: u64 = 1024 * 1024;
 
 trait Data: Read + Seek {}
@@ -25,13 +25,15 @@ impl<T: Read + Seek> Data for T {}
 pub struct Part {
     name: String,
     data: Box<dyn Data>,
-    /// As it was when it was opened. A running Redis may go on appending.
+    /// The size of the stored file in bytes when it was opened. Reading stops there, because a running Redis may go on
+    /// appending.
     pub(crate) len: u64,
     is_gzipped: bool,
 }
 
 impl Part {
-    /// The parts of a file, of an `appendonlydir` or its manifest, or of standard input for `-`.
+    /// Opens the files of a source in reading order. `path` is a single file, an `appendonlydir` or its manifest, or
+    /// `-` for standard input.
     pub fn open_all(path: &Path) -> anyhow::Result<Vec<Self>> {
         let reading = |path: &Path| format!("reading {}", path.display());
         if path == "-" {
@@ -46,7 +48,7 @@ impl Part {
         paths.iter().map(|path| open(path).with_context(|| reading(path))).collect()
     }
 
-    /// A pipe can be read only once, so it is copied to a temporary file.
+    /// Makes a part from an open file. A pipe can be read only once, so it is first copied to a temporary file.
     fn of_file(name: &str, mut file: File) -> anyhow::Result<Self> {
         if file.metadata()?.is_file() && file.stream_position()? == 0 {
             return Ok(Self::new(name, file)?);
@@ -64,7 +66,8 @@ impl Part {
         Ok(Self { name: name.to_owned(), data: Box::new(data), len, is_gzipped: start == GZIP_MAGIC })
     }
 
-    /// For messages. Their positions count unpacked bytes, and text as UTF-8.
+    /// Returns the part's name for messages, with a note if it is gzipped. Positions in those messages count unpacked
+    /// bytes, and text as UTF-8.
     pub(crate) fn label(&self) -> String {
         if self.is_gzipped { format!("{} (unpacked)", self.name) } else { self.name.clone() }
     }
@@ -84,7 +87,7 @@ impl Part {
     }
 }
 
-/// `None` if `path` is neither a manifest nor a directory.
+/// Returns the AOF manifest that `path` names or, as a directory, contains. Returns `None` for any other file.
 fn manifest_at(path: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_manifest = |path: &Path| {
         // Redis writes a new manifest under a temporary name first.
@@ -117,7 +120,7 @@ impl<R: Read> Read for Reporting<'_, R> {
     }
 }
 
-/// Says in its errors that they are about the compression.
+/// A gzip decoder whose errors say that the compressed file is cut off or damaged.
 struct Gunzip<R>(MultiGzDecoder<R>);
 
 impl<R: Read> Read for Gunzip<R> {

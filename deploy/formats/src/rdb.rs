@@ -9,7 +9,8 @@ use tercet_commands::rdb::file::{self, CHECKSUM, FileError, HEADER_BYTES, Item, 
 
 use crate::{Entry, Input, Record, shown};
 
-/// No string of Redis is longer. A damaged length must not make us buffer the rest of the file.
+/// The most bytes that an item may still be missing before it counts as damaged. No Redis string is longer, and a
+/// damaged length must not make the reader buffer the rest of the file.
 const STRING_BYTES_MAX: usize = u32::MAX as usize;
 
 pub struct Reader<'a, R> {
@@ -43,12 +44,12 @@ impl<'a, R: Read> Reader<'a, R> {
         Ok(reader)
     }
 
-    /// Where in the file the next entry starts.
+    /// Returns the byte position in the file at which the next entry starts.
     pub fn position(&self) -> u64 {
         self.input.position()
     }
 
-    /// `None` at the end of the file, once its checksum is found to be right.
+    /// Reads the next entry. Returns `None` at the end of the file, after verifying the checksum.
     pub fn entry(&mut self) -> anyhow::Result<Option<Entry>> {
         let mut expires_at = None;
         loop {
@@ -71,8 +72,8 @@ impl<'a, R: Read> Reader<'a, R> {
         }
     }
 
-    /// An item does not state its length, so it is parsed again with more input. The input
-    /// doubles each time, which keeps the total cost linear.
+    /// Reads the next item of the file. An item does not state its length, so an incomplete one is parsed again with
+    /// more input. The input doubles each time, which keeps the total cost linear.
     fn item(&mut self) -> anyhow::Result<Item> {
         loop {
             let len = self.input.buffered().len();

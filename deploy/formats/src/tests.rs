@@ -252,7 +252,7 @@ fn a_line_that_would_lose_data_is_refused_with_the_reason() {
 }
 
 #[test]
-fn gzip_and_the_mark_of_a_download_are_seen_through() {
+fn gzip_and_the_end_mark_of_an_rdb_download_are_accepted() {
     let file = rdb(&[("a", "1", None)]);
     let (front, back) = file.split_at(11);
     for file in [gzip(&file), [gzip(front), gzip(back)].concat(), [&file[..], &[b'f'; 40]].concat()] {

@@ -10,7 +10,8 @@ use anyhow::{Context, bail, ensure};
 
 use crate::shown;
 
-/// The names of the files to read, in order. None of them leads out of the directory.
+/// Returns the names of the files that an AOF manifest lists, in the order in which they must be read. A name that
+/// would lead out of the directory is an error.
 pub fn file_names(manifest: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
     let (mut base, mut increments) = (None, Vec::new());
     for (line, number) in manifest.split(|byte| *byte == b'\n').zip(1..) {
@@ -30,7 +31,7 @@ pub fn file_names(manifest: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
     Ok(names)
 }
 
-/// Name and type.
+/// Parses one line of the manifest into the file's name and its type (`b`, `h` or `i`).
 fn file(line: &[u8]) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
     let words = words(line).context("a quoted name is not well formed")?;
     let value = |name: &str| {
@@ -57,7 +58,8 @@ fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(words)
 }
 
-/// Reads up to the closing quote.
+/// Reads a quoted word whose opening quote has been consumed, and resolves its escapes. Returns `None` if it is
+/// malformed.
 fn unquote(bytes: &mut impl Iterator<Item = u8>) -> Option<Vec<u8>> {
     let mut word = Vec::new();
     loop {

@@ -1,7 +1,7 @@
-//! The commands of an append-only file.
+//! Reads the commands of a Redis append-only file (AOF).
 //!
-//! A crash may leave the file with half a command or half a transaction at its end. Like Redis,
-//! the reader gives what is whole, and says where the rest begins.
+//! A crash may leave the file with half a command or half a transaction at its end. Like Redis, the reader returns the
+//! complete ones, and reports where the incomplete rest begins.
 
 pub(crate) mod manifest;
 mod replay;

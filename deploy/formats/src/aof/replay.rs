@@ -22,12 +22,12 @@ use crate::{Entry, Record};
 /// The time at which commands run. Nothing has expired by then: Redis logs each expiry as a deletion.
 const FROZEN: UnixMillis = UnixMillis(0);
 
-/// A value, or why the key is skipped.
+/// The replay's state of one key: its value and expiry, or the reason why the key is skipped.
 type Held = Result<commands::Entry, String>;
 
 pub(crate) struct Replay {
     databases: BTreeMap<u64, HashMap<Bytes, Held>>,
-    /// Source texts by the name of the library.
+    /// The source text of each function library, by the library's name.
     libraries: BTreeMap<Vec<u8>, Bytes>,
     selected: u64,
     random: Random,
@@ -42,7 +42,7 @@ impl Replay {
         Self { databases, libraries, selected: 0, random: Random::new(1), now, value_bytes_max }
     }
 
-    /// Takes an entry of the file's base.
+    /// Adds an entry of the AOF's base snapshot to the state on which later commands run.
     pub(crate) fn insert(&mut self, entry: Entry) {
         match entry {
             Entry::Record(record) => {
@@ -55,7 +55,7 @@ impl Replay {
         }
     }
 
-    /// Every file starts in database 0.
+    /// Selects database 0, in which every file of an AOF starts. Call it before the commands of each file.
     pub(crate) fn begin_file(&mut self) {
         self.selected = 0;
     }
@@ -105,7 +105,8 @@ impl Replay {
         Ok(())
     }
 
-    /// The error is the reason to skip the keys that the call writes.
+    /// Runs a data command on the keys in memory and stores its changes. The error is the reason to skip the keys that
+    /// the command writes.
     fn call(&mut self, row: &Command, call: &mut Call, words: &[Bytes]) -> Result<(), String> {
         // DEL, RENAME, EXPIRE and the like do not look into the value, so a stand-in will do.
         let is_blind = row.group == "generic" && row.name != "sort";
@@ -186,7 +187,7 @@ impl Replay {
         Ok(())
     }
 
-    /// The first line is like `#!lua name=mylib`.
+    /// Stores a function library under the name in its first line, which looks like `#!lua name=mylib`.
     fn add_library(&mut self, text: Bytes) {
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let words = line.split(u8::is_ascii_whitespace).filter_map(|word| word.split_at_checked(5));
@@ -209,8 +210,10 @@ impl Replay {
     }
 }
 
-/// Redis logs expiries as absolute times, but other programs write such files too. Streams record
-/// when their consumers were seen.
+/// Whether a command must run at the real time instead of [`FROZEN`].
+///
+/// That is so for relative expiries: Redis logs absolute times, but other programs write such files too. It is also so
+/// for stream commands, which record when a consumer was seen.
 fn depends_on_time(row: &Command, words: &[Bytes]) -> bool {
     let has_relative_expiry = |skipped: usize| {
         let options = words.iter().skip(skipped).take_while(|word| !is(word, "fields"));

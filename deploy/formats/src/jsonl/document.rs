@@ -84,7 +84,8 @@ pub(super) fn media_type_record(record: &Record, media_type: &str) -> anyhow::Re
     Ok([&Key::new(database, record.key.clone())?.hash().0[..], stored.to_string().as_bytes()].concat().into())
 }
 
-/// The members of a JSON object in their order, which a small hash keeps.
+/// The members of a JSON object, in the order in which they are written. The order matters because a small hash
+/// preserves it.
 struct Members<V>(Vec<(Bytes, V)>);
 
 impl<'de, V: Deserialize<'de>> Deserialize<'de> for Members<V> {

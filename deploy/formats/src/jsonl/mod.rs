@@ -24,10 +24,12 @@ use crate::{Entry, Input, Record, shown};
 /// A time at which no field has expired.
 const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
 
-/// Read as seconds, these times lie between the years 2001 and 5138. Read as milliseconds, they lie before 1974.
+/// The range of expiry times that are evidently in seconds instead of milliseconds. Read as seconds, they lie between
+/// the years 2001 and 5138. Read as milliseconds, they lie before 1974.
 const SECONDS: Range<i64> = 1_000_000_000..100_000_000_000;
 
-/// An unknown member is an error: it may be another tool's name for the expiry or the database.
+/// One JSON record, which describes one key. An unknown member is an error, because it may be another tool's name for
+/// the expiry or the database.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line<'a> {
@@ -79,7 +81,7 @@ impl TryFrom<Written> for Text {
     }
 }
 
-/// Name, value and expiry.
+/// One field of an exported hash: its name, its value, and optionally its expiry in Unix milliseconds.
 #[derive(Deserialize)]
 struct HashField(Text, Text, #[serde(default)] Option<i64>);
 
@@ -121,7 +123,7 @@ pub(crate) fn read(
     }
 }
 
-/// Opening braces less closing ones, outside strings.
+/// Returns the number of opening braces in a line minus the number of closing ones, ignoring those inside strings.
 fn braces_opened(line: &[u8]) -> i64 {
     let (mut bytes, mut opened, mut in_string) = (line.iter(), 0, false);
     while let Some(byte) = bytes.next() {
@@ -144,7 +146,7 @@ fn syntax_error(error: serde_json::Error) -> anyhow::Error {
     }
 }
 
-/// Returns the key of a line, and the record of its `Content-Type` if it has one.
+/// Converts a JSON line into the key and value that it describes, and the record of its `Content-Type` if it has one.
 fn record(line: Line<'_>) -> anyhow::Result<(Record, Option<Bytes>)> {
     let (data_type, json) = (line.r#type.as_str(), line.value.get());
     // The two forms write bytes that are not UTF-8 differently, so a line is read wholly in one of them.
@@ -260,7 +262,7 @@ fn parse<'a, T: Deserialize<'a>>(json: &'a str) -> anyhow::Result<T> {
     serde_json::from_str(json).map_err(|error| anyhow!(cause(&error)))
 }
 
-/// The message without its position, which does not count from the start of the file.
+/// Returns the message of a JSON error without its position, which would not count from the start of the file.
 fn cause(error: &serde_json::Error) -> String {
     let message = error.to_string();
     message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause).to_owned()

@@ -1,4 +1,5 @@
-//! The member `stream` of a line: all that a stream has besides its entries.
+//! The `stream` member of an exported JSON line. It holds the state of a stream apart from its entries: the counters,
+//! the consumer groups and the receipts of idempotent producers.
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,7 @@ struct GroupState {
     last_delivered_id: Id,
     entries_read: Option<u64>,
     consumers: Vec<ConsumerState>,
-    /// With their numbers of deliveries, in the order in which they were given back.
+    /// The entries that consumers have given back to the group, in that order, each with its number of deliveries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     nacked: Vec<(Id, u64)>,
 }
@@ -60,7 +61,7 @@ struct ConsumerState {
     name: Text,
     seen_at: UnixMillis,
     active_at: Option<UnixMillis>,
-    /// With the time of the last delivery, and the number of all.
+    /// The consumer's pending entries, each with the time of its last delivery and its number of deliveries.
     pending: Vec<(Id, UnixMillis, u64)>,
 }
 
@@ -71,12 +72,13 @@ struct Idmp {
     maxsize: u64,
     added: u64,
     duplicates: u64,
-    /// Producer, message and entry.
+    /// The receipts of idempotent additions: the producer's id, the message's id, and the id of the entry that was
+    /// added.
     messages: Vec<(Text, Text, Id)>,
 }
 
 impl StreamState {
-    /// `None` if all of it follows from the entries.
+    /// Returns the state of a stream apart from its entries, or `None` if all of it can be derived from the entries.
     pub fn of(stream: &Stream) -> Option<Self> {
         let StreamCounters { last_id, max_deleted_id, entries_added } = stream.counters();
         let groups = Vec::from_iter(stream.groups().map(|group| GroupState::of(stream, group)));
@@ -95,7 +97,8 @@ impl StreamState {
         (!is_plain).then_some(Self { last_id, max_deleted_id, entries_added, groups, idmp })
     }
 
-    /// `stream` has its entries, and nothing else.
+    /// Restores the counters, receipts and consumer groups on `stream`, which must hold its entries and nothing else.
+    /// Fails if the state contradicts the entries or itself.
     pub(super) fn apply(self, stream: &mut Stream) -> anyhow::Result<()> {
         let Self { last_id: Id(last_id), max_deleted_id: Id(max_deleted_id), entries_added, groups, idmp } =
             self;
@@ -109,7 +112,7 @@ impl StreamState {
             for (Text(producer), Text(message), Id(id)) in messages {
                 stream.add_receipt(&Receipt { producer, message, id });
             }
-            // Adding them has counted them again.
+            // Adding the receipts has raised the counters, so they are set again.
             stream.set_idempotence(idempotence);
         }
         groups.into_iter().try_for_each(|group| group.apply(stream))
