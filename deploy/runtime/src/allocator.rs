@@ -15,7 +15,7 @@ static ALLOCATOR: Allocator = Allocator;
 /// Like [`MiMalloc`], but it asks for an alignment only where that is needed. Asking doubles the cost.
 struct Allocator;
 
-/// Every block of mimalloc is aligned to a word.
+/// Whether mimalloc satisfies the layout's alignment without being asked. It aligns every block to a word.
 fn is_aligned_anyway(layout: Layout) -> bool {
     layout.align() <= align_of::<usize>()
 }
@@ -45,13 +45,14 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// `mi_option_purge_delay`, which the bindings do not name.
+/// The number of mimalloc's option `mi_option_purge_delay`, for which the bindings have no constant.
 const PURGE_DELAY: mi_option_t = 15;
 /// How long freed memory is kept. With mimalloc's one second, what a checkpoint frees goes back to the
 /// kernel just before it is needed again, and page faults are expensive in virtual machines.
 const PURGE_DELAY_MS: c_long = 30_000;
 
-/// Must be called before any thread is started. `MIMALLOC_PURGE_DELAY` overrides it.
+/// Sets how long the allocator keeps freed memory, unless `MIMALLOC_PURGE_DELAY` overrides it. This must be called
+/// before any thread is started.
 pub fn configure() {
     // SAFETY: it only stores a number, and no other thread can be reading it.
     unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) }

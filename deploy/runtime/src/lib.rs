@@ -7,8 +7,10 @@ use std::pin::Pin;
 
 use tokio::runtime::Runtime;
 
-/// As [`Runtime::block_on`]. With one thread, that generic function contains the loop that runs all tasks.
-/// This one is neither generic nor inlined, so that the loop is compiled in this crate.
+/// Runs `main` to completion, like [`Runtime::block_on`].
+///
+/// With one thread, that generic function contains the loop that runs all tasks. This wrapper is neither generic nor
+/// inlined, so that the loop is compiled in this crate, with its optimisations.
 #[inline(never)]
 pub fn block_on(runtime: &Runtime, main: Pin<&mut dyn Future<Output = ()>>) {
     runtime.block_on(main);
