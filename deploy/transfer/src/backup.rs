@@ -14,7 +14,7 @@ use super::snapshot::{Snapshot, is_gone};
 use super::{keys_bar, write_whole};
 use crate::client::{Client, ClusterAt};
 
-/// How many snapshots one run uses up before it gives up.
+/// The most snapshots that one run of a backup tries. A backup starts over if its snapshot is gone.
 const ATTEMPTS: usize = 3;
 
 /// Save all keys as of one moment, with functions and users, while clients keep working
@@ -48,7 +48,8 @@ pub(super) fn backup(client: &mut Client, dir: &Path) -> anyhow::Result<Manifest
     }
 }
 
-/// Locks the directory, unless it holds anything but an unfinished backup.
+/// Creates and locks the directory of a backup. Fails unless it is empty or holds an unfinished backup. The lock lasts
+/// as long as the returned file.
 pub(super) fn claim(dir: &Path) -> anyhow::Result<File> {
     let shown = dir.display();
     DirBuilder::new().recursive(true).mode(0o700).create(dir).with_context(|| format!("creating {shown}"))?;
@@ -101,7 +102,7 @@ impl<'a> Backup<'a> {
         users.push(b'\n');
         write_whole(&dir.join(USERS), |mut file| Ok(file.write_all(&users)?))?;
         let indexes = client.indexes()?;
-        // An earlier attempt may have found some.
+        // An earlier attempt may have saved indexes, so its file is overwritten even if there are none any more.
         if !indexes.is_empty() || dir.join(INDEXES).exists() {
             write_whole(&dir.join(INDEXES), |mut file| Ok(file.write_all(&indexes)?))?;
         }

@@ -9,16 +9,18 @@ use tercet_common::{UnixMillis, Value};
 
 use super::Record;
 
-/// RESTORE's limit applies to the unpacked value, which is at most this many times the payload.
+/// The highest assumed ratio of an unpacked value's size to its DUMP payload. It matters because RESTORE's size limit
+/// applies to the unpacked value.
 const UNPACKED_RATIO: usize = 16;
-/// A command that adds to a large collection takes no more elements once it has this many bytes.
+/// The size in bytes at which a command that adds to a large collection takes no more elements.
 const PIECE_BYTES: usize = 256 * 1024;
 /// RESP's approximate overhead per word.
 const WORD_BYTES: usize = 16;
 
 pub(super) type Commands<'a> = Box<dyn Iterator<Item = Cmd> + 'a>;
 
-/// One command for the whole record; `None` for a collection that is too large for that.
+/// Returns a single SET or RESTORE that stores the record, or `None` for a collection that is too large for one
+/// command.
 pub(super) fn whole(record: &Record, value_bytes_max: usize) -> Option<Cmd> {
     let expires_at = record.expires_at.map(|at| at.0);
     if let Value::String(bytes) = &record.value {
@@ -29,8 +31,8 @@ pub(super) fn whole(record: &Record, value_bytes_max: usize) -> Option<Cmd> {
     fits.then(|| on("RESTORE", &record.key, (expires_at.unwrap_or(0), &payload[..], "REPLACE", "ABSTTL")))
 }
 
-/// Builds the value up piece by piece. The expiry comes last: were it to pass half way, the
-/// remaining pieces would make a key that never expires.
+/// Returns the commands that delete a key and rebuild its value piece by piece. The expiry comes last: were it to pass
+/// half way, the remaining pieces would make a key that never expires.
 pub(super) fn in_pieces(record: &Record, now: UnixMillis) -> Commands<'_> {
     let key = &record.key[..];
     let pieces: Commands<'_> = match &record.value {
@@ -62,8 +64,8 @@ pub(super) fn delete(key: &[u8]) -> Cmd {
     on("DEL", key, None::<&str>)
 }
 
-/// Groups, consumers and pending entries go first, as a stream without entries: only RESTORE can
-/// recreate them exactly.
+/// Returns the commands that rebuild a stream. Its groups, consumers and pending entries go first, as a stream without
+/// entries, because only RESTORE can recreate them exactly.
 fn stream_pieces<'a>(key: &'a [u8], stream: &'a Stream) -> Commands<'a> {
     let mut groups = stream.clone();
     groups.trim(groups.len());

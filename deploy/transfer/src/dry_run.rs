@@ -15,22 +15,23 @@ use super::import::Origin;
 use super::key_name;
 use crate::client::Client;
 
-/// Further keys are only counted.
+/// The most refused keys that a dry run lists by name. Further ones are only counted.
 const LISTED_MAX: usize = 10_000;
-/// Servers send these to each other. No application misses them.
+/// The commands that Redis servers send to each other. They are not reported as missing, because no application uses
+/// them.
 const INTERNAL_COMMANDS: [&str; 4] = ["psync", "replconf", "restore-asking", "sync"];
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Plan {
     pub(super) keys: u64,
-    /// Of names and values, roughly.
+    /// The approximate total size of the keys' names and values, in bytes.
     bytes: u64,
     /// The cluster's `maxmemory`, if these keys alone exceed it.
     pub(super) exceeded_limit: Option<u64>,
     expired: u64,
     libraries: u64,
     pub(super) refused: u64,
-    /// The first of the refused, each with its reason.
+    /// A message with the reason for each of the first [`LISTED_MAX`] refused items.
     pub(super) refusals: Vec<String>,
     /// The source's number of calls of each command that the cluster lacks. `None` for a file.
     pub(super) missing_commands: Option<BTreeMap<String, u64>>,

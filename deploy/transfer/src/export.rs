@@ -33,7 +33,7 @@ pub(super) struct Exported {
     /// The latest moment of any shard, if they differ. `moment` is the earliest.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_moment: Option<String>,
-    /// The keys that were left out.
+    /// The keys that were left out because they are damaged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     damaged: Vec<String>,
     /// The keys that were left out because Redis cannot load them.
@@ -86,7 +86,8 @@ pub(super) fn export(client: &mut Client, path: &Path) -> anyhow::Result<Exporte
     }
 }
 
-/// Leaves out Bloom filters, since one of them would make Redis refuse the whole file.
+/// An RDB writer that leaves out Bloom filters and lists their keys, since one of them would make Redis refuse the
+/// whole file.
 struct ForRedis {
     writer: Writer,
     not_exported: Vec<String>,

@@ -1,4 +1,4 @@
-//! Whether a key fits within a cluster's limits.
+//! Checks whether a key fits within a cluster's limits on databases, names and values, before it is sent there.
 
 use redis::Arg;
 use tercet_common::key::KEY_BYTES_MAX;
@@ -29,7 +29,8 @@ pub(super) struct Fit {
 }
 
 impl Fit {
-    /// The user may not be allowed to ask for the limits. Then the cluster's refusals will show them.
+    /// Asks the cluster for its limits. If the user may not read a setting, a default is assumed, and the cluster's
+    /// refusals will show the real limit.
     pub(super) fn of(cluster: &mut Client) -> Self {
         let limit = cluster.setting("proto-max-bulk-len");
         Self {
@@ -49,7 +50,8 @@ impl Fit {
         if key.len() > KEY_BYTES_MAX { Err(FitError::Name) } else { Ok(()) }
     }
 
-    /// The frontend would close the connection at a word that is too long.
+    /// Checks that a record's database, name and value are within the limits. This is done before sending, because the
+    /// frontend would close the connection at a word that is too long.
     pub(super) fn check(&self, record: &Record, now: UnixMillis) -> Result<(), FitError> {
         self.check_name(record.database, &record.key)?;
         let max = self.value_bytes_max;

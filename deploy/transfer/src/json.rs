@@ -28,7 +28,8 @@ struct Line<'a> {
 
 pub(super) struct Lines<W> {
     pub(super) out: W,
-    /// The cluster's time before the snapshot. Hash fields that expire later are written, because they may be renewed meanwhile.
+    /// The cluster's time before the snapshot began. Hash fields that expire after it are written, because they may be
+    /// renewed meanwhile.
     pub(super) began: UnixMillis,
     /// Counts of the things that this format has no place for. None is zero.
     pub(super) left_out: BTreeMap<&'static str, u64>,
@@ -56,14 +57,14 @@ impl<W: Write> Sink for Lines<W> {
         self.out.write_all(b"\n")
     }
 
-    /// Every line is a key, so content types are left out.
+    /// Counts a content type as left out. The format has no place for it, since every line is a key.
     fn media_type(&mut self, _: &[u8]) -> io::Result<()> {
         self.leave_out("content types", 1);
         Ok(())
     }
 }
 
-/// A string if the bytes are UTF-8, else `{"base64":"…"}`.
+/// Bytes that serialize as a JSON string if they are UTF-8, and as `{"base64":"…"}` otherwise.
 struct Text<'a>(&'a [u8]);
 
 impl Serialize for Text<'_> {
@@ -75,7 +76,7 @@ impl Serialize for Text<'_> {
     }
 }
 
-/// A value, with the time by which its hash fields expire.
+/// A value to be serialized as JSON. Hash fields that have expired by the given time are left out.
 struct Contents<'a>(&'a Value, UnixMillis);
 
 impl Serialize for Contents<'_> {

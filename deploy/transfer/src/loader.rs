@@ -22,13 +22,13 @@ use crate::client::{Client, Connection, Refusal, retry};
 const CONNECTIONS: usize = 4;
 const BATCH_KEYS: usize = 32 * 1024;
 const BATCH_BYTES: usize = 16 * 1024 * 1024;
-/// The most that one connection sends before it reads the replies.
+/// The most commands that one connection sends before it reads the replies.
 const WINDOW_COMMANDS: usize = 1024;
 const WINDOW_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Loaded {
-    /// Keys that were written or deleted. One that changes during a live import counts again.
+    /// The number of keys that were written or deleted. A key that changes during a live import counts again.
     pub(super) keys: u64,
     pub(super) expired: u64,
     pub(super) libraries: u64,
@@ -37,7 +37,7 @@ pub(super) struct Loaded {
     pub(super) refused: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) moment: Option<String>,
-    /// See [`Loader::find_extras`].
+    /// The function libraries and users that the cluster has and the source does not. See [`Loader::find_extras`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) extras: Vec<String>,
 }
@@ -70,7 +70,8 @@ impl fmt::Display for Loaded {
 pub(super) struct Loader {
     clients: [Client; CONNECTIONS],
     fit: Fit,
-    /// Encoded commands by database and key. With one per key, their order does not matter.
+    /// The encoded commands that wait to be sent, by database and key. There is one per key, so their order does not
+    /// matter.
     batch: BTreeMap<u64, HashMap<Bytes, Vec<u8>>>,
     media_types: Vec<Vec<u8>>,
     indexes: Option<Vec<u8>>,
@@ -111,7 +112,8 @@ impl Loader {
         }
     }
 
-    /// Returns false if the record has expired by the cluster's clock. Then the cluster's key is left as it is.
+    /// Stores a record, usually by adding it to the batch, or counts it as refused. Returns `false` if it has expired
+    /// by the cluster's clock; the cluster's key is then left as it is.
     pub(super) fn record(&mut self, record: &Record) -> anyhow::Result<bool> {
         let (now, Record { database, key, .. }) = (self.clients[0].now()?, record);
         if record.has_expired(now) {
@@ -152,7 +154,7 @@ impl Loader {
         if self.batch_keys >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Whether a batch has just ended, and everything so far is in the cluster.
+    /// Whether everything given to the loader so far is in the cluster: the batch is empty, and nothing was refused.
     pub(super) fn has_stored_all(&self) -> bool {
         self.batch_keys == 0 && self.loaded.refused == 0
     }
@@ -175,7 +177,7 @@ impl Loader {
         (self.batch_keys, self.batch_bytes) = (0, 0);
         for (database, commands) in std::mem::take(&mut self.batch) {
             let (mut commands, slots) = (Vec::from_iter(commands), self.clients[0].slots());
-            // So most windows go to one frontend, and the connections to different ones.
+            // Sorted by frontend, most windows go to one frontend, and the connections to different ones.
             commands.sort_by_cached_key(|(key, _)| slots.address_of(key));
             let shares = commands.chunks(commands.len().div_ceil(CONNECTIONS));
             let refused = std::thread::scope(|scope| {
@@ -227,8 +229,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Takes lines of ACL LIST. `default` and the user who is loading stay as they are, so that
-    /// loading neither opens a cluster nor locks its operator out.
+    /// Creates or replaces the users that these lines of ACL LIST describe. `default` and the user who is loading stay
+    /// as they are, so that loading neither opens a cluster nor locks its operator out.
     pub(super) fn users<'a>(&mut self, lines: impl Iterator<Item = &'a [u8]>) -> anyhow::Result<()> {
         let own: Vec<u8> = self.clients[0].call(cmd("ACL").arg("WHOAMI"))?;
         for line in lines {
@@ -313,7 +315,7 @@ fn store(
     commands: &[(Bytes, Vec<u8>)],
 ) -> anyhow::Result<Vec<(Bytes, Refusal)>> {
     let (mut refused, server) = (Vec::new(), client.address().to_owned());
-    // It leads each window, since the connection may be new. A server that refuses it is merely slower.
+    // SNAPSHOT UNORDERED leads each window, since the connection may be new. A server that refuses it is merely slower.
     let unordered = cmd("SNAPSHOT").arg("UNORDERED").get_packed_command();
     for window in commands.chunks(WINDOW_COMMANDS) {
         let mut left = Vec::from_iter(window);
@@ -346,7 +348,8 @@ fn store(
     Ok(refused)
 }
 
-/// Stops after the first window in which a command fails.
+/// Sends encoded commands in order, in pipelined windows. Stops with an error after the first window in which a command
+/// fails.
 fn send_in_order(
     connection: &mut Connection,
     commands: impl Iterator<Item: AsRef<[u8]>>,

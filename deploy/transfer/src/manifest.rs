@@ -28,7 +28,7 @@ pub(super) const INDEXES: &str = "indexes.bin";
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const PROGRESS: &str = "progress.json";
 
-/// Raised when an older `tercet` could not restore the backup.
+/// The format number of a backup. It is raised whenever an older `tercet` could not restore the backup.
 const FORMAT: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct Manifest {
     #[serde(skip_serializing_if = "Option::is_none")]
     last_moment: Option<String>,
     pub(super) keys: u64,
-    /// The keys that were left out.
+    /// The keys that were left out because they are damaged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     damaged: Vec<String>,
     pub(super) sha256: BTreeMap<String, String>,

@@ -17,45 +17,49 @@ use crate::client::{Client, Connection, Refusal, covers_once, retry};
 
 const GONE: &str = "NOSNAPSHOT";
 
-/// Database, key, expiry and DUMP payload.
+/// One key in a page of a snapshot: its database, name, expiry in Unix milliseconds and DUMP payload. The payload is
+/// empty if the value must be read in parts.
 type Dumped = (u64, Vec<u8>, Option<i64>, Vec<u8>);
 
-/// An id, a moment, and ranges of slots.
+/// The reply to `SNAPSHOT BEGIN`: the snapshot's id, its moment in Unix milliseconds, and the ranges of slots that it
+/// covers.
 type Opened = (String, i64, Vec<(u16, u16)>);
 
 /// An open snapshot of all slots, and how far it has been read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Snapshot {
-    /// RFC 3339, by the frontend's clock. Of several frontends' moments, the earliest.
+    /// The moment of the snapshot in RFC 3339, by the frontend's clock. With several frontends, it is the earliest of
+    /// their moments.
     pub(super) moment: String,
-    /// The latest of them, if they differ.
+    /// The latest of the frontends' moments, if they differ.
     pub(super) last_moment: Option<String>,
     pub(super) keys_read: u64,
-    /// The keys that were left out.
+    /// The keys that were left out because they are damaged.
     #[serde(default)]
     pub(super) damaged: Vec<String>,
     #[serde(flatten)]
     cursors: Cursors,
 }
 
-/// Releases without shards can resume only the first form.
+/// The read positions in the snapshots of all frontends. Releases without shards can resume only a backup that saved
+/// the variant `One`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Cursors {
     One(Cursor),
-    /// They take turns, so that none is closed for being idle.
+    /// One cursor for each frontend. They are read in turn, so that no snapshot is closed for being idle.
     Several {
         frontends: VecDeque<Cursor>,
     },
 }
 
-/// The snapshot of one frontend.
+/// The snapshot of one frontend, and how far it has been read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Cursor {
-    /// `None` with one shard.
+    /// The frontend's address, or `None` if the cluster has one shard.
     address: Option<String>,
     id: String,
-    /// `None` after the last one.
+    /// The number of the page to read next, or `None` once the last page has been read.
     next_page: Option<u64>,
 }
 
@@ -77,7 +81,8 @@ fn open(connection: &mut Connection) -> anyhow::Result<Opened> {
     }
 }
 
-/// Asks all active frontends at once, so that their moments are close.
+/// Opens a snapshot at every active frontend, and returns each address with its result. All are asked at once, so that
+/// their moments are close.
 fn open_all(client: &mut Client) -> anyhow::Result<Vec<(Option<String>, anyhow::Result<Opened>)>> {
     let addresses = client.find_shards()?.addresses();
     if addresses.is_empty() {
@@ -99,7 +104,8 @@ impl Snapshot {
         retry(&server, || Self::try_begin(client)).context("opening a snapshot")
     }
 
-    /// The map of slots only says whom to ask. What counts is the slots that each snapshot says it has.
+    /// Makes one attempt to open snapshots that cover every slot exactly once. The map of slots only says which
+    /// frontends to ask; the check uses the slots that each snapshot reports.
     fn try_begin(client: &mut Client) -> anyhow::Result<Self> {
         let (mut cursors, mut moments, mut slots, mut failure) = (Vec::new(), Vec::new(), Vec::new(), None);
         for (address, opened) in open_all(client)? {
@@ -233,7 +239,7 @@ pub(super) fn left_out(damaged: &[String]) -> String {
     damaged.iter().map(|key| format!("\nleft out, because it is damaged: {key}")).collect()
 }
 
-/// Whether only a new snapshot can help.
+/// Whether the error says that the snapshot no longer exists, so that reading must start over with a new one.
 pub(super) fn is_gone(error: &anyhow::Error) -> bool {
     has_code(error, GONE)
 }

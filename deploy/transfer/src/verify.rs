@@ -20,16 +20,16 @@ use crate::client::Client;
 
 const BATCH_KEYS: usize = 1000;
 const BATCH_BYTES: usize = 16 * 1024 * 1024;
-/// How far expiries may be apart if they are not [copied exactly](Source::has_exact_expiries).
+/// The most milliseconds by which two expiries may differ if they are not [copied exactly](Source::has_exact_expiries).
 const INEXACT_EXPIRY_MILLIS: u64 = 5_000;
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Compared {
     pub(super) equal: u64,
     pub(super) different: u64,
-    /// Keys and libraries that only the source has.
+    /// The number of keys and function libraries that only the source has.
     pub(super) missing: u64,
-    /// Keys that only the cluster has.
+    /// The number of keys that only the cluster has.
     pub(super) extra: u64,
 }
 
@@ -86,11 +86,11 @@ struct Comparison {
     /// A client of the target, for its time.
     cluster: Client,
     expiry_tolerance: u64,
-    /// Records of one database.
+    /// The source's records that wait to be compared. All are of one database.
     batch: Vec<Record>,
     batch_bytes: usize,
     hasher: RandomState,
-    /// Hashes of the databases and names of the keys that are dealt with.
+    /// A hash of the database and name of each key that has been compared or reported.
     seen: HashSet<u64>,
     compared: Compared,
 }
@@ -184,7 +184,8 @@ impl Comparison {
     }
 }
 
-/// The part in which two records differ.
+/// Returns the first aspect in which two records differ, such as "type", "value" or "expiry", or `None` if they are
+/// equal.
 fn difference(a: &Record, b: &Record, expiry_tolerance: u64, now: UnixMillis) -> Option<&'static str> {
     let is_same_expiry = |a: Option<UnixMillis>, b: Option<UnixMillis>| match (a, b) {
         (Some(a), Some(b)) => a.0.abs_diff(b.0) <= expiry_tolerance,
@@ -221,7 +222,8 @@ fn difference(a: &Record, b: &Record, expiry_tolerance: u64, now: UnixMillis) ->
         .map(|(_, part)| part)
 }
 
-/// Bytes 8 to 15 of a HyperLogLog hold its last count, which Redis's PFCOUNT updates and ours does not.
+/// Returns the parts of a string that are compared. For a HyperLogLog, these omit bytes 8 to 15, the cached count,
+/// which Redis's PFCOUNT updates and Tercet's does not.
 fn without_cached_count(string: &[u8]) -> [&[u8]; 2] {
     match string.get(16..) {
         Some(registers) if string.starts_with(b"HYLL") => [&string[..8], registers],

@@ -47,7 +47,7 @@ pub struct ArchiveAt {
     url: String,
 }
 
-/// Tells an archive from a backup.
+/// Whether the source of a restore names a continuous archive, as opposed to a backup directory.
 pub(super) fn is_archive(source: &Path) -> bool {
     source.to_string_lossy().contains("://")
         || tercet_archive::is_mistaken_path(&source.to_string_lossy()) && !source.exists()
@@ -87,7 +87,7 @@ fn gaps(spans: &[Span]) -> Vec<Span> {
     spans.windows(2).map(|pair| Span { from: pair[0].to, to: pair[1].from }).collect()
 }
 
-/// A line for each span, gap and problem.
+/// Describes what the archive can restore, with one line for each span of time, gap, overlap and problem.
 fn coverage(catalog: &Catalog) -> String {
     let spans = catalog.spans();
     let mut lines = Vec::from_iter(spans.is_empty().then(|| "restores  nothing".to_owned()));

@@ -1,4 +1,5 @@
-//! Moments as people write them.
+//! Parses the moment of `tercet restore --at`, which may be a date and time in many spellings, a time of day, a Unix
+//! time, or a phrase such as "10 minutes ago".
 
 use anyhow::{Context, bail};
 use chrono::{DateTime, Month, NaiveDate, NaiveDateTime, NaiveTime, Weekday};
@@ -19,7 +20,8 @@ pub(super) fn local_zone() -> TimeZone {
     zone.unwrap_or_else(|_| TimeZone::utc())
 }
 
-/// A time without a zone is in `local`. One without a date is on the day that its zone has at `now`.
+/// Parses a moment, absolute or relative to `now`. A time without a zone is in the zone `local`. A time without a date
+/// is on the current day of its zone.
 pub(super) fn parse(text: &str, now: UnixMillis, local: &TimeZone) -> anyhow::Result<UnixMillis> {
     let text = text.trim();
     if let Some(span) = text.to_ascii_lowercase().strip_suffix("ago") {
@@ -36,7 +38,10 @@ pub(super) fn parse(text: &str, now: UnixMillis, local: &TimeZone) -> anyhow::Re
     in_zone(date.and_time(time), zone, zone_name.filter(|_| offset.is_none()))
 }
 
-/// Names such as CST stand for several offsets, so only those of `zone` count.
+/// Converts a wall-clock time in `zone` to Unix time. Fails if a change of the clocks makes it ambiguous or skips it.
+///
+/// `name` is the zone abbreviation that the user wrote. It must be one of `zone`'s own, because names such as CST stand
+/// for several offsets.
 fn in_zone(time: NaiveDateTime, zone: &TimeZone, name: Option<String>) -> anyhow::Result<UnixMillis> {
     let (time, mut moments) = (time.and_utc(), Vec::new());
     for near in [-DAY_SECONDS, DAY_SECONDS] {
@@ -61,13 +66,14 @@ fn in_zone(time: NaiveDateTime, zone: &TimeZone, name: Option<String>) -> anyhow
 struct Written {
     date: Option<NaiveDate>,
     time: NaiveTime,
-    /// Seconds east of UTC.
+    /// The explicit offset of the time zone, in seconds east of UTC.
     offset: Option<i32>,
     zone_name: Option<String>,
 }
 
 impl Written {
-    /// The order of the words differs between locales, so each is sorted by its looks.
+    /// Splits a written moment into date, time and zone, or returns `None` if it is not understood. The order of the
+    /// words differs between locales, so each word is classified by its form.
     fn read(text: &str) -> Option<Self> {
         let text = text.to_ascii_uppercase().replace(", ", " ").replace(',', ".");
         let is_number = |word: &str| word.starts_with(|c: char| c.is_ascii_digit());
@@ -119,7 +125,7 @@ impl Written {
     }
 }
 
-/// `90s`, `10 minutes`, `1.5 days`.
+/// Parses a span of time such as `90s`, `10 minutes` or `1.5 days` into milliseconds.
 fn millis(span: &str) -> Option<i64> {
     let (number, unit) = span.split_at(span.find(char::is_alphabetic)?);
     let (unit, factor) = match unit.trim() {

@@ -26,10 +26,11 @@ use crate::loader::{Loaded, Loader};
 use crate::restore::check_target;
 use crate::{VALUE_BYTES_MAX, bar, bytes_bar, key_name};
 
-/// Such a key in database 0 holds the moment of a restore, and the number of buckets that it has loaded.
-/// These keys are never restored themselves: a later restore would take one for its own.
+/// The prefix of the key in database 0 that records the progress of a restore: its moment, and the number of buckets
+/// loaded. These keys are never restored themselves: a later restore would take one for its own.
 const PROGRESS_PREFIX: &str = "tercet:restore:archive:";
-/// After this long, the same words are more likely meant as a new restore.
+/// The time to live of the progress key, in seconds. After a day, the same command line is more likely meant as a new
+/// restore than as a resumption.
 const PROGRESS_SECONDS: u32 = 86_400;
 
 #[derive(clap::Args, Debug)]
@@ -63,7 +64,8 @@ impl Choice {
             && self.pattern.as_ref().is_none_or(|pattern| glob_match(pattern.as_bytes(), key, false))
     }
 
-    /// It depends on the words of `--at`, so that "10 minutes ago" resumes with its first meaning.
+    /// Returns the name of the key that records this restore's progress. The name depends on the text of `--at` and not
+    /// on the moment, so that "10 minutes ago" resumes with its first meaning.
     fn progress_key(&self, archive: u64) -> String {
         let runs = (!self.run.is_empty()).then(|| Vec::from_iter(self.run.iter().map(RunId::to_string)));
         let hash = Sha256::digest(format!("{archive} {:?} {:?} {runs:?}", self.at, self.pattern));
@@ -71,7 +73,8 @@ impl Choice {
     }
 }
 
-/// Without a client it only checks that the moment can be restored.
+/// Restores the chosen moment of the archive at `url` into the cluster of `client`, resuming an interrupted restore.
+/// Without a client, it only checks that the moment can be restored.
 pub(crate) fn run(
     url: &str,
     choice: &Choice,
@@ -138,7 +141,7 @@ pub(crate) fn run(
         }
         Ok(())
     })?;
-    // A resumed restore does not know which ones it has loaded earlier.
+    // A resumed restore does not know which libraries and users it loaded earlier, so it lists no extra ones.
     if choice.pattern.is_none()
         && first == 0
         && let Err(error) = loader.find_extras()

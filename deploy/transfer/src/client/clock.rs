@@ -1,4 +1,4 @@
-//! A server's time. What has expired is decided by the cluster's clock, and never by that of the operator's machine.
+//! Reads a server's clock. Expiry is decided by the cluster's clock, and never by that of the operator's machine.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +11,11 @@ use super::{Client, Connection, Refusal, info_fields};
 /// The age at which [`Client::now`] asks the server again, whose clock may have been set meanwhile.
 const READING_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A server's answer to the question for its time.
+/// One reading of a server's clock, with the local instants between which it was taken.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reading {
     pub(crate) time: UnixMillis,
-    /// The server has read its clock between these two instants.
+    /// The instant at which the request was sent. The server read its clock between this and `answered`.
     pub(crate) asked: Instant,
     pub(crate) answered: Instant,
 }
@@ -31,7 +31,8 @@ impl Reading {
         UnixMillis(self.time.0.saturating_add(millis_between(self.asked, instant)))
     }
 
-    /// `None` if the server does not tell this user its time.
+    /// Reads the server's clock with TIME, or else with INFO. Returns `None` if the server does not tell this user its
+    /// time.
     pub(crate) fn take(connection: &mut Connection) -> anyhow::Result<Option<Self>> {
         let asked = Instant::now();
         let micros = match unless_refused(connection.call::<(i64, i64)>(&cmd("TIME")))? {
@@ -57,19 +58,20 @@ impl Client {
         recent.map_or_else(|| self.read_clock(), Ok)
     }
 
-    /// The server's time, mostly without a request. It may lag by a round trip, so no live key passes for expired.
+    /// Returns the server's current time, extrapolated from a recent reading, so that most calls need no request. It
+    /// may lag by a round trip but is not ahead, so no live key is taken for expired.
     pub(crate) fn now(&mut self) -> anyhow::Result<UnixMillis> {
         Ok(self.recent_clock()?.earliest_at(Instant::now()))
     }
 }
 
-/// Negative if `to` is the earlier instant.
+/// Returns the milliseconds from `from` to `to`, which are negative if `to` is the earlier instant.
 fn millis_between(from: Instant, to: Instant) -> i64 {
     to.saturating_duration_since(from).as_millis() as i64
         - from.saturating_duration_since(to).as_millis() as i64
 }
 
-/// Turns a refusal that would come again into `None`.
+/// Turns a permanent refusal by the server into `None`, and passes on every other result.
 fn unless_refused<T>(outcome: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
     match outcome {
         Err(error) if error.downcast_ref().is_some_and(|refusal: &Refusal| !refusal.is_transient()) => {

@@ -10,10 +10,11 @@ use tercet_common::key::{SLOTS, hash_slot};
 
 use super::{Client, Connection, Refusal, SCAN_COUNT, info_fields, retry};
 
-/// `INFO server` has it only while there are several shards.
+/// The field of `INFO server` that a Tercet cluster reports only while it has several shards.
 pub(super) const INFO_FIELD: &str = "tercet_shards";
 
-/// The first and last slot of each range, in order, with its frontend's address. Empty with one shard.
+/// A cluster's map of hash slots: the first and last slot of each range, in order, with its frontend's address. The map
+/// is empty if the cluster has one shard.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct SlotMap(Vec<((u16, u16), String)>);
 
@@ -57,7 +58,7 @@ impl SlotMap {
         self.0.iter().map(|(_, address)| address.clone()).collect()
     }
 
-    /// `None` with one shard.
+    /// Returns the address of the frontend that serves `key`, or `None` if the cluster has one shard.
     pub(crate) fn address_of(&self, key: &[u8]) -> Option<&str> {
         let slot = self.is_sharded().then(|| hash_slot(key))?;
         Some(&self.0[self.0.partition_point(|((_, last), _)| *last < slot)].1)
@@ -69,13 +70,14 @@ impl Client {
         &self.slots
     }
 
-    /// Waits until each shard has a frontend.
+    /// Reads the map of slots again, and retries while a shard has no frontend.
     pub(crate) fn find_shards(&mut self) -> anyhow::Result<&SlotMap> {
         retry(&self.server.address.clone(), || self.refresh_slots())?;
         Ok(&self.slots)
     }
 
-    /// If its server does not answer, it becomes a client of a frontend that does.
+    /// Reads the map of slots once. If this client's server does not answer, the client switches to another known
+    /// frontend that does.
     pub(super) fn refresh_slots(&mut self) -> anyhow::Result<()> {
         match self.attempt(SlotMap::read) {
             Ok(slots) => self.slots = slots,
@@ -111,7 +113,8 @@ impl Client {
         }
     }
 
-    /// Like [`Self::attempt_at`], at the frontend of a key and in its database.
+    /// Runs `work` once at the frontend that serves the key, with the key's database selected. Errors are handled as in
+    /// [`Self::attempt_at`].
     pub(crate) fn attempt_on<T>(
         &mut self,
         (database, key): (u64, &[u8]),
@@ -131,12 +134,12 @@ impl Client {
         retry(&self.server.address.clone(), || self.attempt_on(key, &mut work))
     }
 
-    /// Runs a command on this key of database 0.
+    /// Runs a command at the frontend that serves `key` in database 0, and retries after transient errors.
     pub(crate) fn call_on<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> anyhow::Result<T> {
         self.retry_on((0, key.as_bytes()), |connection| connection.call(command))
     }
 
-    /// Like [`Self::key_estimate`], for all shards.
+    /// Estimates the number of keys in all shards together. A frontend that does not answer is left out.
     pub(crate) fn total_key_estimate(&mut self) -> u64 {
         if !self.slots.is_sharded() {
             return self.key_estimate();
@@ -146,7 +149,8 @@ impl Client {
         self.slots.addresses().iter().filter_map(count).fold(0, u64::saturating_add)
     }
 
-    /// Like [`Self::scan_all`], for all shards. It starts over when one moves, so keys may come twice.
+    /// Lists the keys of a database on all shards, page by page. The scan starts over when a shard moves, so keys may
+    /// come twice.
     pub(crate) fn scan_shards(&mut self, database: u64) -> impl Iterator<Item = anyhow::Result<Vec<Bytes>>> {
         let (mut scan, server) = (Some(Scan::default()), self.server.address.clone());
         std::iter::from_fn(move || {

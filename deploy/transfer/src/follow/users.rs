@@ -26,7 +26,8 @@ impl Users {
         self.copied_at.is_none_or(|at| at.elapsed() >= INTERVAL)
     }
 
-    /// Leaves `default` and the importer's own user alone. A user whom the source has deleted must not get in here.
+    /// Makes the cluster's users equal to the source's, except for `default` and the importer's own user. Users that
+    /// the source has deleted are deleted too, so that they cannot log in at the second site.
     pub(super) fn copy(&mut self, source: &mut Client, cluster: &mut Client) -> anyhow::Result<()> {
         let lines: Vec<Vec<u8>> = source.attempt(|source| source.call(cmd("ACL").arg("LIST")))?;
         if lines != self.lines {

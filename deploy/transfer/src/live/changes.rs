@@ -11,11 +11,13 @@ use tercet_formats::replication::{Command, Position};
 
 use super::skew::Skew;
 
-/// Beyond this, only the names of changed keys are kept.
+/// The most bytes of edit commands that are kept between two rounds. Beyond that, only the names of changed keys are
+/// kept, and those keys are copied whole.
 const EDIT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// An edit's size besides its command.
+/// The bytes that are counted for each edit in addition to its command.
 const EDIT_OVERHEAD_BYTES: usize = 64;
-/// Commands that change a part of one key, with the same result here as at the source.
+/// The commands that change a part of one key and have the same result in Tercet as at the source, so that they can be
+/// passed on instead of copying the key.
 #[rustfmt::skip]
 const EDITS: &[&str] = &[
     "append", "bitfield", "setbit", "setrange",
@@ -35,7 +37,7 @@ pub(super) struct Changes {
     pub(super) keys: BTreeMap<Name, Change>,
     /// Databases that may have lost keys which are not named. `None` stands for all.
     pub(super) emptied: BTreeSet<Option<u64>>,
-    /// Whether these databases may also have got keys that are not named.
+    /// Whether the databases in `emptied` may also have gained keys that are not named in `keys`, as after SWAPDB.
     pub(super) is_refilled: bool,
     /// How far the replication stream has been read.
     pub(super) position: Option<Position>,
@@ -43,23 +45,24 @@ pub(super) struct Changes {
 }
 
 pub(super) enum Change {
-    /// The key must be copied.
+    /// The key has changed in an unknown way, so it must be copied whole.
     Unknown,
-    /// Nothing else has happened to the key.
+    /// The key was changed only by these commands, in this order.
     Edits(Vec<Edit>),
 }
 
 pub(super) struct Edit {
-    /// Of the replication stream after this command.
+    /// The offset of the replication stream just after this command.
     pub(super) offset: u64,
-    /// Encoded.
+    /// The command, encoded as RESP.
     pub(super) command: Vec<u8>,
-    /// The expiry that it gives the key.
+    /// The expiry that the command gives the key, if it is a PEXPIREAT.
     pub(super) expires_at: Option<UnixMillis>,
 }
 
 impl Edit {
-    /// Translates the expiry that it gives `key` to the cluster's clock.
+    /// Rewrites the edit so that the expiry which it gives `key` is by the cluster's clock. Other edits stay as they
+    /// are.
     pub(super) fn translate(&mut self, key: &[u8], skew: Skew) {
         if let Some(at) = &mut self.expires_at {
             *at = skew.translate(*at);
@@ -92,7 +95,7 @@ impl Changes {
         }
     }
 
-    /// Notes that anything may have happened.
+    /// Records that a part of the stream was missed, so that any database may have lost or gained keys.
     pub(super) fn note_gap(&mut self) {
         self.emptied.insert(None);
         self.is_refilled = true;

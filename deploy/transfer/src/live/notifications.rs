@@ -10,17 +10,17 @@ use super::changes::{Change, Changes};
 use crate::client::{Client, Connection, Refusal};
 
 const SETTING: &str = "notify-keyspace-events";
-/// Events of all kinds, with the key as the message.
+/// The flags of `notify-keyspace-events` that an import needs: events of all kinds, with the key as the message.
 const FLAGS: &str = "AE";
 const CHANNEL_PREFIX: &str = "__keyevent@";
-/// Redis disconnects a subscriber that falls behind, so a thread reads this often.
+/// How often the background thread reads pending notifications. Redis disconnects a subscriber that falls behind.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct Notifications {
     ask: mpsc::Sender<()>,
     answers: mpsc::Receiver<anyhow::Result<Changes>>,
     source: Client,
-    /// The value to put the setting back to, if it was changed.
+    /// The source's own value of `notify-keyspace-events`, if the import has changed it. It is restored on drop.
     original: Option<String>,
 }
 

@@ -27,15 +27,16 @@ struct Shared {
     changes: Changes,
     /// How far the stream has been read.
     position: Option<Position>,
-    /// All changes up to this offset are in the cluster.
+    /// The offset of the replication stream up to which all changes are stored in the cluster.
     stored: u64,
-    /// Why the thread has ended.
+    /// The error with which the thread that reads the stream has ended.
     failure: Option<anyhow::Error>,
     is_dropped: bool,
 }
 
 impl Replica {
-    /// Returns once every later change is sure to be seen.
+    /// Connects to `source` as a replica, and starts the thread that reads its stream. Every change after the call
+    /// returns is sure to be seen.
     pub(super) fn attach(source: &Client) -> anyhow::Result<Self> {
         let shared = Arc::new(Mutex::new(Shared::default()));
         let (link, position) = match open(source, &shared, None)? {
@@ -68,7 +69,7 @@ impl Replica {
         }
     }
 
-    /// Waits until all that the source has written so far has been read.
+    /// Waits until the replication stream has been read up to the source's current offset.
     pub(super) fn catch_up(&mut self) -> anyhow::Result<()> {
         let mut goal: Option<(Option<String>, u64)> = None;
         loop {
@@ -147,7 +148,7 @@ fn resume(
     Ok((link, position))
 }
 
-/// Connects, and reads up to the first command.
+/// Connects as a replica, asks to continue from `at` if it is given, and reads up to the first command of the stream.
 fn open(
     source: &Client,
     shared: &Arc<Mutex<Shared>>,

@@ -19,15 +19,17 @@ const TOLERANCE_MILLIS: i64 = 1_000;
 pub(super) struct Skew(pub(super) i64);
 
 impl Skew {
-    /// The skew after new readings. It stays as it is while they allow for that, so slow answers change nothing.
-    /// A new skew is the highest that they allow, so that no key expires early.
+    /// Returns the skew after new readings of both clocks. It is zero if the readings allow for that, and otherwise
+    /// stays as it is while they allow for that, so slow answers change nothing. A new skew is the highest that they
+    /// allow, so that no key expires early.
     pub(super) fn updated(self, source: &Reading, cluster: &Reading) -> Self {
         let tolerated = Self::range(source, cluster, TOLERANCE_MILLIS);
         let kept = [Self::default(), self].into_iter().find(|skew| tolerated.contains(&skew.0));
         kept.unwrap_or(Self(*Self::range(source, cluster, 0).end()))
     }
 
-    /// Whether two clocks agree so well that an import has found no skew either, a little earlier.
+    /// Whether two clocks agree within half the tolerance, so that an import shortly before cannot have found a skew
+    /// either.
     pub(super) fn is_surely_absent(source: &Reading, cluster: &Reading) -> bool {
         Self::range(source, cluster, TOLERANCE_MILLIS / 2).contains(&0)
     }
@@ -40,7 +42,8 @@ impl Skew {
         least.saturating_sub(margin)..=most.saturating_add(margin)
     }
 
-    /// The cluster's time when the source's clock shows `at`. It is never below 1, which RESTORE would take for no expiry.
+    /// Converts a time on the source's clock to the cluster's. The result is at least 1, because RESTORE takes 0 for no
+    /// expiry.
     pub(super) fn translate(self, at: UnixMillis) -> UnixMillis {
         UnixMillis(at.0.saturating_add(self.0).max(1))
     }

@@ -17,7 +17,7 @@ use super::topology::{Topology, redirection};
 use crate::client::{Client, Reading, Refusal, Reply, SlotMap, info_fields, retry};
 use crate::{Record, VALUE_BYTES_MAX, keys_bar};
 
-/// The source holds the replies for this many keys in memory at once.
+/// The most keys that are requested in one pipeline. The source holds all their replies in memory at once.
 pub(super) const WINDOW_KEYS: usize = 250;
 const REDIRECTIONS_MAX: usize = 5;
 
@@ -39,16 +39,16 @@ pub(crate) struct Source {
     is_cluster: bool,
     /// Present if the source is a whole Tercet cluster.
     shards: Option<SlotMap>,
-    /// `None`: all of them.
+    /// The only database to read, or `None` to read all.
     pub(crate) database: Option<u64>,
-    /// Before Redis 7 an expiry can only be had relative to the present.
+    /// Whether the source has PEXPIRETIME. Before Redis 7, an expiry can only be read as a time to live.
     has_expiretime: bool,
     /// The skew of each node's clock, when it was last read.
     skews: HashMap<String, Skew>,
 }
 
 impl Source {
-    /// One server, even if it belongs to a Redis Cluster.
+    /// Creates a source that consists of the one server of `seed`, even if that belongs to a Redis Cluster.
     pub(crate) fn node(mut seed: Client, database: Option<u64>) -> Self {
         let probe = seed.call::<Value>(cmd("PEXPIRETIME").arg(""));
         let is_redirected = |error: anyhow::Error| error.downcast_ref().is_some_and(is_redirection);
@@ -71,7 +71,8 @@ impl Source {
         self.seed.another()
     }
 
-    /// The server, or the Redis Cluster to which it belongs.
+    /// Creates a source that consists of the server of `seed` or, if that belongs to a Redis Cluster, of all primaries.
+    /// Fails if one of them cannot be reached.
     pub(crate) fn whole(mut seed: Client, database: Option<u64>) -> anyhow::Result<Self> {
         let is_cluster = seed.info("default")?.get("cluster_enabled").is_some_and(|enabled| enabled == "1");
         let shards = if seed.is_tercet()? { Some(seed.find_shards()?.clone()) } else { None };
@@ -96,7 +97,8 @@ impl Source {
         self.clients.entry(node.to_owned()).or_insert_with(|| self.seed.at(node))
     }
 
-    /// Whether a Tercet's shards have moved since the last call. No notification tells of their keys.
+    /// Whether the source is a Tercet cluster whose shards have moved since the last call. No notification reports the
+    /// keys of a shard that moves.
     pub(super) fn have_shards_moved(&mut self) -> anyhow::Result<bool> {
         let Some(known) = &mut self.shards else { return Ok(false) };
         let found = self.seed.find_shards()?;
@@ -133,7 +135,7 @@ impl Source {
         self.primaries().iter().map(|node| self.client(node).key_estimate()).sum()
     }
 
-    /// Those of a node's databases that are to be read and may hold keys.
+    /// Returns the databases of a node that are to be read: the one that the user chose, or all that may hold keys.
     pub(super) fn databases(&mut self, node: &str) -> anyhow::Result<Vec<u64>> {
         self.database.map_or_else(|| self.client(node).databases(), |only| Ok(vec![only]))
     }
@@ -162,7 +164,8 @@ impl Source {
         self.libraries()?.into_iter().try_for_each(|text| take(Entry::Library(text.into())))
     }
 
-    /// A library may have been loaded on some primaries only.
+    /// Returns the source texts of the function libraries on all primaries. Each is asked, because a library may have
+    /// been loaded on some only.
     pub(super) fn libraries(&mut self) -> anyhow::Result<BTreeSet<Vec<u8>>> {
         let mut texts = BTreeSet::new();
         for node in self.primaries() {
@@ -191,7 +194,8 @@ impl Source {
         Ok(all)
     }
 
-    /// The keys as they are now, with expiry times by the clock of `cluster`. `node` is where they probably are.
+    /// Reads the current values of `keys`, with their expiry times translated to the clock of `cluster`. `node` is the
+    /// node to ask first.
     pub(super) fn fetch(
         &mut self,
         node: Option<&str>,
@@ -208,7 +212,8 @@ impl Source {
         keys.iter().zip(answers).map(translated).collect()
     }
 
-    /// Like [`Self::fetch`], for a source that is `cluster` itself.
+    /// Reads the current values of `keys` without translating their expiry times, for a source that is `cluster`
+    /// itself.
     pub(crate) fn fetch_untranslated(
         &mut self,
         database: u64,
@@ -262,7 +267,8 @@ impl Source {
         Ok(skew)
     }
 
-    /// `None` if the node does not tell its time, or has just failed. The next request for keys deals with a failure.
+    /// Reads a node's clock once. Returns `None` if the node does not tell its time or has just failed; the next
+    /// request for keys deals with a failure.
     fn read_clock(&mut self, node: &str) -> Option<Reading> {
         self.client(node).attempt(Reading::take).ok().flatten()
     }
@@ -274,7 +280,8 @@ impl Source {
         Ok(self.has_expiretime && theirs.iter().all(|reading| Skew::is_surely_absent(reading, &ours)))
     }
 
-    /// One key, with the history and offset of the replication stream at the same moment.
+    /// Reads one key in a transaction together with the replication id and offset, which thus say which commands of the
+    /// stream the value already includes.
     pub(super) fn fetch_with_offset(
         &mut self,
         node: &str,
@@ -380,7 +387,8 @@ impl Source {
         bail!(Refusal::try_again("the nodes keep redirecting to each other"))
     }
 
-    /// The replies to each group of commands.
+    /// Sends groups of commands to one node in a single pipeline, and returns the replies to each group. With
+    /// `is_asking`, each command is preceded by ASKING.
     fn pipeline(
         &mut self,
         node: &str,

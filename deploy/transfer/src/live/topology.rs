@@ -9,17 +9,17 @@ use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
 
-/// Addresses as `host:port`.
+/// The primaries and replicas of a Redis Cluster, each as `host:port`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Topology {
-    /// Also those without slots, which may be receiving their first keys.
+    /// The addresses of the primaries, including those without slots, which may be receiving their first keys.
     pub(super) primaries: BTreeSet<String>,
     pub(super) replicas: BTreeSet<String>,
 }
 
 impl Topology {
-    /// `asked` is the node that has answered. If it goes by a host name, so do the nodes that
-    /// announce one: their certificates are made out to it.
+    /// Parses the reply to CLUSTER NODES from the node `asked`. If `asked` is a host name, nodes that announce a host
+    /// name are listed under it too, because their certificates are made out to it.
     pub(super) fn parse(nodes: &str, asked: &str) -> anyhow::Result<Self> {
         let (mut topology, prefers_names) = (Self::default(), host(asked).parse::<IpAddr>().is_err());
         for line in nodes.lines().filter(|line| !line.is_empty()) {

@@ -8,16 +8,17 @@ use super::replica::Replica;
 use crate::client::{Client, Refusal};
 
 pub(super) enum Watch {
-    /// Sees everything, but makes the source fork once.
+    /// Follows the node's replication stream. That shows every change, but makes the source fork once.
     Replica(Replica),
-    /// Misses flushes and SWAPDB.
+    /// Subscribes to the node's keyspace notifications, which do not report flushes and SWAPDB.
     Notifications(Notifications),
-    /// The source allows neither.
+    /// Changes are not watched, because the source refuses the subscription.
     None,
 }
 
 impl Watch {
-    /// To follow the source, one of the ways must work.
+    /// Starts to watch a node for changes. With `follow`, it tries replication and then notifications, and fails if
+    /// neither works. Without, it tries notifications, and only warns if they are refused.
     pub(super) fn begin(mut node: Client, database: Option<u64>, follow: bool) -> anyhow::Result<Self> {
         if follow {
             match Replica::attach(&node) {
@@ -38,7 +39,8 @@ impl Watch {
         }
     }
 
-    /// The changes since the last call. Only the last round waits for those in flight.
+    /// Returns the changes since the last call. With `is_last`, a replica first waits for the changes that are still in
+    /// flight.
     pub(super) fn take(&mut self, is_last: bool) -> anyhow::Result<Changes> {
         match self {
             Self::Replica(replica) if is_last => replica.catch_up().and_then(|()| replica.take()),
@@ -48,7 +50,8 @@ impl Watch {
         }
     }
 
-    /// Says that the changes up to `position` are stored.
+    /// Acknowledges to the source that the changes up to `position` are stored in the cluster. This does nothing unless
+    /// the watch is a replica.
     pub(super) fn confirm(&self, position: Option<&Position>) {
         if let (Self::Replica(replica), Some(position)) = (self, position) {
             replica.confirm(position);

@@ -85,7 +85,8 @@ impl Node {
     }
 }
 
-/// Hashes and sets have no order. A stream's state is left out, because it has times, and old files lack its counters.
+/// Normalises an exported JSON line for comparison. Hashes and sets are sorted, since they have no order. A stream's
+/// state is left out, because it has times, and old files lack its counters.
 fn sorted(line: &str) -> String {
     if let Some((entries, _)) = line.split_once(r#","stream":{"last_id""#) {
         return format!("{entries}}}");
