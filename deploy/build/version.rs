@@ -32,7 +32,8 @@ fn checked_out_commit() -> Option<String> {
     rev_parse(&["HEAD"])
 }
 
-/// Asks only the workspace's own repository: unpacked sources may lie inside another one.
+/// Runs `git rev-parse` and returns its output, or `None` if it fails. Only the workspace's own repository is asked,
+/// because unpacked sources may lie inside another one.
 fn rev_parse(args: &[&str]) -> Option<String> {
     let output = Command::new("git").args(["--git-dir=../.git", "rev-parse"]).args(args).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())

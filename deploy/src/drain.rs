@@ -27,7 +27,7 @@ pub(crate) struct DrainArgs {
 
 /// How often the status is polled.
 const POLL: Duration = Duration::from_millis(500);
-/// Give up after this many failed polls in a row, which is half a minute.
+/// The number of consecutive failed polls after which the command gives up. They take half a minute.
 const SILENT_MAX: u32 = 60;
 
 pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
@@ -66,7 +66,8 @@ fn unusable(error: &anyhow::Error) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(tercet_cli::exit::UNUSABLE))
 }
 
-/// The outer error means that the frontend did not answer, the inner one that it refused.
+/// Orders or cancels the drain, waits for it unless told not to, and returns the message for the user. The outer error
+/// means that the frontend did not answer, the inner one that it refused.
 async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Result<anyhow::Result<String>> {
     let worker = &args.worker;
     let path = format!("/admin/workers/{worker}/drain");

@@ -30,7 +30,7 @@ pub(crate) struct FrontendAt {
 
 const STATUS: &str = "/admin/status";
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How much of an unexpected answer is shown.
+/// The most bytes of an unexpected response body that an error message quotes.
 const SHOWN_BYTES: usize = 512;
 
 pub(crate) struct Frontend {
@@ -45,8 +45,8 @@ impl Frontend {
         Self { base: http::base_url(&rest.to_string(), tls.is_some()), user: None, password, tls }
     }
 
-    /// Without `--rest`, uses the local cluster if there is one, and reads the address and password
-    /// from its data directory.
+    /// Finds the frontend that the options select. Without `--rest`, that is the local cluster's if one is running,
+    /// whose address and password are read from its data directory.
     pub(crate) fn find(at: &FrontendAt) -> anyhow::Result<Self> {
         let local = match at.rest {
             Some(_) => None,
@@ -75,7 +75,8 @@ impl Frontend {
         Ok(Self { base, user: at.user.clone(), password, tls })
     }
 
-    /// Returns the response whatever its status. Fails only if none arrived.
+    /// Sends a request without a body to `path`, and returns the HTTP status and body, whatever the status is. Fails
+    /// only if no response arrived.
     pub(crate) async fn send(&self, method: reqwest::Method, path: &str) -> anyhow::Result<(u16, Vec<u8>)> {
         let url = format!("{}{path}", self.base);
         let client = http::Client::with_tls(&url, self.tls.clone())?;

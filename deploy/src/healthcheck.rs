@@ -1,4 +1,4 @@
-//! `tercet healthcheck`: the image needs no curl.
+//! `tercet healthcheck`: asks a frontend or worker whether it is ready, so that the container image needs no curl.
 
 use std::process::ExitCode;
 
@@ -17,7 +17,7 @@ pub(crate) struct HealthcheckArgs {
     pub(crate) tls: ClientTlsArgs,
 }
 
-/// 0 if the part says that it is ready.
+/// Requests the health URL, and returns exit code 0 if the answer is HTTP 200.
 pub(crate) fn run(args: &HealthcheckArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let client = crate::http::Client::with_tls(&args.url, args.tls.load(None)?)?;

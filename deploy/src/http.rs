@@ -1,4 +1,5 @@
-//! One bounded request, for `tercet status`, health checks and the supervisor's probes.
+//! An HTTP client whose requests are limited in time and size, for `tercet status`, health checks and the supervisor's
+//! probes.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use anyhow::Context;
 use tercet_cli::address;
 use tercet_tls::Tls;
 
-/// A status page is kilobytes; more than this is not one.
+/// The size limit of a response body, in bytes. A status page has only kilobytes, so a larger body cannot be one.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Makes `ring` the process's TLS provider. Call it before building a client. Idempotent.
@@ -15,7 +16,7 @@ pub(crate) fn install_tls() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
-/// A client; cheap to clone.
+/// An HTTP client that follows no redirects and limits the size of responses. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     shared: reqwest::Client,
@@ -23,8 +24,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// `https:` uses the system's certificates. Plain HTTP goes to our own processes, so it
-    /// bypasses proxies and loads no certificates, which a minimal container may lack.
+    /// Creates a client for the scheme of `url`. HTTPS uses the system's certificates. Plain HTTP goes to our own
+    /// processes, so it bypasses proxies and loads no certificates, which a minimal container may lack.
     pub(crate) fn new(url: &str) -> anyhow::Result<Self> {
         install_tls();
         let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
@@ -34,14 +35,14 @@ impl Client {
         Ok(Self { shared: builder.build().context("building the HTTP client")?, tls: None })
     }
 
-    /// Like [`Self::new`], but `https:` uses these certificates if there are any.
+    /// Creates a client like [`Self::new`], but one that uses the certificates of `tls` for HTTPS if they are given.
     pub(crate) fn with_tls(url: &str, tls: Option<Tls>) -> anyhow::Result<Self> {
         let client = Self::new(if tls.is_some() { "http:" } else { url })?;
         Ok(Self { tls, ..client })
     }
 
-    /// Certificates may be replaced at any time, so each request that uses them gets its own
-    /// client.
+    /// Returns the client for a request to `url`. Certificates may be replaced at any time, so each request that uses
+    /// them gets a new client.
     fn for_url(&self, url: &str) -> anyhow::Result<reqwest::Client> {
         let Some(tls) = self.tls.as_ref().filter(|_| url.starts_with("https:")) else {
             return Ok(self.shared.clone());
@@ -60,7 +61,7 @@ impl Client {
         self.send(reqwest::Method::GET, url, bearer, timeout).await
     }
 
-    /// Like [`Self::get`], with any method. The request has no body.
+    /// Sends a request without a body, and returns the HTTP status and response body, even for an error status.
     pub(crate) async fn send(
         &self,
         method: reqwest::Method,
@@ -71,7 +72,7 @@ impl Client {
         Self::exchange(self.for_url(url)?.request(method, url).timeout(timeout), bearer).await
     }
 
-    /// Like [`Self::get`], but posts a JSON document.
+    /// Posts a JSON document, and returns the HTTP status and response body, even for an error status.
     pub(crate) async fn post(
         &self,
         url: &str,
@@ -103,7 +104,7 @@ impl Client {
     }
 }
 
-/// Keeps only the root cause: "Connection refused" says more than "error sending request".
+/// Reduces a request error to its root cause, because "Connection refused" says more than "error sending request".
 fn plain(error: &reqwest::Error) -> anyhow::Error {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_connection_is_told_plainly() {
+    async fn a_refused_connection_is_reported_by_its_root_cause() {
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let error = Client::new("http:")
             .unwrap()

@@ -17,7 +17,7 @@ const CHANGE: &str = "{msg} {wide_bar} {percent} %";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// `None` if standard output is not a terminal.
+    /// The spinner or progress bar. It is `None` if standard output is not a terminal, or with `--json`.
     spinner: Option<ProgressBar>,
     /// The last update that was printed as a line.
     told: Rc<RefCell<String>>,
@@ -42,7 +42,7 @@ impl Progress {
         }
     }
 
-    /// Like [`Self::step`], for a polled status: prints a line only when the text has changed.
+    /// Shows a polled status as the current step. Without a terminal, a line is printed only when the text has changed.
     pub(crate) fn news(&self, text: &str) {
         if self.spinner.is_some() || *self.told.borrow() != text {
             text.clone_into(&mut self.told.borrow_mut());
@@ -57,7 +57,8 @@ impl Progress {
         self.advance(text + &obstacle, change.copied, change.copies);
     }
 
-    /// Like [`Self::news`], with a bar on a terminal.
+    /// Shows that `done` of `total` units are finished: as a bar on a terminal, and otherwise by printing `text` if it
+    /// has changed.
     pub(crate) fn advance(&self, text: String, done: usize, total: usize) {
         match self.bar(CHANGE) {
             Some(bar) => {
@@ -74,7 +75,8 @@ impl Progress {
         self.spinner.is_some()
     }
 
-    /// The bar, restarted if it had finished.
+    /// Returns the progress bar in the style of `template`, restarted if it had finished. Returns `None` without a
+    /// terminal.
     fn bar(&self, template: &str) -> Option<&ProgressBar> {
         let bar = self.spinner.as_ref()?;
         if bar.is_finished() {

@@ -11,7 +11,7 @@ use tercet_coordinator::status::{ClusterStatus, FrontendStatus, ShardStatus};
 use crate::frontend::{Frontend, FrontendAt};
 
 const POLL: Duration = Duration::from_millis(25);
-/// The frontends have given a change up by then.
+/// How long the command waits for a change of the shards. The frontends have abandoned the change by then.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Divide the hash slots among several active frontends, or merge them again; no data moves
@@ -36,7 +36,7 @@ pub(crate) fn run(args: &ShardsArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One line for each shard.
+/// Returns one line of text for each shard, with its slots and the name and address of its active frontend.
 pub(crate) fn lines(status: &ClusterStatus) -> Vec<String> {
     let line = |(shard, frontend): (ShardStatus, &FrontendStatus)| {
         format!("slots {shard:<11}  {} at {}", frontend.name, frontend.address)
@@ -44,8 +44,8 @@ pub(crate) fn lines(status: &ClusterStatus) -> Vec<String> {
     status.shards().into_iter().map(line).collect()
 }
 
-/// For `tercet up`: orders `count` shards, and gives its frontends a moment to get their shares. Returns the
-/// table of the shards, if there are several.
+/// Orders `count` shards on behalf of `tercet up`, and waits briefly until they are spread evenly over the frontends.
+/// Returns the table of the shards, if there are several.
 pub(crate) async fn spread(
     first: &Frontend,
     count: Option<u16>,
@@ -73,7 +73,8 @@ pub(crate) async fn spread(
     Ok(None)
 }
 
-/// A status costs every frontend some work, so a slow cluster is asked less often.
+/// Returns the delay before the next status poll, which grows with the time since `begun`. A status costs every
+/// frontend some work, so a slow cluster is asked less often.
 fn pause(begun: Instant) -> Duration {
     POLL.max(begun.elapsed() / 8)
 }

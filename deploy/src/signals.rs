@@ -8,7 +8,8 @@ pub(crate) fn is_ignored(signal: Signal) -> bool {
     has(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), signal)
 }
 
-/// `SigIgn` has a bit for every signal, the lowest one for signal 1.
+/// Whether the text of `/proc/self/status` lists the signal as ignored. Its `SigIgn` mask has a bit for every signal,
+/// the lowest one for signal 1.
 fn has(status: &str, signal: Signal) -> bool {
     let digits = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = digits.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or_default();

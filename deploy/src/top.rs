@@ -72,7 +72,7 @@ async fn sample(frontend: &Frontend) -> anyhow::Result<(Totals, ClusterStatus)> 
 #[derive(Default)]
 struct Totals {
     clients: f64,
-    /// By protocol and name.
+    /// The counters of each command, by protocol and command name.
     commands: BTreeMap<(String, String), Counters>,
 }
 

@@ -19,7 +19,7 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the last spans may delay the end of the process.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Exports the remaining spans when dropped.
+/// A guard for the process's tracer, which exports the remaining spans when it is dropped.
 pub(crate) struct Traces(SdkTracerProvider);
 
 impl Drop for Traces {
@@ -132,7 +132,7 @@ impl Otlp {
 }
 
 impl SpanExporter for Otlp {
-    /// Blocks, on the thread that the SDK keeps for exports.
+    /// Sends a batch of spans to the collector. The call blocks the thread that the SDK keeps for exports.
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let result = self.runtime.block_on(self.exporter.export(batch));
         match (&result, self.is_failing.swap(result.is_err(), Ordering::Relaxed)) {

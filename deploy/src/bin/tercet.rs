@@ -1,4 +1,5 @@
-//! The program is a library, because Cargo starts on a binary only when all other crates are done.
+//! The entry point of `tercet`. The program itself is a library, because Cargo starts to compile a binary only when all
+//! other crates are done.
 
 fn main() -> std::process::ExitCode {
     tercet::run()

@@ -1,4 +1,4 @@
-//! Checks that an archive's place takes each kind of request, with the rights and variables of this process.
+//! Checks that the archive's location accepts each kind of request, with the rights and variables of this process.
 
 use nix::unistd::{AccessFlags, access};
 use tercet_archive::{Location, Store, Trial};
@@ -7,7 +7,8 @@ use crate::findings::{Level, Report};
 
 const SUBJECT: &str = "archive";
 
-/// `level` is that of a request which fails and which the archive needs.
+/// Tries each kind of request on the archive at `location`, and adds the results to `report`. A failure is reported at
+/// `level`, or as a warning if the archive can do without that request.
 pub(super) async fn check(report: &mut Report, location: &str, level: Level) {
     let store = match location.parse() {
         Ok(Location::Directory(path)) if !path.exists() => {
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_place_is_judged_and_left_as_it_is() {
+    async fn an_archive_location_is_checked_without_being_changed() {
         let (dir, mut report) = (tempfile::tempdir().unwrap(), Report::default());
         std::fs::write(dir.path().join("file"), "").unwrap();
         for name in ["", "new/archive", "file", "file/archive"] {

@@ -12,7 +12,8 @@ use x509_parser::pem::Pem;
 
 use super::{Level, Report};
 
-/// PostgreSQL's write-ahead log alone may grow by this much.
+/// The free disk space, in bytes, below which the doctor reports a problem. PostgreSQL's write-ahead log alone may grow
+/// by this much.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_BYTES_LOW: u64 = 5 << 30;
 const CLOCK_SKEW_MAX_MS: u64 = 1_000;

@@ -1,4 +1,4 @@
-//! The doctor's findings.
+//! The report of `tercet doctor`: a list of findings, each with a level, a subject and advice, printed as text or JSON.
 
 pub(crate) mod machine;
 
@@ -37,7 +37,7 @@ impl Report {
         self.add(Level::Warning, subject, finding, advice);
     }
 
-    /// The advice may be empty if the finding says what to do.
+    /// Adds a finding at the level of a problem. `advice` may be empty if the finding itself says what to do.
     pub(crate) fn problem(&mut self, subject: &str, finding: impl Display, advice: &str) {
         self.add(Level::Problem, subject, finding, advice);
     }

@@ -1,4 +1,5 @@
-//! One worker's database, as it was before any recovery began on it.
+//! One worker's database during a recovery. It presents the worker's records as they were before any recovery began,
+//! and stores the mark that keeps the worker from starting until the recovery is complete.
 
 use std::sync::Arc;
 
@@ -18,12 +19,12 @@ use super::space::{Gauge, Space};
 
 const NOTICE: &str = "this database is half recovered: run tercet recover again";
 
-/// Takes the place of the ring register during a recovery. Merging makes old disks look new, so it keeps what a
-/// second run needs in order to decide like the first.
+/// The record that takes the place of a worker's ring register during a recovery. Merging makes old disks look new, so
+/// it keeps what a second run needs in order to decide like the first.
 #[derive(Clone, Message)]
 struct Mark {
-    /// A worker reads this as its vote, in which a member's id is invalid. So workers of every release refuse to
-    /// start, and quote [`NOTICE`].
+    /// A deliberately invalid configuration whose only member has [`NOTICE`] as its id. A worker reads this field as
+    /// its vote, so workers of every release refuse to start, and quote the notice.
     #[prost(message, optional, tag = "12")]
     notice: Option<v1::RingConfiguration>,
     #[prost(fixed64, optional, tag = "100")]
@@ -34,18 +35,19 @@ struct Mark {
     uuid: String,
     #[prost(uint64, tag = "103")]
     journal_seq: u64,
-    /// Those of each partition's [`Reached`].
+    /// Two ballots for each partition, in partition order: the highest ballot and the GC threshold of its [`Reached`].
     #[prost(message, repeated, tag = "104")]
     ballots: Vec<v1::Ballot>,
     #[prost(message, optional, tag = "105")]
     seal: Option<Seal>,
 }
 
-/// Says that a run has begun to store its decisions on a disk, and from which disks it has drawn them. They would
-/// outrank the writes on any other disk.
+/// Records that a recovery has begun to store its decisions on a disk, and from which disks it made them. No disk may
+/// be added afterwards, because the decisions would outrank the writes on it.
 #[derive(Clone, Message)]
 pub(super) struct Seal {
-    /// The [`Disk::origin`] of each. Release 0.5 kept no such list, and an empty one stands for all marked disks.
+    /// The [`Disk::origin`] of each disk that the decisions were made from. Release 0.5 kept no such list, and an empty
+    /// one stands for all marked disks.
     #[prost(string, repeated, tag = "1")]
     origins: Vec<String>,
 }
@@ -60,7 +62,7 @@ impl Seal {
     }
 }
 
-/// How far a disk had come in one partition.
+/// The highest ballot and the GC threshold that a disk had in one partition before any recovery began.
 #[derive(Clone, Copy)]
 pub(super) struct Reached {
     pub(super) highest: Ballot,
@@ -72,19 +74,20 @@ pub(super) struct Disk {
     pub(super) worker: WorkerId,
     pub(super) cluster_id: String,
     pub(super) last_ran: Option<UnixMillis>,
-    /// What it knows of the other workers.
+    /// The high-water marks of other workers that this disk keeps as their witness.
     pub(super) witnesses: Vec<HighWaterMark>,
-    /// The identity of an unfinished recovery.
+    /// The identity of the new cluster, if an unfinished recovery has marked this disk.
     pub(super) recovery: Option<ClusterIdentity>,
     pub(super) seal: Option<Seal>,
     pub(super) space: Space,
-    /// What this run has found. The fields below are from before the first run.
+    /// The worker's records as this run has read them, which an interrupted run may have changed. In contrast,
+    /// `config`, `uuid`, `journal_seq` and `reached` date from before the first run.
     pub(super) loaded: Loaded,
     pub(super) config: Option<Arc<RingConfig>>,
     pub(super) uuid: String,
     pub(super) journal_seq: u64,
     reached: Vec<Reached>,
-    /// Whether it [has served](Self::has_served) any partition.
+    /// Whether the disk [has served](Self::has_served) any partition.
     pub(super) has_data: bool,
 }
 
@@ -139,7 +142,8 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Identifies its data and their moment. Another snapshot of the same disk has another origin.
+    /// Returns a name for this disk's data at one point in time: its uuid and journal position. Another snapshot of the
+    /// same disk has another origin.
     fn origin(&self) -> String {
         format!("{}@{}", self.uuid, self.journal_seq)
     }
@@ -165,12 +169,13 @@ impl Disk {
         &self.loaded.partitions[partition.index()]
     }
 
-    /// Whether it had a promise or a row in a partition.
+    /// Whether this disk has ever held a promise or a row in the partition.
     pub(super) fn has_served(&self, partition: PartitionId) -> bool {
         self.record(partition).promise.epoch > Epoch(0) || self.reached(partition).highest > Ballot::ZERO
     }
 
-    /// Whether its own configuration shows that it had all of a partition at its moment, but for missed writes and holes.
+    /// Whether the disk's own configuration shows that it held the whole partition when it stopped, apart from missed
+    /// writes and holes.
     ///
     /// A restored worker that has given up its uuid still has the rows. An empty one under the same name has
     /// never served, or is still copying.
@@ -187,13 +192,13 @@ impl Disk {
         })
     }
 
-    /// The highest epoch that it has heard of.
+    /// Returns the highest epoch in this disk's data and ring register.
     pub(super) fn last_epoch(&self) -> Epoch {
         let register = self.loaded.identity.register.ring.as_ref();
         self.loaded.data_epoch().max(register.map_or(Epoch(0), |ring| ring.0))
     }
 
-    /// Lets the store write.
+    /// Opens the store for writing. Fails if the database has changed since it was examined.
     pub(super) async fn open(&self) -> anyhow::Result<()> {
         let (now, then) = (self.named(self.store.open().await)?.identity, &self.loaded.identity);
         ensure!(
@@ -204,7 +209,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Keeps its worker from starting until [`Self::join`].
+    /// Replaces the ring register with a recovery mark, which keeps the disk's worker from starting until
+    /// [`Self::join`].
     pub(super) async fn mark(&self, new: &RingConfig, seal: Option<&Seal>) -> anyhow::Result<()> {
         let members = vec![v1::RingMember { id: NOTICE.to_owned(), ..Default::default() }];
         let mark = Mark {
@@ -246,7 +252,7 @@ impl Disk {
         }
     }
 
-    /// Says whose error it is.
+    /// Adds the name of this disk's worker to the error of a store operation.
     pub(super) fn named<T>(&self, result: Result<T, StoreError>) -> anyhow::Result<T> {
         result.with_context(|| format!("worker {}", self.worker))
     }

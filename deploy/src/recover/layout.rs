@@ -18,11 +18,11 @@ use super::metadata::{Fate, Metadata};
 use super::survivors::Survivors;
 use super::versions::Choice;
 
-/// Only the frontends know how many databases clients have. They take spares from the highest number downwards, so
-/// the upper half of all numbers counts as spares here.
+/// The lowest database number that a recovery treats as a spare. Only the frontends know how many databases clients
+/// have. They take spares from the highest number downwards, so the upper half of all numbers counts as spares here.
 const SPARES_FROM: u16 = Database::CLIENTS_MAX / 2;
 
-/// The places of the layout's keys in [`CurrentNumbering::keys`].
+/// The index of the numbering's key in [`CurrentNumbering::keys`]. [`ROLE`] is the index of the role's key.
 const NUMBERING: usize = 0;
 const ROLE: usize = 2;
 
@@ -51,15 +51,16 @@ pub(super) struct Selectable {
 pub(super) struct Repair {
     /// The layout's keys that change, and exit markers that keep the log from changing them back.
     pub(super) rows: Vec<Row>,
-    /// Sorted by the number that clients select.
+    /// The databases in which clients will find keys, sorted by the number that clients select.
     pub(super) databases: Vec<Selectable>,
-    /// The keys in databases that are flushed or spare.
+    /// The number of keys in databases that are flushed or spare, which clients will not find.
     pub(super) flushed_keys: u64,
     /// The parts of the layout that were found unreadable, or too old for the keys.
     pub(super) fates: BTreeMap<Metadata, Fate>,
 }
 
-/// `logs` has the amendment of each shard's log.
+/// Works out the database layout of the new cluster, and the rows that store it, without writing anything. `logs` has
+/// the amendment of each shard's log.
 pub(super) async fn repair(
     survivors: &Survivors,
     logs: &[Amendment],

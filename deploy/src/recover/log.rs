@@ -17,13 +17,13 @@ use super::survivors::Survivors;
 use super::values;
 use super::versions::{Copies, Held};
 
-/// Keys that are read together. So many empty slots in a row are the end of a log.
+/// The number of keys that are read in one request. As many empty slots in a row are taken as the end of a log.
 const KEYS_AT_ONCE: usize = 128;
 
-/// The steps of each key from its last whole value on.
+/// The redo steps of each key with their log positions, starting at the last step that holds the key's whole value.
 type Steps = BTreeMap<Key, Vec<(Position, Redo)>>;
 
-/// What has to change in one log.
+/// The changes that make one shard's transaction log safe to replay, and a summary of what the replay will write.
 #[derive(Default)]
 pub(super) struct Amendment {
     pub(super) names: Names,
@@ -48,7 +48,7 @@ pub(super) struct Outline {
     pub(super) keys: Vec<Key>,
 }
 
-/// The names of a configuration's logs.
+/// Returns the key names of each shard's transaction log in a configuration.
 pub(super) fn all(config: &RingConfig) -> impl Iterator<Item = Names> {
     config.shards.iter().map(|shard| Names { partitions: shard.partitions })
 }
@@ -65,21 +65,25 @@ pub(super) fn is_part_of_log(key: &Key) -> bool {
     key.database() == Database::OVERFLOW_ROWS || is_named_like(key, Names::head)
 }
 
-/// The spool holds the id that makes a cluster the owner of its archive. The log of a former shard was applied
-/// before the resharding, and a later shard would replay an old copy of it.
+/// Whether a recovery drops this key: it belongs to the archive's spool, or to the log of a shard that `config` does
+/// not have.
+///
+/// The spool holds the id that makes a cluster the owner of its archive. The log of a former shard was applied before
+/// the resharding, and a later shard would replay an old copy of it.
 pub(super) fn is_discarded(key: &Key, config: &RingConfig) -> bool {
     is_named_like(key, |names| names.spool(""))
         || is_named_like(key, Names::head)
             && !all(config).any(|names| key.as_bytes().starts_with(names.head().as_bytes()))
 }
 
-/// A frontend does not start on a log that does not decode, so an unreadable row becomes a gap.
+/// Chooses the version of one of the log's own keys. An unreadable row is dropped and becomes a gap, because a frontend
+/// does not start on a log that does not decode.
 pub(super) async fn choose(survivors: &Survivors, copies: &Copies) -> anyhow::Result<Option<Row>> {
     let choice = survivors.choose(copies).await?;
     Ok(choice.row.filter(|_| choice.doubt != Some(Doubt::Unreadable)))
 }
 
-/// `None` if the log has no head.
+/// Reads a log's tenure and the keys for which it has steps. Returns `None` if the log has no head.
 pub(super) async fn outline(survivors: &Survivors, names: Names) -> anyhow::Result<Option<Outline>> {
     let mut log = Log::new(survivors, names);
     let stored = log.decode(&[names.head()]).await?.pop().flatten();
@@ -141,7 +145,8 @@ impl<'a> Log<'a> {
         Self { survivors, names, amendment: Amendment { names, ..Amendment::default() } }
     }
 
-    /// Makes the new head. Returns the steps before the first gap, and those behind it.
+    /// Adds a new head to the amendment, which ends the log at its first gap. Returns the steps before that gap, and
+    /// those behind it.
     async fn seal(&mut self) -> anyhow::Result<(Steps, Steps)> {
         let (mut steps, mut cut_off) = (Steps::new(), Steps::new());
         let (mut bytes, stored) =
@@ -237,7 +242,8 @@ impl<'a> Log<'a> {
         Ok(Some(records))
     }
 
-    /// The bytes and records of the log's own keys.
+    /// Reads keys that belong to the log, and returns the bytes and decoded records of each, or `None` where it is
+    /// absent or unreadable. Damage is noted as a doubt.
     async fn decode(&mut self, keys: &[Key]) -> anyhow::Result<Vec<Option<(Vec<u8>, Stored)>>> {
         let mut found = Vec::new();
         for (key, copies) in keys.iter().zip(Copies::read(&self.survivors.disks, keys).await?) {
@@ -260,7 +266,8 @@ impl<'a> Log<'a> {
         Ok(found)
     }
 
-    /// Whether a key's state is known only to disks of a later moment than the log's.
+    /// Whether a key's state is known only to disks that are more recent than the log's replicas, so that the log's
+    /// steps may be older than it. `is_later` says for each disk whether it is more recent.
     fn is_overtaken(&self, copies: &Copies, stored: Option<&Row>, is_later: &[bool]) -> bool {
         if let Some(row) = stored {
             // A disk that had not reached the ballot has got the version from an interrupted run.
@@ -282,7 +289,8 @@ impl<'a> Log<'a> {
             .any(|(_, disk)| disk.reached(partition).gc_threshold.max(disk.record(partition).flush) > then)
     }
 
-    /// Leaves a key's steps to be replayed, or voids them.
+    /// Decides whether a key's steps are replayed. They are voided with an exit marker if the key has been written
+    /// since (`has_moved_on`), or if they would not yield a readable value.
     async fn judge(
         &mut self,
         key: &Key,
@@ -336,7 +344,7 @@ impl<'a> Log<'a> {
     }
 }
 
-/// The exit marker that voids all these steps.
+/// Returns the encoded exit marker that keeps all these steps from being replayed.
 fn voiding(steps: &[(Position, Redo)]) -> Vec<u8> {
     let applied = steps.last().map(|(position, _)| (*position).into());
     v1::ExitMarker { applied, ..Default::default() }.encode_to_vec()

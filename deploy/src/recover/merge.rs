@@ -12,21 +12,22 @@ use super::survivors::Survivors;
 use super::values::{bring_pieces, has_pieces};
 use super::versions::{Choice, Copies, Held};
 
-/// The limits of what is read from one disk at a time.
+/// The lowest row limit of one scan of a disk. [`ROWS_MAX`] and [`BYTES_MAX`] are the upper limits.
 const ROWS_MIN: usize = 64;
 const ROWS_MAX: usize = 2_048;
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Keys of one partition in the order of their hashes, each with its fate.
+/// Consecutive keys of one partition in hash order, each with its copies on all disks and the version chosen to stay.
 pub(super) type Stretch = Vec<(Copies, Choice)>;
 
-/// When a change may be made to a replica. The order keeps an interrupted run from doing harm, whichever disks the
-/// next one has.
+/// The stage of a recovery at which a change may be made to a replica. The order keeps an interrupted run from doing
+/// harm, whichever disks the next one has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     /// A complete version takes the place of an older one, or of none.
     Values,
-    /// The same for the root of a large value, which is complete only once its pages are copied.
+    /// The root of a large value takes the place of an older version, or of none. This comes after the values, because
+    /// a root is complete only once its pages are copied.
     Roots,
     /// The marks are sealed. Only then are rows deleted or made up. The log and the layout wait too, since newer ones
     /// would drop steps and databases on the strength of keys that may not have been copied yet.
@@ -36,7 +37,8 @@ enum Stage {
 pub(super) struct Walk<'a> {
     survivors: &'a Survivors,
     from: Option<RowId>,
-    /// It follows the rows that fit, since a scan looks at that many whatever their size.
+    /// The row limit of the next scan. It adapts to the number of rows that fitted into the last one, since a scan
+    /// examines that many rows whatever their size.
     limit: usize,
 }
 
@@ -128,7 +130,8 @@ impl Survivors {
         try_join_all(changes).await.map(drop)
     }
 
-    /// Makes the changes up to a stage, and returns the stages of the others.
+    /// Makes the changes to a partition's new replicas that are allowed up to `stage`, and shows each key's chosen
+    /// version to `see`. Returns the stages of the changes that were postponed.
     async fn merge(
         &self,
         partition: PartitionId,
@@ -144,7 +147,7 @@ impl Survivors {
         Ok(postponed)
     }
 
-    /// Stores rows that the recovery has made up.
+    /// Stores rows that the recovery itself has created, such as log heads and exit markers, on their new replicas.
     pub(super) async fn put(&self, mut rows: Vec<Row>) -> anyhow::Result<()> {
         rows.sort_by_cached_key(|row| RowId::of(&row.key));
         for rows in rows
@@ -168,7 +171,8 @@ impl Survivors {
         self.new.assignment(partition).replicas.iter().map(|index| usize::from(*index))
     }
 
-    /// Gives one disk the changes up to a stage, and returns the stages of the others.
+    /// Makes the changes to disk `index` that `stretch` calls for and that are allowed up to `stage`. Returns the
+    /// stages of the changes that were postponed.
     async fn store(
         &self,
         index: usize,
@@ -223,8 +227,8 @@ impl Survivors {
         }
     }
 
-    /// Whether a row comes from a disk. The few that this run makes up may use the reserve, so that a full disk can be
-    /// recovered.
+    /// Whether a row was read from a disk, as opposed to created by this run. The few created rows may use the disk's
+    /// reserve, so that a full disk can be recovered.
     pub(super) fn is_copied(&self, row: &Row) -> bool {
         row.ballot.epoch < self.new.epoch
     }

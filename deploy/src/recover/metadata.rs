@@ -20,13 +20,13 @@ pub(super) enum Metadata {
     Indexes,
 }
 
-/// What has become of some metadata. The worse fate is the greater one.
+/// The way in which a recovery has harmed a piece of metadata. The worse fate compares as the greater one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Fate {
-    /// It is only on disks of an earlier moment than the cluster's last.
+    /// The metadata is only on disks that are older than the cluster's last state.
     Outdated,
-    /// No replica of it is here. A leftover of any age may take its place.
+    /// No replica of the metadata is among the disks. A leftover of any age may take its place.
     Lost,
 }
 
@@ -87,7 +87,8 @@ impl Survivors {
             .then_some(Fate::Outdated)
     }
 
-    /// Frontends look for hashes with expired fields only if this key exists, so it is set again if it may be lost.
+    /// Returns the row of the field-expiry flag, if its partition is lost or outdated and it must be set again.
+    /// Frontends look for hashes with expired fields only if this key exists.
     pub(super) fn field_expiry(&self) -> Option<Row> {
         let key = names::field_expiry();
         self.fate(key.partition()).map(|_| self.new_row(key, Content::string("", None)))

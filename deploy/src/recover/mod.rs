@@ -45,10 +45,11 @@ use self::survivors::Founding;
 use crate::progress::Progress;
 use crate::up::databases::with_databases;
 
-/// A login may go through ssh, and a restored volume may have to fetch each block first.
+/// The time limit for connecting to a database. It is long because a login may go through ssh, and a restored volume
+/// may have to fetch each block first.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(600);
-/// The partitions between two lines of progress, where there is no terminal.
+/// The number of partitions between two lines of progress when the output is not a terminal.
 const PROGRESS_STEP: usize = 256;
 
 /// Found a new cluster on the disks of one whose quorum will not come back
@@ -101,12 +102,12 @@ fn worker_and_zone(text: &str) -> anyhow::Result<(WorkerId, String)> {
     Ok((WorkerId::new(worker)?, zone.to_owned()))
 }
 
-/// The way to one worker's database.
+/// The connection details of one worker's database.
 struct Source {
-    /// For messages. A connection string may hold a password, so it is never shown.
+    /// The name of the database in messages. The connection string is never shown, because it may hold a password.
     name: String,
     connection: String,
-    /// Present if the database is reached through a relay.
+    /// Measures the free space of the database's disk. It is present only if the database is reached through a relay.
     gauge: Option<Gauge>,
 }
 

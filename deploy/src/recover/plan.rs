@@ -39,7 +39,7 @@ pub(super) enum Phase {
     Settle,
 }
 
-/// Is told how many partitions of a phase are done.
+/// A progress callback, which receives the current phase and the number of partitions that it has finished.
 type Tell<'a> = &'a dyn Fn(Phase, usize);
 
 pub(super) enum Plan {
@@ -48,7 +48,8 @@ pub(super) enum Plan {
 }
 
 impl Plan {
-    /// The disks must be sorted by worker.
+    /// Decides whether to run a whole recovery, or only to finish the last step of an interrupted one. `disks` must be
+    /// sorted by worker.
     pub(super) async fn new(disks: Arc<[Disk]>, founding: &Founding) -> anyhow::Result<Self> {
         let is_awaited = |config: &&Arc<RingConfig>| {
             config.identity.is_some() && disks.iter().any(|disk| disk.recovery == config.identity)
@@ -74,7 +75,8 @@ impl Plan {
         Ok(Self::Finish(disks, config))
     }
 
-    /// Reads every row, and changes nothing.
+    /// Reads every row and reports what the recovery would keep and lose, without changing anything. The report names
+    /// at most `named_keys_max` keys for each kind of doubt.
     pub(super) async fn survey(&self, named_keys_max: usize, tell: Tell<'_>) -> anyhow::Result<Report> {
         let survivors = match self {
             Self::Recover(survivors) => survivors,

@@ -24,10 +24,11 @@ use super::space::Gauge;
 
 const RELAY_BYTES: usize = 64 * 1024;
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Prints the free blocks, all blocks and the block size of the file system of each path that follows.
+/// A command that prints the free blocks, total blocks and block size of the file system of each path appended to it.
 const STAT: &str = "stat -f -c %a:%b:%S";
 
-/// The role, database, socket and volume in a worker's pod. The chart's test checks them.
+/// The PostgreSQL role and database in a worker's pod. The Helm chart's test checks them, and also [`POD_SOCKET`] and
+/// [`POD_VOLUME`].
 const POD_LOGIN: &str = "user=tercet dbname=tercet";
 const POD_SOCKET: &str = "/run/postgresql/.s.PGSQL.5432";
 const POD_VOLUME: &str = "/postgres";
@@ -58,7 +59,7 @@ pub(super) struct RemoteArgs {
     namespace: Option<String>,
 }
 
-/// A word that means the same to ssh, to the remote shell and in a connection string.
+/// Accepts only a word that needs no quoting for ssh, for the remote shell or in a connection string.
 fn plain_word(text: &str) -> anyhow::Result<String> {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@:/".contains(c));
     ensure!(
@@ -69,7 +70,8 @@ fn plain_word(text: &str) -> anyhow::Result<String> {
 }
 
 impl RemoteArgs {
-    /// Each host's and pod's database. Their connection strings work while the directories exist.
+    /// Opens a local relay socket for the database of each host and pod. The connection strings of the sources work
+    /// only while the returned directories exist.
     pub(super) fn open(&self) -> anyhow::Result<(Vec<TempDir>, Vec<Source>)> {
         let machines = self.hosts.iter().map(|host| self.machine(host));
         machines.chain(self.pods.iter().map(|pod| self.pod(pod))).collect()
@@ -124,7 +126,8 @@ fn command(line: &[String]) -> Command {
     command
 }
 
-/// The process ends with the connection.
+/// Starts the `relay` command with the connection as its standard input and output. The process ends with the
+/// connection.
 fn hand_over(stream: tokio::net::UnixStream, relay: &[String]) -> io::Result<()> {
     let stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
@@ -156,7 +159,7 @@ pub(crate) fn relay(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Holds nothing back, and ends when either side does.
+/// Copies bytes from `from` to `to`, flushing after each read, until either side ends or fails.
 fn pass_on(mut from: impl Read, mut to: impl Write) {
     let mut buffer = vec![0; RELAY_BYTES];
     while let Ok(len @ 1..) = from.read(&mut buffer)

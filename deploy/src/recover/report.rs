@@ -1,4 +1,5 @@
-//! What a recovery has found, and what may be lost.
+//! The report of a recovery: what it has found on the disks, and what may be lost. It is printed as text or JSON before
+//! anything is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,7 +19,7 @@ use super::space::{self, stored_size};
 use super::survivors::Survivors;
 use super::versions::{Choice, Copies, Held, is_client_key};
 
-/// Why a key may not be what clients last made of it.
+/// A reason why a recovered key may differ from what clients last wrote.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Doubt {
@@ -93,7 +94,8 @@ pub(super) struct Findings {
     cluster: String,
     workers: Vec<Worker>,
     missing_workers: BTreeSet<WorkerId>,
-    /// Of each key in the new cluster, and as many as there should be.
+    /// The number of copies that each key has in the new cluster. It is below `copies_wanted` if there are too few
+    /// disks.
     copies: usize,
     copies_wanted: usize,
     /// No disk has a ring configuration, so the new one is made up from the rows.
@@ -101,10 +103,10 @@ pub(super) struct Findings {
     /// The stored cluster was founded over the rows of one with shards, and the new cluster gets those shards.
     earlier_shards: bool,
     shards: usize,
-    /// The keys that clients will find, without those that only a log has.
+    /// The number of keys that clients will find, without those that exist only in a transaction log.
     pub(super) keys: u64,
     pub(super) databases: Vec<Selectable>,
-    /// The keys in databases that are flushed or spare, which clients will not find.
+    /// The number of keys in databases that are flushed or spare, which clients will not find.
     pub(super) flushed_keys: u64,
     pub(super) metadata: BTreeMap<Metadata, Fate>,
     pub(super) replayed_keys: usize,
@@ -124,14 +126,14 @@ struct Worker {
     state: &'static str,
     partitions: usize,
     keys: u64,
-    /// The keys of which it has the version that stays.
+    /// The number of client keys of which this worker has the version that stays.
     newest: u64,
     damaged_rows: u64,
     /// An estimate of the bytes that are copied to its disk.
     added_bytes: u64,
-    /// See [`Disk::room`].
+    /// The free bytes above the reserve on the worker's disk, or `None` if they are not checked. See [`Disk::room`].
     room_bytes: Option<u64>,
-    /// The room is less than the bytes that are added to all databases on its file system.
+    /// Whether the free space is less than the bytes that will be added to all databases on the same file system.
     lacks_room: bool,
 }
 
@@ -219,7 +221,8 @@ impl Findings {
         }
     }
 
-    /// Call it once all keys are counted. `rooms` has the [room](Disk::room) of each disk.
+    /// Records each disk's free space, and whether the copied data will fit. Call it once all keys are counted. `rooms`
+    /// has the [room](Disk::room) of each disk.
     pub(super) fn add_rooms(&mut self, disks: &[Disk], rooms: Vec<Option<u64>>) {
         for (index, room) in rooms.into_iter().enumerate() {
             let device = disks[index].space.device;
@@ -232,7 +235,7 @@ impl Findings {
     }
 
     fn doubt(&mut self, doubt: Doubt, key: Option<&Key>) {
-        // The connections that these belong to are gone.
+        // Receipts are not reported, because the connections that they belong to are gone.
         if key.is_some_and(|key| key.database() == Database::RECEIPTS) {
             return;
         }

@@ -21,7 +21,8 @@ use super::survivors::{Founding, Survivors};
 /// The logs of a sharded cluster, each under the first partition of its shard.
 type Logs = BTreeMap<PartitionId, Outline>;
 
-/// For disks without a configuration. They must be of one cluster, and become its members.
+/// Builds the survivors from disks of which none has a ring configuration, by making one up. The disks must be of one
+/// cluster, and become its members.
 pub(super) async fn survivors(disks: Arc<[Disk]>, founding: &Founding) -> anyhow::Result<Survivors> {
     let member = |disk: &Disk| Member::named(disk.worker.clone(), tercet_config::Config::VIRTUAL_NODES, "");
     let old = RingConfig::new(&disks[0].cluster_id, Epoch(1), REPLICAS, disks.iter().map(member).collect())?;
@@ -75,13 +76,13 @@ async fn shard_logs(survivors: &Survivors) -> anyhow::Result<Logs> {
     Ok(logs)
 }
 
-/// The last tenure of the only shard, or 0.
+/// Returns the tenure in the head of the unsharded transaction log, or 0 if that log has no head.
 async fn unsharded_tenure(survivors: &Survivors) -> anyhow::Result<u64> {
     Ok(log::outline(survivors, Names::UNSHARDED).await?.map_or(0, |log| log.tenure))
 }
 
-/// The same disks, as if their cluster had changed to `count` shards right after `tenure`. The logs of that tenure and
-/// of earlier ones are thereby not replayed.
+/// Returns survivors with the disks of `unsharded`, as if their cluster had changed to `count` shards right after
+/// `tenure`. The logs of that tenure and of earlier ones are thereby not replayed.
 async fn resharded(
     unsharded: &Survivors,
     count: usize,

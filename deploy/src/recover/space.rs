@@ -13,8 +13,8 @@ use tokio::sync::Mutex;
 
 use super::disk::Disk;
 
-/// Only this fraction of the room is filled before the disk is measured again, since indexes and the write-ahead log
-/// grow with the rows, and several databases may share a disk.
+/// The divisor that gives the share of the free space which may be filled before the disk is measured again. Only a
+/// share is safe, since indexes and the write-ahead log grow with the rows, and several databases may share a disk.
 const ROOM_SHARE: u64 = 8;
 /// The most bytes of rows between two measurements, however large the room is.
 const UNMEASURED_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -27,9 +27,11 @@ pub(super) type Gauge = Arc<dyn Fn() -> BoxFuture<'static, Option<store::Disk>> 
 /// The free space of one database's file system.
 #[derive(Default)]
 pub(super) struct Space {
-    /// Without one, the store measures the disk if it is on this machine.
+    /// Measures the disk if it is reached through a relay. Without a gauge, the store measures the disk if it is on
+    /// this machine.
     gauge: Option<Gauge>,
-    /// As the worker's setting `disk-reserve-bytes`. With 0, nothing is checked.
+    /// The bytes that must stay free, as in the worker's setting `disk-reserve-bytes`. With 0, free space is not
+    /// checked.
     reserve_bytes: u64,
     /// The device of a file system on this machine, which several databases may share.
     pub(super) device: Option<u64>,
@@ -61,7 +63,8 @@ impl Disk {
         Some(disk.free_bytes.saturating_sub(disk.reserve(self.space.reserve_bytes)))
     }
 
-    /// Call it before adding rows of this size. It fails if they would reach into the reserve.
+    /// Accounts for `bytes` of rows that are about to be added to this disk. Fails if they would reach into the
+    /// reserve.
     pub(super) async fn claim_space(&self, bytes: u64) -> anyhow::Result<()> {
         let mut unmeasured = self.space.unmeasured_bytes.lock().await;
         if bytes > *unmeasured {

@@ -1,5 +1,5 @@
-//! What the disks' own records say: whether they are of one cluster, which is the later one, and what the new
-//! configuration is. Pure.
+//! Draws conclusions from the surviving disks' own records: whether they belong to one cluster, which of them are more
+//! recent, which partitions each can vouch for, and what the new configuration is. This module does no I/O.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -16,8 +16,11 @@ use tercet_common::{
 
 use super::disk::Disk;
 
-/// The shards stay, because their logs do. Their frontends must not: a staging copy would relay its clients to the
-/// original. Nothing can listen here, so the first frontend that starts takes over.
+/// The placeholder address of every shard's active frontend in the new configuration. Nothing can listen there, so the
+/// first frontend that starts takes over.
+///
+/// The shards are kept, because their logs are. Their frontends must not be, or a staging copy would relay its clients
+/// to the original cluster.
 const NOBODY: &str = "127.0.0.1:0";
 
 /// The properties of the new cluster that do not come from the disks.
@@ -35,13 +38,13 @@ impl Founding {
 }
 
 pub(super) struct Survivors {
-    /// Sorted by worker, so that their indexes are those of the members of `new`.
+    /// The surviving disks, sorted by worker, so that their indexes are those of the members of `new`.
     pub(super) disks: Arc<[Disk]>,
-    /// The newest configuration on any of them, or one that is [made up](super::ringless).
+    /// The old cluster's configuration: the newest one on any disk, or one that is [made up](super::ringless).
     pub(super) old: Arc<RingConfig>,
-    /// Its members have no uuids yet.
+    /// The configuration of the new cluster. Its members have no uuids yet.
     pub(super) new: RingConfig,
-    /// Of the rows that the recovery makes up. It is above all others.
+    /// The ballot of the rows that the recovery creates. It is above every ballot on the disks.
     ballot: Ballot,
     /// The keys with steps in the logs of [an earlier cluster's shards](super::ringless::with_earlier_shards), if those
     /// cannot be replayed.
@@ -96,8 +99,8 @@ impl Survivors {
         self.disks.iter().any(|disk| disk.config.is_some())
     }
 
-    /// Whether a disk had all of a partition at its own moment, but for missed writes and holes. One that has lost its
-    /// configuration is judged by that of the others, or else by its rows.
+    /// Whether a disk held the whole partition when it stopped, apart from missed writes and holes. One that has lost
+    /// its configuration is judged by that of the others, or else by its rows.
     pub(super) fn is_replica(&self, disk: &Disk, partition: PartitionId) -> bool {
         let is_its_seat = |index: &u16| self.old.members[usize::from(*index)].id == disk.worker;
         match disk.config {
@@ -114,7 +117,7 @@ impl Survivors {
         self.disks.iter().enumerate().filter(move |(_, disk)| self.is_replica(disk, partition))
     }
 
-    /// Whether no replica of the partition is here.
+    /// Whether none of the surviving disks is a replica of the partition.
     pub(super) fn is_lost(&self, partition: PartitionId) -> bool {
         self.replicas(partition).next().is_none()
     }
@@ -127,25 +130,27 @@ impl Survivors {
         self.disks.iter().map(|disk| disk.record(partition).flush).max().unwrap_or_default()
     }
 
-    /// Whether the disks prove that the cluster went on after this one's moment: another knows of a later commit of
-    /// it, or it has lost its place in the ring.
+    /// Whether the disks prove that the cluster went on after the state that `disk` holds: another disk knows of a
+    /// later commit by its worker, or it has lost its place in the ring.
     pub(super) fn is_outdated(&self, disk: &Disk) -> bool {
         let mut marks = self.disks.iter().flat_map(|other| &other.witnesses);
         self.old.index_of_identity(&disk.worker, &disk.uuid).is_none()
             || marks.any(|mark| mark.uuid == disk.uuid && mark.journal_seq > disk.journal_seq)
     }
 
-    /// Whether no replica of the partition is here that is not [outdated](Self::is_outdated).
+    /// Whether every surviving replica of the partition is [outdated](Self::is_outdated). This is also true if there is
+    /// none.
     pub(super) fn is_only_outdated(&self, partition: PartitionId) -> bool {
         self.replicas(partition).all(|(_, disk)| self.is_outdated(disk))
     }
 
-    /// Whether a quorum of the partition is here, and not known to be outdated.
+    /// Whether the surviving replicas of the partition that are not known to be outdated form a quorum.
     pub(super) fn is_current(&self, partition: PartitionId) -> bool {
         self.replicas(partition).filter(|(_, disk)| !self.is_outdated(disk)).count() >= self.quorum(partition)
     }
 
-    /// For each disk, whether it is of a later moment than every replica of a partition that it can be compared with.
+    /// Returns for each disk whether it is more recent than every replica of the partition that it can be compared
+    /// with. All answers are `false` if the partition [is current](Self::is_current).
     pub(super) fn later_than(&self, partition: PartitionId) -> Vec<bool> {
         let is_current = self.is_current(partition);
         let order =
@@ -153,8 +158,9 @@ impl Survivors {
         self.disks.iter().map(|disk| !is_current && order(disk) == Some(Ordering::Greater)).collect()
     }
 
-    /// Ballots of different partitions say nothing about each other. So the later disk is the one that is ahead in
-    /// more of the partitions that both have. `None` if they share none.
+    /// Compares two disks by age: the greater one is ahead in more of the partitions that both replicate. Returns
+    /// `None` if they share no partition. The comparison goes by partition, because ballots of different partitions say
+    /// nothing about each other.
     fn compare(&self, one: &Disk, other: &Disk) -> Option<Ordering> {
         let shared = PartitionId::all().filter(|id| self.is_replica(one, *id) && self.is_replica(other, *id));
         let leads = shared.map(|id| one.reached(id).highest.cmp(&other.reached(id).highest) as i32);
@@ -162,7 +168,8 @@ impl Survivors {
     }
 }
 
-/// Fails unless all disks are of one cluster, and of different workers. `None` if they have only rows.
+/// Returns the newest ring configuration on the disks, or `None` if they have only rows. Fails unless all disks belong
+/// to one cluster and to different workers.
 pub(super) fn newest_config(disks: &[Disk]) -> anyhow::Result<Option<Arc<RingConfig>>> {
     let newest = disks
         .iter()

@@ -94,9 +94,9 @@ fn doubts(findings: &Findings) -> Vec<(Doubt, &str)> {
 #[derive(Clone)]
 struct Rig {
     disks: BTreeMap<usize, MemoryDisk>,
-    /// As release 0.4 has it, without an identity, until a recovery replaces it.
+    /// The cluster's configuration. Until a recovery replaces it, it has no identity, as in release 0.4.
     config: RingConfig,
-    /// For the disks whose free space can be measured.
+    /// The gauge of each disk whose free space can be measured, by the disk's index.
     gauges: BTreeMap<usize, Gauge>,
     zones: Vec<(WorkerId, String)>,
 }
@@ -128,7 +128,7 @@ impl Rig {
         Disk::new(examined, self.gauges.get(&nth).cloned(), RESERVE_BYTES).await.unwrap()
     }
 
-    /// The same disks, without the others.
+    /// Returns a rig that shares the `named` disks with this one, and lacks the others.
     fn only(&self, named: &[usize]) -> Self {
         let mut rig = self.clone();
         rig.disks.retain(|nth, _| named.contains(nth));
@@ -182,7 +182,7 @@ impl Rig {
         members.map(|member| member.id.as_str()[1..].parse().unwrap()).collect()
     }
 
-    /// A hash tag of a partition whose replicas are like this.
+    /// Returns a hash tag of the first partition whose replicas satisfy `fits`.
     fn tag(&self, fits: impl Fn(&[usize]) -> bool) -> String {
         format!("{{{}}}", tag_of(PartitionId::all().find(|id| fits(&self.replicas(*id))).unwrap()))
     }
@@ -241,7 +241,7 @@ impl Rig {
         self.config = RingConfig::clone(&new);
     }
 
-    /// What all replicas have of a key.
+    /// Returns the content of a key, after asserting that all its replicas agree.
     fn get(&self, key: &Key) -> Option<Content> {
         let mut rows = Vec::from_iter(
             self.replicas(key.partition())

@@ -24,7 +24,7 @@ fn pieces(key: &Key, body: Body) -> impl Iterator<Item = PieceOf> {
     (0..body.pieces()).map(move |nth| PieceOf { place, body, nth })
 }
 
-/// An intact copy from any of these disks.
+/// Returns an intact copy of a piece from any of the disks, or `None` if they have none.
 async fn piece(disks: &[Disk], at: PieceOf) -> anyhow::Result<Option<Piece>> {
     let mut copies = PieceCopies::new(at.place.1, at.body.id, at.nth);
     for disk in disks {
@@ -56,7 +56,8 @@ pub(super) async fn bytes(disks: &[Disk], row: &Row) -> anyhow::Result<Option<Ve
     Ok(Some(bytes))
 }
 
-/// Gives a disk the pieces of a row, and returns the row that names them there.
+/// Copies the pieces of a large value from `disks` to the disk `to`, and returns the row that refers to them there. A
+/// row without pieces is returned unchanged.
 pub(super) async fn bring_pieces(disks: &[Disk], mut row: Row, to: &Disk) -> anyhow::Result<Row> {
     if let Content::Large { body, .. } = &mut row.content {
         let copy = Body { root: if body.id.is_log() { body.id.copy() } else { body.id }, ..*body };
@@ -101,7 +102,8 @@ impl Survivors {
 struct Pages {
     disks: Arc<[Disk]>,
     runtime: Handle,
-    /// A page that cannot be read is not lost.
+    /// The error of a failed read from a disk. It is kept so that a page which could not be read is not mistaken for a
+    /// lost one.
     error: Mutex<Option<anyhow::Error>>,
 }
 

@@ -1,4 +1,5 @@
-//! Which version of a key stays.
+//! Chooses the version of a key that stays, from its copies on all disks. That is the newest complete version, unless
+//! the disks show that the key was deleted or flushed later. A choice that may be wrong carries a doubt for the report.
 
 use std::cmp::Reverse;
 
@@ -9,12 +10,12 @@ use super::disk::Disk;
 use super::report::Doubt;
 use super::survivors::Survivors;
 
-/// What one disk has of a key.
+/// One disk's copy of a key: absent, intact or damaged.
 #[derive(Clone)]
 pub(super) enum Held {
     Nothing,
     Intact(Row),
-    /// With ballot zero if the header is damaged.
+    /// A damaged row with its ballot. The ballot is zero if the row's header is damaged too.
     Damaged(Ballot),
 }
 
@@ -30,7 +31,7 @@ impl Held {
         }
     }
 
-    /// Whether it is this version, with the same bytes.
+    /// Whether this copy is intact and has the ballot and checksum of `version`.
     pub(super) fn is(&self, version: &Row) -> bool {
         let sum = |row: &Row| row.checksum.unwrap_or_else(|| row.sum());
         self.row().is_some_and(|row| row.ballot == version.ballot && sum(row) == sum(version))
@@ -46,12 +47,12 @@ impl From<Damage> for Held {
     }
 }
 
-/// What all disks have of a key.
+/// The copies of one key on all disks.
 pub(super) struct Copies {
     pub(super) id: RowId,
-    /// `None` if it is damaged wherever it is stored.
+    /// The key, or `None` if its name is damaged on every disk that stores the row.
     pub(super) key: Option<Key>,
-    /// By disk.
+    /// Each disk's copy of the key, in the order of the disks.
     pub(super) held: Vec<Held>,
 }
 
@@ -74,7 +75,7 @@ pub(super) fn is_client_key(row: &Row) -> bool {
 }
 
 impl Copies {
-    /// Those of these keys, in order.
+    /// Reads `keys` from every disk, and returns their copies in the order of the keys.
     pub(super) async fn read(disks: &[Disk], keys: &[Key]) -> anyhow::Result<Vec<Self>> {
         let none = |key: &Key| Self {
             id: RowId::of(key),
@@ -119,8 +120,8 @@ impl Copies {
         self.held.iter().filter(|held| held.is(version)).count()
     }
 
-    /// A page never changes, so any copy is right, even if a later disk has deleted it. The root that stays may
-    /// need it; if not, a sweep deletes it again.
+    /// Returns the newest copy of a page that is not a tombstone. A page never changes, so any copy is right, even if a
+    /// later disk has deleted it. The root that stays may need it; if not, a sweep deletes it again.
     pub(super) fn page(&self) -> Option<&Row> {
         self.versions().into_iter().find(|row| row.content != Content::Tombstone)
     }
@@ -173,7 +174,7 @@ impl Survivors {
         Ok(Choice { row, doubt: Some(Doubt::Unreadable) })
     }
 
-    /// The replicas that lack a key because they have collected its tombstone, as far as anybody can tell.
+    /// Counts the replicas that appear to lack a key because they have collected its tombstone.
     ///
     /// A replica that has only missed the write may have a GC threshold above it too. But all replicas collect
     /// together, so a disk that has the key and the same threshold suggests that the key has outlived the collection.

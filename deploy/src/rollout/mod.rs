@@ -34,7 +34,8 @@ pub(crate) struct RolloutArgs {
     account: PathBuf,
 }
 
-/// Keeps no state, so after an error Kubernetes can just run it again.
+/// Evicts the release's outdated pods one at a time, until all are up to date and ready. It keeps no state, so after an
+/// error Kubernetes can simply run it again.
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run(args: &RolloutArgs) -> anyhow::Result<()> {
     let tls = Tls::load(Files { identity: None, ca: Some(args.account.join("ca.crt")) })?;
@@ -83,7 +84,8 @@ impl Api<'_> {
         format!("{}/{group}/namespaces/{}/{path}", self.args.api, self.namespace)
     }
 
-    /// Kubernetes renews the file while the job runs.
+    /// Reads the service account's token. It is read for every request, because Kubernetes renews the file while the
+    /// job runs.
     fn token(&self) -> std::io::Result<String> {
         read_text(&self.args.account.join("token"))
     }
@@ -97,7 +99,8 @@ impl Api<'_> {
         Ok(serde_json::from_slice::<Value>(&body)?["items"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Returns `false` if the budget forbids it, or the pod has been replaced meanwhile.
+    /// Asks Kubernetes to evict a pod. Returns `false` if the disruption budget forbids it, or the pod has been
+    /// replaced meanwhile.
     async fn evict(&self, pod: &Value) -> anyhow::Result<bool> {
         let eviction = json!({
             "apiVersion": "policy/v1",

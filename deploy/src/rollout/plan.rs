@@ -1,11 +1,12 @@
-//! Which pod may be replaced next, given a release's objects as Kubernetes lists them.
+//! Decides which pod may be replaced next, from a release's StatefulSets and pods as Kubernetes lists them.
 
 use serde_json::Value;
 
-/// In the order of an upgrade.
+/// The components of a release, in the order in which an upgrade replaces their pods.
 const ROLES: [&str; 2] = ["frontend", "worker"];
 
-/// The rollout is complete when both lists are empty.
+/// The pods that a rollout may evict next, and the StatefulSets that it waits for. The rollout is complete when both
+/// lists are empty.
 #[derive(Default)]
 pub(super) struct Plan<'a> {
     /// Outdated pods, of which any one may be evicted.

@@ -57,11 +57,12 @@ struct Run {
     report: RefCell<Report>,
 }
 
-/// For how long one step has been blocked since healing last advanced.
+/// Measures how long one step of the scrub has been blocked since the cluster's healing last made progress.
 #[derive(Default)]
 struct Blocked {
     time: Duration,
-    /// The ring's epoch, the copies of its change, and the damaged partitions.
+    /// The progress of healing at the last poll: the ring's epoch, the partitions that its change has copied, and the
+    /// number of damaged partitions. Any change resets `time`.
     healing: (u64, usize, usize),
 }
 

@@ -1,4 +1,4 @@
-//! What a whole scrub has found.
+//! Sums up the findings of a whole scrub.
 //!
 //! The results of the partitions are not enough: repairs in the background may get to the damage first, and only a
 //! worker knows that it has rebuilt its tables. So the growth of the workers' own counts is followed too.

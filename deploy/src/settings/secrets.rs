@@ -1,4 +1,5 @@
-//! The secrets that follow their files while a part runs, as its certificates do.
+//! Reads the password and the cluster secret, and reloads them when their files change, so that they can be replaced
+//! without a restart, like certificates.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::Reader;
 
 const READ_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Says why a text cannot be used as some secret. The reason never quotes the text.
+/// A function that validates the text of a secret. Its error gives the reason, and never quotes the text.
 type Check = fn(&str) -> Result<(), &'static str>;
 
 impl Reader<'_> {
@@ -55,7 +56,7 @@ struct SecretFile {
     /// The result of the last read. A result counts once two reads in a row agree on it, so that a file which is
     /// being written does not give half a secret.
     last_read: Result<String, String>,
-    /// The last result that has counted.
+    /// The last result on which two consecutive reads agreed, and which has been applied or logged.
     settled: Result<String, String>,
 }
 
@@ -65,7 +66,7 @@ impl SecretFile {
         Self { path, secret, check, last_read: Ok(text.clone()), settled: Ok(text) }
     }
 
-    /// Runs until nobody else has the secret.
+    /// Polls the file and updates the secret, until no other part of the process holds the secret.
     fn follow(mut self) {
         while self.secret.is_shared() {
             std::thread::sleep(READ_INTERVAL);

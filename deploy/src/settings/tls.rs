@@ -50,7 +50,8 @@ pub(super) fn for_cluster(r: &mut Reader<'_>) -> Option<Tls> {
     load(r, files, mode)
 }
 
-/// Once any of the three is set, the certificate and its key are required.
+/// Reads the three settings that name a certificate, its key and an authority. Returns `None` if none is set. Once any
+/// is set, a missing certificate or key is reported as a problem.
 fn files(r: &mut Reader<'_>, [cert, key, ca]: [&str; 3]) -> Option<Files> {
     [cert, key, ca].iter().find_map(|setting| r.get(setting, path))?;
     let (cert, key) = (r.required(cert, path), r.required(key, path));

@@ -14,7 +14,7 @@ use tokio::process::Command;
 /// The account that runs PostgreSQL, and the users that may connect to it.
 #[derive(Clone, Debug)]
 pub(super) struct Account {
-    /// `None`: the supervisor's own user.
+    /// The user that runs PostgreSQL in place of root, or `None` if it runs as the supervisor's own user.
     lent: Option<Lent>,
     /// The supervisor's and the workers' user: the one that PostgreSQL lets in.
     pub(super) own_name: String,
@@ -28,7 +28,8 @@ struct Lent {
 }
 
 impl Account {
-    /// `databases` is where the databases are, if there are any.
+    /// Chooses the user that runs PostgreSQL. `databases` is the directory of the workers' databases, whose owner
+    /// decides if any exist already.
     pub(super) fn choose(databases: &Path) -> anyhow::Result<Self> {
         let uid = Uid::effective();
         let owner = std::fs::read_dir(databases)

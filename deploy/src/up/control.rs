@@ -19,9 +19,11 @@ use super::part::{Action, Handle, PartStatus};
 const REQUEST_BYTES_MAX: u64 = 4 * 1024;
 const ANSWER_BYTES_MAX: u64 = 1024 * 1024;
 const CONNECTIONS_MAX: usize = 16;
-/// Callers send their request right after connecting.
+/// The time limit for reading a request from the control socket, and for writing to it. Callers send their request
+/// right after connecting.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
-/// Covers the slowest action: starting a database after a crash (five minutes), then stopping it.
+/// How long a caller waits for the supervisor's answer. It covers the slowest action: starting a database after a crash
+/// (five minutes), then stopping it.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(400);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +36,7 @@ pub(crate) enum Request {
     },
     /// Add a worker and its database.
     Add,
-    /// An empty database for a worker whose own is lost or damaged.
+    /// Give a worker an empty database in place of one that is lost or damaged.
     Replace {
         id: String,
     },
@@ -82,7 +84,7 @@ pub(super) fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     listener.with_context(|| format!("listening on {}", path.display()))
 }
 
-/// Answers callers until it is dropped.
+/// Serves requests on the control socket until the future is dropped.
 pub(super) async fn serve(listener: UnixListener, cluster: Rc<impl Supervised>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
@@ -152,7 +154,7 @@ async fn respond(request: Request, cluster: &impl Supervised) -> Answer {
     }
 }
 
-/// Asks the supervisor behind `socket`.
+/// Sends a request to the `tercet up` that listens on `socket`, and waits for its answer.
 pub(crate) fn ask(socket: &Path, request: &Request) -> anyhow::Result<Answer> {
     let mut stream = std::os::unix::net::UnixStream::connect(socket)
         .with_context(|| format!("`tercet up` does not answer on {}", socket.display()))?;
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_lists_and_nonsense_and_lets_only_the_owner_in() {
+    async fn the_control_socket_answers_valid_and_invalid_requests_and_is_private() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("control.sock");
         let local = tokio::task::LocalSet::new();

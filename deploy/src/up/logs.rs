@@ -1,11 +1,12 @@
-//! The parts' log files, bounded.
+//! The log files of the local cluster's parts: opening them, limiting their size, and reading their last lines to
+//! explain an exit.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// A log is moved to `ID.log.1` when it is larger.
+/// The size in bytes above which a log is copied to `ID.log.1` and emptied.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
 const TAIL_BYTES: u64 = 8 * 1024;
 
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_is_what_was_fatal() {
+    fn the_exit_reason_is_the_fatal_log_line() {
         let reason =
             |lines: &[&str]| reason(&lines.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>());
         let postgres = ["LOG:  starting", "PANIC:  no valid checkpoint record", "LOG:  aborting startup"];

@@ -91,20 +91,20 @@ pub(crate) struct PartStatus {
     pub(crate) pid: Option<u32>,
     pub(crate) state: State,
     pub(crate) address: String,
-    /// Unix time in milliseconds at which it got into this state.
+    /// The Unix time in milliseconds at which the part entered its current state.
     pub(crate) since: u64,
     pub(crate) log: PathBuf,
-    /// How it ended, if it did so by itself, or why it did not start.
+    /// How the part ended, if it did so by itself, or why it did not start.
     pub(crate) detail: Option<String>,
-    /// Unix time in milliseconds at which it is started again.
+    /// The Unix time in milliseconds of the part's next automatic restart, if one is scheduled.
     pub(crate) retry_at: Option<u64>,
-    /// How often it was restarted automatically since somebody last started it.
+    /// The number of automatic restarts since the part was last started on request.
     #[serde(default)]
     pub(crate) restarts: u32,
 }
 
 impl PartStatus {
-    /// Milliseconds in this state.
+    /// Returns how many milliseconds the part has been in its current state.
     pub(crate) fn age_ms(&self) -> u64 {
         now_ms().saturating_sub(self.since)
     }
@@ -147,9 +147,9 @@ pub(crate) enum Action {
 /// How to tell that a part is running.
 #[derive(Clone, Debug)]
 pub(super) enum Probe {
-    /// `postmaster.pid` says so.
+    /// The database is running once its `postmaster.pid` says that it is ready.
     Database(Place),
-    /// The URL gives any HTTP response.
+    /// The part is running once the URL gives any HTTP response.
     Http(http::Client, String),
 }
 
@@ -168,7 +168,7 @@ pub(super) struct Spec {
     pub(super) kind: Kind,
     pub(super) address: String,
     pub(super) log: PathBuf,
-    /// The command; its output goes to the log.
+    /// Builds the command that starts the part's process. Its output goes to the part's log.
     pub(super) command: Box<dyn Fn() -> Command>,
     pub(super) probe: Probe,
     /// A start fails if the probe has not succeeded within this time.
@@ -197,9 +197,9 @@ pub(super) struct Failure {
     pub(super) kind: Kind,
     pub(super) how: String,
     pub(super) log: PathBuf,
-    /// The end of its log; empty if it logged nothing.
+    /// The last lines of the part's log. It is empty if the part logged nothing.
     pub(super) tail: Vec<String>,
-    /// Whether the supervisor keeps restarting it.
+    /// Whether the supervisor keeps restarting the part.
     pub(super) goes_on: bool,
 }
 
@@ -236,7 +236,8 @@ pub(super) struct Handle {
 }
 
 impl Handle {
-    /// Starts the task, not yet the process. `hurry` cuts every wait short.
+    /// Spawns the task that looks after a part, without starting the part's process yet. Cancelling `hurry` cuts every
+    /// wait short, and `news` receives the part's failures and recoveries.
     pub(super) fn new(spec: Spec, hurry: CancellationToken, news: mpsc::Sender<PartEvent>) -> Self {
         let (actions, queue) = mpsc::channel(QUEUE);
         let (status, seen) = watch::channel(PartStatus {
@@ -296,7 +297,7 @@ struct Part {
     status: watch::Sender<PartStatus>,
     process: Option<Process>,
     retry_state: Option<RetryState>,
-    /// When it is started again.
+    /// The time of the part's next automatic restart, if one is scheduled.
     retry_at: Option<tokio::time::Instant>,
 }
 
@@ -341,8 +342,8 @@ impl Part {
         }
     }
 
-    /// Drops the event if the queue is full: nobody is reading, and the part's state shows it
-    /// anyway.
+    /// Sends an event to the supervisor. The event is dropped if the queue is full: nobody is reading then, and the
+    /// part's status shows it anyway.
     fn tell(&self, news: PartEvent) {
         let _ = self.news.try_send(news);
     }
@@ -385,7 +386,8 @@ impl Part {
         });
     }
 
-    /// It is no error if an automatic restart came first.
+    /// Starts the part at the user's request, and resets its count of restarts. Succeeds too if an automatic restart
+    /// has already brought the part up.
     async fn start_on_request(&mut self) -> Result<String, String> {
         let was_restarted = self.status.borrow().restarts > 0;
         self.status.send_modify(|status| status.restarts = 0);
@@ -529,7 +531,7 @@ impl Part {
     }
 }
 
-/// The child must not have been reaped yet, so that its pid cannot have been reused.
+/// Sends a signal to a child process. The child must not have been reaped yet, so that its pid cannot have been reused.
 fn send(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 1) {
         let _ = kill(Pid::from_raw(pid), signal);
@@ -658,7 +660,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_did_not_start_is_tried_again_until_it_runs() {
+    async fn a_failed_start_is_retried_until_the_part_runs() {
         let ready = running("exec sleep 1000");
         let script =
             format!("echo x >> tries; echo out of luck; [ $(wc -l < tries) = 4 ] || exit 1; {ready}");
@@ -675,7 +677,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_goes_on_trying_what_was_stopped_or_ended_by_a_signal() {
+    async fn a_part_that_was_stopped_or_ended_by_a_signal_is_not_restarted() {
         with("exit 1", async |part, _, _| {
             for (action, state) in [(Action::Stop, State::Stopped), (Action::Kill, State::Killed)] {
                 assert!(part.act(Action::Start).await.is_err());

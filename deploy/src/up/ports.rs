@@ -10,8 +10,8 @@ use tokio::net::TcpSocket;
 
 use crate::settings::overlap;
 
-/// Below the ephemeral port range (from 32768 on Linux, 49152 elsewhere), so that an outgoing
-/// connection cannot take a part's port while the part is down.
+/// The range from which free ports are chosen. It lies below the ephemeral ports (from 32768 on Linux, 49152
+/// elsewhere), so that an outgoing connection cannot take a part's port while the part is down.
 const CHOSEN: std::ops::RangeInclusive<u16> = 20_000..=32_000;
 const ATTEMPTS: usize = 200;
 
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_address_is_told_apart() {
+    fn an_address_of_another_machine_has_its_own_error() {
         let text = Ports::default()
             .for_clients("192.0.2.1:6379".parse().unwrap(), "--resp")
             .unwrap_err()

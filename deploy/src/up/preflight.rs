@@ -91,7 +91,8 @@ fn check_settings(report: &mut Report, args: &mut UpArgs) {
     }
 }
 
-/// How the workers of a running local cluster reach their databases.
+/// Returns a configuration for each worker of the running local cluster, with which its database can be reached. The
+/// list is empty if no cluster runs.
 pub(crate) fn workers(dir: &DataDir) -> Vec<Config> {
     let (Some(running), Ok(Some(manifest))) = (dir.running(), dir.manifest()) else { return Vec::new() };
     let config = |id: &String| {

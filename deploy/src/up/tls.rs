@@ -37,7 +37,8 @@ pub(super) struct LocalTls {
 }
 
 impl TlsArgs {
-    /// Takes the options for which `is_open` holds from the file of `tercet up`.
+    /// Reads the TLS options from the settings file of `tercet up`. An option is read only if `is_open` says that no
+    /// flag or variable has set it.
     pub(super) fn complete(&mut self, file: &mut Reader<'_>, is_open: impl Fn(&str) -> bool) {
         if is_open("tls") {
             file.apply("tls", &mut self.tls, yes_no);

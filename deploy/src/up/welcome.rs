@@ -13,11 +13,12 @@ const WIDTH: usize = 78;
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) program: String,
-    /// Empty, or begins with a space.
+    /// The options that the user must append to a command to select this cluster. The text is empty or begins with a
+    /// space.
     pub(super) options: String,
 }
 
-/// The line that scripts wait for; see the contract in `main.rs`.
+/// Prints the `ready` line that scripts wait for, or its JSON form. Its format is part of the contract in `lib.rs`.
 pub(super) fn print_ready(took: Duration, resp: SocketAddr, rest: SocketAddr, data_dir: &Path) {
     let json = serde_json::json!({ "ready": true, "resp": resp, "rest": rest, "data_dir": data_dir });
     tercet_cli::output::either(ready_line(took, resp, rest, data_dir), &json);
@@ -27,7 +28,8 @@ fn ready_line(took: Duration, resp: SocketAddr, rest: SocketAddr, data_dir: &Pat
     format!("ready in={:.1}s resp={resp} rest={rest} data-dir={}", took.as_secs_f64(), data_dir.display())
 }
 
-/// Commands for the user to copy, without those that protected mode would refuse. The box has no side borders, which would be copied with them.
+/// Returns the banner of commands for the user to copy, without those that protected mode would refuse. The box has no
+/// side borders, which would be copied with the commands.
 pub(super) fn welcome(
     access: &Access,
     call: &Call,
@@ -113,7 +115,8 @@ pub(super) fn welcome(
     out + &rule
 }
 
-/// An address that listens everywhere is dialled on loopback.
+/// Returns the address at which a client on this machine reaches a listener: loopback if it listens on every interface,
+/// and otherwise its own address.
 pub(super) fn dial(address: SocketAddr) -> SocketAddr {
     match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), address.port()),

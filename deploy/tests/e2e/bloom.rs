@@ -6,7 +6,7 @@ use crate::support::Cluster;
 use crate::support::cluster::directory;
 use crate::support::resp::Reply;
 
-/// Their chunks are too many for one RESTORE, so a backup is restored in pieces.
+/// The number of items in the filter. Their chunks are too many for one RESTORE, so a backup is restored in pieces.
 const ITEMS: usize = 36_000;
 
 async fn is_true_for_all(cluster: &Cluster, name: &str, items: Range<usize>) -> bool {

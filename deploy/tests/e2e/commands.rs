@@ -124,7 +124,7 @@ async fn empty(client: &mut Client) {
     }
 }
 
-/// Command by command.
+/// Runs a section command by command, and appends each wrong reply to `wrong`.
 async fn run_by_steps(address: SocketAddr, section: &Section<'_>, wrong: &mut String) {
     let mut client = begin(address, section).await;
     for step in &section.steps {

@@ -14,7 +14,7 @@ use crate::support::{Cluster, eventually, turn};
 
 const MIB: u64 = 1 << 20;
 
-/// INFO leaves out what takes too long to count.
+/// Returns a numeric field of INFO. It polls, because INFO leaves out a field that takes too long to count.
 async fn info(client: &mut Client, field: &str) -> u64 {
     let value = async || {
         let info = client.command("INFO").await.expect_text();

@@ -149,7 +149,7 @@ fn text(value: &Value) -> &str {
     value.as_str().expect("a string")
 }
 
-/// Ends when it is dropped.
+/// A running Prometheus server, which ends when this is dropped.
 struct Prometheus {
     api: Rest,
     started: Instant,

@@ -5,7 +5,7 @@ use tercet_harness::resp::{Reply, encode};
 
 use crate::support::{alone, eventually};
 
-/// Holds its key until the key `stop` exists.
+/// A script that holds its key until the key `stop` exists, and then removes the key's expiry.
 const RENEW_LATE: &str =
     "while #redis.call('KEYS', 'stop') == 0 do end return redis.call('PERSIST', KEYS[1])";
 

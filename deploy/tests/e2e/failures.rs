@@ -56,10 +56,9 @@ async fn the_failure_story() {
     }
 }
 
-/// Regression test: a stopping frontend closed its worker links first, so commands in flight were
-/// never answered.
+/// A stopping frontend must keep its links to the workers until the commands in flight are answered.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_under_way_when_the_frontend_stops_is_answered() {
+async fn commands_in_flight_are_answered_when_the_frontend_stops() {
     let cluster = alone().await;
     let (mut client, mut watcher) = (cluster.client().await, cluster.client().await);
     assert_eq!(client.command("SET last-words one").await, Reply::ok());
@@ -185,7 +184,7 @@ async fn no_command_fails_and_no_worker_is_replaced_while_all_commits_hang() {
 
 /// Reads must not return stale copies from a worker that missed the deletion.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_flushed_or_deleted_does_not_come_back_with_a_worker() {
+async fn flushed_and_deleted_keys_do_not_come_back_with_a_worker() {
     const KEYS: usize = 200;
     let cluster = alone().await;
     let mut client = cluster.client().await;

@@ -21,14 +21,14 @@ use crate::support::cluster::command;
 use crate::support::resp::{Reply, encode};
 use crate::support::{Cluster, DEADLINE, eventually, http, turn};
 
-/// These get only what the Redis follower can hold, so no difference is excused in them.
+/// The databases that get only data which the Redis follower can hold, so that no difference is excused in them.
 const PLAIN_DATABASES: [u8; 3] = [0, 1, 2];
-/// This one gets everything.
+/// The database that gets commands of every kind.
 const RICH_DATABASE: u8 = 9;
 const FIELD_EXPIRY: [&str; 6] = ["HEXPIRE", "HEXPIREAT", "HPEXPIRE", "HPEXPIREAT", "HGETEX", "HSETEX"];
-/// One for each group of the grammar.
+/// The number of batches in a round of writes: one for each group of the grammar.
 const BATCHES: usize = tercet_differential::grammar::GROUPS.len();
-/// Leaves the processors to the clusters.
+/// The pause between two polls, which leaves the processors to the clusters.
 const PAUSE: Duration = Duration::from_millis(200);
 const LARGE_ELEMENTS: usize = 500;
 const ELEMENT_BYTES: usize = 400;
@@ -131,7 +131,8 @@ impl Writer {
         }
     }
 
-    /// Flushes come early, so that they leave something to compare.
+    /// Sends the `nth` batch of random commands. Flushes come in early batches, so that they leave something to
+    /// compare.
     async fn batch(&mut self, nth: usize) {
         self.generator.next_round();
         let database =
@@ -192,7 +193,8 @@ impl Sites {
         }
     }
 
-    /// It may take several attempts, because its own reads can make an uncertain write take effect.
+    /// Checks with `tercet import --verify` that the server at `url` equals the first cluster. It may take several
+    /// attempts, because the check's own reads can make an uncertain write take effect.
     async fn verify(&self, url: &str) {
         let attempt = async || {
             let output = self.first.tercet(&["import", url, "--verify"]).await;
@@ -265,7 +267,8 @@ impl Sites {
         assert!(String::from_utf8_lossy(&refusal.stderr).contains("not sent Bloom filters"), "{refusal:?}");
     }
 
-    /// A Redis replica hides an expired key, but counts it until its source deletes it.
+    /// Checks that followers are told to delete an expired key. A Redis replica hides such a key, but counts it until
+    /// its source deletes it.
     async fn expired_keys_are_deleted(&self) {
         for (line, count) in [("SET brief 1", 1), ("PEXPIRE brief 100", 0)] {
             ask(self.first.resp(), 2, line).await;
@@ -315,7 +318,8 @@ impl Sites {
         self.assert_equal().await;
     }
 
-    /// A snapshot would hide a wrong stream. Returns whether the stream has lasted, which a busy machine can prevent.
+    /// Writes without faults, and returns whether the replication stream has lasted, which a busy machine can prevent.
+    /// That matters because a new snapshot would hide a wrong stream.
     async fn write_calmly(&self, writer: &mut Writer) -> bool {
         let history = async || info(self.first.resp(), "replication", "master_replid").await;
         let (began_in, snapshots) = (history().await, self.figure("stats", "sync_full").await);

@@ -26,7 +26,7 @@ async fn is_shown_everywhere(cluster: &Cluster, name: Name) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_makes_clients_fail_is_named_and_counted() {
+async fn causes_of_client_failures_are_reported_and_counted() {
     let dir = directory();
     let mut command = std::process::Command::new("sh");
     command.args([

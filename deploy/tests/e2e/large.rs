@@ -25,7 +25,7 @@ async fn check(cluster: &Cluster, when: &str) {
     }
 }
 
-/// From a cold start, after a ring change that copied them, and with a worker dead.
+/// Reads large values from a cold start, after a ring change that copied them, and with a worker dead.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_can_always_be_read() {
     let dir = directory();

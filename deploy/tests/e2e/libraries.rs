@@ -13,15 +13,15 @@ use crate::support::{Cluster, turn};
 /// port of the active frontend, and `OTHERS` for the list of the other sentinels.
 struct Library {
     name: &'static str,
-    /// Its dialogue with a sentinel, to which it gives no password.
+    /// The library's dialogue with a sentinel, to which it gives no password.
     discovery: &'static str,
-    /// The command with which it waits for a failover, if it does not poll.
+    /// The command with which the library waits for a failover, if it does not poll.
     subscription: Option<&'static str>,
-    /// Its dialogue on a new connection to any data server.
+    /// The library's dialogue on a new connection to any data server.
     handshake: &'static str,
-    /// Its further questions to a server that is no cluster.
+    /// The library's further dialogue with a server that is no cluster.
     plain: &'static str,
-    /// Its further questions to a cluster.
+    /// The library's further dialogue with a cluster.
     cluster: &'static str,
 }
 

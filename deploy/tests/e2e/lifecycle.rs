@@ -20,7 +20,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// However the cluster is stopped, no process remains and the next start finds the data.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_end_leaves_a_process_or_loses_data() {
+async fn no_way_of_stopping_leaves_a_process_or_loses_data() {
     let dir = directory();
     for (round, signal) in [Signal::SIGINT, Signal::SIGKILL, Signal::SIGTERM].into_iter().enumerate() {
         let mut cluster = Cluster::start_in(dir.path(), if round == 0 { THREE } else { &[] }).await;
@@ -74,7 +74,7 @@ async fn an_ephemeral_cluster_removes_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_taken_is_named() {
+async fn ports_and_directories_in_use_are_named() {
     let cluster = shared().await;
     let dir = cluster.data_dir().display().to_string();
     let second = tercet(&["up", "--data-dir", &dir, "--resp=127.0.0.1:0", "--rest=127.0.0.1:0"]).await;
@@ -93,7 +93,7 @@ async fn what_is_taken_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_and_node_speak_to_people_and_scripts() {
+async fn status_and_node_print_text_and_json() {
     let cluster = shared().await;
     let dir = cluster.data_dir().display().to_string();
     let json = tercet(&["status", "--json", "--data-dir", &dir]).await;
@@ -135,7 +135,7 @@ async fn status_and_node_speak_to_people_and_scripts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_nothing_runs_is_said() {
+async fn commands_report_that_no_cluster_runs() {
     let dir = directory();
     let dir = dir.path().to_str().unwrap();
     for args in [&["node", "list", "--data-dir", dir][..], &["status", "--data-dir", dir]] {

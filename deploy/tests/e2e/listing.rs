@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 
 use crate::support::{alone, eventually};
 
-/// Each eleventh key stays.
+/// The number of keys that the test writes. Each eleventh of them stays.
 const KEYS: usize = 660;
 const STAYS: usize = 11;
 
@@ -41,7 +41,7 @@ async fn scan_all(client: &mut MultiplexedConnection, options: &str) -> (HashSet
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn listings_show_what_is_live_and_miss_nothing_when_a_worker_dies() {
+async fn listings_show_live_keys_and_miss_none_when_a_worker_dies() {
     let cluster = alone().await;
     let mut client = cluster.redis().await;
     let mut write = redis::pipe();

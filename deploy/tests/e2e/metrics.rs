@@ -25,7 +25,7 @@ fn families(page: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_live_cluster_exports_what_is_defined() {
+async fn a_live_cluster_exports_exactly_the_defined_metrics() {
     let cluster = alone().await;
     let mut load = Load::start(cluster.resp(), "metrics", 8);
     load.proceed(300).await;

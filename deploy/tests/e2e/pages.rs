@@ -10,7 +10,8 @@ use crate::support::{Cluster, eventually};
 
 const ELEMENTS: usize = 2_000;
 
-/// In commands, `#` is a random number, `@` the number of the round, and `~` a hundred bytes.
+/// The commands that fill the values. In them, `#` is a random number, `@` the number of the round, and `~` a hundred
+/// bytes.
 const FILL: &str = "hset hash @ ~@; rpush list ~@; sadd set ~@; zadd zset @ ~@; xadd stream @-1 f ~; \
     append text ~@; xreadgroup group g c count 1 streams stream >";
 const EDIT: &str = "hset hash # #; hdel hash #; hget hash #; lpop list 3; lpush list #; lset list # #; \

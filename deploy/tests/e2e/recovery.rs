@@ -15,7 +15,8 @@ use crate::support::{eventually, in_time};
 const PAGE: &str = include_str!("../../../docs/recovery.md");
 const PRODUCTION: &str = include_str!("../../../docs/production.md");
 
-/// Machine N has the worker wN and its database. The only frontend is on machine 3.
+/// Shell scripts that stand in for programs such as ssh. Machine N has the worker wN and its database. The only
+/// frontend is on machine 3.
 const STAND_INS: [(&str, &str); 5] = [
     (
         "ssh",

@@ -11,7 +11,7 @@ use crate::support::{alone, shared, tercet};
 const WORKERS: [&str; 4] = ["w1", "w2", "w3", "w4"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_original_texts_to_the_letter() {
+async fn the_original_api_answers_with_its_exact_texts() {
     let cluster = shared().await;
     let rest = cluster.rest();
     let stored = rest.store_on_three("/api/kv/greeting", "Hello Distributed World").await;

@@ -73,7 +73,8 @@ async fn role(address: SocketAddr) -> String {
     role.join(" ")
 }
 
-/// All that a master, its replica and their sentinels say about roles, with names in the place of their ports.
+/// Returns everything that a master, its replica and their sentinels report about roles, with names in place of their
+/// ports.
 async fn account(servers: [Server; 2]) -> Vec<String> {
     let is_compared = |name: &str| COMPARED.split_whitespace().any(|compared| compared == name);
     let fields = |words: Vec<String>| {

@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use crate::support::{Cluster, eventually, tercet, turn};
 
-/// Each statement changes at least one row. Nobody reads the key `unread` before the scrub.
+/// SQL statements that damage the rows of two workers. Each changes at least one row. Nobody reads the key `unread`
+/// before the scrub.
 const DAMAGE: [(&str, [&str; 3]); 2] = [
     (
         "w1",
@@ -28,7 +29,7 @@ const DAMAGE: [(&str, [&str; 3]); 2] = [
     ),
 ];
 
-/// The exit code, the summary and the error.
+/// Runs `tercet scrub` at a frontend, and returns its exit code, its JSON summary and its error output.
 async fn scrub(cluster: &Cluster, frontend: &str, wait: &str) -> (Option<i32>, Value, String) {
     let rest = cluster.part(frontend).await.address;
     let output = tercet(&["scrub", "--json", "--rest", &rest, "--wait", wait]).await;

@@ -6,7 +6,8 @@ use crate::support::cluster::directory;
 use crate::support::resp::{Client, Reply};
 use crate::support::{Cluster, eventually, turn};
 
-/// The slot of `{a}` is in the second of two shards, and the definitions are in the first.
+/// The command that creates the index. The slot of its prefix `{a}` is in the second of two shards, and the definitions
+/// are in the first.
 const CREATE: &str = "FT.CREATE notes PREFIX 1 {a} SCHEMA n NUMERIC text TEXT";
 const SEARCH: &str = "FT.SEARCH notes needle SORTBY n DESC LIMIT 0 1 RETURN 1 n";
 
@@ -15,7 +16,7 @@ async fn change(client: &mut Client, line: &str) {
     assert!(!matches!(reply, Reply::Error(_)), "{reply}");
 }
 
-/// The first answer that is no error must be complete.
+/// Searches until the answer is no error, and asserts that this first answer is complete.
 async fn assert_found(client: &mut Client, total: i64, highest: usize) {
     let reply = eventually("searches work", async || {
         Some(client.routed(SEARCH).await).filter(|reply| !matches!(reply, Reply::Error(_)))

@@ -10,12 +10,12 @@ use crate::support::cluster::directory;
 use crate::support::resp::{Client, Reply};
 use crate::support::{Cluster, eventually, turn};
 
-/// One in each of three shards.
+/// Three keys, one in each of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
-/// What a key counts in the test of `maxmemory`.
+/// The bytes that one key counts for in the test of `maxmemory`.
 const KEY_BYTES: i64 = 50_000;
 
-/// Follows MOVED.
+/// Sends a command and returns its reply, following MOVED redirections.
 async fn ask(mut address: SocketAddr, line: &str) -> Reply {
     eventually(line, async || {
         let reply = Client::connect(address).await.command(line).await;

@@ -16,7 +16,7 @@ async fn client_of(cluster: &Cluster, key: &str) -> Client {
     client
 }
 
-/// Each line is `command => start of the reply`.
+/// Runs commands and checks their replies. Each line has the form `command => start of the reply`.
 async fn check(client: &mut Client, lines: &str) {
     for (command, expected) in lines.lines().map(|line| line.trim().split_once(" => ").expect("a reply")) {
         let reply = client.command(command).await.to_string();

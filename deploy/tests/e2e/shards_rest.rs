@@ -24,7 +24,7 @@ async fn command(rest: &Rest, words: Value) -> Value {
     answer.json()["result"].take()
 }
 
-/// Always the same bytes, to which an outdated type would still apply.
+/// Stores key `n` with a media type. The value is always the same, so an outdated type would still apply to it.
 async fn put(rest: &Rest, n: usize, media_type: &str) {
     let answer = send(rest, Method::PUT, &format!("/v1/kv/k{n}"), ("content-type", media_type), "v").await;
     assert!(answer.status.is_success(), "{}", answer.text());
@@ -37,7 +37,8 @@ async fn assert_types(rest: &Rest, types: [&str; 3]) {
     }
 }
 
-/// However often it is called with a name, each answer is that of a first write.
+/// Sends writes with the idempotency key `name`. However often it is called with a name, each answer must be that of a
+/// first write.
 async fn write_once(rest: &Rest, name: &str) {
     let header = ("idempotency-key", name);
     let pushed = send(rest, Method::POST, &format!("/v1/lists/{name}/items"), header, r#"["x"]"#).await;
@@ -86,7 +87,7 @@ async fn what_spans_shards_is_refused(rest: &Rest) {
     }
 }
 
-/// Returns the last count.
+/// Increments counters through the frontends in turn until `is_done` is set, and returns the last count.
 async fn keep_counting(frontends: &[Rest], is_done: &AtomicBool) -> usize {
     let pipeline = Value::from_iter((0..KEYS).map(|n| json!(["INCR", format!("count{n}")]))).to_string();
     let mut count = 0;

@@ -12,7 +12,7 @@ use redis::AsyncCommands;
 use crate::support::cluster::{FREE_PORTS, command, directory};
 use crate::support::{Cluster, DEADLINE, POLL, eventually, processes, tercet, turn, within};
 
-/// Has characters that are special to PostgreSQL, its configuration, connection strings and shells.
+/// A directory name with characters that are special to PostgreSQL, its configuration, connection strings and shells.
 const ODD_NAME: &str = "a, b\\c \"d\" it's";
 
 fn text(bytes: &[u8]) -> String {
@@ -102,7 +102,7 @@ async fn a_first_start_may_be_killed_at_any_step() {
 /// Kills everything at once, and leaves the files as they would be after a reboot or in a new
 /// container.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_power_cut_leaves_keeps_nobody_from_starting() {
+async fn files_left_by_a_power_cut_do_not_prevent_a_start() {
     let _turn = turn().await;
     let dir = directory();
     let mut cluster = Cluster::start_in(dir.path(), &["--workers=3"]).await;
@@ -183,7 +183,7 @@ async fn two_of_three_start_without_the_third_whose_data_is_gone() {
     assert!(names.len() == 4 && names[3].starts_with("w3.set-aside-20"), "nothing is deleted: {names:?}");
 }
 
-/// While it stops, adds a worker, and drains one.
+/// Kills the cluster while it stops, while it adds a worker, and while it drains one.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
 async fn a_running_cluster_may_be_killed_at_any_step() {

@@ -6,7 +6,7 @@ use crate::support::Cluster;
 use crate::support::resp::{Client, encode};
 
 const ENTRIES: usize = 1_500;
-/// Behind an id in the future, automatic ids do not depend on the clock.
+/// The time part of a stream id in the future. Behind such an id, automatic ids do not depend on the clock.
 const MS: &str = "9000000000000";
 
 fn id(seq: usize) -> String {

@@ -26,7 +26,8 @@ async fn common_length(client: &mut Client) -> Reply {
     lengths.remove(0)
 }
 
-/// The elements are long enough for the collections to be logged as edits, and stored as logs.
+/// Adds an element to every collection in one transaction, round after round. The elements are long enough for the
+/// changes to be logged as edits.
 async fn add_to_all(cluster: &Cluster, writer: usize) {
     let mut client = cluster.client().await;
     for round in 0..ROUNDS {

@@ -10,7 +10,7 @@ fn stored_key(name: &str, database: u16) -> Key {
     key(name).within(Database::new(database).unwrap())
 }
 
-/// For each database with keys: the number that clients select, and the stored one.
+/// Returns the number that clients select and the stored number of each database with keys.
 fn numbers(findings: &Findings) -> Vec<(u16, u16)> {
     findings.databases.iter().map(|it| (it.database, it.stored_as)).collect()
 }

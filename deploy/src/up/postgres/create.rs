@@ -20,13 +20,14 @@ use crate::up::account::Account;
 use crate::up::death;
 
 const SUFFIX: &str = ".incomplete";
-/// All commits wait while a new segment of the write-ahead log is filled with zeros. With the usual
-/// 16 MiB, that takes a second on a slow disk.
+/// The size of a segment of a new database's write-ahead log, in MiB. It is small because all commits wait while a new
+/// segment is filled with zeros. With the usual 16 MiB, that takes a second on a slow disk.
 const WAL_SEGMENT_MIB: u64 = 1;
-/// How much of a failed program's output is shown.
+/// The number of last lines of a failed program's output that the error shows.
 const OUTPUT_LINES: usize = 15;
 
-/// The workers whose database does not exist yet. Remains of an interrupted attempt are removed.
+/// Returns the workers whose database does not exist yet, after removing the remains of an interrupted attempt to
+/// create one.
 pub(in crate::up) fn missing(dir: &DataDir, workers: &[String]) -> anyhow::Result<Vec<String>> {
     for entry in std::fs::read_dir(dir.databases())? {
         let path = entry?.path();
@@ -48,14 +49,14 @@ pub(in crate::up) async fn create(
     create_with(dir, installation, account, workers, WAL_SEGMENT_MIB).await
 }
 
-/// The size of the segments of a database's write-ahead log.
+/// Returns the segment size of a database's write-ahead log in MiB, judging by its largest file.
 pub(super) fn wal_segment_mib(database: &Path) -> anyhow::Result<u64> {
     let files = std::fs::read_dir(database.join("pg_wal")).into_iter().flatten();
     let largest = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len() >> 20)).max();
     largest.with_context(|| format!("{} has no write-ahead log", database.display()))
 }
 
-/// Like [`create`], with segments of another size.
+/// Creates the databases of `workers` like [`create`], but with write-ahead log segments of `wal_segment_mib` MiB.
 pub(super) async fn create_with(
     dir: &DataDir,
     installation: &Installation,
@@ -166,7 +167,7 @@ pub(super) async fn run(mut command: Command, what: &str) -> anyhow::Result<()> 
     )
 }
 
-/// The major version that a database was made by.
+/// Returns the major version of the PostgreSQL that created a database, from its file `PG_VERSION`.
 pub(in crate::up) fn major_of(database: &Path) -> anyhow::Result<u32> {
     let path: PathBuf = database.join("PG_VERSION");
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;

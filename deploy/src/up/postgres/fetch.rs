@@ -15,7 +15,7 @@ use super::find::{self, Installation, install_hint};
 
 /// The major version to download for a new cluster.
 pub(in crate::up) const MAJOR: u32 = 17;
-/// About 12 MB on a slow line.
+/// The time limit for downloading PostgreSQL. It allows for about 12 MB on a slow line.
 const DEADLINE: Duration = Duration::from_secs(600);
 
 /// Fetches the given major version, or [`MAJOR`], into `programs`. If that fails the error says
@@ -37,7 +37,7 @@ let hint = install_hint(major);
     Ok(find::find(Some(&bin), programs, Some(wanted))?)
 }
 
-/// Returns the directory of the programs.
+/// Downloads the latest release of a major version, unpacks it under `programs`, and returns its `bin` directory.
 async fn download(programs: &Path, major: u32) -> anyhow::Result<PathBuf> {
     let (version, archive) = get_archive(URL, &VersionReq::parse(&format!("^{major}"))?).await?;
     let home = programs.join(version.to_string());

@@ -8,10 +8,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The oldest major version that PostgreSQL's community supported when this was written.
+/// The oldest major version of PostgreSQL that a new local cluster accepts. It is the oldest that PostgreSQL's
+/// community supported when this was written.
 pub(in crate::up) const MAJOR_MIN: u32 = 13;
 
-/// Where packages put `initdb` and `postgres`. One `*` stands for the rest of a directory's name.
+/// The directories in which packages install `initdb` and `postgres`. One `*` stands for the rest of a directory's
+/// name.
 const PLACES: &[&str] = &[
     "/usr/lib/postgresql/*/bin",                      // Debian, Ubuntu
     "/usr/pgsql-*/bin",                               // PGDG on Fedora, RHEL
@@ -24,14 +26,14 @@ const PLACES: &[&str] = &[
     "/usr/local/pgsql/bin", // from source
 ];
 
-/// PostgreSQL's programs.
+/// An installation of PostgreSQL: the directory of its programs, and their version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::up) struct Installation {
     pub(in crate::up) bin: PathBuf,
     pub(in crate::up) version: Version,
 }
 
-/// As in `15.13`.
+/// A version of PostgreSQL, such as `15.13`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::up) struct Version {
     pub(in crate::up) major: u32,
@@ -71,8 +73,8 @@ pub(in crate::up) enum NotFound {
     Broken { program: PathBuf, reason: String, hint: String },
 }
 
-/// Searches this machine, or only `explicit` if it is given. `fetched` holds earlier downloads, and
-/// `major` is the version of the existing data.
+/// Finds the newest suitable PostgreSQL on this machine, or only in `explicit` if that is given. `fetched` holds
+/// earlier downloads, and `major` is the version of the existing data.
 pub(in crate::up) fn find(
     explicit: Option<&Path>,
     fetched: &Path,
@@ -155,7 +157,8 @@ fn pg_config_bindir() -> Option<PathBuf> {
     output.status.success().then(|| PathBuf::from(text.trim()))
 }
 
-/// Runs `postgres --version`. `major` is for the advice in an error.
+/// Checks that `bin` holds a PostgreSQL that runs, and reads its version from `postgres --version`. `major` is used
+/// only for the installation advice in an error.
 fn probe(bin: &Path, major: Option<u32>) -> Result<Installation, NotFound> {
     let program = bin.join("postgres");
     if !bin.join("initdb").is_file() || !program.is_file() {
@@ -174,7 +177,8 @@ fn probe(bin: &Path, major: Option<u32>) -> Result<Installation, NotFound> {
     Err(NotFound::Broken { program, reason, hint: install_hint(major) })
 }
 
-/// From `postgres (PostgreSQL) 15.13 (Debian 15.13-0+deb12u1)`, also `17beta2`.
+/// Parses the version from output such as `postgres (PostgreSQL) 15.13 (Debian 15.13-0+deb12u1)`. A version such as
+/// `17beta2` has the minor number 0.
 fn version(text: &str) -> Option<Version> {
     let number = text.split_whitespace().find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
     let mut parts = number.split(|c: char| !c.is_ascii_digit()).map(str::parse);
@@ -250,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_wins_unless_data_wants_its_own() {
+    fn the_newest_version_is_chosen_unless_the_data_needs_another() {
         let all = || vec![at("/a", 14, 9), at("/b", 16, 2), at("/c", 16, 2), at("/d", 15, 1)];
         assert_eq!(choose(all(), None), Ok(at("/b", 16, 2)));
         assert_eq!(choose(all(), Some(15)), Ok(at("/d", 15, 1)));

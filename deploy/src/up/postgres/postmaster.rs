@@ -19,7 +19,7 @@ const IMMEDIATE_SHUTDOWN: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(in crate::up) struct Place {
     pub(in crate::up) data: PathBuf,
-    /// Its lock file has the same path plus `.lock`.
+    /// The path of the server's Unix socket. The socket's lock file has the same path plus `.lock`.
     pub(in crate::up) socket: PathBuf,
 }
 
@@ -30,14 +30,16 @@ impl Place {
     }
 }
 
-/// `postmaster.pid`: who serves the directory, and whether it takes connections.
+/// The two facts that are read from `postmaster.pid`: which process serves the data directory, and whether it accepts
+/// connections.
 #[derive(Debug, PartialEq, Eq)]
 struct PidFile {
     pid: i32,
     ready: bool,
 }
 
-/// The eighth line is the status, as pg_ctl reads it (PostgreSQL 10 and later).
+/// Reads a database's `postmaster.pid`, or returns `None` if it is missing or names no process. The eighth line is the
+/// status, as pg_ctl reads it (PostgreSQL 10 and later).
 fn pid_file(database: &Path) -> Option<PidFile> {
     let text = read_text(&database.join("postmaster.pid")).ok()?;
     let mut lines = text.lines();
@@ -131,8 +133,8 @@ pub(in crate::up) fn kill_all(database: &Path, postmaster: u32) {
     all.into_iter().filter(|pid| *pid != postmaster).for_each(|pid| send(pid, Signal::SIGKILL));
 }
 
-/// Waits, for a bounded time, until nothing of the server is left, so that a new one finds its
-/// shared memory free.
+/// Waits a few seconds at most until no process of the server is left, so that a new one finds its shared memory free.
+/// Returns whether they are all gone.
 pub(in crate::up) async fn gone(database: &Path) -> bool {
     let deadline = Instant::now() + IMMEDIATE_SHUTDOWN;
     while Instant::now() < deadline {
@@ -158,7 +160,8 @@ fn processes(database: &Path, _postmaster: Option<i32>) -> Vec<i32> {
         .collect()
 }
 
-/// A person's shell may be in the directory too.
+/// Whether a process is one of PostgreSQL's, judging by its name. The working directory is not enough, because a
+/// person's shell may be in the data directory too.
 #[cfg(target_os = "linux")]
 fn is_postgres(pid: i32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim().starts_with("postgres"))
@@ -200,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pid_file_says_who_and_whether_it_is_ready() {
+    fn the_pid_file_gives_the_process_and_its_readiness() {
         let text = |status: &str| format!("4711\n/d\n1\n5432\n/s\n\n  12 34\n{status}\n");
         let ready = database(&text("ready   "));
         assert!(is_ready(ready.path(), 4711) && !is_ready(ready.path(), 4712));
@@ -234,7 +237,7 @@ mod tests {
 
     /// For example, a server in another container that shares the files.
     #[tokio::test]
-    async fn locks_stay_while_somebody_answers() {
+    async fn lock_files_stay_while_a_server_answers() {
         let dir = database(&format!("{}\n", std::process::id()));
         std::fs::write(dir.path().join("PG_VERSION"), "15\n").unwrap();
         let place = Place { data: dir.path().to_owned(), socket: dir.path().join(".s.PGSQL.5432") };

@@ -17,7 +17,8 @@ use crate::progress::Progress;
 use crate::up::account::Account;
 use crate::up::args::UpArgs;
 
-/// Holds what was set with ALTER SYSTEM, which `pg_upgrade` leaves behind.
+/// The file with the settings made by ALTER SYSTEM. It must be copied separately, because `pg_upgrade` leaves it
+/// behind.
 const OWN_SETTINGS: &str = "postgresql.auto.conf";
 
 /// The message for the user if the machine has a newer PostgreSQL than the data.
@@ -91,7 +92,8 @@ async fn settle(dir: &DataDir, manifest: &Manifest, progress: &Progress) -> anyh
     Ok(())
 }
 
-/// The servers that `pg_upgrade` starts outlive it if it is killed.
+/// Stops any PostgreSQL that is still running on the directory `data`. The servers that `pg_upgrade` starts outlive it
+/// if it is killed.
 async fn stop_server(data: &Path) -> anyhow::Result<()> {
     make_way(&Place { data: data.to_owned(), socket: data.join("no-socket") }).await.map(drop)
 }

@@ -16,10 +16,10 @@ use super::http::Rest;
 use super::resp::Client;
 use super::{DEADLINE, eventually, processes, within};
 
-/// Ring changes are slow in a test build on a busy machine.
+/// The time limit for a ring change, which is slow in a test build on a busy machine.
 const RING_DEADLINE: Duration = Duration::from_secs(420);
-/// A status request scans every partition. In a test build, faster polling would starve the
-/// clients.
+/// The interval between two polls of the status. A status request scans every partition. In a test build, faster
+/// polling would starve the clients.
 const STATUS_POLL: Duration = Duration::from_millis(500);
 
 pub(crate) const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
@@ -64,7 +64,8 @@ impl Cluster {
         Self::start_with_env(args, &[]).await
     }
 
-    /// The same with one thread and one writer, as on a small machine. That is another kind of runtime.
+    /// Starts a fresh cluster whose parts have one thread and one writer, as on a small machine. They then use another
+    /// kind of runtime.
     pub(crate) async fn start_single_threaded(args: &[&str]) -> Self {
         Self::start_with_env(args, &[("TERCET_THREADS", "1"), ("TERCET_WRITERS", "1")]).await
     }
@@ -76,12 +77,13 @@ impl Cluster {
         cluster
     }
 
-    /// The cluster of `dir`, on free ports.
+    /// Starts the cluster of the data directory `dir`, on free ports.
     pub(crate) async fn start_in(dir: &Path, args: &[&str]) -> Self {
         Self::launch(dir, args, &[]).await
     }
 
-    /// The same, with settings for the parts.
+    /// Starts the cluster of the data directory `dir` on free ports, with `env` as settings for its parts. Panics if it
+    /// does not come up.
     pub(crate) async fn launch(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Self {
         let dir = format!("--data-dir={}", dir.display());
         let args: Vec<&str> = FREE_PORTS.iter().chain([&dir.as_str()]).chain(args).copied().collect();

@@ -31,7 +31,7 @@ struct Shared {
     counted: Mutex<BTreeMap<String, Vec<i64>>>,
 }
 
-/// What keys hold, according to the acknowledged writes.
+/// The value that each key must hold according to the acknowledged writes, or `None` if it was deleted.
 #[derive(Default)]
 pub(crate) struct Values(BTreeMap<String, Option<String>>);
 
@@ -101,7 +101,7 @@ async fn check(client: &mut Client, key: &str, value: &Option<String>) {
 }
 
 impl Values {
-    /// Checks that the cluster holds them.
+    /// Checks that the cluster at `resp` holds these values.
     pub(crate) async fn verify(&self, resp: SocketAddr) {
         let mut client = Client::connect(resp).await;
         for (key, value) in &self.0 {

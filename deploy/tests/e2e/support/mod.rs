@@ -15,7 +15,7 @@ pub(crate) use shared::{alone, shared, turn};
 pub(crate) use tercet_harness::processes;
 use tercet_harness::wait::until;
 
-/// Ends a run that hangs. Nothing is asserted about how long anything takes.
+/// The time limit that ends a test which hangs. Nothing is asserted about how long anything takes.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// The poll interval when waiting for a condition.
 pub(crate) const POLL: Duration = Duration::from_millis(20);

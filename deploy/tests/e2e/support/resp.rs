@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use super::in_time;
 
-/// One connection.
+/// A raw RESP connection to a server.
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: TcpStream,
@@ -33,7 +33,7 @@ impl Client {
         self.reply().await
     }
 
-    /// As [`Self::command`], but after MOVED it connects to that frontend and asks again.
+    /// Sends a command like [`Self::command`], but after MOVED connects to the named frontend and asks again.
     pub(crate) async fn routed(&mut self, line: &str) -> Reply {
         for _ in 0..16 {
             let reply = self.command(line).await;
@@ -48,12 +48,12 @@ impl Client {
         in_time("sending", self.stream.write_all(bytes)).await.expect("the connection is open");
     }
 
-    /// As [`Self::send`] to a peer that may hang up meanwhile.
+    /// Sends bytes like [`Self::send`], but returns an error instead of panicking if the peer has hung up.
     pub(crate) async fn try_send(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         in_time("sending", self.stream.write_all(bytes)).await
     }
 
-    /// No more will be sent.
+    /// Closes the sending half of the connection.
     pub(crate) async fn finish(&mut self) {
         self.stream.shutdown().await.expect("the connection is open");
     }
