@@ -11,7 +11,7 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// `None` if there are no values, or one is not a number.
+    /// Returns the median, minimum and maximum of `values`, or `None` if there are none or one is NaN.
     pub(crate) fn of(values: &[f64]) -> Option<Self> {
         if values.iter().any(|value| value.is_nan()) {
             return None;
@@ -61,7 +61,7 @@ pub(crate) struct Ratio {
     pub(crate) to: String,
     pub(crate) ratio: Spread,
     pub(crate) target: Option<Target>,
-    /// `None`: there is no target.
+    /// Whether the median ratio meets the target, or `None` if there is no target.
     pub(crate) reached: Option<bool>,
 }
 
@@ -79,7 +79,7 @@ impl Ratio {
     }
 }
 
-/// Something measured once per round.
+/// A named quantity that is measured once per round, with its unit and values.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Figure {
     pub(crate) name: String,

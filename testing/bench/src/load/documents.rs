@@ -8,9 +8,9 @@ use rand::rngs::SmallRng;
 use serde::Serialize;
 use tercet_harness::resp::{append, decimal};
 
-/// The documents in a group, and in a reply.
+/// The number of documents in a group, which is also the number in a search's reply.
 pub(crate) const GROUP: u64 = 10;
-/// About the size of a document's values.
+/// The approximate size of a document's values, in bytes.
 pub(crate) const DOCUMENT_BYTES: usize = 120;
 pub(crate) const INDEX: &str = "documents";
 pub(crate) const DEFINITION: &str = "PREFIX 1 doc: SCHEMA tag TAG number NUMERIC body TEXT";
@@ -44,7 +44,7 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    /// `count` is a multiple of [`GROUP`].
+    /// Generates document `id` out of `count`, which must be a multiple of [`GROUP`].
     pub(crate) fn new(id: u64, count: u64, rng: &mut SmallRng) -> Self {
         let groups = count / GROUP;
         let (group, member) = (id % groups, id / groups);
@@ -123,7 +123,7 @@ impl Operation {
         Some(format!("SELECT key, tags, number, body FROM documents {condition} LIMIT {GROUP}"))
     }
 
-    /// For pgbench.
+    /// Returns the pgbench script that runs this query for a random group, or `None` if the operation has no SQL form.
     pub(crate) fn script(self) -> Option<String> {
         Some(format!("\\set g random(0, :keys / {GROUP} - 1)\n{};\n", self.sql()?))
     }

@@ -9,7 +9,7 @@ use redis_protocol::resp2::types::RangeFrame;
 pub(crate) enum Reply<'a> {
     /// `+OK`, or a number.
     Done,
-    /// A value of so many bytes.
+    /// A value with this length in bytes.
     Value(usize),
     /// There is no such key.
     Absent,

@@ -13,7 +13,7 @@ use crate::load::{self, template};
 use crate::systems::Place;
 use crate::systems::callgrind::{Callgrind, PROGRAM, ROLES, UNITS};
 
-/// Three heartbeats, and more than a worker's maintenance interval.
+/// The length of an idle period: three heartbeats, and more than a worker's maintenance interval.
 const IDLE: Duration = Duration::from_secs(6);
 const KEYS: &str = "MSET *1000 key:{i} {v}";
 const INDEX: &str = "FT.CREATE items PREFIX 1 item: SCHEMA kind TEXT price NUMERIC \
@@ -21,14 +21,15 @@ const INDEX: &str = "FT.CREATE items PREFIX 1 item: SCHEMA kind TEXT price NUMER
 
 #[derive(Clone, Copy)]
 enum Operation {
-    /// A template, and its number of clients.
+    /// A command template, and the number of clients that send it.
     Command(&'static str, usize),
     /// A BullMQ job is added and processed.
     Job,
     Search,
 }
 
-/// With the number of operations. GET comes first, so that it is not charged for work that trails writes.
+/// The workloads that are counted, each with its name and its number of operations. GET comes first, so that it is not
+/// charged for work that trails writes.
 const WORKLOADS: [(&str, Operation, u64); 6] = [
     ("get-1", Operation::Command("GET key:{r1000}", 1), 500),
     ("set-1", Operation::Command("SET key:{r1000} {v}", 1), 500),
@@ -78,7 +79,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// `prefix` begins the names of the build's figures and profiles.
+    /// Runs the workloads on one build under callgrind, and adds its counts to the report. The names of its figures and
+    /// profiles begin with `prefix`.
     async fn count_build(&self, prefix: &str, place: &Place, report: &mut Report) -> anyhow::Result<()> {
         let keep = |name: &str| self.args.profiles.as_ref().map(|dir| dir.join(format!("{prefix}{name}")));
         let mut cluster = Callgrind::start(place).await?;

@@ -12,7 +12,7 @@ use tokio::process::Command;
 pub(super) struct Account(Option<(Uid, Gid)>);
 
 impl Account {
-    /// Under root, picks `postgres` or `nobody`.
+    /// Chooses the user that runs PostgreSQL: the current one, or under root `postgres` or `nobody`.
     pub(super) fn choose() -> anyhow::Result<Self> {
         if !Uid::effective().is_root() {
             return Ok(Self(None));

@@ -21,7 +21,8 @@ const FLAGS: &[&str] = &[
     "--trace-children=yes",
     "--trace-children-skip=*/postgres,*/initdb,*/pg_*,*/cp",
 ];
-/// The parts run many times slower, which must not cause retries.
+/// The settings of a cluster under callgrind. Its parts run many times slower, so the timeouts are long enough that
+/// this causes no retries.
 const SETTINGS: [(&str, &str); 6] = [
     ("TERCET_THREADS", "1"),
     ("TERCET_WRITERS", "1"),
@@ -30,7 +31,8 @@ const SETTINGS: [(&str, &str); 6] = [
     ("TERCET_REQUEST_TIMEOUT", "20s"),
     ("TERCET_HEARTBEAT_TIMEOUT", "30s"),
 ];
-/// With these settings, a new frontend waits 24 s for earlier puts before it checks the replicas.
+/// How long to wait for a new frontend's first check of the replicas. With [`SETTINGS`], the frontend first waits 24 s
+/// for earlier puts.
 const FIRST_CHECK: Duration = Duration::from_secs(40);
 const DEADLINE: Duration = Duration::from_secs(60);
 /// mimalloc's entry points. Unlike Rust's own, they are never inlined.
@@ -41,14 +43,14 @@ pub(crate) const ROLES: [&str; 2] = ["frontend", "worker"];
 pub(crate) const UNITS: [&str; 3] = ["instructions", "allocations", "system calls"];
 
 pub(crate) struct Counts {
-    /// By [`ROLES`], and then by [`UNITS`].
+    /// The counted totals, indexed by [`ROLES`] and then by [`UNITS`].
     pub(crate) sums: [[f64; 3]; 2],
     pub(crate) seconds: f64,
 }
 
 pub(crate) struct Callgrind {
-    /// Its `/metrics` must not be read. The process metrics look at the vDSO, which valgrind 3.19 unmaps, so the
-    /// part would crash.
+    /// The cluster under callgrind, whose `/metrics` must not be read. The process metrics look at the vDSO, which
+    /// valgrind 3.19 unmaps, so the part would crash.
     pub(crate) tercet: Tercet,
     parts: Vec<Part>,
     /// Holds the profiles, and the pipes through which valgrind takes requests.
@@ -123,7 +125,7 @@ fn pid(part: &Part) -> anyhow::Result<i32> {
     part.pid.with_context(|| format!("{} has ended", part.id))
 }
 
-/// The [`UNITS`] of a profile.
+/// Returns a callgrind profile's instructions, allocations and system calls, in the order of [`UNITS`].
 fn totals(profile: &str) -> Option<[f64; 3]> {
     let allocations = calls(profile, |callee| ALLOCATORS.contains(&callee))?;
     // These are system calls only under valgrind.

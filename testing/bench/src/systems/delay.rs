@@ -8,7 +8,8 @@ use std::sync::mpsc;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-/// Returns an address that leads to `target` until this program ends.
+/// Starts a proxy to `target` that adds `delay`, and returns its address. It runs until this program ends. With no
+/// delay, `target` itself is returned.
 pub(super) fn proxy(target: SocketAddr, delay: Duration) -> io::Result<SocketAddr> {
     if delay.is_zero() {
         return Ok(target);

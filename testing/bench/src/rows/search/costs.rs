@@ -26,10 +26,10 @@ use crate::systems::tercet::{Tercet, until};
 const WITHIN_GOAL: Target = Target::AtMost(1.0);
 const SLOWEST: &str = "ms (slowest search)";
 const PIPELINE: usize = 5_000;
-/// So many clients search during an event, each with a pause between its searches.
+/// The number of clients that search during an event, each with a pause between its searches.
 const SEARCHERS: u32 = 16;
 const PAUSE: Duration = Duration::from_millis(200);
-/// A graph that is cheap to build.
+/// The schema of a vector field whose graph is cheap to build.
 const VECTOR_FIELD: &str =
     "vector VECTOR HNSW 10 TYPE FLOAT32 DIM 8 DISTANCE_METRIC L2 M 8 EF_CONSTRUCTION 32";
 
@@ -68,7 +68,8 @@ impl Bench<'_> {
         tercet.end().await
     }
 
-    /// The processor time includes the copies that the new standby makes.
+    /// Compares one index per tenant with a single index for all. The processor time includes the copies that the new
+    /// standby makes.
     pub(super) async fn many_indexes(&self, report: &mut Report) -> anyhow::Result<()> {
         let mut tercet = Tercet::start_with(self.place, WORKERS, &["--frontends=2"], &[]).await?;
         let at = tercet.resp();
@@ -132,7 +133,7 @@ impl Bench<'_> {
     }
 
     pub(super) async fn oversize_index(&self, report: &mut Report) -> anyhow::Result<()> {
-        /// The distinct words in a megabyte.
+        /// The number of distinct words in a megabyte of text.
         const WORDS: u64 = 125_000;
         let env = [("TERCET_SEARCH_MEMORY_BYTES", "16MiB")];
         let mut tercet = Tercet::start_with(self.place, WORKERS, &[], &env).await?;
@@ -176,7 +177,8 @@ impl Bench<'_> {
         tercet.end().await
     }
 
-    /// The index exists before its documents, and the crash comes last, to save builds and copies.
+    /// Measures searches across failovers. The index exists before its documents, and the crash comes last, to save
+    /// builds and copies.
     pub(super) async fn search_failover(&self, report: &mut Report) -> anyhow::Result<()> {
         let env = [("TERCET_SEARCH_MEMORY_BYTES", "8GiB")];
         let mut tercet = Tercet::start_with(self.place, WORKERS, &["--frontends=2"], &env).await?;
@@ -338,7 +340,8 @@ async fn scan(at: SocketAddr, pattern: &str) -> anyhow::Result<Vec<String>> {
     }
 }
 
-/// In milliseconds. Without a graph, even the fastest search looks at every vector.
+/// Returns the time of the fastest of five KNN searches, in milliseconds. The fastest is telling because without a
+/// graph even that one looks at every vector.
 async fn fastest_knn(at: SocketAddr, rng: &mut SmallRng) -> anyhow::Result<f64> {
     let (mut client, mut fastest) = (load::connect(at).await?, Duration::MAX);
     for _ in 0..5 {

@@ -26,7 +26,7 @@ pub(super) struct Data {
     pub(super) documents: usize,
 }
 
-/// Of a graph, at the least `ef` that reaches [`RECALL`].
+/// The insert and query rates of a graph index, per second, at the least `ef` that reaches [`RECALL`].
 #[derive(Debug, Deserialize)]
 pub(super) struct Speed {
     pub(super) inserts: f64,
@@ -35,7 +35,7 @@ pub(super) struct Speed {
     pub(super) queries: f64,
 }
 
-/// Searches under one condition, such as a filter.
+/// The recall and query rate of searches under one condition, such as a filter.
 #[derive(Debug)]
 pub(super) struct Trial {
     pub(super) name: &'static str,
@@ -134,7 +134,7 @@ impl Index {
         }
     }
 
-    /// Exact ones, without `ef_runtime`.
+    /// Returns the nearest neighbors of every query. Without `ef_runtime`, the search is exact.
     fn answers(&self, filter: Option<&RoaringBitmap>, ef_runtime: Option<usize>) -> Vec<Vec<Neighbor>> {
         let query = |vector| Query { filter, ef_runtime, exact: ef_runtime.is_none(), ..Query::new(vector) };
         self.queries.iter().map(|vector| self.search(query(vector))).collect()

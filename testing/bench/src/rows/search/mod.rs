@@ -26,7 +26,7 @@ pub(crate) enum Search {
 }
 
 impl Search {
-    /// A round takes about as long as so many measurements.
+    /// Estimates the duration of one round of this row, as a number of ordinary measurements.
     pub(super) fn measurements(self) -> usize {
         match self {
             Self::Exact(_) | Self::ManyIndexes | Self::Expiry | Self::Memory => 1,

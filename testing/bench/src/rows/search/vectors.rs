@@ -75,7 +75,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Returns Tercet's index, and the `ef` at which it was timed.
+    /// Measures one round of Tercet's HNSW index and of hnswlib. Returns Tercet's index, and the `ef` at which it was
+    /// timed.
     async fn hnsw_round(&self, data: &Data, report: &mut Report) -> anyhow::Result<(Index, usize)> {
         let copy = data.clone();
         let build = move || Index::build(&copy, Some(Hnsw::default())).map(|index| (index.speed(), index));
@@ -96,7 +97,8 @@ impl Bench<'_> {
         Ok((index, ours.ef))
     }
 
-    /// Computes those that no earlier run has left.
+    /// Returns a file with the embeddings of `count` documents and of the queries, computing those that no earlier run
+    /// has left.
     async fn embeddings(&self, count: u64) -> anyhow::Result<Data> {
         let (path, documents) = (self.search_dir()?.join("embeddings.f32"), count as usize);
         self.script(&["embed"], &path, &[QUERIES + documents]).await?;
@@ -128,7 +130,8 @@ fn compare(report: &mut Report, data: &Data, work: &str, rival: &str, target: Op
     report.compare(&label(data, work, "Tercet"), &label(data, work, rival), RATE, target);
 }
 
-/// Unlike one of the runtime's blocking threads, this one does not delay the exit after Ctrl-C.
+/// Runs `work` on a thread of its own. Unlike the runtime's blocking threads, that thread does not delay the exit after
+/// Ctrl-C.
 async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
