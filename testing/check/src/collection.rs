@@ -21,7 +21,7 @@ pub enum Edit {
 }
 
 impl Edit {
-    /// The answer, and the elements afterwards.
+    /// Applies the edit to a collection in the model's form, and returns the answer and the elements afterwards.
     pub(crate) fn apply(&self, before: &[u8]) -> (Answer, Vec<u8>) {
         let mut elements: Vec<_> = before.split(|byte| *byte == b' ').filter(|e| !e.is_empty()).collect();
         let answer = match self {

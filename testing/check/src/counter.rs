@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_is_from_acknowledged_to_all_that_were_sent() {
+    fn the_value_lies_between_the_acknowledged_and_the_sent_increments() {
         let counter = counter(&[1, 2, 4], 2);
         assert_eq!(counter.faults(2), [CounterFault::BelowAcknowledged { value: 2, acknowledged: 3 }]);
         for value in 3..=5 {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_made_once_whoever_made_it() {
+    fn no_two_increments_may_return_the_same_number() {
         let mut one = counter(&[1, 2], 0);
         one.merge(counter(&[2], 0));
         assert_eq!(one.faults(3), [CounterFault::MadeTwice { number: 2 }]);

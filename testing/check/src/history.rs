@@ -10,7 +10,7 @@ pub enum Outcome<A> {
     },
     /// The store promised that it has not taken effect and never will.
     NotApplied,
-    /// It may have taken effect, or may yet.
+    /// The operation may have taken effect, or may do so at any later time.
     Uncertain,
 }
 
@@ -27,7 +27,8 @@ pub struct Operation<C, A> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub called: u64,
-    /// `u64::MAX`: no answer, so at any time.
+    /// The time at which the answer arrived. It is `u64::MAX` if none did, so that the operation may take effect at any
+    /// later time.
     pub returned: u64,
 }
 

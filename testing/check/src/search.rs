@@ -23,11 +23,11 @@ pub trait Model {
 
     fn initial(&self) -> Self::State;
 
-    /// Whether the two do the same to every state, whenever they were called.
+    /// Whether two commands have the same effect on every state, whenever they were called.
     fn interchangeable(&self, one: &Self::Command, other: &Self::Command) -> bool;
 
-    /// Answered commands of one connection take effect in the order of their calls, even if they overlap.
-    /// Among equal times, the order of the history counts.
+    /// Returns the connection that sent a command, if its order matters. Answered commands of one connection take
+    /// effect in the order of their calls, even if they overlap. Among equal times, the order of the history counts.
     fn connection(&self, _: &Self::Command) -> Option<u64> {
         None
     }
@@ -47,8 +47,8 @@ pub trait Model {
 /// The verdict on one key's history. Operations are named by their place in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// In this order everything is explained. Unknown outcomes that are not in it need never have
-    /// happened.
+    /// The history is linearizable, and `order` explains every answer. Uncertain operations that are not in it need
+    /// never have happened.
     Linearizable { order: Vec<usize> },
     /// No order explains all answers. This one explains the most; one of `next` had to follow, and
     /// none can.
@@ -63,7 +63,8 @@ impl Verdict {
     }
 }
 
-/// Looks for an order, through at most `budget` configurations.
+/// Searches for an order of the operations that explains every answer under `model`, visiting at most `budget`
+/// configurations.
 pub fn check<M: Model>(model: &M, history: &[Operation<M::Command, M::Answer>], budget: usize) -> Verdict {
     Search::new(model, history).run(budget)
 }
@@ -82,8 +83,8 @@ struct Done {
 }
 
 impl Done {
-    /// Most uncertain operations never happened, so the search tries other orders of the last few
-    /// answered ones before it assumes that one more did.
+    /// Returns the priority of this configuration in the search. Most uncertain operations never happened, so the
+    /// search tries other orders of the last few answered ones before it assumes that one more did.
     fn promise(&self) -> isize {
         const OPEN_COST: isize = 8;
         (self.prefix + self.ahead.len()).cast_signed() - OPEN_COST * self.open.len().cast_signed()
@@ -104,7 +105,7 @@ struct Search<'a, M: Model> {
     required: Vec<usize>,
     /// The uncertain operations, by call time.
     open: Vec<usize>,
-    /// For each of `open` the one before it that is interchangeable with it.
+    /// The index in `open` of the nearest earlier interchangeable operation, if any, for each entry of `open`.
     equal_before: Vec<Option<usize>>,
 }
 
@@ -355,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_returns_when_another_is_called_is_concurrent_with_it() {
+    fn a_return_and_a_call_at_the_same_time_are_concurrent() {
         assert!(judge(&[write(1, 0, 5), read(0, 5, 6)]).is_linearizable());
         assert!(!judge(&[write(1, 0, 5), read(0, 6, 7)]).is_linearizable());
     }
@@ -445,7 +446,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_search_agrees_with_trying_everything(history in vec(any_operation(), 0..7)) {
+        fn the_search_agrees_with_brute_force(history in vec(any_operation(), 0..7)) {
             prop_assert_eq!(judge(&history).is_linearizable(), brute_force(&history, 0, 0));
         }
     }

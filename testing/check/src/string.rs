@@ -67,7 +67,7 @@ struct Expiry {
     latest: u64,
 }
 
-/// The commands above on a key that starts absent.
+/// The sequential model of [`Command`] on a string key that starts absent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StringModel {
     /// How far the clock that judges expiry may be from the clients', and how exact both are.
@@ -143,7 +143,8 @@ impl StringModel {
     }
 }
 
-/// Only what INCR writes itself: no sign but a leading minus, no zeros in front.
+/// Parses a value as an integer only if it is in the form that INCR writes: no sign but a leading minus, and no leading
+/// zeros.
 fn number(value: &[u8]) -> Option<i64> {
     let number: i64 = std::str::from_utf8(value).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == value).then_some(number)
@@ -190,7 +191,7 @@ mod tests {
 
     type Event = Operation<Command, Answer>;
 
-    /// Answered within one millisecond.
+    /// Returns an operation that is called at `time` and answered one unit of time later.
     fn at(time: u64, command: Command, answer: Answer) -> Event {
         Operation::answered(command, time, answer, time + 1)
     }
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_expired_stays_gone() {
+    fn an_expired_value_stays_gone() {
         assert!(fits(&[done(0, set_px("a", 100)), sees(97, Some("a")), sees(101, None)]));
         assert!(!fits(&[done(0, set_px("a", 100)), sees(97, None), sees(101, Some("a"))]));
     }
