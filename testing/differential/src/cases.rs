@@ -37,7 +37,8 @@ struct Case {
     float_result: bool,
 }
 
-/// How the cases went. Its `Display` is a table for people.
+/// The results of the recorded cases: the share that passed for each Redis version, and the failures. Its `Display` is
+/// a table for people.
 #[derive(Debug, Default)]
 pub struct Shares {
     /// Passed cases and all cases, by the major and minor version that introduced them.

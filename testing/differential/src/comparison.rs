@@ -1,17 +1,19 @@
-//! When two replies count as equal.
+//! Decides whether a reply of Redis and a reply of Tercet count as equal.
 
 use tercet_harness::resp::Reply;
 
-/// The stores read the clock one after the other, and a busy machine may stall in between.
+/// The most milliseconds by which times in two replies may differ. The stores read the clock one after the other, and a
+/// busy machine may stall in between.
 const MILLIS_APART_MAX: i64 = 3_000;
 
 // The effects of a command on other clients are compared like replies, with one of these words in
 // front of the command.
-/// The reply to EXEC, for a client that watched the command's keys.
+/// The label under which the reply to EXEC is compared, for a client that watched the command's keys.
 pub const WATCHED: &str = "watched:";
-/// The keys that a tracking client was told to forget.
+/// The label under which the keys that a tracking client was told to forget are compared.
 pub const INVALIDATED: &str = "invalidated:";
-/// The same, up to the reply to its own command.
+/// The label under which the keys are compared that a tracking client was told to forget before the reply to its own
+/// command.
 pub const INVALIDATED_BEFORE: &str = "invalidated before:";
 
 /// A command and both stores' replies.
@@ -27,7 +29,7 @@ impl Exchange<'_> {
         self.word(0)
     }
 
-    /// In lower case; empty where there is none.
+    /// Returns word `at` of the command in lower case, or an empty string if there is no such word.
     pub fn word(&self, at: usize) -> String {
         self.command.get(at).map_or(String::new(), |word| String::from_utf8_lossy(word).to_ascii_lowercase())
     }
@@ -108,12 +110,13 @@ fn same_times(a: &Reply, b: &Reply, apart_max: i64) -> bool {
     }
 }
 
-/// -1 and -2 are status codes, so they must match exactly.
+/// Whether two replies about time differ by at most `apart_max`. Negative ones are status codes such as -1 and -2, so
+/// they must match exactly.
 fn near(a: i64, b: i64, apart_max: i64) -> bool {
     a == b || a >= 0 && b >= 0 && a.abs_diff(b) <= apart_max.unsigned_abs()
 }
 
-/// In any order; a member may come several times.
+/// Whether two collections have the same members, each equally often, in any order.
 pub fn same_members<I: IntoIterator<Item: Ord>>(a: I, b: I) -> bool {
     let sorted = |members: I| {
         let mut sorted = Vec::from_iter(members);

@@ -246,7 +246,7 @@ pub const DELIBERATE: &[Difference] = &[
 
 const RADIX_TREE: [&str; 2] = ["radix-tree-keys", "radix-tree-nodes"];
 
-/// Where Tercet follows Redis 7.2. These may differ only from Redis 7.0.
+/// The behaviours in which Tercet follows Redis 7.2. They excuse a difference only from Redis 7.0.
 pub const SINCE_7_2: &[Difference] = &[
     Difference {
         about: "ZRANK and ZREVRANK with a third argument",
@@ -301,12 +301,12 @@ pub const SINCE_7_2: &[Difference] = &[
     },
 ];
 
-/// Why Tercet may differ from Redis 7.0.
+/// Returns the known difference that excuses this exchange in a comparison with Redis 7.0, if there is one.
 pub fn explanation(exchange: &Exchange<'_>) -> Option<&'static Difference> {
     deliberate(exchange).or_else(|| SINCE_7_2.iter().find(|difference| (difference.explains)(exchange)))
 }
 
-/// Why Tercet may differ from Redis 7.2.
+/// Returns the deliberate difference that excuses this exchange in a comparison with Redis 7.2, if there is one.
 pub fn deliberate(exchange: &Exchange<'_>) -> Option<&'static Difference> {
     DELIBERATE.iter().find(|difference| (difference.explains)(exchange))
 }
@@ -331,7 +331,7 @@ fn same_info_without(e: &Exchange<'_>, fields: &[&str]) -> bool {
     e.name() == "xinfo" && timeless(e.redis, fields) == timeless(e.tercet, fields)
 }
 
-/// The same double in every place, however it is written.
+/// Whether two replies are equal apart from the way in which their doubles are written.
 fn nearly_same_scores(redis: &Reply, tercet: &Reply) -> bool {
     match (redis, tercet) {
         (Reply::Array(a), Reply::Array(b)) => {
@@ -343,7 +343,7 @@ fn nearly_same_scores(redis: &Reply, tercet: &Reply) -> bool {
     }
 }
 
-/// To 15 digits.
+/// Whether two replies are numbers that agree to 15 digits.
 fn nearly_same_number(redis: &Reply, tercet: &Reply) -> bool {
     let (redis, tercet) = match (redis, tercet) {
         (Reply::Bulk(a), Reply::Bulk(b)) => (&a[..], &b[..]),
@@ -358,7 +358,7 @@ fn nearly_same_number(redis: &Reply, tercet: &Reply) -> bool {
     }
 }
 
-/// Digits before the point.
+/// Returns the number of characters before the decimal point of a number.
 fn places(number: &[u8]) -> usize {
     number.iter().position(|byte| *byte == b'.').unwrap_or(number.len())
 }

@@ -1,6 +1,6 @@
 //! An example of every command, so that something can be tried with all of them.
 
-/// Makes the keys that the examples use.
+/// The commands that create the keys which the examples use.
 pub const KEYS: &[&str] = &[
     "SET text ohmytext",
     "SET number 10",
@@ -18,7 +18,7 @@ pub const KEYS: &[&str] = &[
     "PFADD sketch a b c",
 ];
 
-/// Commands on keys.
+/// Examples of the commands that work on keys.
 pub const DATA: &[&str] = &[
     "APPEND text x",
     "BITCOUNT text",

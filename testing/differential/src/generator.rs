@@ -8,20 +8,21 @@ use crate::grammar::{self, Item};
 
 pub type Command = Vec<Vec<u8>>;
 
-/// Few keys, so that commands interact. One is empty, one binary, and two share a partition.
+/// The keys that commands on strings use. They are few, so that commands interact. One is empty, one binary, and two
+/// share a partition.
 pub const KEYS: &[&[u8]] =
     &[b"a", b"b", b"c", b"{t}d", b"{t}e", b"", b"\x00\xff\r\n", b"long-key-of-some-length"];
 
 /// The keys that commands on collections mostly use. Each starts with the name of its slot.
 pub const COLLECTIONS: &[&str] =
     &["hash:1", "hash:2", "list:1", "list:2", "set:1", "set:2", "zset:1", "zset:2", "stream:1", "stream:2"];
-/// These meet no commands of other types, because Redis leaves the results undefined: a position
-/// whose score is no geohash, a range of names among different scores, the bytes of a sketch.
-/// The last is a stream with automatic ids.
+/// Keys that are kept from commands of other types, because Redis leaves the results undefined: a position whose score
+/// is no geohash, a range of names among different scores, the bytes of a sketch. The last key is a stream with
+/// automatic ids.
 pub const SECLUDED: &[&str] = &["geo:1", "geo:2", "names:1", "sketch:1", "sketch:2", "future:1"];
 
 const MEMBERS: &[&str] = &["a", "a", "b", "b", "c", "ab", "1", "2", "10", "-3", "1.5", "", "é\r\n"];
-/// Of "a", of "b" in capitals, and too short.
+/// Arguments for the options that take a digest: that of "a", that of "b" in capitals, and one that is too short.
 const DIGESTS: &[&str] = &["e6c632b61e964e1f", "575A0B1C44D8843F", "e6"];
 const FEW: &[&str] = &["0", "1", "1", "2", "2", "3", "7", "200", "-1", "-2", "-5"];
 const SCORES: &[&str] = &["0", "1", "1", "2", "3", "-1", "2.5", "-0.25", "1e3", "inf", "-inf"];
@@ -75,7 +76,8 @@ const INDEXES: &[&str] = &[
     "-9223372036854775808",
     "x",
 ];
-/// Binary fractions and small numbers: on these, binary and decimal addition agree.
+/// Arguments where a float is expected. The valid ones are binary fractions and small numbers, on which binary and
+/// decimal addition agree.
 const FLOATS: &[&str] = &[
     "0", "1", "-1", "0.5", "-0.25", "3.0e3", "10.5", ".5", "1e-3", "200", "-1.5e2", "inf", "-inf", "nan",
     "1e5000", "x", "", " 1", "1 ", "1e", "--1", "0.1",
@@ -163,11 +165,11 @@ const JUNK: &[&[u8]] = &[
     b"1e3",
 ];
 
-/// If the value limit is above this, no value of the maximum size is made: that takes seconds in a
-/// cluster.
+/// The highest value limit, in bytes, at which the generator still makes values of the maximum size. Larger ones take
+/// seconds in a cluster.
 const FILLED_BYTES_MAX: usize = 1024 * 1024;
 
-/// The size of a large value, and its number of elements or stream entries.
+/// The size of a large value, in bytes.
 const LARGE_BYTES: usize = 300_000;
 const LARGE_ELEMENTS: usize = 1_000;
 const LARGE_ENTRIES: usize = 60;
@@ -182,13 +184,14 @@ pub struct Generator {
     focus: usize,
     /// The first part of the last stream id that was handed out.
     last_ms: u64,
-    /// This round began with [`Self::large_values`], so arguments reach further.
+    /// Whether this round began with [`Self::large_values`], so that arguments reach further.
     is_large: bool,
     value_bytes_max: usize,
 }
 
 impl Generator {
-    /// `value_bytes_max`: the limit that both stores have. `knows` says whether Redis has a command.
+    /// Creates a generator from a seed. `value_bytes_max` is the limit that both stores have, and `knows` says whether
+    /// Redis has a command.
     pub fn new(seed: u64, value_bytes_max: usize, knows: impl Fn(&str) -> bool) -> Self {
         let parse = |lines: Vec<&'static str>| lines.into_iter().map(grammar::parse).collect();
         let groups = grammar::groups_for(knows).into_iter().map(parse).collect();
@@ -283,7 +286,8 @@ impl Generator {
         }
     }
 
-    /// Mostly close together; sometimes anywhere up to a little beyond `limit`.
+    /// Returns a random coordinate in degrees. Most are close together, and some lie anywhere up to a little beyond
+    /// `limit`.
     fn degrees(&mut self, limit: f64) -> Vec<u8> {
         let range = if self.one_in(5) { -limit * 1.05..limit * 1.05 } else { 40.0..43.0 };
         format!("{:.5}", self.rng.random_range(range)).into()
@@ -410,8 +414,8 @@ impl Generator {
         }
     }
 
-    /// A time from now on. Hardly ever the same twice, because GT and LT would compare two readings
-    /// of the clock.
+    /// Returns a relative time of at least `least`, or sometimes one of `others`. It is hardly ever the same twice,
+    /// because GT and LT would then compare two readings of the clock.
     fn relative(&mut self, least: u64, others: &[&str]) -> Vec<u8> {
         match self.rng.random_range(0..3) {
             0 => self.pick(others).into(),

@@ -256,7 +256,8 @@ const SKETCHES: &[&str] = &[
     "PFMERGE <sketch> [{<sketch>}]",
 ];
 
-/// No line has both GET and a digest: Redis answers twice if that digest is malformed.
+/// The grammar of the string commands that Redis 8.8 adds. No line has both GET and a digest, because Redis answers
+/// twice if that digest is malformed.
 const REDIS_8_8_STRINGS: &[&str] = &[
     "BITOP (DIFF|DIFF1|ANDOR|ONE) <key> {<key>}",
     "DELEX <key> [(IFEQ|IFNE) <member>|(IFDEQ|IFDNE) <digest>]",
@@ -308,7 +309,8 @@ pub fn parse(line: &'static str) -> Vec<Item> {
     alternatives.remove(0)
 }
 
-/// Up to the closing bracket of the group that has been opened, or the end.
+/// Parses alternatives up to the closing bracket of the current group, or the end of the line. Returns them with the
+/// unparsed rest.
 fn alternatives(mut rest: &'static str) -> (Vec<Vec<Item>>, &'static str) {
     let mut alternatives = vec![Vec::new()];
     loop {

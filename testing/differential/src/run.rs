@@ -1,4 +1,5 @@
-//! A run: draws commands, asks both, compares.
+//! Runs the comparison: draws random commands, sends them to Redis and to Tercet, and compares the replies. It works in
+//! rounds, each of which ends with a comparison of the stored data.
 
 mod batch;
 mod clients;
@@ -25,35 +26,35 @@ use crate::tercet::{Tercet, connect_to_empty};
 
 /// The value limit of the in-process Tercet and its Redis. It is the lowest that Redis accepts.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
-/// Commands between two comparisons of everything; the stores are emptied then.
+/// The number of commands in a round. After each round all data is compared, and the stores are emptied.
 const ROUND: u64 = 300;
-/// After so many unexplained differences a run ends.
+/// The number of unexplained differences after which a run ends.
 const DIFFERENCES_MAX: usize = 50;
-/// Commands shown before one that went wrong.
+/// The number of earlier commands that are shown with one whose replies differ.
 const HISTORY_SHOWN: usize = 15;
-/// Characters shown of a command or a reply.
+/// The most characters of a command or a reply that a report shows.
 const CHARACTERS_SHOWN: usize = 2_000;
 /// One command in so many lets a key expire.
 const EXPIRY_ONE_IN: u32 = 400;
-/// A pipeline ends after a command with this chance.
+/// The inverse of the chance that a pipeline ends after any one command.
 const PIPELINE_ENDS_ONE_IN: u32 = 4;
 /// One pipeline in so many is a transaction instead, and about as many are scripts.
 const BATCH_ONE_IN: u32 = 8;
 /// One pipeline in so many is a single command that a second client observes.
 const OBSERVED_ONE_IN: u32 = 5;
-/// Rounds between two with several clients, and between two with large values. Both are coprime to
-/// the number of groups in the grammar.
+/// The number of rounds from one with several clients to the next. Like [`LARGE_EVERY`], it is coprime to the number of
+/// groups in the grammar.
 const CLIENTS_EVERY: u64 = 6;
 const LARGE_EVERY: u64 = 13;
 const DATABASES: u16 = 16;
-/// A round runs in one of these. COPY and MOVE name the first two.
+/// The databases in one of which each round runs. COPY and MOVE name the first two.
 const USED_DATABASES: [u16; 3] = [0, 1, 9];
-/// Redis's SORT checks `errno` without clearing it, and so fails after any command with a number
-/// that was out of range. Parsing a valid number clears it.
+/// A command that clears `errno` in Redis. Redis's SORT checks `errno` without clearing it, and so fails after any
+/// command with a number that was out of range. Parsing a valid number clears it.
 const CLEAR_ERRNO: &[&str] = &["ZADD", "no such key", "XX", "1.5", "member"];
 /// One round in so many ends with a comparison of all databases, and with FLUSHALL.
 const FLUSH_ONE_IN: u32 = 10;
-/// Beyond the longest time to live that [`Run::expire`] sets.
+/// How long to wait for a key to expire. It exceeds the longest time to live that [`Run::expire`] sets.
 const EXPIRY_WAIT: Duration = Duration::from_millis(20);
 /// How often to poll a cluster until its key count includes the latest writes.
 const COUNTS_MAX: usize = 100;
@@ -65,7 +66,7 @@ const SCAN_CALLS_MAX: usize = 10_000;
 pub struct Options {
     pub commands: u64,
     pub seed: u64,
-    /// A running Tercet without keys; `None`: one of an engine in memory is started.
+    /// The address of a running Tercet without keys. With `None`, the run starts one over an in-memory engine.
     pub tercet: Option<SocketAddr>,
 }
 
@@ -74,12 +75,12 @@ pub struct Options {
 pub struct Report {
     pub commands: u64,
     pub errors: u64,
-    /// Blocked commands that another client woke.
+    /// The number of blocked commands that another client woke.
     pub unblocked: u64,
     pub by_name: BTreeMap<String, u64>,
     /// How often each deliberate difference was met.
     pub deliberate: BTreeMap<&'static str, u64>,
-    /// Unexplained ones, described.
+    /// A description of each difference that no deliberate one explains.
     pub differences: Vec<String>,
 }
 
@@ -171,9 +172,9 @@ struct Run {
     /// The names of the commands that this Redis has.
     known: BTreeSet<Reply>,
     is_7_2: bool,
-    /// Redis 7.4 or later, or Valkey 9.
+    /// Whether the reference server is Redis 7.4 or later, or Valkey 9.
     is_newer: bool,
-    /// Of Redis and of Tercet.
+    /// The addresses of Redis and of Tercet, in this order.
     addresses: [SocketAddr; 2],
     /// The database of this round.
     database: u16,
@@ -246,7 +247,8 @@ impl Run {
         self.same(words(&["SELECT", &database.to_string()])).map(drop)
     }
 
-    /// Random commands, some of them pipelined. `false`: the stores may hold different things now.
+    /// Sends and compares one random pipeline, transaction, script or expiry. Returns `false` if the stores may hold
+    /// different data afterwards.
     fn some(&mut self) -> anyhow::Result<bool> {
         if self.generator.one_in(EXPIRY_ONE_IN) {
             return self.expire();
@@ -297,7 +299,8 @@ impl Run {
         }
     }
 
-    /// Both get all the commands before a reply is read. What follows a difference is not compared.
+    /// Sends all commands to both stores before reading any reply, and compares the replies up to the first difference.
+    /// Returns `false` if the stores may have diverged.
     fn pipelined(&mut self, commands: Vec<Command>) -> anyhow::Result<bool> {
         for command in &commands {
             self.redis.send(command).context("sending to Redis")?;
@@ -311,7 +314,7 @@ impl Run {
         Ok(sound)
     }
 
-    /// Both get the command; their replies are compared.
+    /// Sends a command to both stores and compares their replies. Returns `false` if the stores may have diverged.
     fn same(&mut self, command: Command) -> anyhow::Result<bool> {
         let replies = self.ask(&command, &command)?;
         self.compare(command, &replies)
@@ -416,8 +419,8 @@ impl Run {
         self.compare(command, &counts)
     }
 
-    /// Whole scans must see the same, in whatever order and pages. The cursor is argument
-    /// `cursor_at`, and an element takes `width` items of a page.
+    /// Runs a scan to its end on both stores, and compares the elements regardless of their order and pages. The cursor
+    /// is argument `cursor_at`, and an element takes `width` items of a page.
     fn scan(&mut self, command: Command, cursor_at: usize, width: usize) -> anyhow::Result<bool> {
         let first = self.ask(&command, &command)?;
         let (Reply::Array(_), Reply::Array(_)) = &first else { return self.compare(command, &first) };
@@ -432,14 +435,14 @@ impl Run {
         self.compare(command, &whole)
     }
 
-    /// As [`Self::same`], for a command that may be SORT.
+    /// Compares a command that may be SORT, like [`Self::same`], after clearing Redis's `errno`.
     fn sort(&mut self, command: Command) -> anyhow::Result<bool> {
         self.redis.call(CLEAR_ERRNO)?;
         self.same(command)
     }
 
-    /// SPOP chooses at random. Afterwards each store must be able to remove what only the other
-    /// has popped, which makes them equal again.
+    /// Compares an SPOP. It chooses at random, so afterwards all popped members are removed from both stores, which
+    /// makes them equal again.
     fn pop(&mut self, command: Command) -> anyhow::Result<bool> {
         let popped = self.ask(&command, &command)?;
         let sound = self.compare(command.clone(), &popped)?;
@@ -450,7 +453,7 @@ impl Run {
         self.same([vec![b"SREM".to_vec(), command[1].clone()], members].concat())
     }
 
-    /// Each store takes the other's payload, to the same effect.
+    /// Compares a DUMP, and checks that each store restores the other's payload to the same value.
     fn dump(&mut self, command: Command) -> anyhow::Result<bool> {
         let payloads = self.ask(&command, &command)?;
         let sound = self.compare(command, &payloads)?;
@@ -531,12 +534,13 @@ fn scan_on(
     anyhow::bail!("a scan does not end")
 }
 
-/// Checking these takes further commands, so they are not sent together with others.
+/// Whether checking this command takes further commands, so that it cannot be sent together with others.
 fn takes_steps(name: &[u8]) -> bool {
     name.ends_with(b"scan") || matches!(name, b"dump" | b"dbsize" | b"spop")
 }
 
-/// These are sent only in transactions and scripts, where they do not wait.
+/// Whether this is a blocking command on a list or sorted set. Random rounds send those only in transactions and
+/// scripts, where they do not wait.
 fn blocks(name: &[u8]) -> bool {
     matches!(name, [b'b', b'l' | b'r' | b'z', ..])
 }

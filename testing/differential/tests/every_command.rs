@@ -42,7 +42,7 @@ impl Both {
         (self.redis.call(command).unwrap(), self.tercet.call(command).unwrap())
     }
 
-    /// Sends everything before it reads anything.
+    /// Sends all commands to both servers before reading anything, and returns the pairs of replies, Redis's first.
     fn ask_all(&mut self, commands: &[Vec<Vec<u8>>]) -> Vec<(Reply, Reply)> {
         for command in commands {
             self.redis.send(command).unwrap();
@@ -51,7 +51,7 @@ impl Both {
         commands.iter().map(|_| (self.redis.reply().unwrap(), self.tercet.reply().unwrap())).collect()
     }
 
-    /// Both hold the keys of the examples and nothing else.
+    /// Resets both servers to hold the keys of the examples and nothing else.
     fn refill(&mut self) {
         let lines = ["FLUSHALL"].iter().chain(KEYS).map(|line| words(line)).collect::<Vec<_>>();
         for (line, (redis, tercet)) in lines.iter().zip(self.ask_all(&lines)) {
@@ -87,7 +87,7 @@ fn row(reply: &Reply) -> Option<Vec<(&'static str, String)>> {
     Some(row)
 }
 
-/// As in Redis 7.2.
+/// The commands and properties in which Tercet's COMMAND INFO follows Redis 7.2 instead of 7.0.
 const NEWER: [(&str, &str); 4] = [
     ("command|getkeys", "arity"),
     ("command|getkeysandflags", "arity"),
@@ -184,11 +184,12 @@ fn is_error(reply: &Reply) -> bool {
 
 /// Replacements for an argument.
 const JUNK: [&str; 5] = ["", "junk", "-1", "0x10", "9223372036854775808"];
-/// These commands' replies depend on chance or time, but their errors do not.
+/// The commands whose replies depend on chance or time, although their errors do not.
 const VARY: [&str; 9] =
     ["hrandfield", "hscan", "scan", "spop", "srandmember", "sscan", "xinfo", "xpending", "zrandmember"];
 
-/// Every argument replaced, left out, and one too many.
+/// Returns wrong variants of a command: with each argument replaced by each `junk` word, with each left out, and with
+/// one too many.
 fn mistakes(line: &str, junk: &[&str]) -> Vec<Vec<Vec<u8>>> {
     let right = words(line);
     let mut wrong = vec![[right.clone(), words("junk")].concat()];

@@ -11,12 +11,12 @@ use tokio::time::{sleep, timeout};
 
 use super::load::{self, Load};
 
-/// A server that makes no progress for this long is taken to hang.
+/// The time without progress after which a server is taken to hang.
 pub(super) const HANG: Duration = Duration::from_secs(45);
-/// A slow reader pauses for this long after every [`REPLIES_BETWEEN_PAUSES`] replies.
+/// How long a slow reader pauses after every [`REPLIES_BETWEEN_PAUSES`] replies.
 const READ_PAUSE: Duration = Duration::from_millis(10);
 const REPLIES_BETWEEN_PAUSES: usize = 5;
-/// The largest write. Each has [`HANG`] to complete.
+/// The most bytes in one write to the socket. Each write has [`HANG`] to complete.
 const WRITE_BYTES: usize = 256 * 1024;
 
 /// How a client sends a load and reads the replies.
@@ -45,7 +45,7 @@ pub(super) struct Route {
     pub(super) tls: Option<Tls>,
 }
 
-/// One connection.
+/// One RESP connection to a server, with or without TLS.
 pub(super) struct Client {
     stream: Stream,
     decoder: Decoder,

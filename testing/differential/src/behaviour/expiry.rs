@@ -23,7 +23,7 @@ const EXPIRING_TTL_MS: u64 = 150;
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// A scan pauses for this long after each page, so that it outlasts the first of [`RENEWED_TTLS_MS`].
 const SCAN_PAUSE: Duration = Duration::from_millis(200);
-/// Every listing leaves out the keys of the loads.
+/// The pattern of every listing, which leaves out the keys of the loads.
 const PATTERN: &str = "ttl:*";
 
 /// Lists the keys by each route in turn.

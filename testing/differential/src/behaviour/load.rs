@@ -27,7 +27,7 @@ const STEPS: [&str; 14] = [
     "MULTI;INCR count;RPUSH list #;EXEC",
     "EVAL return(redis.call('INCR',KEYS[1])) 1 count",
 ];
-/// These commands read all that a load can leave behind, and delete it.
+/// The commands that read all data which a load can leave behind, and then delete it.
 const TAKE_DATA: [&str; 7] = [
     "BLPOP ended 20",
     "GET count",
@@ -38,11 +38,12 @@ const TAKE_DATA: [&str; 7] = [
     "DEL count list text session hash",
 ];
 const STEP_COUNT: usize = 60;
-/// A bulky load sends and receives a page after every so many steps.
+/// The number of steps after which a bulky load sends and receives another large value, called a page.
 const STEPS_BETWEEN_PAGES: usize = 6;
-/// Pages of this size add up to 8 MB, which stalls the server's output.
+/// The page size, in bytes, at which a load's pages add up to 8 MB, which stalls the server's output.
 const STALLING_PAGE_BYTES: usize = 800_000;
-/// Pages of this size add up to 20 MB, which also fills the sockets' buffers in the other direction.
+/// The page size, in bytes, at which a load's pages add up to 20 MB, which also fills the sockets' buffers in the other
+/// direction.
 const OVERFLOWING_PAGE_BYTES: usize = 2_000_000;
 
 /// The encoded commands of one pipeline.

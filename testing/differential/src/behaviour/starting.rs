@@ -17,7 +17,7 @@ pub(super) struct EarlyClients {
     writer: Client,
 }
 
-/// Call it before the cluster can serve.
+/// Connects a subscriber and a writer, and checks that the writer gets LOADING. Call it before the cluster can serve.
 pub(super) async fn connect(route: Route) -> anyhow::Result<EarlyClients> {
     let name = format!("early:{}:{}", route.address.port(), route.tls.is_some());
     let (subscriber, mut writer) = (subscribe(&route, &name).await?, Client::connect(&route).await?);

@@ -5,7 +5,7 @@ use tercet_harness::resp::Reply;
 use super::{CLEAR_ERRNO, PIPELINE_ENDS_ONE_IN, Run, all_keys, takes_steps, words};
 use crate::generator::Command;
 
-/// ARGV holds commands, each after the number of its words.
+/// A script that runs several commands. ARGV holds them, each after the number of its words.
 const SCRIPT: &str = "
     local replies, at = {}, 1
     while ARGV[at] do

@@ -16,13 +16,13 @@ use crate::comparison::{INVALIDATED, INVALIDATED_BEFORE};
 use crate::generator::Command;
 
 const CLIENTS: usize = 6;
-/// Pipelines in a round.
+/// The number of pipelines in a round with several clients.
 const STEPS: usize = 60;
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const BLOCK_POLL: Duration = Duration::from_micros(200);
 
-/// With three lists, the moves soon form chains and circles. The group has a stream of its own,
-/// because Tercet invalidates a stream when its groups change.
+/// The grammar of blocking commands. With three lists, the moves soon form chains and circles. The group has a stream
+/// of its own, because Tercet invalidates a stream when its groups change.
 const BLOCKING: &[&str] = &[
     "BLMOVE <queue> <queue> (LEFT|RIGHT) (LEFT|RIGHT) 0",
     "BLMOVE <queue> <queue> (LEFT|RIGHT) (LEFT|RIGHT) 0",
@@ -47,7 +47,8 @@ const WATCHES: &[&str] = &["WATCH <queue> [<ranking>]"];
 struct Client {
     connection: Connection,
     unanswered: VecDeque<Command>,
-    /// Such a client sends one command at a time, so that each invalidation has one right place.
+    /// Whether the client has tracking on. If so, it sends one command at a time, so that each invalidation has one
+    /// right place.
     is_tracking: bool,
 }
 
@@ -128,7 +129,7 @@ impl Run {
         Ok(true)
     }
 
-    /// Only its last command may block.
+    /// Draws a pipeline for one client, in which only the last command may block.
     fn pipeline(&mut self, is_tracking: bool, may_block: bool) -> Vec<Command> {
         let kind = self.generator.below(10);
         // Redis 7.0 tracks the keys that a script declares instead of those that it reads, and
@@ -152,7 +153,7 @@ impl Run {
         }
     }
 
-    /// Client ids.
+    /// Returns the ids of the clients that Redis lists as blocked.
     fn blocked_in_redis(&mut self) -> anyhow::Result<Vec<i64>> {
         let list = text(self.redis.call(&["CLIENT", "LIST"])?);
         let id = |line: &str| {
@@ -170,7 +171,8 @@ impl Run {
     }
 }
 
-/// Polls, because no reply tells that a client has started or stopped waiting.
+/// Polls until `is_done` holds, or fails with the message `failure`. Polling is needed because no reply tells that a
+/// client has started or stopped waiting.
 fn wait_until(failure: &str, mut is_done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let started = Instant::now();
     while !is_done()? {

@@ -71,22 +71,22 @@ fn compare(prepare: fn(&mut Both), wrap: fn(Commands) -> Commands) {
 }
 
 #[test]
-fn of_commands_on_missing_keys() {
+fn commands_on_missing_keys_send_the_events_of_redis() {
     compare(|both| drop(both.ask(&words("FLUSHALL"))), |commands| commands);
 }
 
 #[test]
-fn of_commands_on_existing_keys() {
+fn commands_on_existing_keys_send_the_events_of_redis() {
     compare(Both::refill, |commands| commands);
 }
 
 #[test]
-fn of_transactions() {
+fn transactions_send_the_events_of_redis() {
     compare(Both::refill, |commands| [vec![words("MULTI")], commands, vec![words("EXEC")]].concat());
 }
 
 #[test]
-fn of_scripts() {
+fn scripts_send_the_events_of_redis() {
     compare(Both::refill, |commands| {
         let eval = words("EVAL redis.call('PUBLISH','before','');redis.call(unpack(ARGV)) 0");
         // Redis 7.0 refuses commands that may block.
