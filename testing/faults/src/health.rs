@@ -12,9 +12,9 @@ use crate::load::Load;
 
 const POLL: Duration = Duration::from_millis(500);
 const FAILING_MAX: Duration = Duration::from_secs(10);
-/// An open snapshot is named after a minute.
+/// How long to wait for a health condition. It allows for an open snapshot, which is reported only after a minute.
 const DEADLINE: Duration = Duration::from_secs(150);
-/// These may be true after a fault, or of the machine that runs the test.
+/// The health conditions that may remain after a fault has ended, or be true of the machine that runs the test.
 const LASTING: [&str; 3] = ["DamageFound", "DiskFilling", "SlowCommits"];
 
 /// Lets a fault last for `length`, and until its condition shows. Fails if that does not come, or if clients fail

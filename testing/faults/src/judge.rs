@@ -7,8 +7,8 @@ use tercet_check::{Answer, Command, CounterFault, DEFAULT_BUDGET, Outcome, Strin
 use crate::load::{CounterRecord, Event, KeyRecord, Record};
 use crate::violation::{Class, Violation};
 
-/// Expiry has the resolution of a millisecond and is judged by the clock of the same machine.
-/// Microseconds.
+/// The model against which histories are checked. Its tolerance for expiry, in microseconds, is small, because expiry
+/// has the resolution of a millisecond and is judged by the clock of the same machine.
 const MODEL: StringModel = StringModel { tolerance: 20_000 };
 
 /// Everything that is wrong with what clients saw.
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_is_told_from_a_wrong_answer() {
+    fn lost_writes_and_wrong_answers_are_distinguished() {
         assert_eq!(key(vec![set("a", 0)], Ok(sees(Some("a"), 10))), None);
         assert_eq!(key(vec![set("a", 0)], Ok(sees(None, 10))), Some(Class::Lost));
         assert_eq!(key(vec![set("a", 0)], Err("gone".to_owned())), Some(Class::Lost));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_are_held_against_their_acknowledgements() {
+    fn counters_are_checked_against_their_acknowledgements() {
         let mut counter = Counter::default();
         counter.acknowledge(1);
         counter.acknowledge(2);

@@ -27,7 +27,7 @@ const PACKET: usize = 1_400;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     Flows,
-    /// Each chunk waits so long. There is no reordering.
+    /// Each chunk is delayed by this time. There is no reordering.
     Slow(Duration),
     /// A connection hangs at its first chunk that would fill a packet.
     SmallOnly,
@@ -69,14 +69,15 @@ impl Direction {
 pub(crate) struct Link {
     pub(crate) towards_worker: Direction,
     pub(crate) from_worker: Direction,
-    /// Where the frontends reach the worker, and the worker each frontend.
+    /// The proxy address at which the frontends reach the worker. `heartbeats` has those at which the worker reaches
+    /// each frontend.
     pub(crate) calls: SocketAddr,
     pub(crate) heartbeats: Vec<SocketAddr>,
     _proxies: Proxies,
 }
 
 impl Link {
-    /// Between a worker and frontends that listen at these addresses, now or later.
+    /// Opens the proxies between a worker and frontends that listen at these addresses, now or later.
     pub(crate) async fn new(worker: SocketAddr, frontends: &[SocketAddr]) -> std::io::Result<Self> {
         let (towards_worker, from_worker) = (Direction::new(), Direction::new());
         let mut proxies = Proxies::default();
@@ -91,7 +92,7 @@ impl Link {
     }
 }
 
-/// They end when this is dropped.
+/// A set of running TCP proxies, which end when it is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Proxies(JoinSet<()>);
 
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_held_by_a_cut_may_be_found_dead() {
+    async fn a_connection_held_by_a_cut_may_be_reset() {
         let direction = Direction::new();
         let mut state = direction.0.subscribe();
         direction.set(Condition::Cut);

@@ -52,9 +52,9 @@ type Copies = BTreeMap<Id, BTreeMap<String, Row>>;
 /// The result of a comparison.
 #[derive(Clone, Debug)]
 pub(crate) struct Comparison {
-    /// Keys that any worker holds.
+    /// The number of distinct keys that any worker holds.
     pub(crate) keys: usize,
-    /// The total over all workers.
+    /// The total number of rows on all workers.
     pub(crate) rows: usize,
     /// The total time, including repeats until the copies were equal or time ran out.
     pub(crate) took: Duration,
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_worker_left_over_does_not_count() {
+    fn leftover_rows_do_not_count() {
         assert!(!flawed(&[row(2, 1), row(2, 1), row(2, 1), row(1, 1)]));
         assert!(flawed(&[row(2, 1), row(2, 1), row(1, 1), row(2, 1)]), "nor makes it up for a replica");
         let rows = BTreeMap::from([("w4".to_owned(), row(1, 1))]);

@@ -15,21 +15,21 @@ pub(crate) struct Report {
     pub(crate) fault: &'static str,
     pub(crate) does: &'static str,
     pub(crate) undone: &'static str,
-    /// Why it was not tried.
+    /// Why this kind of fault was not tried, if it was skipped.
     pub(crate) skipped: Option<String>,
     pub(crate) rounds: u64,
     pub(crate) operations: u64,
     pub(crate) acked: u64,
     pub(crate) uncertain: u64,
     pub(crate) refused: u64,
-    /// Keys whose histories were checked, and how many operations those hold.
+    /// The number of keys whose histories were checked.
     pub(crate) keys: u64,
     pub(crate) checked: u64,
     /// The longest time in which one client got no answer to anything.
     pub(crate) longest_stall_ms: u64,
-    /// The same for clients of the frontends and shards that a frontend's fault has spared.
+    /// The longest stall, in milliseconds, of a client of the frontends and shards that a frontend's fault has spared.
     pub(crate) longest_healthy_stall_ms: Option<u64>,
-    /// The same for those clients of a hit shard that do not wait for a silent frontend.
+    /// The longest stall, in milliseconds, of a client of a hit shard that does not wait for a silent frontend.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) longest_hit_stall_ms: Option<u64>,
     /// How long each `tercet shards` took, the shortest first.
@@ -38,7 +38,7 @@ pub(crate) struct Report {
     pub(crate) longest_command_ms: u64,
     /// The longest time from the end of a fault until the cluster was whole.
     pub(crate) longest_heal_ms: u64,
-    /// From the end of the load until all copies were equal; none if they never were.
+    /// The milliseconds from the end of the load until all copies were equal, or `None` if they never were.
     pub(crate) equal_after_ms: Option<u64>,
     pub(crate) violations: Vec<Violation>,
     pub(crate) evidence: Option<PathBuf>,
@@ -103,7 +103,7 @@ pub(crate) fn table(reports: &[Report]) -> Table {
     aligned(table)
 }
 
-/// Has a row for each kind that aims at shards.
+/// Builds the table of stalls and resharding times, with a row for each kind of fault that aims at shards.
 pub(crate) fn table_of_shards(reports: &[Report]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED).set_header([
@@ -138,7 +138,8 @@ fn seconds(ms: u64) -> String {
     format!("{}.{:02} s", ms / 1000, ms % 1000 / 10)
 }
 
-/// Why it was skipped, or one line per sort of violation, with an example.
+/// Returns the summary lines of a report: why its fault was skipped, or one line per sort of violation, with an
+/// example.
 pub(crate) fn summary(report: &Report) -> Vec<String> {
     if let Some(why) = &report.skipped {
         return vec![format!("{}: skipped: {why}", report.fault)];

@@ -22,16 +22,16 @@ use crate::violation::{Class, Violation};
 /// How long the cluster may take to be healthy after a fault, and to have equal copies at the end.
 /// A worker that returns late causes two ring changes, and each takes up to 40 s under this load.
 const HEAL_DEADLINE: Duration = Duration::from_secs(150);
-/// Between two faults, milliseconds.
+/// The range of the pause between two faults, in milliseconds.
 const CALM: std::ops::Range<u64> = 1_000..4_000;
-/// However short the time, a fault of frontends hits two of them.
+/// The least number of rounds of a frontend's fault, so that it hits two frontends however short the run is.
 const FRONTEND_ROUNDS_MIN: u64 = 2;
 /// The most differing keys to report individually.
 const DIFFERENCES_MAX: usize = 50;
-/// Violations whose rows are added to the evidence.
+/// The most violations whose keys' rows are looked up and added to the evidence.
 const LOOKED_UP_MAX: usize = 20;
-/// Room for a database and its log (see [`Cluster::put_on_small_disks`]), and for the large values
-/// that the load adds.
+/// The size of a small disk in MiB. It has room for a database and its log (see [`Cluster::put_on_small_disks`]), and
+/// for the large values that the load adds.
 const SMALL_DISK_MIB: u64 = 1_024;
 const SMALL_DISK_MIB_PER_SECOND: u64 = 3;
 
@@ -43,7 +43,7 @@ pub(crate) struct Settings {
     pub(crate) shards: u16,
     pub(crate) clients: usize,
     pub(crate) rate: u32,
-    /// Where evidence goes.
+    /// The directory to which the evidence of violations is written.
     pub(crate) evidence: PathBuf,
 }
 

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 #[derive(Clone, Debug)]
 pub(crate) struct Seed {
     seed: u64,
-    /// Each kind of fault has its own random sequence, so that it can be rerun alone.
+    /// The name of the kind of fault. Each kind has its own random sequence, so that it can be rerun alone.
     kind: &'static str,
 }
 

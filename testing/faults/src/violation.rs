@@ -26,7 +26,7 @@ pub(crate) enum Class {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Violation {
     pub(crate) class: Class,
-    /// The key that it is about, if it is about one.
+    /// The key that the violation concerns, if it concerns one.
     pub(crate) key: Option<String>,
     pub(crate) text: String,
     /// The full details, for the evidence file.

@@ -19,7 +19,7 @@ use crate::seed::Seed;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Unix milliseconds.
+/// Returns the current Unix time in milliseconds.
 pub(super) fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
@@ -28,7 +28,7 @@ pub(super) async fn connect(at: SocketAddr) -> redis::RedisResult<MultiplexedCon
     client::library(at, Some(TIMEOUT)).await
 }
 
-/// Commands are separated by `; `, and arguments by a space.
+/// Parses a pipeline from text in which commands are separated by `; `, and arguments by a space.
 pub(super) fn pipeline(text: &str) -> redis::Pipeline {
     let mut pipeline = redis::pipe();
     for command in text.split("; ") {
@@ -49,7 +49,7 @@ impl Write {
         Self { text: format!("SELECT {database}; {command}"), is_transaction: false }
     }
 
-    /// Starts in database 0.
+    /// Creates a write that runs `commands` as one transaction, starting in database 0.
     pub(super) fn transaction(commands: &str) -> Self {
         Self { text: commands.to_owned(), is_transaction: true }
     }
@@ -62,7 +62,7 @@ impl Write {
 
 /// A write that took effect between two times.
 pub(super) struct Step {
-    /// Empty for FLUSHALL, which concerns all names.
+    /// The name of the lane that sent the write. It is empty for FLUSHALL, which concerns all lanes.
     pub(super) lane: &'static str,
     pub(super) text: String,
     pub(super) sent: u64,
@@ -106,7 +106,8 @@ impl Client {
         if self.shared.is_sharded { tagged(self.lane, &text) } else { text }
     }
 
-    /// `mark` is the value that an earlier attempt has left in the key `LANE:last` if it was applied.
+    /// Tries once to send a write. If the key `LANE:last` holds `mark`, an earlier attempt was applied, and the write
+    /// is not sent again.
     async fn attempt(&mut self, text: &str, mark: Option<u64>) -> redis::RedisResult<()> {
         let address = self.shared.frontends[self.frontend];
         let mut connection = match self.connection.take() {
@@ -125,8 +126,8 @@ impl Client {
 struct Shared {
     is_sharded: bool,
     frontends: [SocketAddr; 2],
-    /// Counts FLUSHALLs; `None` ends the clients. Each holds a read lock during a write, so that
-    /// the order of a write and a FLUSHALL is known.
+    /// The number of FLUSHALLs so far, or `None` to end the clients. Each holds a read lock during a write, so that the
+    /// order of a write and a FLUSHALL is known.
     flushes: RwLock<Option<u32>>,
     steps: Mutex<Vec<Step>>,
 }

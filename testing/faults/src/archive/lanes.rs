@@ -11,16 +11,16 @@ use rand::rngs::StdRng;
 
 use super::history::{Write, now};
 
-/// Keys with this time to live have expired before any restore.
+/// A time to live, in milliseconds, that is so short that such keys have expired before any restore.
 pub(super) const SHORT_LIFE_MS: u64 = 500;
 /// An expiry time in the year 2096.
 const FAR_MS: u64 = 4_000_000_000_000;
 
 pub(super) struct Lane {
     pub(super) name: &'static str,
-    /// Between two writes. At least 2 ms, so that no moment falls into both.
+    /// The pause between two writes of the lane. It is at least 2 ms, so that no moment falls into both.
     pub(super) pause: Duration,
-    /// Gets the number of the write, which starts at 0 again after FLUSHALL.
+    /// Draws the lane's next write from its number, which starts at 0 again after FLUSHALL.
     pub(super) draw: fn(&mut StdRng, u64) -> Write,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn tagged(name: &str, text: &str) -> String {
     mark(&mark(text, name), "account")
 }
 
-/// Several shards have only database 0.
+/// Returns the lanes for a cluster. One with several shards has only database 0, so it gets no lane `databases`.
 pub(super) fn lanes(is_sharded: bool) -> impl Iterator<Item = &'static Lane> {
     LANES.iter().filter(move |lane| !is_sharded || lane.name != "databases")
 }
@@ -178,7 +178,8 @@ fn big(rng: &mut StdRng, n: u64) -> Write {
     })
 }
 
-/// Has databases 8 and 9 to itself. Above 1,000 keys, a flush retires the database.
+/// Draws a write of the lane that flushes and swaps databases 8 and 9, which it has to itself. Above 1,000 keys, a
+/// flush retires the database.
 fn databases(rng: &mut StdRng, n: u64) -> Write {
     let database = rng.random_range(8..10);
     match rng.random_range(0..12) {

@@ -31,10 +31,10 @@ use self::store::Store;
 use crate::VIOLATED;
 use crate::seed::Seed;
 
-/// Any wait that takes longer counts as a hang.
+/// The time limit of every wait. One that takes longer counts as a hang.
 const TIMEOUT: Duration = Duration::from_secs(240);
 const POLL: Duration = Duration::from_millis(500);
-/// Of [`Row::Retention`].
+/// The archive's retention in the row [`Row::Retention`], in milliseconds.
 const RETENTION_MS: u64 = 20_000;
 
 #[derive(Debug, clap::Args)]

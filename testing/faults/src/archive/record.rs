@@ -26,9 +26,9 @@ const STEADY: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug)]
 enum Event {
     KillActive,
-    /// The frontend wakes up deposed, and may still upload.
+    /// The active frontend hangs. It wakes up deposed, and may still upload.
     HangActive,
-    /// With several shards, a resharding and back.
+    /// The active frontend hands over or, with several shards, the cluster reshards and changes back.
     HandOver,
     AddWorker,
     KillWorker,
@@ -38,11 +38,11 @@ enum Event {
 
 pub(super) struct Record {
     pub(super) steps: Vec<Step>,
-    /// The starts and ends of faults and flushes.
+    /// The Unix times, in milliseconds, at which faults and flushes started and ended.
     pub(super) events: Vec<u64>,
-    /// The archive could restore this moment before the first write.
+    /// A moment before the first write that the archive could restore, in Unix milliseconds.
     pub(super) begun: u64,
-    /// Later than all steps, and than the expiry of short-lived keys.
+    /// A moment after all writes and after the expiry of short-lived keys, in Unix milliseconds.
     pub(super) ended: u64,
 }
 
@@ -133,13 +133,14 @@ impl Trial<'_> {
         Ok([both[0].clone(), both[1].clone()])
     }
 
-    /// A resharding is refused while the archive is behind.
+    /// Changes the number of shards. It retries, because a resharding is refused while the archive is behind.
     async fn reshard(&self, up: &Up, count: u16) -> anyhow::Result<()> {
         until("the cluster reshards", async || up.tercet(&["shards", &count.to_string()]).await.map(drop))
             .await
     }
 
-    /// Clients must not notice an outage, and operators must. The frontend that has the backlog is killed.
+    /// Makes the archive's store fail, and checks that clients do not notice while operators are told. The frontend
+    /// that has the backlog is killed.
     async fn outages(&self, s3: &S3, up: &mut Up, clients: &mut Clients) -> anyhow::Result<()> {
         let kinds: &[_] = match self.row {
             Row::Gap => &[Health::Full],

@@ -15,7 +15,8 @@ use super::store::Output;
 use super::{Row, Trial};
 
 impl Trial<'_> {
-    /// Empties `target` first. Without a moment, restores the latest.
+    /// Empties `target` and restores `moment` into it, or the latest one if none is given. Returns the command's
+    /// output.
     async fn restore(&self, target: &Up, moment: Option<u64>) -> anyhow::Result<Output> {
         empty(target).await?;
         let (resp, at) =
@@ -95,7 +96,8 @@ impl Trial<'_> {
         State::of(up.resp()).await
     }
 
-    /// `verify` must name the object, and a restore must be right, or fail and write nothing.
+    /// Damages objects of the archive in turn. Checks that `verify` names each, and that a restore is either right, or
+    /// fails and writes nothing.
     pub(super) async fn check_damage(&self, expected: &State, target: &Up) -> anyhow::Result<()> {
         let (names, mut rng) = (self.store.list().await?, self.seed.rng("damage"));
         let blank = State::of(target.resp()).await?;
@@ -159,7 +161,8 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// `second` has the same archive in its settings. It must serve, complain, and leave the archive alone.
+    /// Checks that `second`, another cluster with the same archive in its settings, serves clients, reports a problem,
+    /// and leaves the archive alone.
     pub(super) async fn check_second_cluster(&self, expected: &State, second: &Up) -> anyhow::Result<()> {
         ask(&mut connect(second.resp()).await?, "SET intruder 1; INCR rounds").await?;
         self.say(&format!("a second cluster: {}", self.reported_problem(second).await?));

@@ -23,7 +23,7 @@ use crate::proxy::{Condition, Direction, Proxies};
 
 pub(super) const PROGRAM: &str = "moto_server";
 pub(super) const BUCKET: &str = "bucket";
-/// Made up: moto accepts any.
+/// The made-up S3 credentials of the test. moto accepts any.
 pub(super) const CREDENTIALS: [(&str, &str); 3] = [
     ("AWS_ACCESS_KEY_ID", "faults-key-id"),
     ("AWS_SECRET_ACCESS_KEY", "faults-secret-key"),

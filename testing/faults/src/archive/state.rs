@@ -133,7 +133,8 @@ fn fields(map: &Value, names: &[&str]) -> Vec<String> {
     names.iter().flat_map(|name| flat(field(map, name))).collect()
 }
 
-/// Leaves out the times of deliveries, which differ in a replay.
+/// Flattens the full XINFO reply of a stream for comparison. The times of deliveries are left out, because they differ
+/// in a replay.
 fn stream(info: &Value) -> Vec<String> {
     let mut content = fields(info, &["length", "last-generated-id", "entries-added", "entries"]);
     for group in items(field(info, "groups")) {

@@ -14,7 +14,7 @@ use super::{TIMEOUT, until};
 
 const PREFIX: &str = "history";
 
-/// From `tercet archive status --json`.
+/// The fields of `tercet archive status --json` that the test uses.
 #[derive(Debug, Deserialize)]
 pub(super) struct Status {
     pub(super) spans: Vec<Span>,
@@ -33,7 +33,7 @@ pub(super) struct Span {
 pub(super) struct Output {
     pub(super) succeeded: bool,
     pub(super) stdout: String,
-    /// Both streams.
+    /// The command's standard output and standard error together.
     pub(super) text: String,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Store {
     pub(super) url: String,
     pub(super) s3: Option<S3>,
     pub(super) dir: tempfile::TempDir,
-    /// Every process that is given `url` needs these, or it would ask Amazon.
+    /// The environment variables that every process which is given `url` needs, or it would ask Amazon.
     env: Vec<(&'static str, String)>,
 }
 
@@ -135,7 +135,7 @@ impl Store {
         }
     }
 
-    /// Leaves the objects in [`Self::dir`], and that on the disk.
+    /// Copies all objects into [`Self::dir`], and keeps that directory from being removed.
     pub(super) async fn keep(&mut self) -> anyhow::Result<()> {
         self.dir.disable_cleanup(true);
         for name in self.list().await? {
@@ -146,7 +146,7 @@ impl Store {
         Ok(())
     }
 
-    /// `None` deletes the object.
+    /// Replaces an object's bytes, or deletes the object if `bytes` is `None`.
     pub(super) async fn write(&self, name: &str, bytes: Option<Vec<u8>>) -> anyhow::Result<()> {
         match (&self.s3, bytes) {
             (Some(s3), bytes) => {

@@ -27,7 +27,7 @@ const INITDB: &[&str] = &[
 pub(crate) struct Database {
     pub(crate) data: PathBuf,
     pub(crate) socket_dir: PathBuf,
-    /// PostgreSQL's programs.
+    /// The directory of PostgreSQL's programs.
     pub(crate) programs: PathBuf,
 }
 

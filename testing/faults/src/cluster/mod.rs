@@ -26,7 +26,7 @@ use crate::proxy::Link;
 const POLL: Duration = Duration::from_millis(100);
 /// How soon a part that ended by itself is started again.
 const SUPERVISION: Duration = Duration::from_secs(3);
-/// So that PostgreSQL's log fits on a small disk.
+/// A statement that limits PostgreSQL's write-ahead log, so that it fits on a small disk.
 const SMALL_LOG: &str = "ALTER SYSTEM SET max_wal_size = '96MB'";
 /// The frontend that clients connect to.
 pub(crate) const FRONTEND: &str = "frontend";
@@ -34,7 +34,7 @@ pub(crate) const FRONTEND: &str = "frontend";
 /// A running `tercet up` in a temporary directory. Dropping it removes its processes and files.
 pub(crate) struct Cluster {
     pub(crate) up: Up,
-    /// How many shards it has when it is whole.
+    /// The number of shards that the cluster has when no fault is under way.
     pub(crate) shards: usize,
     /// How long each [`Self::reshard`] took.
     pub(crate) reshardings: Vec<Duration>,
@@ -118,7 +118,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Where clients connect: one address for each frontend.
+    /// Returns the RESP address of each frontend.
     pub(crate) async fn resp(&self) -> anyhow::Result<Vec<SocketAddr>> {
         match self.frontends.len() {
             1 => Ok(vec![self.up.resp()]),
@@ -151,7 +151,7 @@ impl Cluster {
         self.up.dir().join("run").join(name)
     }
 
-    /// See [`Up::start_again`].
+    /// Starts the cluster again after a power cut. See [`Up::start_again`].
     pub(crate) async fn start_again(&mut self) -> anyhow::Result<()> {
         self.up.start_again(self.frontends.len()).await
     }

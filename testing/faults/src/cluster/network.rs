@@ -16,11 +16,11 @@ use tokio::net::TcpStream;
 use super::{Cluster, processes};
 use crate::proxy::{Condition, Direction, Link, Proxies};
 
-/// Each switch here acts both ways.
+/// The switches of all proxied connections between the parts. Each switch acts on both directions.
 pub(crate) struct Network {
-    /// By the names of the caller and the called.
+    /// The switch of each connection between frontends, by the names of the calling and the called one.
     between_frontends: BTreeMap<[String; 2], Direction>,
-    /// By the frontend's name.
+    /// The switch of each frontend's connections to the workers, by the frontend's name.
     to_workers: BTreeMap<String, Direction>,
     _proxies: Proxies,
 }

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::{Cluster, POLL};
 
-/// Far above the goal. The stalls of the clients show what it takes.
+/// The time limit for taking a shard over. It is far above the goal, since the clients' stalls measure the actual time.
 const TAKE_OVER_DEADLINE: Duration = Duration::from_secs(20);
-/// A request for the status may have been forwarded to a leader that hangs.
+/// The time limit of one request for the status, which may have been forwarded to a leader that hangs.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
@@ -23,7 +23,7 @@ impl Cluster {
         self.up.even_layout(self.shards, self.frontends.len()).await
     }
 
-    /// See [`served_without`].
+    /// Waits until all slots are served, and none of them by `victim`. See [`served_without`].
     pub(crate) async fn served_without(&self, victim: Option<&Frontend>) -> anyhow::Result<Layout> {
         served_without(&self.up, victim, TAKE_OVER_DEADLINE).await
     }
@@ -48,7 +48,7 @@ impl Cluster {
         Ok(took)
     }
 
-    /// Returns as soon as the change has begun.
+    /// Orders a change to `count` shards, and returns as soon as it has begun.
     pub(crate) async fn begin_resharding(&self, count: usize) -> anyhow::Result<()> {
         let url = format!("http://{}/admin/shards?count={count}", self.up.rest());
         let answer = http::builder().timeout(TAKE_OVER_DEADLINE).build()?.post(url).send().await?;

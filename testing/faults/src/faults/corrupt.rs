@@ -15,11 +15,12 @@ use tokio::time::Instant;
 use super::{Fault, any_worker};
 use crate::cluster::Cluster;
 
-/// Long enough to rebuild the worker, and for several scrubs. Each takes minutes, because it yields to the load.
+/// The time limit for repairing corruption, enough to rebuild the worker and for several scrubs. Each takes minutes,
+/// because it yields to the load.
 const REPAIR_DEADLINE: Duration = Duration::from_secs(1_200);
 const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 const PLACES_MAX: usize = 4;
-/// From one byte to a page of PostgreSQL.
+/// The lengths of the ranges that are overwritten, from one byte to a page of PostgreSQL.
 const LENGTHS: [u64; 4] = [1, 16, 512, 8192];
 
 const RELATIONS: &str = "
@@ -34,10 +35,10 @@ const RELATIONS: &str = "
 
 struct Corrupt {
     worker: String,
-    /// Otherwise it keeps running, with what it has in memory.
+    /// Whether the fault also kills the worker. Otherwise it keeps running, with what it has in memory.
     kills_worker: bool,
     rng: StdRng,
-    /// Known once it is injected.
+    /// A description of each damaged place, filled in when the fault is injected.
     places: Vec<String>,
 }
 
@@ -53,7 +54,8 @@ pub(super) fn files(rng: &mut StdRng, workers: &[String]) -> Box<dyn Fault> {
 }
 
 impl Corrupt {
-    /// Half of the places are drawn by size, so that neither the data nor the small tables are spared.
+    /// Overwrites a random range in one of the relations. Half of the places are drawn by size, so that neither the
+    /// data nor the small tables are spared.
     fn damage_one(&mut self, relations: &[Relation]) -> anyhow::Result<()> {
         let by_size = self.rng.random();
         let weight = |it: &Relation| if by_size { it.bytes } else { it.bytes.min(1) };
@@ -65,7 +67,7 @@ impl Corrupt {
     }
 }
 
-/// Every byte in the range gets another value.
+/// Changes every byte in a range of a file to another random value.
 fn overwrite(path: &Path, offset: u64, length: u64, rng: &mut StdRng) -> std::io::Result<()> {
     let (file, mut bytes) = (File::options().read(true).write(true).open(path)?, vec![0; length as usize]);
     file.read_exact_at(&mut bytes, offset)?;

@@ -104,7 +104,7 @@ impl Depose {
         Ok(&self.victim.as_ref().context("no frontend has the shard")?.1)
     }
 
-    /// If both sides of a cut reach the workers, either may take the other's shards.
+    /// Whether this fault is a cut whose two sides both reach the workers, so that either may take the other's shards.
     fn is_contest(&self, shards: usize) -> bool {
         shards > 1 && matches!(self.way, Way::Cut { from_workers: false, .. })
     }

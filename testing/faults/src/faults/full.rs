@@ -16,12 +16,12 @@ use crate::cluster::Cluster;
 const CHUNK: usize = 1024 * 1024;
 /// Switches to the next WAL segment. Writes a record first, since an empty segment is not switched.
 const END_SEGMENT: &str = "SELECT pg_logical_emit_message(false, 'faults', ''), pg_switch_wal()";
-/// More than PostgreSQL keeps for reuse on a small disk.
+/// The most WAL segments that the fault uses up. It is more than PostgreSQL keeps for reuse on a small disk.
 const SEGMENTS_MAX: usize = 100;
 
 struct Full {
     worker: String,
-    /// No room for the write-ahead log either.
+    /// Whether the fault leaves no room for the write-ahead log either.
     log: bool,
     ballast: Option<PathBuf>,
 }

@@ -8,7 +8,8 @@ use rand::rngs::StdRng;
 use super::{Fault, any_worker};
 use crate::cluster::{Cluster, FRONTEND, processes};
 
-/// A postmaster that was just being stopped may have started one more backend.
+/// How often a part's processes are listed and signalled. Once is not enough, because a postmaster that was just being
+/// stopped may have started one more backend.
 const SWEEPS: usize = 2;
 
 struct Hang {

@@ -43,7 +43,7 @@ pub(crate) trait Fault {
         None
     }
     async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<()>;
-    /// Undoes it; only after [`Self::inject`].
+    /// Undoes the fault. It is called only after [`Self::inject`].
     async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()>;
 }
 
@@ -69,13 +69,13 @@ pub(crate) struct Kind {
     pub(crate) does: &'static str,
     pub(crate) undone: &'static str,
     pub(crate) needs: Needs,
-    /// A worker loses data. The three copies must be equal again before another worker may lose
+    /// Whether the fault makes a worker lose data. The three copies must be equal again before another worker may lose
     /// any.
     pub(crate) loses_data: bool,
     /// Whether commands may fail during the fault. A single worker's fault must be invisible to
     /// clients.
     pub(crate) fails_commands: bool,
-    /// Milliseconds until it is undone.
+    /// The range of milliseconds for which the fault lasts before it is undone.
     hold: Range<u64>,
     draw: fn(&mut StdRng, &[String]) -> Box<dyn Fault>,
 }
@@ -92,7 +92,7 @@ const PLAIN: Kind = Kind {
     draw: kill::worker,
 };
 
-/// Shorter and longer than the time after which a worker counts as dead (6 s).
+/// The range of a hang's length, in milliseconds. It spans the 6 s after which a worker counts as dead.
 const HANG: Range<u64> = 1_000..40_000;
 const CUT: Range<u64> = 1_000..20_000;
 
@@ -427,7 +427,7 @@ const OF_SHARD: Kind = Kind {
     ..PLAIN
 };
 
-/// With several shards, these replace the kinds of the same names.
+/// The kinds of fault that replace those of the same names in a cluster with several shards.
 static KINDS_OF_SHARDS: &[Kind] = &[
     Kind {
         name: "kill-frontend",
@@ -500,7 +500,7 @@ impl Kind {
         (fault, Duration::from_millis(rng.random_range(self.hold.clone())))
     }
 
-    /// Why it cannot be tried here; `None` if it can.
+    /// Returns why this kind of fault cannot be tried on this machine, or `None` if it can.
     pub(crate) async fn obstacle(&self) -> Option<String> {
         if self.needs != Needs::SmallDisks {
             return None;

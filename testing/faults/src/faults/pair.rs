@@ -17,7 +17,7 @@ const GAP_MS: u64 = 8_000;
 struct Pair {
     faults: Vec<Box<dyn Fault>>,
     gap: Duration,
-    /// The first ends last.
+    /// Whether the fault that begins first ends last.
     nested: bool,
 }
 

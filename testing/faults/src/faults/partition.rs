@@ -91,7 +91,7 @@ impl Fault for Cut {
 #[derive(Default)]
 struct Standby {
     name: String,
-    /// With several shards it only redirects, which takes no large message.
+    /// Whether the standby relays commands. With several shards it only redirects, which takes no large message.
     relays: bool,
 }
 

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 enum Left {
     All,
     Nothing,
-    /// PostgreSQL refuses it.
+    /// The database is damaged, so that PostgreSQL refuses to start on it.
     Damaged,
 }
 

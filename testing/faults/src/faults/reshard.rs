@@ -15,12 +15,12 @@ use super::frontend::turn;
 use crate::cluster::{Cluster, processes};
 use crate::load::Hit;
 
-/// Fewer and more shards than frontends.
+/// The numbers of shards to choose from, which include fewer and more than there are frontends.
 const COUNTS: Range<usize> = 2..9;
-/// Between two changes, so that the logs fill again.
+/// The range of the pause between two reshardings, in milliseconds, during which the logs fill again.
 const PAUSE_MS: Range<u64> = 0..800;
 
-/// One shard and two other numbers, in any order.
+/// A fault that reshards three times: to one shard and to two other numbers, in any order.
 struct Reshard {
     counts: [usize; 3],
     pause: Duration,
@@ -31,9 +31,9 @@ struct Interrupted {
     plan: Reshard,
     /// When to kill, as a share of the time that the first change took.
     moment: f64,
-    /// Its place among the frontends. The leader is the first.
+    /// The victim's place among the frontends, where the leader is the first.
     place: usize,
-    /// Known once it is injected.
+    /// The name of the killed frontend, filled in when the fault is injected.
     victim: String,
 }
 

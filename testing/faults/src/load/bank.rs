@@ -28,10 +28,10 @@ use super::wire::{Ended, judge_error};
 use super::{BACKOFF, READ_DEADLINE};
 use crate::violation::{Class, Violation};
 
-/// For each bank.
+/// The number of clients that work for each bank.
 pub(super) const TELLERS: usize = 4;
 const ACCOUNTS: usize = 6;
-/// Half of the accounts carry this much, so that their changes are logged as edits.
+/// The bytes of padding that half of the accounts carry, so that their changes are logged as edits.
 const PADDING_BYTES: usize = 80_000;
 const TRANSFERS: &str = "transfers";
 const LEDGER: &str = "ledger";
@@ -44,7 +44,7 @@ const QUEUED: &str = "queued";
 const MOVED: &str = "moved";
 const POP_WAIT_SECONDS: f64 = 0.1;
 
-/// Finds its second account only while it runs.
+/// A script that makes a transfer. It finds its second account only while it runs.
 const TRANSFER_SCRIPT: &str = "redis.call('HINCRBY', KEYS[1], 'balance', -ARGV[2])
 redis.call('HINCRBY', ARGV[1], 'balance', ARGV[2])
 redis.call('RPUSH', KEYS[3], ARGV[3])
@@ -96,11 +96,12 @@ pub(crate) struct Books {
 /// The final values of the keys.
 struct Closing {
     transfers: u64,
-    /// Queued or moved.
+    /// The jobs that are still in the queue, or were moved to another list.
     jobs: Vec<u64>,
 }
 
-/// Half of the tellers work for all banks, so that their pipelines mix the shards.
+/// Runs one client of the banks until the load stops. Half of the tellers work for all banks, so that their pipelines
+/// mix the shards.
 pub(super) async fn run_teller(shared: Arc<Shared>, id: usize, mut rng: StdRng, interval: Duration) {
     let roams = shared.is_sharded() && id.is_multiple_of(2);
     let (mut line, shards) = (Line::new(&shared, !roams), &shared.shards);
@@ -145,7 +146,7 @@ fn draw(rng: &mut StdRng) -> Task {
     }
 }
 
-/// Returns how far an audit is off, or the job that was popped.
+/// Sends one task to a bank. Returns by how much an audit is off, or the job that was popped.
 async fn send(mut open: MultiplexedConnection, bank: &Bank, task: Task) -> RedisResult<Option<i64>> {
     let (connection, key) = (&mut open, |name| bank.key(name));
     let account = |nth: usize| bank.key(&format!("account:{nth}"));

@@ -16,23 +16,23 @@ use super::line::Line;
 use super::tally::{Stall, Tally};
 use super::wire::Ended;
 
-/// After a refusal or a failed connection.
+/// How long a client waits after a refusal or a failed connection.
 const BACKOFF: Duration = Duration::from_millis(20);
 
 /// State shared by the clients of a run.
 pub(super) struct Shared {
-    /// Connections go to these frontends in turn.
+    /// The frontends, to which new connections go in turn.
     pub(super) frontends: Vec<Frontend>,
-    /// As they are when the cluster is whole.
+    /// The shards that the cluster has when no fault is under way.
     pub(super) shards: Vec<Shard>,
     pub(super) connects: AtomicUsize,
     pub(super) keys: Keys,
     pub(super) begun: Instant,
-    /// Held for reading during a command, for writing during a pause.
+    /// The lock that pauses the load. It is held for reading during a command, and for writing during a pause.
     pub(super) gate: RwLock<()>,
     pub(super) stop: AtomicBool,
     pub(super) acked: AtomicU64,
-    /// For each client, when it sent the last command that was answered.
+    /// The time at which each client sent its last answered command, on the clock of [`Shared::time`].
     pub(super) served: Vec<AtomicU64>,
     /// How many commands have failed that no fault had hit, and the first of them.
     pub(super) unexcused: parking_lot::Mutex<Option<(u64, String)>>,
@@ -48,7 +48,7 @@ pub(super) struct Shard {
     pub(super) hit: HitUntil,
 }
 
-/// Until when a fault has hit something, on the clock of [`Shared::time`].
+/// The time until which a frontend or shard counts as hit by a fault, on the clock of [`Shared::time`].
 #[derive(Default)]
 pub(super) struct HitUntil(AtomicU64);
 

@@ -34,7 +34,7 @@ impl Type {
         }
     }
 
-    /// `None` for a key that holds a string.
+    /// Returns the type of collection that a key's name stands for, or `None` for a key that holds a string.
     pub(super) fn of(key: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| key.starts_with(kind.prefix()))
     }
@@ -58,7 +58,8 @@ impl Type {
         })
     }
 
-    /// `None` for commands that are the same for all types.
+    /// Builds the Redis command for this type of collection. Returns `None` for commands that are the same for all
+    /// types.
     pub(super) fn encode(self, command: &Command, key: &str) -> Option<redis::Cmd> {
         let (line, element) = match (command, self) {
             (Command::Get, Self::Hash) => ("HKEYS".to_owned(), None),
@@ -99,7 +100,7 @@ impl Type {
         (line.to_owned(), Some(element))
     }
 
-    /// `None` for a reply that this command never gives.
+    /// Translates a reply into the model's answer. Returns `None` for a reply that this command never gives.
     pub(super) fn decode(self, command: &Command, reply: &Value) -> Option<Answer> {
         Some(match (command, reply) {
             (Command::Get, _) => {

@@ -23,14 +23,14 @@ use tercet_harness::layout::slot_of;
 
 use super::collections::Type;
 
-/// In each shard.
+/// The number of counters in each shard.
 pub(crate) const COUNTERS: usize = 3;
 /// How many clients share a hot key. This bounds the concurrency in a history.
 const CLIENTS_PER_HOT_KEY: usize = 5;
 const COLD_KEYS_PER_CLIENT: usize = 20;
-/// A hot key is replaced after this many operations.
+/// The number of operations after which a hot key is replaced by a new one.
 const HOT_OPERATIONS: usize = 300;
-/// The same for a cold one.
+/// The number of operations after which a cold key is replaced by a new one.
 const COLD_OPERATIONS: usize = 2_000;
 
 /// The prefix of keys with large values.
@@ -41,12 +41,12 @@ pub(super) fn is_large(key: &str) -> bool {
     key.starts_with(LARGE)
 }
 
-/// So many clients give each shard a patient and an impatient one.
+/// Returns the least number of clients that gives each of several shards a patient and an impatient one.
 pub(crate) fn clients_min(shards: usize) -> usize {
     if shards == 1 { 1 } else { shards * CLIENTS_PER_HOT_KEY }
 }
 
-/// Those of the names that belong to the `nth` of so many shards.
+/// Keeps the names whose hash slot belongs to shard `nth` out of `shards`.
 pub(super) fn within(
     nth: usize,
     shards: usize,
@@ -56,7 +56,7 @@ pub(super) fn within(
     names.filter(move |name| slots.contains(&slot_of(name.as_bytes())))
 }
 
-/// Clients that share a hot key work in the same shard.
+/// Returns the shard in which a client works. Clients that share a hot key work in the same shard.
 pub(super) fn shard_of(client: usize, shards: usize) -> usize {
     client / CLIENTS_PER_HOT_KEY % shards
 }

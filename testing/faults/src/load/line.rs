@@ -16,25 +16,27 @@ use tercet_harness::client;
 use super::client::Shared;
 use super::wire::{Ended, decode, encode};
 
-/// Far above the frontend's request timeout, so it expires only if the frontend hangs or is cut
-/// off.
+/// How long a client waits for a reply. It is far above the frontend's request timeout, so it expires only if the
+/// frontend hangs or is cut off.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(8);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// How long an impatient client waits for a frontend that a fault has hit.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// Cluster clients give up too, so frontends that point at each other cause an error.
+/// The most redirections that one request follows. Cluster clients give up too, so frontends that point at each other
+/// cause an error.
 const REDIRECTS_MAX: usize = 16;
 
-/// Frontends are named by their places in [`Shared::frontends`].
+/// One client's connection to the cluster, which uses one frontend at a time. Frontends are named by their places in
+/// [`Shared::frontends`].
 pub(super) struct Line<'a> {
     shared: &'a Shared,
-    /// An impatient client finds out how soon a shard is served again. A patient one finds out what a
-    /// replaced frontend answers.
+    /// Whether the client gives up on a frontend that a fault has hit. An impatient client finds out how soon a shard
+    /// is served again. A patient one finds out what a replaced frontend answers.
     pub(super) is_impatient: bool,
     current: Option<(usize, MultiplexedConnection)>,
-    /// The connections that have redirected it.
+    /// The open connections to frontends that have redirected this client, by frontend.
     idle: BTreeMap<usize, MultiplexedConnection>,
-    /// The frontends that it has used since `served_at`.
+    /// The frontends that this client has used since `served_at`.
     tried: BTreeSet<usize>,
     served_at: u64,
 }
@@ -52,7 +54,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// Tries the next frontend unless it has one. Returns whether it has one then.
+    /// Connects to the next frontend unless the line has a connection. Returns whether it has one afterwards.
     pub(super) async fn open(&mut self) -> bool {
         if self.current.is_none() {
             self.turn_to(self.shared.connects.fetch_add(1, Ordering::Relaxed) % self.shared.frontends.len())
@@ -81,7 +83,8 @@ impl<'a> Line<'a> {
             self.wait_for(frontend, Box::pin(connect)).await.flatten().map(|open| (frontend, open));
     }
 
-    /// `None` if it has lost its patience.
+    /// Waits for an answer from `frontend`. Returns `None` if the client is impatient and gives up because a fault has
+    /// hit that frontend.
     async fn wait_for<T>(&self, frontend: usize, answer: impl Future<Output = T>) -> Option<T> {
         let mut answer = std::pin::pin!(answer);
         loop {
@@ -132,7 +135,8 @@ impl<'a> Line<'a> {
         replies
     }
 
-    /// Where a MOVED points. One that names no frontend of ours stays an error.
+    /// Returns the index of the frontend to which a MOVED reply points. One that names no frontend of this cluster
+    /// stays an error.
     fn redirect<T>(&self, reply: &RedisResult<T>) -> Option<usize> {
         let target = client::moved(reply.as_ref().err()?).filter(|_| self.shared.is_sharded())?.to;
         self.shared.frontends.iter().position(|frontend| frontend.resp == target)
@@ -147,7 +151,8 @@ impl<'a> Line<'a> {
         ended
     }
 
-    /// A cluster client asks another frontend after any failure.
+    /// Drops the connection if it was lost or, with several shards, after any failure, since a cluster client then asks
+    /// another frontend.
     pub(super) fn close_after(&mut self, ended: &Ended) {
         if *ended == Ended::Lost || self.shared.is_sharded() && !matches!(ended, Ended::Answered(_)) {
             self.current = None;

@@ -35,7 +35,7 @@ pub(crate) use self::tally::Tally;
 use self::wire::Ended;
 use crate::seed::Seed;
 
-/// After every fault has ended, a key must be readable within this.
+/// The time within which every key must be readable after all faults have ended.
 const READ_DEADLINE: Duration = Duration::from_secs(30);
 const READERS: usize = 16;
 const BACKOFF: Duration = Duration::from_millis(50);
@@ -47,13 +47,13 @@ pub(crate) struct Load {
     tellers: JoinSet<()>,
 }
 
-/// Whose clients may notice a fault.
+/// The frontend and the shards whose clients may notice a fault.
 pub(crate) struct Hit {
     pub(crate) frontend: Option<SocketAddr>,
     pub(crate) shards: Range<usize>,
 }
 
-/// Clients wait until this is dropped.
+/// A guard that keeps the clients waiting until it is dropped.
 pub(crate) struct Pause<'a> {
     _turn: RwLockWriteGuard<'a, ()>,
 }
@@ -68,15 +68,15 @@ pub(crate) struct Record {
 pub(crate) struct CounterRecord {
     pub(crate) name: String,
     pub(crate) counter: Counter,
-    /// Its final value, or why that cannot be read.
+    /// The counter's final value, or why that cannot be read.
     pub(crate) value: Result<i64, String>,
 }
 
 pub(crate) struct KeyRecord {
     pub(crate) name: String,
-    /// Without the last read.
+    /// The key's history, without the final read.
     pub(crate) history: Vec<Event>,
-    /// The last read, or why there is none.
+    /// The final read of the key, or why it failed.
     pub(crate) last: Result<Event, String>,
 }
 
@@ -131,7 +131,8 @@ impl Load {
         Ok(())
     }
 
-    /// Until [`Self::end_hit`], the stalls and errors of these clients are put down to the fault.
+    /// Marks the frontend and shards of `hit` as hit. Until [`Self::end_hit`], the stalls and errors of their clients
+    /// are put down to the fault.
     pub(crate) fn begin_hit(&self, hit: Hit) {
         self.shared.frontends.iter().filter(|it| Some(it.resp) == hit.frontend).for_each(|it| it.hit.begin());
         self.shared.shards[hit.shards].iter().for_each(|it| it.hit.begin());

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::keys::is_large;
 
-/// From a few pages to many.
+/// The lengths of padding in bytes, from a few pages to many.
 const LENGTHS: [usize; 5] = [100_000, 1_200_000, 2 << 20, 4 << 20, 8 << 20];
 
 /// Bytes that no value has, in an order that cannot be compressed.

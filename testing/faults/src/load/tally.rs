@@ -20,9 +20,10 @@ pub(crate) struct Tally {
     pub(crate) absurd: Vec<String>,
     /// The longest time in which one client got no answer to anything.
     pub(crate) longest_stall: Duration,
-    /// The same while it used only frontends and shards that no fault had hit.
+    /// The longest time in which one client got no answer, while it used only frontends and shards that no fault had
+    /// hit.
     pub(crate) longest_healthy_stall: Duration,
-    /// The same for impatient clients that a fault had hit.
+    /// The longest time in which an impatient client that a fault had hit got no answer.
     pub(crate) longest_hit_stall: Duration,
     pub(crate) longest_command: Duration,
 }

@@ -6,7 +6,7 @@ use tercet_check::{Answer, Command};
 use super::collections::Type;
 use super::padding;
 
-/// Times are in microseconds.
+/// One millisecond in the unit of the histories' times, which is microseconds.
 const MILLISECOND: u64 = 1_000;
 const SECOND: u64 = 1_000_000;
 
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn large_values_are_padded_on_their_way_and_nobody_sees_it() {
+    fn padding_of_large_values_is_added_to_commands_and_removed_from_replies() {
         let set = encode(&Command::Set { value: "v".into(), ttl: None }, LARGE).get_packed_command();
         assert!(set.len() > 1 << 20);
         let stored = padding::add(b"v", LARGE).into_owned();

@@ -17,13 +17,13 @@ use tokio::time::timeout;
 use super::TIMEOUT;
 use super::outcome::Tally;
 
-/// In a key, stands for the numbers of the client and of its round.
+/// The placeholder in a key that is replaced by the numbers of the client and of its round.
 pub(super) const STAMP: &str = "ccccrrrrrrrr";
 
 #[derive(Clone, Default)]
 pub(super) struct Pipeline {
     bytes: Vec<u8>,
-    /// Where `bytes` has a [`STAMP`].
+    /// The offsets in `bytes` of each [`STAMP`].
     stamps: Vec<usize>,
     commands: usize,
 }
@@ -57,9 +57,9 @@ pub(super) enum Until {
 
 pub(super) struct Burst {
     pub(super) clients: u16,
-    /// Each client takes one of them, in turn.
+    /// The pipelines to send, which are dealt out to the clients in turn.
     pub(super) pipelines: Vec<Pipeline>,
-    /// After so many rounds a client uses its keys again.
+    /// The number of rounds after which a client uses its keys again.
     pub(super) key_cycle: u32,
     pub(super) until: Until,
 }

@@ -12,7 +12,8 @@ use tokio::task::spawn_blocking;
 use super::TIMEOUT;
 use super::outcome::{Outcome, Tally};
 
-/// Keeps the many quick replies of a calm moment from hiding the slow ones in the percentile.
+/// The bystander's pause between two commands. It keeps the many quick replies of a calm moment from hiding the slow
+/// ones in the percentile.
 const PAUSE: Duration = Duration::from_millis(5);
 const COMMANDS: [&[&str]; 3] =
     [&["SET", "bystander:value", "small"], &["GET", "bystander:value"], &["INCR", "bystander:count"]];

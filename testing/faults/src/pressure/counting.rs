@@ -27,14 +27,14 @@ enum Way {
 
 pub(super) struct Counter {
     way: Way,
-    /// Nobody else uses them.
+    /// The two keys on which this client counts, and which no other client uses.
     keys: [String; 2],
     count: i64,
 }
 
 enum Failure {
     Lost,
-    /// The tally has the errors or wrong replies.
+    /// The step got errors or wrong replies, which are recorded in the tally.
     Tallied,
 }
 
@@ -95,7 +95,7 @@ impl Counter {
         self.expect(&mut peer, stored, tally)
     }
 
-    /// Returns by how much the count has risen.
+    /// Makes one round of increments and checks its replies. Returns by how much the count has risen.
     fn step(&self, peer: &mut Peer, producer: &mut Peer, tally: &mut Tally) -> Result<i64, Failure> {
         let ([first, second], next) = (&self.keys, self.count + 1);
         let both = Reply::Array(vec![Reply::Integer(next); 2]);

@@ -25,7 +25,7 @@ use crate::cluster::Cluster;
 use crate::cluster::binary::Binary;
 
 const WORKERS: u16 = 4;
-/// A connection that stays silent for so long counts as lost.
+/// The length of silence after which a connection counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The line a frontend logs when it has taken the cluster. Unlike a metric, it outlives the process.
 const ACTIVATION: &str = "this frontend is active";

@@ -7,14 +7,14 @@ use std::time::Duration;
 /// The observations of one or several clients.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Tally {
-    /// Replies other than errors.
+    /// The number of replies other than errors.
     pub(super) served: u64,
-    /// By their first word.
+    /// The number of error replies, by their first word.
     pub(super) errors: BTreeMap<String, u64>,
     pub(super) lost_connections: u64,
     /// Describes each reply that was not the expected one.
     pub(super) wrong: Vec<String>,
-    /// From sending a pipeline to its last reply.
+    /// The longest time from sending a pipeline to its last reply.
     pub(super) longest_wait: Duration,
 }
 
@@ -44,7 +44,7 @@ impl Tally {
 
 #[derive(Default)]
 pub(super) struct Outcome {
-    /// Includes the bystander's failures, but not its commands and waits.
+    /// The observations of the load's clients. They include the bystander's failures, but not its commands and waits.
     pub(super) tally: Tally,
     /// The time under load, up to the last reply.
     pub(super) elapsed: Duration,
@@ -53,7 +53,7 @@ pub(super) struct Outcome {
     pub(super) failovers: u64,
     /// New configurations that no failover accounts for.
     pub(super) ring_changes: u64,
-    /// Of the frontend that took the most, in bytes.
+    /// The highest peak memory of any frontend, in bytes.
     pub(super) peak_memory: u64,
     pub(super) remark: Option<String>,
     /// Why the row did not reach its end.

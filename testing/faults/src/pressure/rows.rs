@@ -18,11 +18,12 @@ use super::{Args, bystander};
 use crate::cluster::{Cluster, processes};
 
 const KB: usize = 1000;
-/// A postmaster may start a backend while its processes are being listed.
+/// How often the databases' processes are listed and signalled. Once is not enough, because a postmaster may start a
+/// backend meanwhile.
 const SWEEPS: usize = 2;
 /// The numbers of clients among which `overload` looks for the peak.
 const RAMP: [u16; 7] = [4, 8, 16, 32, 64, 128, 256];
-/// The smallest load that reaches this share of the peak saturates the cluster.
+/// The share of the peak rate from which a load counts as saturating the cluster.
 const SATURATED: f64 = 0.9;
 const OVERLOAD_ROUNDS: u32 = 3;
 const KEYS_AND_DEL: &str = "for _, key in ipairs(redis.call('KEYS', ARGV[1])) do redis.call('DEL', key) end";
@@ -70,7 +71,8 @@ pub(super) enum Row {
 }
 
 impl Row {
-    /// Several shards have no relay, and no script reaches the keys of all.
+    /// Whether the row needs a cluster of one shard. With several there is no relay, and no script reaches the keys of
+    /// all.
     pub(super) fn needs_one_shard(self) -> bool {
         matches!(self, Self::PauseKill | Self::Standby | Self::Kills | Self::Script)
     }

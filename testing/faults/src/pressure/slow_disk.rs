@@ -21,7 +21,8 @@ pub(super) fn create() -> anyhow::Result<Cgroup> {
     Cgroup::create("blkio", &v1, &v2)
 }
 
-/// `MAJOR:MINOR` of the whole disk, because partitions take no limits.
+/// Returns `MAJOR:MINOR` of the whole disk that holds `path`. The whole disk is needed because partitions take no
+/// limits.
 fn disk_of(path: &Path) -> anyhow::Result<String> {
     let number = path.metadata()?.dev() as dev_t;
     let device = PathBuf::from(format!("/sys/dev/block/{}:{}", major(number), minor(number)));
