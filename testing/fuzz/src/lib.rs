@@ -5,7 +5,7 @@ mod targets;
 
 pub use targets::TARGETS;
 
-/// Panics if the input shows a bug.
+/// A fuzz target: a function that runs one input, and panics if it shows a bug.
 pub type Target = fn(&[u8]) -> Corpus;
 
 /// Whether an input is worth mutating further.

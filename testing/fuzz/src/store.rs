@@ -13,7 +13,8 @@ use tercet_session::command::table::{Entry, TABLE};
 use tercet_session::encode::encode;
 use tokio::runtime::Runtime;
 
-/// Small, so that a run spends its time on the commands and not on zeroing megabytes.
+/// The value limit in fuzzing, in bytes. It is small, so that a run spends its time on the commands and not on zeroing
+/// megabytes.
 pub(crate) const VALUE_BYTES_MAX: usize = 64 * 1024;
 /// A fixed time, 2023-11-14T22:13:20Z, so that replies are reproducible.
 pub(crate) const NOW: UnixMillis = UnixMillis(1_700_000_000_000);

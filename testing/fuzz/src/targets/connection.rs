@@ -57,9 +57,9 @@ fn run(store: &Store, switches: u8, stream: &[u8]) -> Corpus {
 
 /// Properties of the commands in a stream.
 struct Seen {
-    /// Some wait for a real clock: CLIENT PAUSE, DEBUG SLEEP.
+    /// Whether some command waits for a real clock, as CLIENT PAUSE and DEBUG SLEEP do.
     waits: bool,
-    /// The replies depend on the stream alone.
+    /// Whether the replies depend on the stream alone.
     repeatable: bool,
 }
 

@@ -5,7 +5,8 @@
 
 use tercet_commands::glob::glob_match;
 
-/// The reference matcher is exponential in the number of stars.
+/// The most stars in a pattern that is checked against the reference matcher, whose time is exponential in their
+/// number.
 const ORACLE_STARS_MAX: usize = 5;
 const ORACLE_BYTES_MAX: usize = 24;
 
@@ -37,7 +38,7 @@ enum Token {
     Class(Vec<(u8, u8)>, bool),
 }
 
-/// As Redis's `stringmatchlen` reads a pattern.
+/// Splits a glob pattern into tokens, the way Redis's `stringmatchlen` reads it.
 fn tokens(mut pattern: &[u8]) -> Vec<Token> {
     let mut tokens = Vec::new();
     while let [first, rest @ ..] = pattern {

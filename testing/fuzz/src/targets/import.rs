@@ -12,8 +12,8 @@ use crate::store::VALUE_BYTES_MAX;
 
 const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 
-/// RDB, AOF, JSON lines, and gzip of these. A refusal says where; a file that passes the check is
-/// read to its end; and each of its values can be sent to a cluster.
+/// Fuzzes the reader of RDB, AOF, JSON lines, and gzip of these. A refusal must say where; a file that passes the check
+/// must be read to its end; and each of its values must be fit to be sent to a cluster.
 pub(super) fn file(input: &[u8]) {
     let part = Part::new("input", Cursor::new(input.to_vec())).expect("memory can be read");
     let dataset = match Dataset::check(vec![part], VALUE_BYTES_MAX, &|_| {}) {
@@ -33,14 +33,14 @@ pub(super) fn file(input: &[u8]) {
     read.expect("the check has passed");
 }
 
-/// No name leads out of the directory.
+/// Fuzzes the parser of AOF manifests, and checks that no file name leads out of the directory.
 pub(super) fn manifest(input: &[u8]) {
     for name in manifest_file_names(input).unwrap_or_default() {
         assert!(!name.is_empty() && !name.contains(&b'/') && name != b"..");
     }
 }
 
-/// The offset counts exactly the bytes of whole commands.
+/// Fuzzes the reader of the replication stream, and checks that its offset counts exactly the bytes of whole commands.
 pub(super) fn replication(mut input: &[u8]) {
     let asked = Position { history: "id".to_owned(), offset: 0, database: 0 };
     let Ok(Start::Continued(mut position) | Start::Fresh(mut position)) =

@@ -12,7 +12,7 @@ use tercet_common::value::json::Text;
 use crate::Corpus;
 use crate::store::VALUE_BYTES_MAX;
 
-/// `P` is the path, and `V` the value.
+/// The commands that are run on each document. `P` stands for the path, and `V` for the value.
 const COMMANDS: [&str; 12] = [
     "json.get k indent . newline , P",
     "json.resp k P",

@@ -12,7 +12,8 @@ use tercet_common::value::json::{Child, Json, Kind, Text};
 use tercet_common::value::{Bloom, Field, Hash, List, Open, Rope, Score, Stream, StreamEntry, StreamId};
 use tercet_common::{DataType, Database, Incarnation, Key, UnixMillis, Value};
 
-/// A sparse string may really be this long, but reading it would only measure the allocator.
+/// The length in bytes above which a string is not read. A sparse string may really be longer, but reading it would
+/// only measure the allocator.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Clone)]
@@ -95,7 +96,7 @@ pub(super) fn fuzz(input: &[u8]) {
     });
 }
 
-/// Lengths, counts and page numbers lie near the ends of pages and roots.
+/// Changes bytes near the ends of pages and roots, where lengths, counts and page numbers lie.
 #[test]
 fn changed_bytes_do_no_harm() {
     let mut random = tercet_commands::Random::new(1);

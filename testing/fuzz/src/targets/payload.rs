@@ -40,7 +40,7 @@ pub(super) fn fuzz(input: &[u8]) {
     });
 }
 
-/// The key as each type; all but one of the replies are errors.
+/// Reads the key `k` as each type. At most one of the replies can be a value, and the others are errors.
 fn read(store: &Store) -> [Reply; 8] {
     [
         "GET k",

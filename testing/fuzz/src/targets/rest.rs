@@ -76,7 +76,7 @@ impl Server {
         self.send(request)
     }
 
-    /// Any request at all.
+    /// Sends an arbitrary request to the gateway. Only one that runs commands may get a server error.
     fn any(&self, method: Method, target: &Uri, if_match: &[u8], if_none_match: &[u8], body: &[u8]) {
         let mut request = Request::new(Body::from(body.to_vec()));
         *request.method_mut() = method;

@@ -38,7 +38,7 @@ pub(super) fn expression(input: &[u8]) -> Corpus {
     Corpus::Keep
 }
 
-/// Input: a command on each line, with a space between its words.
+/// Fuzzes the search commands. The input has a command on each line, with a space between its words.
 pub(super) fn commands(input: &[u8]) -> Corpus {
     let mut server = server();
     for line in input.split(|byte| *byte == b'\n') {
