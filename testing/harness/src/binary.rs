@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::process::Command;
 
-/// Long enough for a backup of ten million keys.
+/// The time limit of one run of the binary. It is long enough for a backup of ten million keys.
 const CALL_DEADLINE: Duration = Duration::from_secs(900);
 
 /// The threads of each part in tests. On a machine with two cores the default is one, which hides races.
@@ -16,7 +16,8 @@ pub const TEST_THREADS: u16 = 4;
 #[derive(Clone, Debug)]
 pub struct Binary {
     path: PathBuf,
-    /// `None` leaves threads and writers at their defaults, which depend on the machine.
+    /// The number of threads of each part. `None` leaves threads and writers at their defaults, which depend on the
+    /// machine.
     threads: Option<u16>,
 }
 

@@ -11,18 +11,19 @@ use nix::errno::Errno;
 
 const ROOT: &str = "/sys/fs/cgroup";
 const MEMBERS: &str = "cgroup.procs";
-/// A process that is exiting can be neither moved nor left behind.
+/// How often the removal of a cgroup is tried. It may fail at first, because a process that is exiting can be neither
+/// moved nor left behind.
 const REMOVAL_ATTEMPTS: usize = 100;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(50);
 
 /// The name of a cgroup's file, and what to write there.
 pub type Limit = (&'static str, String);
 
-/// Dropping it lets the processes out and removes the cgroup.
+/// A cgroup that this process has created. Dropping it lets its processes out and removes it.
 pub struct Cgroup(PathBuf);
 
 impl Cgroup {
-    /// Sets the limits `v1` if this machine has `v1_controller`, and `v2` otherwise.
+    /// Creates a cgroup with the limits `v1` if this machine has `v1_controller`, and with `v2` otherwise.
     pub fn create(v1_controller: &str, v1: &[Limit], v2: &[Limit]) -> anyhow::Result<Self> {
         static CREATED: AtomicUsize = AtomicUsize::new(0);
         let controller = Path::new(ROOT).join(v1_controller);

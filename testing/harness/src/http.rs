@@ -1,6 +1,6 @@
 //! Plain HTTP to the parts of a cluster.
 
-/// For a client that goes to parts on this machine, without a proxy.
+/// Returns the builder of an HTTP client for parts on this machine, which bypasses proxies.
 pub fn builder() -> reqwest::ClientBuilder {
     // When built together with crates that use TLS, even a plain HTTP client needs a TLS provider.
     // An error means that one is installed already.

@@ -16,12 +16,12 @@ pub struct Layout(pub Vec<Frontend>);
 #[derive(Clone, Debug, Deserialize)]
 pub struct Frontend {
     pub name: String,
-    /// Where Redis clients connect.
+    /// The address at which Redis clients connect to this frontend.
     pub address: SocketAddr,
     pub incarnation: String,
     ready: bool,
     pub active: bool,
-    /// Empty unless the cluster has several.
+    /// The shards of this frontend. The list is empty unless the cluster has several.
     #[serde(default)]
     shards: Vec<Shard>,
 }
@@ -34,7 +34,7 @@ struct Shard {
 }
 
 impl Frontend {
-    /// The slots of each shard that it serves.
+    /// Returns the slots of each shard that this frontend serves.
     fn served(&self) -> Vec<RangeInclusive<u16>> {
         let only = (self.active && self.shards.is_empty()).then_some(0..=SLOTS - 1);
         let served = self.shards.iter().filter(|shard| shard.served);
@@ -51,7 +51,7 @@ impl Layout {
         (shards.iter().map(|(slots, _)| slots.len()).sum::<usize>() == usize::from(SLOTS)).then_some(shards)
     }
 
-    /// Whether so many shards are served by so many ready frontends, and each has its share.
+    /// Whether `shards` shards are served by `frontends` ready frontends, and each has its even share.
     pub fn is_even(&self, shards: usize, frontends: usize) -> bool {
         let share = shards / frontends..=shards.div_ceil(frontends);
         self.shards().is_some_and(|served| served.len() == shards)

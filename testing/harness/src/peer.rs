@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::resp::{Decoder, Reply, encode};
 
-/// A reply that takes longer means that the server hangs.
+/// How long to wait for a reply before the server is taken to hang.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One connection.
+/// A blocking RESP connection to a server.
 pub struct Peer {
     stream: BufReader<TcpStream>,
     decoder: Decoder,

@@ -5,10 +5,11 @@ use std::net::{SocketAddr, TcpListener};
 use anyhow::Context;
 use rand::RngExt;
 
-/// Below the range that outgoing connections take, so that the port is still free when a part
-/// starts again.
+/// The range in which single free ports are sought. It lies below the range that outgoing connections take, so that a
+/// port is still free when a part starts again.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
-/// Likewise, and above those that `tercet up` chooses for its parts.
+/// The range in which consecutive free ports are sought. It lies below the range that outgoing connections take, and
+/// above the ports that `tercet up` chooses for its parts.
 const ROWS: std::ops::Range<u16> = 32_001..32_768;
 const ATTEMPTS: usize = 100;
 

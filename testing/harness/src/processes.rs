@@ -57,7 +57,7 @@ pub fn program(pid: i32) -> Option<PathBuf> {
     std::fs::read_link(format!("/proc/{pid}/exe")).ok()
 }
 
-/// Which of these processes has the IPv4 connection from port `from` to port `to`.
+/// Returns the one of `pids` that has the IPv4 connection from port `from` to port `to`.
 pub fn caller(pids: &[i32], from: u16, to: u16) -> Option<i32> {
     let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;

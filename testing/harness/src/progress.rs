@@ -12,7 +12,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// For a run of about so many seconds.
+    /// Creates the progress display for a run of about `seconds` seconds.
     pub fn new(seconds: u64) -> Self {
         let bar = ProgressBar::with_draw_target(Some(seconds), ProgressDrawTarget::stderr());
         let style =

@@ -27,7 +27,8 @@ impl Redis {
         Self::start_in(&std::env::temp_dir(), flags)
     }
 
-    /// The same, with its files in a new directory under `within`.
+    /// Starts the redis-server on `PATH`, with its files in a new directory under `within`. It saves nothing unless
+    /// `flags` say so.
     pub fn start_in(within: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         Self::launch(
             tempfile::tempdir_in(within)?,

@@ -9,7 +9,7 @@ use crate::layout::Layout;
 #[derive(Clone, Debug, Deserialize)]
 pub struct Status {
     ready: bool,
-    /// Every failover and every change of the ring raises it.
+    /// The number of the ring configuration. Every failover and every change of the ring raises it.
     pub epoch: u64,
     workers: Vec<Worker>,
     partitions: Partitions,
@@ -32,7 +32,7 @@ struct Worker {
     health: String,
     breaker: String,
     role: String,
-    /// How many partitions it is a replica of.
+    /// The number of partitions of which this worker is a replica.
     partitions: usize,
 }
 
@@ -50,7 +50,8 @@ struct Ring {
 }
 
 impl Status {
-    /// Every partition has all its replicas, and none is on the move. Workers outside the ring do not count.
+    /// Whether the cluster is ready, every partition has all its replicas, and none is moving. Workers outside the ring
+    /// do not count.
     pub fn is_replicated(&self) -> bool {
         self.ready && self.partitions.under_replicated == 0 && !self.is_changing()
     }

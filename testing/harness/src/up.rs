@@ -24,7 +24,7 @@ const START_DEADLINE: Duration = Duration::from_secs(120);
 const SHARE_DEADLINE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(20);
 const STATUS_POLL: Duration = Duration::from_millis(200);
-/// Long enough for each PostgreSQL to write its final checkpoint.
+/// How long `tercet up` may take to end. It is long enough for each PostgreSQL to write its final checkpoint.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
 /// A part, as `tercet node list --json` shows it.
@@ -32,9 +32,9 @@ const STOP_DEADLINE: Duration = Duration::from_secs(60);
 pub struct Part {
     pub id: String,
     pub kind: String,
-    /// `None`: it does not run.
+    /// The part's process id, or `None` if it does not run.
     pub pid: Option<i32>,
-    /// For a database, its socket directory.
+    /// The part's address. For a database, it is the directory of its socket.
     pub address: String,
     pub state: String,
     pub log: PathBuf,
@@ -47,7 +47,8 @@ pub struct Up {
     ready: Ready,
     /// Variables for [`Self::start_again`].
     pub env: Vec<(String, String)>,
-    /// If set, dropping the cluster kills its processes and removes this directory.
+    /// The cluster's temporary directory, if it owns one. Dropping the cluster then kills its processes and removes the
+    /// directory.
     pub own_dir: Option<tempfile::TempDir>,
 }
 
@@ -106,7 +107,7 @@ impl Up {
         Ok(())
     }
 
-    /// Starts it again after [`Self::cut_power`], over what data there is, at the same addresses.
+    /// Starts the cluster again after [`Self::cut_power`], with its remaining data and at the same addresses.
     pub async fn start_again(&mut self, frontends: usize) -> anyhow::Result<()> {
         let ports = [self.resp().port(), self.rest().port()];
         let mut command = command(&self.binary, &[&format!("--frontends={frontends}")], ports, self.dir());
@@ -137,7 +138,7 @@ impl Up {
         self.binary.call(&[args, &["--data-dir", &self.dir().to_string_lossy()]].concat()).await
     }
 
-    /// The same, whatever its exit status.
+    /// Runs `tercet` with these arguments against this cluster, and returns its output whatever its exit status.
     pub async fn output(&self, args: &[&str]) -> anyhow::Result<Output> {
         self.binary.output(&[args, &["--data-dir", &self.dir().to_string_lossy()]].concat()).await
     }
@@ -161,8 +162,8 @@ impl Up {
         serde_json::from_str(&text).context("reading tercet node list --json")
     }
 
-    /// Waits until so many frontends are ready, and each has its share of so many shards. One that
-    /// keeps failing gets none for about a minute.
+    /// Waits until `frontends` frontends are ready, and each has its share of `shards` shards. One that keeps failing
+    /// gets none for about a minute.
     pub async fn even_layout(&self, shards: usize, frontends: usize) -> anyhow::Result<Layout> {
         until(SHARE_DEADLINE, STATUS_POLL, async || {
             let layout = self.status().await?.frontends;
@@ -246,7 +247,7 @@ async fn launch(mut command: Command) -> anyhow::Result<(KillOnDrop, Ready)> {
     }
 }
 
-/// `ready in=… resp=IP:PORT rest=IP:PORT data-dir=…`
+/// Parses the line `ready in=… resp=IP:PORT rest=IP:PORT data-dir=…` that `tercet up` prints.
 fn ready_line(line: &str) -> Option<Ready> {
     let (fields, dir) = line.strip_prefix("ready in=")?.split_once(" data-dir=")?;
     let field = |name: &str| fields.split(' ').find_map(|field| field.strip_prefix(name)?.parse().ok());
