@@ -12,7 +12,8 @@ pub const SECOND: Time = 1_000 * MILLISECOND;
 /// Events with the same time run in the order in which they were scheduled.
 pub struct Agenda<E> {
     order: BinaryHeap<Reverse<(Time, u64, usize)>>,
-    /// Stored outside the heap, so that large events are not moved around.
+    /// The scheduled events, at the indexes that the heap refers to. They are stored outside it, so that large events
+    /// are not moved around.
     events: Vec<Option<E>>,
     free: Vec<usize>,
     planned: u64,

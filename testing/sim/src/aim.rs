@@ -16,7 +16,7 @@ use crate::agenda::Time;
 use crate::plan::Fault;
 use crate::world::{Event, World};
 
-/// Aimed faults of one schedule. Without a limit, one that is aimed at recovery would never end.
+/// The most aimed faults in one schedule. Without a limit, a fault that is aimed at recovery would repeat forever.
 const STRIKES_MAX: u32 = 8;
 
 /// A fault that strikes in `percent` of the times that a branch is reached.
@@ -34,20 +34,20 @@ pub type Reached = BTreeMap<Branch, u64>;
 pub(crate) struct Aiming {
     pub reached: Reached,
     strikes: u32,
-    /// For each of the next active frontends, a worker that it does not use.
+    /// One worker for each of the next active frontends, in order, which that frontend suspects and so does not use.
     unheard: VecDeque<usize>,
-    /// A fault that strikes once so many more operations of clients have ended.
+    /// A follow-up fault, with the number of client operations that must still end before it strikes.
     sequel: Option<(u64, Fault)>,
 }
 
-/// A frontend's puts to this partition reach only the `keeper`.
+/// A staged in-doubt write: one frontend's puts to `partition` reach only the worker `keeper`.
 #[derive(Clone, Copy)]
 pub(crate) struct InDoubtWrite {
     partition: PartitionId,
     keeper: usize,
-    /// Another replica.
+    /// A replica of the partition other than `keeper`.
     other: usize,
-    /// `None` until the first put.
+    /// The time until which puts are held back. It is `None` until the first put is sent.
     ends_at: Option<Time>,
 }
 
@@ -80,7 +80,7 @@ impl World {
         self.agenda.plan(self.now + delay, Event::Strike(fault));
     }
 
-    /// The frontend with the latest claim, or the tenure of any shard.
+    /// Returns the frontend with the latest claim or, with shards, a random running tenure.
     pub(crate) fn active(&mut self) -> Option<usize> {
         let formed = (0..self.frontends.len()).filter(|nth| self.frontends[*nth].core.is_some());
         if self.plan.has_shards() {
@@ -90,13 +90,13 @@ impl World {
         formed.max_by_key(|nth| self.frontends[*nth].number())
     }
 
-    /// A frontend's first partition, which has its log, and its last one.
+    /// Returns the indexes of a frontend's first partition, which holds its log, and of its last one.
     fn ends(&self, nth: usize) -> [usize; 2] {
         let own = self.frontends[nth].partitions();
         [own.first.index(), own.last.index().min(self.plan.partitions - 1)]
     }
 
-    /// The replicas of a partition as a frontend knows them, from a random one on.
+    /// Returns the replicas of a partition as frontend `nth` knows them, rotated to start at a random one.
     fn replicas_at(&mut self, nth: usize, partition: usize) -> Vec<usize> {
         let groups = self.frontends[nth].configuration.iter().map(|known| &known.groups[partition]);
         let mut replicas: Vec<_> =
@@ -172,7 +172,8 @@ impl World {
         }
     }
 
-    /// After a fault, the next one is likely to come as soon as clients have built on its effects.
+    /// Usually plans `fault` as a follow-up within the next few client operations, when clients have just built on the
+    /// effects of the previous fault.
     fn follow_with(&mut self, fault: Fault) {
         self.aiming.sequel = Some((self.random.below(4), fault)).filter(|_| self.random.percent(80));
     }

@@ -16,16 +16,18 @@ use crate::random::Random;
 use crate::world::World;
 
 pub(crate) struct Archive {
-    /// Its own, so that schedules without an archive do not depend on it.
+    /// The archive's own random stream, so that it does not change the draws of schedules without an archive.
     random: Random,
     position: Position,
-    /// There are no bases, so a key is known only from its first whole value after a gap.
+    /// The content of each key according to the archive. There are no base backups, so after a gap a key is known only
+    /// from its next whole value on.
     known: BTreeMap<Key, Content>,
     has_untapped_tenures: bool,
 }
 
 impl Archive {
-    /// Exits and bare flush ballots go past the log. A frontend with an archive makes neither.
+    /// Decides whether a schedule has an archive, and creates it. Schedules with exits or bare flush ballots get none:
+    /// those bypass the log, and a frontend with an archive makes neither.
     pub(crate) fn draw(seed: u64, plan: &Plan) -> Option<Self> {
         let mut random = Random::new(!seed);
         let fits =
@@ -53,7 +55,8 @@ pub(crate) fn submit(transactions: &mut Transactions, is_tapped: bool, core: &mu
     }
 }
 
-/// Ignores the order of a hash's fields, which edits can change when they are replayed twice.
+/// Whether two contents hold the same value. The order of a hash's fields is ignored, because edits can change it when
+/// they are replayed twice.
 fn is_same_value(one: &Content, other: &Content) -> bool {
     let decoded = |content: &Content| match content {
         Content::Value { data_type, data, expires_at } => {
@@ -65,7 +68,8 @@ fn is_same_value(one: &Content, other: &Content) -> bool {
 }
 
 impl World {
-    /// The highest version on any disk, encoded whole. `None` if it has a body.
+    /// Returns the highest version of a key on its replicas' disks, encoded whole. Returns `None` if the value has a
+    /// separate body or cannot be read.
     fn on_disks(&self, key: &Key) -> Option<Content> {
         let group = &self.newest()?.groups[key.partition().index()];
         let peek = |worker| self.workers[usize::from(worker)].disk.peek(key.partition(), key.hash()).row;
@@ -78,7 +82,7 @@ impl World {
             .ok()
     }
 
-    /// Moves a frontend's durable batches to the archive, with this chance. Returns whether it did.
+    /// Moves a frontend's durable batches to the archive, with a chance of `percent` percent. Returns whether it did.
     pub(crate) fn ship(&mut self, nth: usize, percent: u64) -> bool {
         let Some(mut archive) = self.archive.take_if(|archive| archive.random.percent(percent)) else {
             return false;
@@ -130,7 +134,8 @@ impl World {
         }
     }
 
-    /// The replicas must be equal, and the log empty.
+    /// Checks that the archive holds the same values as the replicas. Call it only once the replicas are equal and the
+    /// log is empty.
     pub(crate) fn check_archive(&mut self) {
         if !self.active().is_some_and(|nth| self.ship(nth, 100)) {
             return;

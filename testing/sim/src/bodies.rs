@@ -131,7 +131,8 @@ impl World {
         Ok(())
     }
 
-    /// The rows on a worker's disk have the bytes that their frontend wrote. With damage, that is checked only at the end.
+    /// Checks that the large rows on a worker's disk have the bytes that their frontend wrote. In schedules with
+    /// damage, that is checked only at the end.
     pub(crate) fn check_bodies(&mut self, worker: usize) {
         if !self.answers.has_bodies() || self.plan.victims.is_some() {
             return;
@@ -143,7 +144,7 @@ impl World {
         }
     }
 
-    /// A worker that holds this version serves its bytes, whichever replica the row came from.
+    /// Checks that a worker which holds `row` serves the right bytes for it, whichever replica the row came from.
     pub(crate) fn check_serves(&mut self, worker: usize, row: &Row) {
         let (Some(body), Some(store)) = (row.content.body(), self.workers[worker].store()) else { return };
         let served = read(store, &row.key, body);

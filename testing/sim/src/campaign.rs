@@ -1,4 +1,4 @@
-//! Many schedules on all cores.
+//! Runs the schedules of many seeds in parallel, and sums up their results.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,20 +12,20 @@ use crate::plan::Kind;
 use crate::schedule::{Report, run};
 use crate::shards::milestones::{Milestone, Passed};
 
-/// Seeds that a thread takes at once.
+/// The number of seeds that a thread takes at once.
 const SHARE: u64 = 64;
 
-/// The runs to perform.
+/// A range of seeds to simulate, with the limits that end the run early.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
     pub from: u64,
     pub seeds: u64,
-    /// Skips the seeds of other kinds.
+    /// If set, only seeds of this kind are run.
     pub kind: Option<Kind>,
-    /// Ends early after this long.
+    /// The real time after which the campaign ends early.
     pub time: Option<Duration>,
     pub threads: usize,
-    /// Ends early after so many violations.
+    /// The number of violations after which the campaign ends early.
     pub violations_max: usize,
 }
 
@@ -81,7 +81,8 @@ pub fn run_caught(seed: u64) -> Report {
 }
 
 impl Campaign {
-    /// Runs it. `begin` is called on each thread first; `tell` now and then with what has been run.
+    /// Runs the campaign and returns its totals. Each thread calls `begin` first, and `tell` is called periodically
+    /// with the totals so far.
     pub fn run(self, begin: impl Fn() + Sync, mut tell: impl FnMut(&Totals)) -> Totals {
         let began = Instant::now();
         let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));

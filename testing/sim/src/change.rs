@@ -29,7 +29,7 @@ use crate::tasks::Job;
 use crate::worker::Worker;
 use crate::world::{Event, World};
 
-/// Copies that may fail before the change is given up.
+/// The number of partition copies that may fail before a ring change is aborted.
 const COPIES_MAX: u32 = 6;
 /// The chance, in percent, that a check of a joint configuration aborts it for no reason.
 const WHIMS: u64 = 2;
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// Whether no change is needed: no partition is moving or has a replica whose data is lost.
+    /// Whether the ring needs no repair: no partition is moving, and none has a replica whose data is lost.
     pub(crate) fn is_whole(&self, configuration: &Configuration) -> bool {
         let lost = |worker: &&Worker| worker.is_gone || worker.set_back.is_some();
         let mut lost = self.workers.iter().filter(lost);
@@ -208,7 +208,8 @@ impl World {
         sightings
     }
 
-    /// Any table that may come next, at random.
+    /// Draws a random valid successor of the configuration, for schedules that do not use the real planner. Returns
+    /// `None` if there is nothing to change.
     fn next_by_hand(&mut self, nth: usize, configuration: &Configuration) -> Option<RingConfig> {
         let (partitions, copied) = (self.plan.partitions, self.copies_known(nth));
         let change_request = self.frontends[nth].driver.change_request.take().filter(|_| !self.calm);

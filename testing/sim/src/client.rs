@@ -11,7 +11,7 @@ use crate::agenda::{MILLISECOND, Time};
 use crate::model::{Answer, Command};
 use crate::values::Values;
 
-/// The true time of day at which schedules begin.
+/// The true Unix time at which every schedule begins, in milliseconds.
 const BEGAN: i64 = 1_700_000_000_000;
 
 /// The time on a clock that is `skew` milliseconds ahead.
@@ -39,7 +39,7 @@ pub(crate) struct ClientReply {
     pub version: Option<(Ballot, VectorClock)>,
 }
 
-/// Collects answers. Clones share their state.
+/// A shared collector for the answers to clients' operations. Clones use the same state.
 #[derive(Clone)]
 pub(crate) struct Answers(Arc<Mutex<State>>);
 
@@ -84,7 +84,7 @@ impl Answers {
         !self.state().bodies.is_empty()
     }
 
-    /// The number that a row holds or names.
+    /// Returns the model's number for the value of a row, looking up its body if the value is large.
     fn number(&self, row: &Row) -> Option<u128> {
         let State { values, bodies, .. } = &*self.state();
         match row.content.body() {

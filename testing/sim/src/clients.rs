@@ -12,7 +12,7 @@ use crate::model::{Answer, Command};
 use crate::values::TORN;
 use crate::world::{Event, World};
 
-/// A key with this many uncertain writes gets only reads.
+/// The number of uncertain writes after which a key gets only reads.
 const UNCERTAIN_MAX: usize = 6;
 
 impl World {
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// A key that sees only INCR and GET, and no flush.
+    /// Whether this key is the schedule's counter, which sees only INCR and GET, and no flush.
     pub(crate) fn is_counter(&self, key: usize) -> bool {
         key == 0 && self.plan.counter
     }
@@ -162,7 +162,7 @@ impl World {
         operation
     }
 
-    /// A frontend has answered.
+    /// Records the outcome of an operation that a frontend has answered.
     pub(crate) fn conclude(&mut self, Ended { operation, result }: Ended) {
         let Issued { command, key, purpose, .. } = self.record.issued[operation].clone();
         self.trace.say(self.now, || {
@@ -217,7 +217,7 @@ impl World {
         self.agenda.plan(at, Event::Client(client));
     }
 
-    /// Acknowledged means durable at a majority: this version, or one above it.
+    /// Checks that an acknowledged version, or a higher one, is durable at a majority of the key's replicas.
     fn check_durable(&mut self, operation: usize, key: usize, ballot: tercet_common::Ballot, answer: Answer) {
         let sim_key = &self.keys[key];
         // As the frontend sees it: there may be a newer configuration, of which it has not heard.

@@ -16,7 +16,8 @@ use crate::world::{Event, World};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Victims {
-    /// One worker for all keys. It may also lose its promises, and have holes as wide as a partition.
+    /// The same worker is the victim for all keys. It may also lose its promises, and have holes as wide as a
+    /// partition.
     One(usize),
     ByKey,
 }
@@ -36,7 +37,7 @@ impl Plan {
     }
 }
 
-/// The same bytes with one bit changed.
+/// Returns a copy of `bytes` with one random bit flipped. Empty input is treated as one zero byte.
 fn flipped(bytes: &Bytes, random: &mut Random) -> Bytes {
     let mut bytes = if bytes.is_empty() { vec![0] } else { bytes.to_vec() };
     let at = random.index(bytes.len());
@@ -130,7 +131,8 @@ impl World {
         self.workers[worker].replica().into_iter().for_each(|replica| replica.dropped(&[]));
     }
 
-    /// A worker that is down finds its promises damaged, and goes on with its rows in the slot `successor`.
+    /// Damages the promises on the disk of a stopped worker, which then restarts with its rows as a new member in the
+    /// slot `successor`.
     pub(crate) fn damage_promises(&mut self, slot: usize, successor: usize) {
         let (name, partitions) = (self.workers[successor].voter.uuid.clone(), self.plan.partitions);
         let Ok([old, new]) = self.workers.get_disjoint_mut([slot, successor]) else { return };
@@ -155,7 +157,8 @@ impl World {
         }
     }
 
-    /// In some schedules, the clients' rows end as a release before 0.4 would have stored them, with one wrong copy of each.
+    /// Rewrites the clients' rows, in one schedule of five, as a release before 0.4 would have stored them, and
+    /// corrupts one copy of each.
     pub(crate) fn meet_unchecked_rows(&mut self) {
         let Some(configuration) = self.newest().filter(|_| self.random.percent(20)) else { return };
         for key in self.keys.clone() {

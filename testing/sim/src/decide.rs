@@ -329,7 +329,7 @@ impl World {
         self.agenda.plan(self.now + self.plan.pulse, Event::Pulse { frontend: nth, life });
     }
 
-    /// A worker has opened its data, and tells everyone.
+    /// Schedules a heartbeat to every frontend from a worker that has just opened its data.
     pub(crate) fn opened(&mut self, worker: usize) {
         for frontend in 0..self.plan.frontends {
             let life = self.frontends[frontend].life;

@@ -26,25 +26,25 @@ pub(crate) enum ChangeRequest {
 #[derive(Clone, Debug)]
 pub(crate) struct Deciding {
     pub next: Arc<RingConfig>,
-    /// Partitions whose puts are held meanwhile.
+    /// The partitions whose puts are held back while the proposal is open.
     pub held: Vec<usize>,
     /// When the proposal is withdrawn.
     pub until: Time,
 }
 
-/// Each frontend incarnation has its own.
+/// The state with which one incarnation of a frontend drives ring changes.
 #[derive(Default)]
 pub(crate) struct Driver {
     pub change_request: Option<ChangeRequest>,
     pub deciding: Option<Deciding>,
-    /// The copies that have succeeded, and those still running, in the current configuration.
+    /// The partition copies that have succeeded in the current configuration.
     pub copied: BTreeSet<CopyName>,
     pub running: BTreeSet<CopyName>,
     /// How many copies failed or could not start.
     pub failed: u32,
     /// When the driver runs next.
     pub look_at: Option<Time>,
-    /// Whether its last run found nothing to do.
+    /// Whether the driver's last run found nothing to do.
     pub rests: bool,
     /// The production planner.
     pub planner: Planner,

@@ -16,7 +16,7 @@ use crate::model::Command;
 use crate::tenure::{Mail, Mailbox};
 use crate::world::{Event, World};
 
-/// An exit under way.
+/// The progress of a frontend that is taking a key out of the log with exit markers, as release 0.1 did.
 struct Exit {
     frontend: usize,
     mailbox: Mailbox,
@@ -62,7 +62,7 @@ impl World {
         self.continue_exit(Exit { frontend: nth, mailbox, key, tenure, version, puts: 0 }, Ballot::ZERO);
     }
 
-    /// The number under which the head of the log knows a frontend.
+    /// Returns the tenure number in the newest log head that frontend `nth` has written to any disk.
     fn stored_tenure(&self, nth: usize) -> Option<u64> {
         let hash = Names::UNSHARDED.head().hash();
         let heads =

@@ -77,7 +77,8 @@ impl World {
         self.workers[worker].disk_full = full;
     }
 
-    /// Commits that lost their connection may still land until the database is reopened.
+    /// Schedules the late landing of commits that lost their connection. Such commits may still land until the database
+    /// is reopened.
     fn plan_orphans(&mut self, worker: usize, lasts: Time) {
         let at = self.now + self.random.below(2 * lasts);
         self.agenda.plan(at, Event::LandOrphans(worker));
@@ -136,7 +137,8 @@ impl World {
         self.agenda.plan(until, Event::LinkUp { frontend, life, worker });
     }
 
-    /// Acts like an open breaker: requests in flight continue, and no new ones are sent.
+    /// Makes a frontend suspect a worker until `until`, like an open breaker: requests in flight continue, and no new
+    /// ones are sent.
     pub(crate) fn suspect(&mut self, frontend: usize, worker: usize, until: Time) {
         self.frontends[frontend].links[worker].suspected_until = until;
         self.look_at_peers(frontend);

@@ -26,7 +26,7 @@ use crate::tenure::Tenure;
 /// The stream between a frontend and a worker, as the frontend sees it.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Link {
-    /// Changes when the stream breaks. Requests of earlier generations get no answer.
+    /// A number that changes whenever the stream breaks. Requests of earlier generations get no answer.
     pub generation: u32,
     pub up: bool,
     /// Whether the worker may get data requests: the link is up, and it is a member with intact
@@ -43,40 +43,41 @@ pub(crate) struct Link {
 }
 
 pub(crate) struct Frontend {
-    /// Its own index, or that of its host if it is a shard's tenure: see [`crate::shards`].
+    /// The index of the process that this frontend runs in: its own, or that of its host if it is a shard's tenure. See
+    /// [`crate::shards`].
     pub process: usize,
     pub host: Option<Host>,
     pub held: Option<Held>,
-    /// The process handles no event until then.
+    /// The time until which the process is paused and handles no event.
     pub paused_until: Time,
-    /// The process acts on no new configuration until then.
+    /// The time until which the process acts on no new configuration.
     pub unaware_until: Time,
-    /// Present while the process runs.
+    /// The frontend's ring manager, which exists while the process runs.
     pub ring_manager: Option<RingManager>,
-    /// Present once the frontend knows that the cluster has formed.
+    /// The frontend's coordinator core, which exists once the frontend knows that the cluster has formed.
     pub core: Option<Core>,
     pub pager: Option<Arc<Pager>>,
     pub tenure: Option<Tenure>,
     pub in_doubt: Option<InDoubtWrite>,
-    /// The configuration whose successor it has claimed last.
+    /// The epoch of the configuration on top of which this frontend made its latest claim.
     pub claimed: Option<Epoch>,
     pub incarnation: Incarnation,
-    /// When this life began.
+    /// The time at which the frontend's current incarnation started.
     pub began: Time,
     /// Counts the incarnations of this frontend.
     pub life: u64,
-    /// How far its clock is ahead, in milliseconds.
+    /// How far this frontend's wall clock is ahead of the true time, in milliseconds.
     pub skew: i64,
-    /// When the next tick is on the agenda.
+    /// The time of the core's next tick, if one is on the agenda.
     pub tick_at: Option<Time>,
-    /// When its ring manager runs next.
+    /// The time at which the frontend's ring manager is scheduled to run next.
     pub attend_at: Option<Time>,
     pub driver: Driver,
     pub links: Vec<Link>,
     pub missed_keys: BTreeSet<(WorkerIx, Key)>,
     pub missed_flushes: BTreeMap<(WorkerIx, PartitionId), (Ballot, VectorClock)>,
     pub repair_planned: bool,
-    /// The configuration in force, as far as it knows.
+    /// The configuration in force, as far as this frontend knows.
     pub(crate) configuration: Option<Arc<Configuration>>,
     pub tasks: Tasks,
 }
@@ -160,7 +161,7 @@ impl Frontend {
         self.partitions().has(partition)
     }
 
-    /// Whether it is a shard's tenure that does no more background work.
+    /// Whether this frontend is a shard's tenure that has ended, and so does no more background work.
     pub(crate) fn has_ended(&self) -> bool {
         self.held.as_ref().is_some_and(Held::has_ended)
     }
@@ -186,7 +187,7 @@ impl Frontend {
         }
     }
 
-    /// The number of its current configuration, or 0.
+    /// Returns the number of this frontend's current configuration, or 0 if it has none.
     pub(crate) fn number(&self) -> u64 {
         self.configuration.as_ref().map_or(0, |held| held.number())
     }

@@ -13,13 +13,13 @@ use crate::model::{Answer, Command};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     Client(usize),
-    /// Belongs to the transaction of the operation before it.
+    /// The operation is a further command of the transaction that the previous operation belongs to.
     Part,
     /// The first command of a transaction that is sent behind another, without waiting for its answer.
     Pipelined,
     /// The repair queue reads a key that this worker missed.
     Repair(WorkerIx),
-    /// After all trouble has ended, everything must be answered.
+    /// The operation is issued after all faults have ended, and must be answered.
     Final,
 }
 
@@ -28,13 +28,13 @@ pub(crate) enum Purpose {
 pub(crate) struct Issued {
     pub purpose: Purpose,
     pub frontend: usize,
-    /// The frontend's life.
+    /// The incarnation of the frontend that took the operation, as counted by its `life`.
     pub life: u64,
-    /// For a flush, any key of its partition.
+    /// The index of the operation's key. For a flush, it is any key of the flushed partition.
     pub key: usize,
     pub command: Command,
     pub called: Time,
-    /// `None` while it is under way.
+    /// How the operation ended, or `None` while it is under way.
     pub outcome: Option<Outcome<Answer>>,
 }
 
@@ -76,7 +76,7 @@ impl Record {
         before.is_none()
     }
 
-    /// Writes of a key that may yet take effect.
+    /// Counts the operations selected by `concerns` whose outcome is uncertain, so that they may yet take effect.
     pub(crate) fn uncertain(&self, concerns: impl Fn(&Issued) -> bool) -> usize {
         let open = |o: &&Issued| matches!(o.outcome, Some(Outcome::Uncertain)) && concerns(o);
         self.issued.iter().filter(open).count()

@@ -93,7 +93,8 @@ impl World {
         }
     }
 
-    /// acked ≤ counter ≤ acked + uncertain, and no number is made twice.
+    /// Checks that a counter's final value lies between the number of acknowledged INCRs and that plus the uncertain
+    /// ones, and that no two INCRs returned the same number.
     fn check_counter(&mut self, key: usize, history: &[Operation<Command, Answer>]) {
         let mut made: BTreeMap<u128, u32> = BTreeMap::new();
         let (mut uncertain, mut last) = (0, 0);
@@ -117,7 +118,8 @@ impl World {
     }
 }
 
-/// Replicas may keep the same body in files of different names.
+/// Returns the row with the file name of its body normalised, so that rows can be compared. Replicas may keep the same
+/// body in files of different names.
 fn without_file(mut row: Row) -> Row {
     if let Content::Large { body, .. } = &mut row.content {
         body.root = body.id;
@@ -125,7 +127,8 @@ fn without_file(mut row: Row) -> Row {
     row
 }
 
-/// The history in the order of calls, with what the search made of it.
+/// Formats a history in the order of its calls. Each line shows the operation's place in `order`, or `??` if it is
+/// among `next`, the operations that could not be placed.
 pub(crate) fn show<C: Debug, A: Debug>(
     history: &[Operation<C, A>],
     order: &[usize],

@@ -15,7 +15,7 @@ pub(crate) struct SimKey {
     pub hash: KeyHash,
 }
 
-/// For each partition the hash tag that leads there.
+/// A hash tag for each of the first partitions, which places a key in that partition.
 static TAGS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let tag_of = |index: usize| {
         let mut tags = (0u32..).map(|n| n.to_string());
@@ -28,7 +28,7 @@ fn key(tag: &str, nth: usize) -> Key {
     Key::new(Database::ZERO, format!("{{{tag}}}{nth}")).expect("a short key")
 }
 
-/// The keys of a schedule, one partition after the other, and then the same in the next database.
+/// Returns the keys of a schedule: `count` keys spread round-robin over `partitions`, repeated for each database.
 pub(crate) fn keys(count: usize, partitions: &[usize], databases: u16) -> Vec<SimKey> {
     let sim_key = |database, nth: usize| {
         let key = key(&TAGS[partitions[nth % partitions.len()]], nth).within(database);

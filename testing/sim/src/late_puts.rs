@@ -18,7 +18,7 @@ impl Plan {
 /// A frontend's core, as its transactions see it.
 pub(crate) struct SharedCore<'a> {
     pub core: &'a mut Core,
-    /// If present, such puts wait here for a later turn.
+    /// The mailbox in which puts of logged steps wait for a later turn. Without one, they reach the core at once.
     pub late: Option<&'a Mailbox>,
 }
 

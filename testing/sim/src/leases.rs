@@ -15,14 +15,14 @@ use crate::plan::{Fault, Kind, Plan};
 use crate::random::Random;
 use crate::world::World;
 
-/// The microseconds that a clock counts in a true millisecond.
+/// The speed of a drifting clock: the microseconds that it counts in a true millisecond.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rate(u64);
 
 impl Rate {
     pub(crate) const TRUE: Self = Self(MILLISECOND);
 
-    /// The slowest is just within a tenth of the fastest.
+    /// Draws a clock speed. The slowest possible one is just within a tenth of the fastest.
     fn draw(random: &mut Random) -> Self {
         Self(*random.pick(&[950, 950, 1_000, 1_050, 1_050]))
     }
@@ -112,7 +112,9 @@ impl World {
         }
     }
 
-    /// No other frontend has taken a leased partition or its log over, and a quorum of each would make one wait.
+    /// Checks the invariant behind a frontend's read leases, and describes its violation if there is one. No other
+    /// frontend may have taken over a leased partition or its log, and a quorum of each must be ready to make a rival
+    /// wait.
     fn lease_flaw(&self, holder: &Frontend) -> Option<&'static str> {
         let (core, ring) = (holder.core.as_ref()?, holder.configuration.as_ref()?);
         let leased = PartitionId::all().take(self.plan.partitions).filter(|id| core.is_leased(*id));

@@ -48,7 +48,8 @@ impl World {
         });
     }
 
-    /// A worker's disk is lost.
+    /// Crashes a worker and makes it lose its data, if the assumptions of this module allow that. Its disk is emptied
+    /// or set back to a backup or, in a schedule with damage, loses its promises.
     pub(crate) fn lose_disk(&mut self, slot: usize, until: Time) {
         // Beside another worker's damage, it would be a second lost copy.
         let slot = match self.plan.victims {
@@ -110,7 +111,8 @@ impl World {
         self.members(newest).into_iter().all(|other| other == slot || ring_manager.is_member(other))
     }
 
-    /// Whether a frontend may die.
+    /// Whether frontend `nth` may crash. While a member's disk is lost, some other frontend that has verified the
+    /// remaining workers must stay alive.
     pub(crate) fn can_spare(&self, nth: usize) -> bool {
         let Some(newest) = self.newest() else { return true };
         let lost = self

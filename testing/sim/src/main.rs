@@ -9,11 +9,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tercet_common::mutants::{self, Mutant};
 use tercet_sim::{Campaign, Kind, Report, Totals, Trace, run_traced};
 
-/// Between two lines of progress where there is no terminal.
+/// The interval between two lines of progress when the output is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
-/// Stop after this many violations, which is enough to debug.
+/// The number of violations after which a run stops. That many are enough to debug.
 const VIOLATIONS_MAX: usize = 10;
-/// A run of this many schedules of all kinds has to reach every rare branch, and one with shards every milestone.
+/// The number of schedules from which a run must show full coverage: every rare branch if it has all kinds, and every
+/// milestone if it has shards.
 const THOROUGH_SCHEDULES: u64 = 20_000;
 
 /// Runs seeded schedules of the real coordinator and replica through a simulated network, and
@@ -53,7 +54,7 @@ struct Arguments {
     trace: Option<u64>,
 }
 
-/// Schedules spend a quarter of their time in the system's allocator otherwise.
+/// The global allocator. With the system's, schedules spend a quarter of their time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -179,7 +180,7 @@ fn line(totals: &Totals) -> String {
     )
 }
 
-/// A bar on a terminal, a line now and then elsewhere.
+/// The display of a run's progress: a bar on a terminal, and an occasional line elsewhere.
 struct Progress {
     bar: Option<ProgressBar>,
     last_line: Instant,

@@ -13,7 +13,7 @@ use crate::client::wall;
 use crate::tasks::Job;
 use crate::world::{Event, World};
 
-/// How often replicas may be compared before they are equal.
+/// The most rounds of comparison that the replicas may need to become equal after the faults.
 const COMPARISONS_MAX: u32 = 8;
 
 impl World {
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// After trouble: the replicas are compared until they are equal.
+    /// Compares or scrubs every partition, after the faults have ended, until all replicas are found equal.
     pub(crate) fn make_equal(&mut self) {
         for _ in 0..COMPARISONS_MAX {
             self.found_equal = 0;

@@ -11,7 +11,7 @@ use crate::agenda::Time;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     Get,
-    /// `expires_at`: by the clock of the frontend that took the command.
+    /// SET. `expires_at` is by the clock of the frontend that took the command.
     Set {
         value: u128,
         expires_at: Option<Time>,
@@ -29,15 +29,16 @@ pub(crate) enum Command {
     },
     /// Deletes all keys of the partition.
     Flush,
-    /// This key's part of a flush of its database, and of a swap of both databases.
+    /// This key's part of a flush of its database.
     Clear,
+    /// This key's part of a swap of both databases.
     Swap,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Done,
-    /// The previous value.
+    /// The value that the key had before the command.
     Saw(Option<u128>),
 }
 
@@ -76,7 +77,7 @@ impl Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unchanged;
 
-/// A key under frontends whose clocks differ by up to `skew`.
+/// The sequential model of one key, served by frontends whose clocks are off by up to `skew`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Register {
     pub skew: Time,

@@ -32,7 +32,7 @@ impl Stream {
 }
 
 impl World {
-    /// How long a message is on its way. Messages overtake each other.
+    /// Draws the time that a message takes. Each has its own, so messages overtake each other.
     pub(crate) fn delay(&mut self) -> Time {
         let (usual, worst) = self.plan.delay;
         if !self.calm && self.random.permille(self.plan.late) {
@@ -74,7 +74,8 @@ impl World {
         self.agenda.plan(at, Event::Request { stream, worker_life, call, request });
     }
 
-    /// A connection ends with the process that it was made to.
+    /// Delivers a request to a worker. A connection ends with the process that it was made to, so the request is valid
+    /// only for `worker_life`.
     pub(crate) fn deliver_request(
         &mut self,
         stream: Stream,

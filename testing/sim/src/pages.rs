@@ -22,7 +22,7 @@ pub(crate) struct Pages {
     /// Every page ever sent. A deposed frontend may read one that is deleted, before it finds
     /// out that it must not answer.
     pub(crate) sent: Arc<MemorySource>,
-    /// Those that a quorum has stored, and that nobody has begun to delete.
+    /// The pages that a quorum has stored, and whose deletion has not begun.
     durable: Arc<MemorySource>,
     deleted: Arc<Mutex<BTreeSet<Key>>>,
     /// Steps that have become due, each with its frontend and life.
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    /// A key's highest version, if it is chosen, can be read from the durable pages.
+    /// Checks that the highest version of each key, if it is chosen, can be read from the durable pages.
     pub(crate) fn check_roots(&mut self) {
         let Some(configuration) = self.newest() else { return };
         for key in self.keys.clone() {

@@ -32,16 +32,17 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All seeds from this one on have shards.
+    /// The first seed whose schedule has shards. All higher seeds have them too.
     pub const SHARDS_FROM: u64 = 1_000_000_000_000;
 
-    /// Added to a seed of any kind, it makes one whose schedule also damages copies.
+    /// The offset that turns a seed of any kind into one whose schedule also damages copies.
     pub const DAMAGE_FROM: u64 = Self::SHARDS_FROM / 2;
 
-    /// Likewise for read leases.
+    /// The offset that turns a seed of any kind into one whose schedule also uses read leases.
     pub const LEASES_FROM: u64 = Self::DAMAGE_FROM / 2;
 
-    /// In every second range of this many seeds, the puts of logged steps reach their core some turns late.
+    /// The length of the ranges of seeds that alternate between prompt and late puts. In every second range, the puts
+    /// of logged steps reach their core some turns late.
     pub const LATE_PUTS_FROM: u64 = 10_000;
 
     pub fn of(seed: u64) -> Self {
@@ -59,7 +60,7 @@ pub(crate) enum Fault {
     FrontendCrash,
     /// A link breaks, and both ends know.
     LinkReset,
-    /// For a while nothing gets through, in one direction, and nobody is told.
+    /// A link silently drops all messages in one direction for a while.
     OneWayCut,
     /// A frontend considers a worker dead for a while, as when its breaker opens.
     Suspicion,
@@ -83,9 +84,9 @@ pub(crate) enum Fault {
     InDoubtWrite,
     /// The active frontend loses the quorum of one partition.
     Outage,
-    /// See [`crate::exit`].
+    /// The active frontend takes a key out of the log with exit markers, as release 0.1 did. See [`crate::exit`].
     Exit,
-    /// See [`crate::slow`].
+    /// Disks pause for longer than a command's deadline. See [`crate::slow`].
     SlowDisks,
     /// An operator orders another number of shards.
     Reshard,
@@ -120,11 +121,11 @@ impl Fault {
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub workers: usize,
-    /// Workers that may come later.
+    /// The number of additional workers that may join later.
     pub spares: usize,
     pub frontends: usize,
     pub partitions: usize,
-    /// Spread over the partitions round-robin.
+    /// The number of keys, which are spread over the partitions round-robin.
     pub keys: usize,
     pub clients: usize,
     pub operations: usize,
@@ -132,16 +133,16 @@ pub(crate) struct Plan {
     pub think_time: Time,
     /// The usual and the worst message delay.
     pub delay: (Time, Time),
-    /// Per 1,000 messages.
+    /// The number of messages per 1,000 that take longer than the usual delay.
     pub late: u64,
     pub lost: u64,
     /// Duplicates per 1,000 requests other than puts.
     pub doubled: u64,
-    /// Commits of one worker under way at once.
+    /// The most commits that one worker has under way at once.
     pub writers: usize,
     /// How long a commit takes, at most.
     pub commit_time: Time,
-    /// Of 1,000 commits, those that fail or end with an unknown outcome.
+    /// The number of commits per 1,000 that fail or end with an unknown outcome.
     pub failing_commits: u64,
     pub faults: Vec<Fault>,
     pub victims: Option<Victims>,
@@ -166,11 +167,11 @@ pub(crate) struct Plan {
     pub blocks: bool,
     /// One frontend is active at a time, and it has a transaction log.
     pub transactions: bool,
-    /// The percentage of clients' turns that begin a transaction, and the most keys that it has.
+    /// The percentage of clients' turns that begin a transaction.
     pub transacts: u64,
     pub transaction_keys: usize,
     pub aims: Vec<Aim>,
-    /// The types of values, and the length of the element that makes a collection large.
+    /// The data types that new values may have.
     pub types: Vec<DataType>,
     pub padding: usize,
     pub page_sizes: Sizes,
@@ -182,7 +183,7 @@ pub(crate) struct Plan {
     pub hot_key: u64,
     /// Checkpoints come so late that most frontends leave their whole log to the next.
     pub lazy_checkpoints: bool,
-    /// See [`crate::late_puts`].
+    /// Whether the puts of logged steps reach their core some turns late. See [`crate::late_puts`].
     pub late_puts: bool,
     /// Replicas are compared, tombstones collected and journals read all the time.
     pub maintenance: bool,
@@ -197,11 +198,11 @@ pub(crate) struct Plan {
     pub pulse: Time,
     /// How long a majority of the first workers waits for the others.
     pub grace: Time,
-    /// Per worker, on the real hash ring.
+    /// The number of virtual nodes that each worker has on the real hash ring.
     pub virtual_nodes: u32,
     /// Clients go through a [`crate::gateway`].
     pub gateways: bool,
-    /// With shards, the partitions of the hash slots that have keys. Otherwise empty.
+    /// The indexes of the partitions that have keys, in a schedule with shards. It is empty otherwise.
     pub slots: Vec<usize>,
     /// The percentage of shards' tenures that end without waiting for their commands.
     pub hasty: u64,
@@ -210,7 +211,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// About the longest that a put takes without trouble.
+    /// Returns roughly the longest time that a put takes without faults.
     pub(crate) fn round_trip(&self) -> Time {
         2 * self.delay.0 + self.commit_time
     }
@@ -219,12 +220,13 @@ impl Plan {
         !self.slots.is_empty()
     }
 
-    /// Keys whose indexes differ by a multiple of this may share a transaction.
+    /// Returns the stride between keys that may share a transaction: their indexes must differ by a multiple of it.
     pub(crate) fn stride(&self) -> usize {
         self.slots.len().max(1)
     }
 
-    /// Rings change, disks are lost and tombstones are collected all the time.
+    /// Turns the plan into one about healing, in which rings change, disks are lost and tombstones are collected all
+    /// the time.
     fn heal(&mut self, random: &mut Random) {
         self.faults = vec![Fault::RingChange, Fault::RingChange, Fault::Backup, Fault::LostDisk];
         self.faults.extend([Fault::WorkerCrash].into_iter().filter(|_| random.percent(30)));
@@ -237,8 +239,7 @@ impl Plan {
         self.think_time = random.spread(5 * MILLISECOND, 60 * MILLISECOND);
     }
 
-    /// Several frontends want the ring changed all the time, each in its own way, and little else
-    /// happens.
+    /// Turns the plan into one in which several frontends keep proposing rival ring changes, and little else happens.
     fn quarrel(&mut self, random: &mut Random) {
         self.faults = vec![Fault::RingChange; 4];
         let beside = [Fault::FrontendCrash, Fault::WorkerCrash, Fault::OneWayCut, Fault::Pause];
@@ -257,7 +258,8 @@ impl Plan {
         (self.planned, self.rivals) = (random.percent(10), 100);
     }
 
-    /// Clients use several keys at once, while frontends take the cluster from each other.
+    /// Turns the plan into one about transactions, in which clients use several keys at once while frontends take the
+    /// cluster from each other.
     fn transact(&mut self, random: &mut Random) {
         (self.transactions, self.counter) = (true, false);
         // With more than three workers, the log can lose its quorum while other keys keep theirs. A
@@ -274,8 +276,8 @@ impl Plan {
         self.fault_interval = self.fault_interval.max(10 * (self.commit_time + self.delay.0));
     }
 
-    /// Frontends follow each other faster than checkpoints empty the log, over a network that is
-    /// otherwise quick. Few clients write, so that few outcomes are unknown.
+    /// Turns the plan into one about log recovery, in which frontends follow each other faster than checkpoints empty
+    /// the log, over a network that is otherwise quick. Few clients write, so that few outcomes are unknown.
     fn recover(&mut self, random: &mut Random) {
         self.faults = vec![Fault::Failover, Fault::InDoubtWrite, Fault::Outage];
         self.faults.extend(
@@ -298,8 +300,9 @@ impl Plan {
         self.types.extend([*random.pick(&[DataType::Hash, DataType::List]); 4]);
     }
 
-    /// Values are small lists, because the runner would move work on pages to other threads. Some
-    /// schedules are slow enough for a flushed database to be emptied and used again.
+    /// Turns the plan into one whose clients flush, swap and block through the real runner. Values are small lists,
+    /// because the runner would move work on pages to other threads. Some schedules are slow enough for a flushed
+    /// database to be emptied and used again.
     fn use_databases(&mut self, random: &mut Random) {
         self.gateways = true;
         self.faults.retain(|fault| *fault != Fault::Exit);
@@ -312,7 +315,8 @@ impl Plan {
         (self.think_time, self.fault_interval) = (self.think_time * slowdown, self.fault_interval * slowdown);
     }
 
-    /// In-doubt writes last through reads and swaps, because little overwrites them.
+    /// Turns the plan into one in which in-doubt writes last through reads and database swaps, because few writes
+    /// replace them.
     fn swap_in_doubt_writes(&mut self, random: &mut Random) {
         self.recover(random);
         self.faults = vec![*random.pick(&[Fault::Suspicion, Fault::WorkerCrash, Fault::RingChange])];
@@ -324,7 +328,7 @@ impl Plan {
             [5, 50, 50, 150].map(Duration::from_millis);
     }
 
-    /// Shards move and change their number every few commands. Each slot has two keys.
+    /// Turns the plan into one in which shards move and change their number every few commands. Each slot has two keys.
     fn shard(&mut self, random: &mut Random) {
         if random.percent(10) {
             self.use_databases(random);

@@ -21,18 +21,18 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// From 0 to `n - 1`; 0 for no choice.
+    /// Returns a random number from 0 to `n - 1`, or 0 if `n` is 0.
     pub(crate) fn below(&mut self, n: u64) -> u64 {
         if n == 0 { 0 } else { self.next() % n }
     }
 
-    /// From `low` to `high`, both included.
+    /// Returns a random number from `low` to `high`, both included.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// Many small numbers and a few large ones, from `low` to `high`: an even choice among orders
-    /// of magnitude.
+    /// Returns a random number from `low` to `high` that is usually small: the order of magnitude of its upper bound is
+    /// chosen evenly first.
     pub(crate) fn spread(&mut self, low: u64, high: u64) -> u64 {
         let magnitudes = (high.max(1) / low.max(1)).ilog2() + 1;
         let top = (low.max(1) << self.below(u64::from(magnitudes) + 1)).min(high);

@@ -1,4 +1,4 @@
-//! A frontend's queue of what replicas missed.
+//! Simulates a frontend's repair queue, which sends replicas the writes and flushes that they missed.
 
 use tercet_coordinator::ReadLevel;
 use tercet_core::WorkerIx;
@@ -8,9 +8,9 @@ use crate::history::Purpose;
 use crate::model::Command;
 use crate::world::{Event, World};
 
-/// Between two rounds of a frontend's repair queue.
+/// The interval between two rounds of a frontend's repair queue.
 const REPAIR_EVERY: Time = 200 * MILLISECOND;
-/// The repair reads of one round.
+/// The most repair reads in one round of the repair queue.
 const REPAIR_ROUND: usize = 16;
 
 impl World {

@@ -24,13 +24,14 @@ const CLUSTER: &str = "simulated";
 pub(crate) struct Configuration {
     pub(crate) ring: Arc<RingConfig>,
     pub(crate) groups: Vec<Group>,
-    /// The slots of its members.
+    /// The slot of each member of the configuration, in the order of its members.
     slots: Vec<WorkerIx>,
     is_joint: bool,
 }
 
 impl Configuration {
-    /// `voters` is indexed by slot.
+    /// Wraps a ring configuration, and translates the members of its first `partitions` partitions to slots. `voters`
+    /// is indexed by slot.
     pub(crate) fn of(ring: Arc<RingConfig>, voters: &[Voter], partitions: usize) -> Self {
         let slots: Vec<WorkerIx> = ring.members.iter().map(|member| slot_of(member, voters)).collect();
         let named = |set: &Indexes| -> Replicas { set.iter().map(|ix| slots[usize::from(*ix)]).collect() };
@@ -71,7 +72,7 @@ impl Configuration {
     }
 }
 
-/// A member without a uuid maps to the first slot with its id.
+/// Returns the slot of a member. A member without a uuid maps to the first slot with its id.
 fn slot_of(member: &Member, voters: &[Voter]) -> WorkerIx {
     let slot = voters.iter().position(|voter| member.is(&voter.id, &voter.uuid));
     slot.expect("every member has a slot") as WorkerIx

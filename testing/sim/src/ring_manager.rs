@@ -23,7 +23,7 @@ use tercet_membership::ring_manager::{CALLS_MAX, Reply, RingManager as Rules, Ta
 
 use crate::agenda::Time;
 
-/// The address of the worker in a slot, and back.
+/// Returns the advertised address of the worker in a slot. The slot can be parsed back from it.
 pub(crate) fn address(slot: usize) -> String {
     format!("slot-{slot}.example:1")
 }
@@ -47,13 +47,13 @@ pub(crate) struct RingManager {
     places: Vec<Option<usize>>,
     /// Whether the registry has changed since the last refresh.
     stale: bool,
-    /// By slot.
+    /// The current heartbeat stream of each worker and its session in the registry, indexed by slot.
     streams: Vec<Option<(BeatStream, Session)>>,
 }
 
 impl RingManager {
-    /// `pulse` is the heartbeat interval. The other timeouts scale with it, in their real
-    /// proportions.
+    /// Creates the ring manager of the frontend `me`. `pulse` is the heartbeat interval. The other timeouts scale with
+    /// it, in their real proportions.
     pub(crate) fn new(
         me: Incarnation,
         first: Arc<RingConfig>,
@@ -133,12 +133,12 @@ impl RingManager {
         self.places[slot].map(|place| &self.workers[place])
     }
 
-    /// The only standing in which a worker counts as a replica.
+    /// Whether the worker in a slot has the standing of a member, the only one in which it counts as a replica.
     pub(crate) fn is_member(&self, slot: usize) -> bool {
         self.worker(slot).is_some_and(|worker| worker.standing == Standing::Member)
     }
 
-    /// Like [`Self::is_member`], but the boot generation must match too.
+    /// Whether the worker in a slot has the standing of a member, and is registered with this boot generation.
     pub(crate) fn is_member_since(&self, slot: usize, generation: u64) -> bool {
         let is_it = |worker: &Registered| worker.mark.boot_generation == generation;
         self.worker(slot).is_some_and(is_it) && self.is_member(slot)

@@ -1,4 +1,4 @@
-//! One schedule from its seed to its verdict.
+//! Runs one schedule from its seed: clients and faults first, then a calm phase, and then the final checks.
 
 use tercet_coordinator::ReadLevel;
 
@@ -15,7 +15,7 @@ use crate::world::World;
 const RUSH_MAX: u64 = 5 * SECOND;
 /// Faults end after this many events. Longer schedules are mostly frontends that outbid each other.
 const RUSH_EVENTS_MAX: u64 = 5_000;
-/// Enough for several reshardings.
+/// The number of events after which faults end in a schedule with shards. It is enough for several reshardings.
 const SHARDS_RUSH_EVENTS_MAX: u64 = 3_500;
 
 /// The result of a schedule.
@@ -32,7 +32,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// An empty report.
+    /// Returns an empty report for a seed.
     pub(crate) fn of(seed: u64) -> Self {
         Self {
             seed,
@@ -51,7 +51,7 @@ pub fn run(seed: u64) -> Report {
     run_traced(seed, Trace::Off).0
 }
 
-/// Like [`run`], but traces every event.
+/// Runs the schedule of a seed and sends every event to `trace`, which it returns with the report.
 pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
     let mut world = World::new(seed, trace);
     let runtime = world.runtime.as_ref().map(|runtime| runtime.tokio.handle().clone());

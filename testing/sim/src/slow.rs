@@ -45,7 +45,8 @@ impl World {
         }
     }
 
-    /// Repeats until the worker has caught up after its pause.
+    /// Delivers a worker's keepalive to the frontends, and schedules the next one until the worker has caught up after
+    /// its disk's pause.
     pub(crate) fn keepalive(&mut self, nth: usize) {
         let worker = &mut self.workers[nth];
         worker.gives_signs = self.now < worker.disk_paused_until || worker.is_open() && !worker.is_idle();

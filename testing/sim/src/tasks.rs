@@ -27,14 +27,14 @@ use tokio::sync::oneshot;
 use crate::driver::CopyName;
 use crate::world::{Event, World};
 
-/// This bit marks the ids of calls that do not come from the core.
+/// The bit that marks the id of a call from a healing procedure, as opposed to one from the core.
 const ASK: u64 = 1 << CallId::BITS;
 
 pub(crate) fn is_ask(call: CallId) -> bool {
     call.raw() & ASK != 0
 }
 
-/// A procedure's job.
+/// A healing procedure to run, with its arguments.
 #[derive(Debug)]
 pub(crate) enum Job {
     Copy(CopyJob),
@@ -47,7 +47,7 @@ pub(crate) enum Job {
     SettleUnknown(PartitionId),
 }
 
-/// A procedure's result.
+/// The result of a finished healing procedure.
 #[derive(Debug)]
 pub(crate) enum Done {
     Copy { name: CopyName, result: Result<(), HealError> },
@@ -58,7 +58,7 @@ pub(crate) enum Done {
 
 type Answer = Result<ReplicaReply, Unanswered>;
 
-/// A procedure's request to the simulation.
+/// A request from a healing procedure to the simulation.
 enum Order {
     Ask(WorkerIx, ReplicaRequest, oneshot::Sender<Answer>),
     Rewrite(Key, oneshot::Sender<Result<(), OpError>>),

@@ -24,7 +24,7 @@ pub(crate) enum Mail {
     Op(tercet_core::op::Op),
     LatePut(tercet_core::op::WriteOp),
     Core(Box<dyn FnOnce(&mut Core) + Send>),
-    /// Runs after the turn.
+    /// A closure that runs on the whole simulation after the frontend's turn.
     Later(Box<dyn FnOnce(&mut World) + Send>),
 }
 
@@ -38,7 +38,7 @@ impl Mail {
     }
 }
 
-/// Mail is dropped once the tenure has ended.
+/// The sender through which callbacks leave mail for a tenure's next turn. Mail is dropped once the tenure has ended.
 #[derive(Clone)]
 pub(crate) struct Mailbox(UnboundedSender<Mail>);
 
@@ -71,7 +71,8 @@ pub(crate) struct Tenure {
     pub transactions: Transactions,
     pub mailbox: Mailbox,
     mail: UnboundedReceiver<Mail>,
-    /// Its transactions stand still for good: see [`crate::exit`].
+    /// Whether the frontend has begun an exit from the log, after which its transactions stand still for good. See
+    /// [`crate::exit`].
     pub has_left_log: bool,
     pub is_tapped: bool,
     turn_at: Option<Time>,

@@ -4,7 +4,7 @@ use tercet_common::{Content, ReplicaReply, ReplicaRequest, Row};
 
 use crate::agenda::{MILLISECOND, Time};
 
-/// Where the trace goes.
+/// The destination of a schedule's trace: nowhere, printed, or kept as a list of lines.
 pub enum Trace {
     Off,
     Print,

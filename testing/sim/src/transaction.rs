@@ -24,10 +24,10 @@ struct Running {
     /// How many of the parts have run.
     done: usize,
     changes: Vec<KeyChange>,
-    /// How many of its keys it names at the start.
+    /// The number of keys that the transaction names when it begins.
     declared: usize,
     begin: fn(Lock) -> Event,
-    /// The next transaction of its pipeline, which begins once this one has executed.
+    /// The next transaction in the same pipeline, which begins once this one has executed.
     next: Option<Box<Self>>,
 }
 
@@ -176,7 +176,7 @@ impl World {
         Running { id: id as u64, mailbox, parts, done: 0, changes: Vec::new(), declared, begin, next: None }
     }
 
-    /// One order of all transactions and single commands explains every answer.
+    /// Checks that one order of all transactions and single commands explains every answer.
     pub(crate) fn check_serializable(&mut self) {
         let transactions = self.record.issued.chunk_by(|_, next| next.purpose == Purpose::Part);
         let mut history = Vec::new();

@@ -12,9 +12,9 @@ use tercet_common::{Content, DataType, UnixMillis, Value};
 
 use crate::random::Random;
 
-/// The number of any value that nobody wrote.
+/// The number that stands for any value which no command wrote, such as a torn collection.
 pub(crate) const TORN: u128 = 10_u128.pow(35);
-/// No field expires, so any time will do.
+/// The time that is passed to operations on collections. No field expires, so any time will do.
 const NOW: UnixMillis = UnixMillis(0);
 
 /// The values of one schedule.
@@ -83,7 +83,8 @@ impl Values {
         value
     }
 
-    /// `None` for a tombstone, or if the bytes were not fetched.
+    /// Returns the model's number for a stored value. Returns `None` for a tombstone, or for a large value whose bytes
+    /// were not fetched.
     pub(crate) fn number(&self, content: &Content) -> Option<u128> {
         match content {
             Content::Open { open, .. } => Some(self.number_in(open.value())),

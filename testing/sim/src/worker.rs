@@ -37,7 +37,7 @@ use crate::calls::Envelope;
 use crate::leases::Rate;
 use crate::random::Random;
 
-/// Look-ups of one worker under way at once.
+/// The most look-ups that one worker has under way at once.
 const READERS: usize = 2;
 
 const LIMITS: Limits = Limits {
@@ -140,17 +140,17 @@ struct Process {
 
 pub(crate) struct Worker {
     pub disk: MemoryDisk,
-    /// Steps of earlier lives are void.
+    /// A counter of the worker's starts and deaths. Steps that were scheduled in an earlier life are ignored.
     pub life: u64,
     process: Option<Process>,
-    /// Its id and the uuid of its data.
+    /// The worker's id and the uuid of its data.
     pub voter: Voter,
-    /// The store's boot generation and journal seq when it was last opened.
+    /// The store's boot generation when it was last opened.
     generation: u64,
     opened_seq: u64,
-    /// Part of its disk.
+    /// The register states that the worker has stored. They count as a part of its disk.
     archive: Archive,
-    /// Its data is lost. A worker that returns with its id is a new member, in another slot.
+    /// Whether the worker's data is lost. A worker that returns with the same id is a new member, in another slot.
     pub is_gone: bool,
     /// The slot is reserved for another worker's successor.
     pub is_reserved: bool,
@@ -160,7 +160,7 @@ pub(crate) struct Worker {
     pub knows_leases: bool,
     pub paused_until: Time,
     pub disk_paused_until: Time,
-    /// Whether its next keepalive is on the agenda.
+    /// Whether the worker's next keepalive is on the agenda.
     pub gives_signs: bool,
     pub database_down_until: Time,
     pub disk_full: bool,
@@ -199,13 +199,13 @@ impl Worker {
         self.process.is_some()
     }
 
-    /// Its store is open.
+    /// Whether the worker runs, has opened its store, and has not lost its database connection.
     pub(crate) fn is_open(&self) -> bool {
         let open = |p: &Process| p.replica.is_open() && p.store.lost().now_or_never().is_none();
         self.process.as_ref().is_some_and(open)
     }
 
-    /// Its store, while that is open.
+    /// Returns the worker's store while it is open.
     pub(crate) fn store(&self) -> Option<&MemoryStore> {
         self.process.as_ref().filter(|_| self.is_open()).map(|process| &*process.store)
     }
@@ -214,14 +214,16 @@ impl Worker {
         self.process.as_mut().map(|process| &mut process.replica)
     }
 
-    /// Whether it would let another frontend take the partition from `holder` at once.
+    /// Whether this worker would let another frontend take the partition from `holder` at once, without waiting for a
+    /// lease to end.
     pub(crate) fn would_yield(&self, id: PartitionId, holder: Incarnation, now: Time) -> bool {
         let yields =
             |p: &Process| p.replica.is_open() && self.rate.time_of(p.replica.lease_end(id, holder)) <= now;
         self.set_back.is_none() && self.process.as_ref().is_some_and(yields)
     }
 
-    /// Running, open, and with nothing under way.
+    /// Whether the worker has nothing under way and is open for writes. A worker that is gone or was never started
+    /// counts as idle.
     pub(crate) fn is_idle(&self) -> bool {
         if self.is_gone || self.life == 0 {
             return true;
@@ -264,7 +266,7 @@ impl Worker {
         }
     }
 
-    /// The database connections break.
+    /// Breaks the worker's database connections, and schedules when it notices.
     pub(crate) fn lose_database(&mut self) {
         self.disk.lose();
         let Some(process) = &self.process else { return };
@@ -409,7 +411,7 @@ impl Worker {
         }
     }
 
-    /// Starts what can be started, and takes the answers out.
+    /// Starts all store calls that the replica is ready for, and returns the answers that it has produced.
     pub(crate) fn pump(&mut self, now: Time, pace: Pace, random: &mut Random) -> Vec<Answer> {
         let Some(process) = &mut self.process else { return Vec::new() };
         let changes = |process: &Process| {
@@ -510,7 +512,7 @@ impl Process {
         }
     }
 
-    /// Some call to the store has not ended.
+    /// Whether any call to the store is still under way.
     fn has_calls(&self) -> bool {
         let kept = self.keeping.is_some() || self.is_keeping_lease || self.acceptor.is_keeping();
         kept || !self.commits.is_empty() || !self.reads.is_empty() || !self.scans.is_empty()

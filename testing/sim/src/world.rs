@@ -38,7 +38,7 @@ use crate::trace::Trace;
 use crate::values::Values;
 use crate::worker::{Step, Worker};
 
-/// After this many heartbeat intervals without faults, every worker has been heard from again.
+/// The number of heartbeat intervals without faults after which every worker has been heard from again.
 const PULSES_TO_STEADY: u64 = 8;
 
 pub(crate) enum Event {
@@ -174,7 +174,7 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    /// The frontend that has to run for it to happen.
+    /// Returns the frontend that must be running for this event to be handled, if there is one.
     fn frontend(&self) -> Option<usize> {
         match self {
             Self::Reply { stream, .. } => Some(stream.frontend),
@@ -227,19 +227,19 @@ pub(crate) struct World {
     pub(crate) aiming: Aiming,
     pub(crate) sharding: Sharding,
     pub(crate) record: Record,
-    /// Operations that clients have not begun yet.
+    /// The number of operations that clients have yet to begin.
     pub(crate) to_issue: usize,
     /// Whether fault injection has ended.
     pub(crate) calm: bool,
-    /// By this time, every message sent before the faults ended has arrived.
+    /// The time by which every message that was sent before the faults ended has arrived.
     pub(crate) quiet_at: Time,
-    /// By this time, every frontend has heard from every worker again.
+    /// The time by which every frontend has heard from every worker again after the faults.
     pub(crate) steady_at: Time,
     pub(crate) events: u64,
     pub(crate) trace: Trace,
     /// The first violation found.
     pub(crate) violation: Option<String>,
-    /// Present if clients go through a [`crate::gateway`].
+    /// The asynchronous runtime, which exists only if clients go through a [`crate::gateway`].
     pub(crate) runtime: Option<Runtime>,
 }
 
@@ -557,7 +557,8 @@ impl World {
         self.plan_attend(frontend, now);
     }
 
-    /// Does something with a core, then carries out what it decides.
+    /// Runs `event` on a frontend's core, checks the core's invariants, and carries out its outputs. Does nothing if
+    /// the frontend has no core.
     pub(crate) fn with_core(&mut self, nth: usize, event: impl FnOnce(&mut Core)) {
         let frontend = &mut self.frontends[nth];
         frontend.set_time(self.now);
@@ -665,7 +666,7 @@ impl World {
             && self.workers.iter().all(Worker::is_idle)
     }
 
-    /// The frontend may ask every member for data.
+    /// Whether the frontend's links to all running members are usable for data requests.
     pub(crate) fn uses_all(&self, frontend: &Frontend) -> bool {
         let Some(configuration) = &frontend.configuration else { return false };
         let mut members = (0..self.workers.len()).filter(|slot| {
@@ -694,12 +695,13 @@ impl World {
         left
     }
 
-    /// Partitions have the lowest numbers; see [`crate::keys`].
+    /// Returns the id of the schedule's `nth` partition. Schedules use the partitions with the lowest numbers; see
+    /// [`crate::keys`].
     pub(crate) fn partition_id(&self, nth: usize) -> PartitionId {
         PartitionId::new(nth as u16).filter(|_| nth < self.plan.partitions).unwrap_or(PartitionId::MIN)
     }
 
-    /// Longer than any operation may take.
+    /// Returns how long the simulation waits for outstanding work, which is longer than any operation may take.
     pub(crate) fn settling_time(&self) -> Time {
         20 * SECOND
     }

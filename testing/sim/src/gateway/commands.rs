@@ -88,7 +88,8 @@ impl World {
         });
     }
 
-    /// The call answers the numbers that it saw. One that `blocks` does nothing without its first key.
+    /// Builds a call for the real runner that executes `commands` and answers the numbers that they saw. With `blocks`,
+    /// the call does nothing if its first key is absent.
     fn as_call(&self, commands: Commands, blocks: bool) -> Call {
         let used = |(key, command): &(usize, Command)| match (command, self.keys[*key].key.clone()) {
             (Command::Get, key) => KeyUse::read(key),

@@ -37,7 +37,7 @@ impl Runtime {
     }
 }
 
-/// The coordinator of one tenure. Its tasks end with it.
+/// The real coordinator of one tenure, with its tasks, which end when it is dropped.
 pub(crate) struct Gateway {
     engine: Arc<SimEngine>,
     coordinator: Coordinator,

@@ -20,7 +20,7 @@ impl World {
         self.plan_look(process, self.now);
     }
 
-    /// The others soon take a process for failed, and do not hear it before `until`.
+    /// Makes the other hosts soon consider `process` failed, and ignore its reports until `until`.
     pub(crate) fn silence_host(&mut self, process: usize, until: Time) {
         for other in (0..self.plan.frontends).filter(|other| *other != process) {
             let at = self.now + self.random.spread(100, 10 * self.plan.round_trip());
@@ -31,8 +31,9 @@ impl World {
         }
     }
 
-    /// A process is taken for failed, and learns of no configuration, while its tenures still reach the workers.
-    /// It is heard again before that ends, so it may get a shard back that it never knew it had lost.
+    /// Makes the others consider a process failed, and keeps new configurations from it until `until`, while its
+    /// tenures still reach the workers. It is heard again before that ends, so it may get a shard back that it never
+    /// knew it had lost.
     pub(crate) fn estrange(&mut self, process: usize, until: Time) {
         self.frontends[process].unaware_until = until;
         let heard_at = self.random.between(self.now, until);
@@ -74,7 +75,8 @@ impl World {
         }
     }
 
-    /// Pauses, and orders that were taken, run their course.
+    /// Ends the faults between hosts. Pauses that have begun, and orders that a leader has taken, still run their
+    /// course.
     pub(crate) fn calm_hosts(&mut self) {
         self.sharding.order = None;
         for frontend in &mut self.frontends {

@@ -16,10 +16,10 @@ use crate::world::{Event, World};
 pub(super) enum Phase {
     Recovering,
     Serving,
-    /// It waits for its commands, and then for its log, each until a deadline.
+    /// The tenure waits for its running commands, at most until this deadline, before it closes or releases its log.
     Draining(Time),
     Closing(Time),
-    /// Its core and log run on for a while, without news of the ring.
+    /// The tenure has ended at this stage. Its core and log run on for a while, without news of the ring.
     Ended(Stage),
 }
 
@@ -28,10 +28,10 @@ pub(crate) struct Held {
     pub shard: Shard,
     pub(super) phase: Phase,
     pub(super) ending: Option<Ending>,
-    /// It leaves safety to the core: it closes without waiting for recovery or commands, and commands that
-    /// were admitted long ago may begin for as long as it runs.
+    /// Whether the tenure leaves safety to the core: it closes without waiting for recovery or commands, and commands
+    /// that were admitted long ago may begin for as long as it runs.
     is_hasty: bool,
-    /// Its host is about to look at it.
+    /// Whether a look by the tenure's host is already on the agenda.
     is_due: bool,
 }
 
@@ -83,7 +83,7 @@ impl World {
         self.plan_links(nth);
     }
 
-    /// A deadline that is sometimes too short.
+    /// Draws a deadline, which is usually a second away but sometimes too short for the work to finish.
     pub(super) fn patience(&mut self) -> Time {
         let is_short = !self.calm && self.random.percent(15);
         self.now + if is_short { self.random.below(20 * self.plan.round_trip()) } else { SECOND }

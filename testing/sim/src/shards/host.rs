@@ -22,18 +22,19 @@ use crate::world::{Event, World};
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(super) active: Active,
-    /// Has each tenure that the configuration gives to it, ended ones too: none may begin twice.
+    /// Every tenure that the configuration gives to this host, with its shard and stage. Ended ones are included, so
+    /// that none begins twice.
     pub(super) held: BTreeMap<Tenure, (Shard, Stage)>,
     pub(super) reconciler: Reconciler,
-    /// Where its first shard stores database 0.
+    /// The stored database under which this host's first shard keeps database 0.
     database: Database,
-    /// By process.
+    /// This host's knowledge of each process, indexed by process.
     pub(super) contacts: Vec<Contact>,
     pub(super) report: Option<Rc<Report>>,
-    /// It repeats its last report until then.
+    /// The time until which this host keeps repeating its last report, however stale.
     pub(super) lags_until: Time,
     pub(super) stops_at: Option<Time>,
-    /// It is withdrawn at that time, and may be made again.
+    /// This host's open proposal, and the time at which it is withdrawn. It may be made again afterwards.
     proposal: Option<(Arc<RingConfig>, Time)>,
 }
 
@@ -79,7 +80,8 @@ impl World {
         self.plan_look(nth, self.now);
     }
 
-    /// Does all that is due at a host.
+    /// Runs a host: takes any order for shards, reconciles and advances its tenures until nothing changes, and
+    /// publishes its report.
     pub(crate) fn look(&mut self, nth: usize) {
         let Some(configuration) = self.frontends[nth].configuration.clone() else { return self.publish(nth) };
         self.take_order(nth, &configuration.ring);
@@ -92,7 +94,7 @@ impl World {
         }
     }
 
-    /// Returns whether any has reached another stage.
+    /// Advances each running tenure of a host. Returns whether any has reached another stage.
     fn advance_tenures(&mut self, nth: usize) -> bool {
         let mut has_changed = false;
         for place in self.running_tenures(nth) {
@@ -175,12 +177,13 @@ impl World {
         goes_on
     }
 
-    /// `None` once the tenure has ended.
+    /// Returns the index in the list of frontends of a tenure of host `nth`, or `None` once the tenure has ended.
     fn place_of(&mut self, nth: usize, tenure: Tenure) -> Option<usize> {
         self.running_tenures(nth).into_iter().find(|place| self.held(*place).shard.tenure() == tenure)
     }
 
-    /// Does nothing while an earlier proposal is open.
+    /// Proposes `next` as the ring configuration on behalf of host `nth`, unless an earlier proposal of that host is
+    /// still open.
     fn propose_shards(&mut self, nth: usize, next: RingConfig) {
         let (now, next) = (self.now, Arc::new(next));
         // If it is stale, a newer configuration is about to come into force.

@@ -139,7 +139,8 @@ impl World {
         self.pass_if(new.is_sharded() && is_reused, Milestone::LogReused);
     }
 
-    /// Comes last, so that harm to clients is reported first.
+    /// Reports a violation if the number of shards changed before some shard had closed its log. Call it after the
+    /// other checks, so that harm to clients is reported first.
     pub(crate) fn check_reshardings(&mut self) {
         if let Some(shard) = self.sharding.chronicle.unclosed.take() {
             self.violate(format!("the number of shards changed before {shard:?} had closed"));

@@ -23,7 +23,8 @@ pub(crate) struct Sharding {
     /// A number of shards that the operator keeps asking for, until a leader takes the order.
     pub order: Option<usize>,
     pub chronicle: Chronicle,
-    /// Hosts count their incarnations up, which stands for a fresh poll: it shows which of two is the present one.
+    /// The last incarnation number that was handed out. They count up, which stands in for a fresh poll: the higher of
+    /// two is the present one.
     last_incarnation: u64,
 }
 
@@ -84,7 +85,8 @@ impl World {
         Some(nth)
     }
 
-    /// Every shard is served by one idle tenure, the load is even, and nobody wants a change.
+    /// Whether the shards have settled: each is served by one idle tenure, the load is even, and no host wants a
+    /// change.
     pub(crate) fn are_shards_at_rest(&self) -> bool {
         let Some(ring) = self.ledger.newest() else { return false };
         let tenures =

@@ -23,11 +23,12 @@ pub(crate) struct Report {
     copied: BTreeSet<CopyName>,
 }
 
-/// What a host knows of another process.
+/// One host's knowledge of another process: its last report, and when it will count as failed.
 #[derive(Clone, Debug)]
 pub(super) struct Contact {
     report: Option<Rc<Report>>,
-    /// Reports that were sent earlier are dropped: polls do not overtake each other.
+    /// The earliest sending time of a report that is still accepted. Earlier ones are dropped, because polls do not
+    /// overtake each other.
     pub(super) hears_from: Time,
     pub(super) fails_at: Time,
 }
@@ -43,7 +44,7 @@ pub(super) fn process_of(active: &Active) -> usize {
 }
 
 impl Host {
-    /// The last report of this very incarnation.
+    /// Returns the last report of the process `active`, if it came from exactly that incarnation.
     fn report_of(&self, active: &Active) -> Option<&Report> {
         self.contacts[process_of(active)].report.as_deref().filter(|report| report.active == *active)
     }
@@ -96,7 +97,7 @@ impl Host {
 }
 
 impl World {
-    /// A host that is silent for this long counts as failed.
+    /// Returns the length of silence after which a host counts as failed.
     pub(super) fn silence(&self) -> Time {
         3 * self.plan.pulse
     }

@@ -13,8 +13,8 @@ use super::{Worker, new_disk};
 use crate::calls::Envelope;
 
 impl Worker {
-    /// An old backup takes the place of the disk of a worker that is down. `successor`: see
-    /// [`Worker::set_back`].
+    /// Replaces the disk of a stopped worker by an old backup. `successor` is the slot reserved for its new identity;
+    /// see [`Worker::set_back`].
     pub(crate) fn restore(&mut self, backup: &Snapshot, successor: usize, name: &str, partitions: usize) {
         let disk = new_disk(name, partitions);
         disk.restore(backup);
@@ -45,12 +45,13 @@ impl Worker {
         self.voter = Voter { id: of.voter.id.clone(), uuid };
     }
 
-    /// Its current disk and the one from before a rollback, which holds the writes it acknowledged.
+    /// Returns the worker's current disk and, after a rollback, the earlier one, which holds the writes that it
+    /// acknowledged.
     pub(crate) fn disks(&self) -> impl Iterator<Item = &MemoryDisk> {
         [&self.disk].into_iter().chain(self.set_back.as_ref().map(|(lost, _)| lost))
     }
 
-    /// The heartbeat that it sends to each frontend; `None` while it cannot use its data.
+    /// Returns the heartbeat that this worker sends to each frontend, or `None` while it cannot use its data.
     pub(crate) fn beat(&self, address: String, frontends: u32, virtual_nodes: u32) -> Option<Beat> {
         let Voter { id, uuid } = &self.voter;
         self.is_open().then(|| Beat {
@@ -79,7 +80,7 @@ impl Worker {
         self.generation
     }
 
-    /// Its uuid and boot generation.
+    /// Returns the uuid and boot generation of the worker's data.
     pub(crate) fn life_of_data(&self) -> (&str, u64) {
         (&self.voter.uuid, self.generation)
     }
@@ -95,7 +96,7 @@ impl Worker {
         }
     }
 
-    /// The high-water marks that it has stored for other workers.
+    /// Returns the high-water marks that this worker has stored for other workers, or `None` if they cannot be read.
     pub(crate) fn recall(&self) -> Option<Vec<HighWaterMark>> {
         let memory = self.process.as_ref()?.store.recall().now_or_never()?.ok()?;
         Some(memory.witnesses)
