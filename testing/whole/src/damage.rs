@@ -12,10 +12,11 @@ use crate::run::Run;
 use crate::trace::note;
 use crate::world::Action;
 
-/// The first worker.
+/// The record of the damage done to the first worker, which is the only one to be damaged.
 #[derive(Default)]
 pub(crate) struct Victim {
-    /// Those that were damaged, and whether a scrub has to be ordered. Holes need none: heartbeats name them.
+    /// The partitions that were damaged, each with whether a scrub has to be ordered. Holes need none, because
+    /// heartbeats name them.
     partitions: Mutex<BTreeMap<PartitionId, bool>>,
 }
 

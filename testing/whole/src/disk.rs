@@ -25,13 +25,13 @@ use tokio::time::{sleep, timeout};
 use crate::os::random;
 use crate::scenario::Scenario;
 
-/// Outlives its worker's processes. Its clones are handles to the same disk.
+/// A worker's simulated disk, which outlives the worker's processes. Its clones are handles to the same disk.
 #[derive(Clone)]
 pub(crate) struct Disk {
     pub(crate) memory: MemoryDisk,
-    /// How many faults stall it.
+    /// The number of faults that currently stall the disk.
     pub(crate) stalls: watch::Sender<usize>,
-    /// `None` while it is so large that the worker need not look at it.
+    /// The disk's size limit, or `None` while it is so large that the worker need not look at it.
     pub(crate) capacity: Arc<Mutex<Option<Capacity>>>,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Capacity {
 
 impl Capacity {
     pub(crate) const RESERVE_BYTES: u64 = 32 << 10;
-    /// PostgreSQL's own files. They keep the reserve below a quarter of the disk.
+    /// The bytes that PostgreSQL's own files take on a disk. They keep the reserve below a quarter of the disk.
     const OTHER_BYTES: u64 = 4 * Self::RESERVE_BYTES;
 
     /// A capacity that leaves `free_bytes` beside the cold rows that the disk has.
@@ -61,7 +61,7 @@ impl Capacity {
 }
 
 impl Disk {
-    /// The uuids that are drawn on it begin with `name`, so no two disks may have the same one.
+    /// Creates an empty disk. The uuids that are drawn on it begin with `name`, so no two disks may have the same name.
     pub(crate) fn new(name: &str) -> Self {
         Self {
             memory: MemoryDisk::new(format!("{name}-disk")),
@@ -82,7 +82,7 @@ impl Disk {
         places.filter_map(|(partition, hash)| self.memory.peek(partition, hash).row).collect()
     }
 
-    /// The size of the cold rows that it has, by partition.
+    /// Returns the size in bytes of the cold rows on this disk, for each partition.
     fn partition_bytes(&self, cold: &ColdRows) -> Vec<u64> {
         let mut sizes = vec![0; PARTITIONS.into()];
         for (&(partition, hash), ballot) in cold.iter() {
@@ -104,12 +104,12 @@ impl Disk {
         Usage { disk: Some(disk), room, is_short_of_disk, ..Usage::default() }
     }
 
-    /// Whether it has a value for the key.
+    /// Whether this disk has a value for the key, as opposed to no row or a tombstone.
     pub(crate) fn holds(&self, key: &Key) -> bool {
         self.memory.peek(key.partition(), key.hash()).row.is_some_and(|row| row.content != Content::Tombstone)
     }
 
-    /// Reads a copy, since only one store can have a disk open.
+    /// Returns the worker's records on this disk. They are read from a copy, since only one store can have a disk open.
     pub(crate) fn records(&self) -> Records {
         let store = self.copy("inspected").memory.store();
         let identity = at_once(store.open()).identity;
@@ -121,7 +121,8 @@ impl Disk {
         }
     }
 
-    /// Makes it a disk of release 0.4. No worker may have it open.
+    /// Removes the cluster's identity from the stored configurations, as on a disk of release 0.4. No worker may have
+    /// the disk open.
     pub(crate) fn strip_cluster_identity(&self) {
         let store = self.memory.store();
         let mut register = at_once(store.open()).identity.register;
@@ -151,23 +152,23 @@ fn decode(register: &[u8]) -> RegisterRecord {
     RegisterRecord::decode(register).expect("a worker has written it")
 }
 
-/// What a worker has stored about itself and its cluster.
+/// The records that a worker has stored about itself and its cluster.
 pub(crate) struct Records {
     pub(crate) uuid: String,
     pub(crate) journal_seq: u64,
-    /// Those of the other workers.
+    /// The high-water marks that this worker keeps for the other workers.
     pub(crate) marks: Vec<HighWaterMark>,
-    /// The newest that it knows to be decided, or an empty one.
+    /// The newest configuration that this worker knows to be decided, or an empty one.
     ring: RingConfiguration,
 }
 
 impl Records {
-    /// The number of its configuration.
+    /// Returns the number of the worker's newest decided configuration.
     pub(crate) fn number(&self) -> u64 {
         self.ring.epoch
     }
 
-    /// Those that its configuration knows.
+    /// Returns the uuids of the members in the stored configuration, as far as they are known.
     pub(crate) fn member_uuids(&self) -> impl Iterator<Item = String> {
         let members = RingConfig::try_from(self.ring.clone()).map(|ring| ring.members).unwrap_or_default();
         members.into_iter().map(|member| member.uuid).filter(|uuid| !uuid.is_empty())
@@ -191,7 +192,8 @@ impl SlowStore {
         waited.map(drop).map_err(|_| StoreError::Unreachable("the database does not answer".to_owned()))
     }
 
-    /// A stall can catch a commit before it is durable, or after.
+    /// Runs a commit with a random delay before and after it, so that a stall can catch it before it is durable, or
+    /// after.
     async fn write<'a>(&'a self, begin: impl FnOnce() -> BoxFuture<'a, CommitOutcome>) -> CommitOutcome {
         let half = async || {
             if let millis @ 1.. = random::within(0..=self.commit_millis_max / 2) {
@@ -251,7 +253,7 @@ impl Store for SlowStore {
         fn keep_promises(promises: Vec<(PartitionId, Promise)>) -> ();
     }
 
-    /// As in PostgreSQL, each boot generation but the first is a random step above the last one.
+    /// Opens the store. As in PostgreSQL, each boot generation but the first is a random step above the last one.
     fn open(&self) -> BoxFuture<'_, Result<Loaded, StoreError>> {
         Box::pin(async {
             self.await_disk().await?;
@@ -262,7 +264,7 @@ impl Store for SlowStore {
         })
     }
 
-    /// As in PostgreSQL, it needs no new space.
+    /// Makes the test commit. It succeeds on a full disk too, because in PostgreSQL it needs no new space.
     fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async {
             self.await_disk().await?;

@@ -4,10 +4,10 @@
 
 use tercet_check::{Model, Span};
 
-/// What a key holds, or a reply: nothing, a number, or the numbers of a list.
+/// A key's value or a reply, as a list of numbers: empty for nothing, one for a number, or the elements of a list.
 pub(crate) type Numbers = Vec<i64>;
 
-/// Unique values are multiples of this, so that INCR does not get from one to the next.
+/// The spacing of the unique values that clients write. It is so wide that INCR does not get from one to the next.
 pub(crate) const VALUE_SPACING: i64 = 1_000;
 
 /// One command of Redis. Its first field is the key, 0 or 1.
@@ -21,9 +21,9 @@ pub(crate) enum Step {
     Range(usize),
     Push(usize, i64),
     Pop(usize),
-    /// From the head of this list to the tail of the other one.
+    /// Moves an element from the head of this key's list to the tail of the other key's.
     Move(usize),
-    /// Of both keys: how many exist, and their numbers in rising order.
+    /// Searches both keys, and answers how many exist, and their numbers in rising order.
     Search,
 }
 
@@ -70,10 +70,12 @@ pub(crate) enum Command {
     Steps {
         database: usize,
         steps: Vec<Step>,
-        /// Set once it is answered. An uncertain command has no place in the order of its connection.
+        /// The connection that sent the command, set once it is answered. An uncertain command has no place in the
+        /// order of its connection.
         connection: Option<u64>,
     },
-    /// Of one database or of all. It may spare a group whose slot its frontend may not have had.
+    /// A flush of one database, or of all if `database` is `None`. With `may_spare`, it may leave the group alone,
+    /// because its frontend may not have had the group's slot.
     Flush {
         database: Option<usize>,
         may_spare: bool,
@@ -88,9 +90,9 @@ pub(crate) struct Group {
 
 impl Model for Group {
     type Command = Command;
-    /// One for each step, or none if only its effect was seen.
+    /// One reply for each step of the command, or none if only its effect was seen.
     type Answer = Vec<Numbers>;
-    /// By database and key.
+    /// The values of the group's keys, indexed by database and then by key.
     type State = [[Numbers; 2]; 2];
 
     fn initial(&self) -> Self::State {
@@ -142,7 +144,7 @@ pub(crate) struct InCallOrder(pub(crate) Group);
 impl Model for InCallOrder {
     type Command = Command;
     type Answer = Vec<Numbers>;
-    /// With the call time of the last uncertain command that has taken effect.
+    /// The group's state, and the call time of the last uncertain command that has taken effect.
     type State = (<Group as Model>::State, u64);
 
     fn initial(&self) -> Self::State {

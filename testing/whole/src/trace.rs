@@ -24,7 +24,7 @@ macro_rules! note {
 }
 pub(crate) use note;
 
-/// `filter` chooses among the parts' logs, as `RUST_LOG` does.
+/// Turns the trace on. `filter` selects among the parts' logs, as `RUST_LOG` does.
 pub(crate) fn switch_on(filter: &str) {
     IS_ON.store(true, Ordering::Relaxed);
     let prefix: fn(&mut Writer<'_>) -> fmt::Result = |line| write!(line, "{Prefix}");
@@ -36,7 +36,7 @@ pub(crate) fn is_on() -> bool {
     IS_ON.load(Ordering::Relaxed)
 }
 
-/// What follows happens on this machine.
+/// Sets the machine whose name the following lines of the trace carry.
 pub(crate) fn enter(machine: &Arc<str>) {
     if is_on() {
         *MACHINE.lock() = Some(machine.clone());

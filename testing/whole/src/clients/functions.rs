@@ -14,9 +14,9 @@ use crate::run::{Run, Violation};
 
 #[derive(Default)]
 struct Versions {
-    /// The latest that was acknowledged.
+    /// The latest version of the function whose loading was acknowledged.
     current: Option<u64>,
-    /// Those that may take effect at any time, or whose reply has not come yet.
+    /// The versions that may take effect at any time, or whose reply has not come yet.
     uncertain: BTreeSet<u64>,
 }
 
@@ -53,7 +53,8 @@ async fn administer(run: Arc<Run>, versions: Arc<Mutex<Versions>>) {
     }
 }
 
-/// Goes on for a moment after the faults, when frontends have just come back.
+/// Keeps calling the function at one frontend. It makes one more call after the faults, when frontends have just come
+/// back.
 async fn keep_calling(run: Arc<Run>, versions: Arc<Mutex<Versions>>, frontend: usize) {
     let mut is_last = false;
     while !is_last {

@@ -9,7 +9,7 @@ use crate::os::network;
 use crate::scenario::frontend_name;
 use crate::trace::note;
 
-/// The status and the body, unless the connection fails.
+/// Sends an HTTP request to a frontend, and returns the status and body, or `None` if the connection fails.
 pub(crate) async fn request(frontend: usize, method: &str, path: &str) -> Option<(u16, String)> {
     let address = SocketAddr::new(network::ip(frontend), Config::REST_PORT);
     let mut stream = network::connect(address.to_string()).await.ok()?;

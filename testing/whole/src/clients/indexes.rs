@@ -28,7 +28,7 @@ pub(super) async fn administer(run: Arc<Run>) {
     }
 }
 
-/// Succeeds if the index exists afterwards. It has the name of the group's tag.
+/// Creates the search index of a group, named after the group's tag. Succeeds too if it exists already.
 pub(super) async fn create(run: Arc<Run>, group: usize) -> Result<(), String> {
     let tag = TAGS[group];
     match call_owner(run, format!("FT.CREATE {tag} PREFIX 1 {{{tag}}} SCHEMA n NUMERIC SORTABLE")).await {

@@ -20,9 +20,10 @@ use crate::os::random::{chance, millis, pick, within};
 use crate::run::{Run, Violation, eventually};
 
 const HOUR_MILLIS: i64 = 3_600_000;
-/// By how much a life may be too short or too long, since a clock that is slightly wrong is believed.
+/// The milliseconds by which a key's life may be too short or too long, since frontends believe a clock that is only
+/// slightly wrong.
 const TOLERANCE_MILLIS: i64 = 10_000;
-/// The replies of PEXPIRETIME that are no times.
+/// The reply of PEXPIRETIME for a key that does not exist. [`ENDLESS`] is that for a key without an expiry.
 const ABSENT: i64 = -2;
 const ENDLESS: i64 = -1;
 
@@ -31,7 +32,7 @@ const ENDLESS: i64 = -1;
 struct Item {
     key: String,
     field: Option<u64>,
-    /// When it may expire, in Unix milliseconds.
+    /// The range of Unix milliseconds in which the item may expire, or `None` if it never does.
     end: Option<RangeInclusive<i64>>,
     is_short_lived: bool,
 }
@@ -41,7 +42,7 @@ pub(crate) struct Lifetimes {
     items: Mutex<Vec<Item>>,
     /// The long-lived keys that were on a quorum of disks before the faults.
     stored: Mutex<Vec<Key>>,
-    /// The last check is over. Flushes follow, which a read that has been under way for long may see.
+    /// Whether the last check is over. Flushes follow it, which a read that has been under way for long may see.
     is_checked: AtomicBool,
 }
 
@@ -112,7 +113,7 @@ impl Lifetimes {
 }
 
 impl Item {
-    /// Reports it if it has gone early, or is to expire at the wrong time.
+    /// Returns whether this item exists. Reports a violation if it has gone early, or is to expire at the wrong time.
     async fn exists(&self, run: &Arc<Run>) -> Result<bool, String> {
         let command = match self.field {
             Some(field) => format!("HPEXPIRETIME {} FIELDS 1 {field}", self.key),
@@ -138,7 +139,8 @@ impl std::fmt::Display for Item {
     }
 }
 
-/// The numbers in the reply. Reports an error for which the faults give no reason.
+/// Runs a command and returns the numbers in its reply. An error that the faults do not explain is reported as a
+/// violation.
 async fn call(run: &Arc<Run>, command: String) -> Result<Vec<i64>, String> {
     let reply = call_owner(run.clone(), command.clone()).await;
     reply.numbers().ok_or_else(|| {

@@ -17,9 +17,9 @@ const DELIVERY_TIME: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(crate) struct Subscribers {
-    /// By frontend, the messages that its subscriber has got on its present connection.
+    /// The messages that each frontend's subscriber has received on its present connection, by frontend.
     received: Mutex<BTreeMap<usize, BTreeSet<i64>>>,
-    /// Those whose PUBLISH was answered as not applied.
+    /// The messages whose PUBLISH was answered as not applied.
     refused: Mutex<BTreeSet<i64>>,
 }
 

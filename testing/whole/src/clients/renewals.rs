@@ -13,11 +13,13 @@ use crate::os::random::{chance, millis, within};
 use crate::run::{Run, Violation};
 use crate::scenario::Scenario;
 
-/// Each count waits for the workers, so the key may expire while the script holds it.
+/// A script that renews a key slowly. Each DBSIZE in it waits for the workers, so the key may expire while the script
+/// holds it.
 const SLOW_RENEWAL: &str =
     "for _ = 1, ARGV[1] do redis.pcall('DBSIZE') end return redis.call('PERSIST', KEYS[1])";
 
-/// A listing covers only one frontend's shards, and a successor whose clock is behind may find an expired key alive.
+/// Whether a scenario allows the check of renewals. It needs a single shard and steady clocks: a listing covers only
+/// one frontend's shards, and a successor whose clock is behind may find an expired key alive.
 pub(super) fn can_check(scenario: &Scenario) -> bool {
     scenario.shards == 1 && !scenario.has(Fault::Resharding) && !scenario.has(Fault::ClockStep)
 }

@@ -12,16 +12,16 @@ use crate::os::clock;
 use crate::os::random::{millis, pick, within};
 use crate::run::{Run, Violation};
 
-/// What has been acknowledged about a user.
+/// The state of a user, according to the acknowledged commands.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum User {
     Created,
-    /// Its deletion was asked for.
+    /// The user's deletion was requested, but not acknowledged.
     InDoubt,
     Deleted,
 }
 
-/// By number. A user is here once its creation is acknowledged.
+/// The number and state of each user whose creation has been acknowledged.
 type Users = Arc<Mutex<Vec<(u64, User)>>>;
 
 pub(super) fn start(run: &Arc<Run>) {
@@ -68,7 +68,8 @@ async fn administer(run: Arc<Run>, users: Users) {
     }
 }
 
-/// Goes on for a moment after the faults, when frontends have just come back.
+/// Keeps logging in at one frontend as one of the latest users. It makes one more attempt after the faults, when
+/// frontends have just come back.
 async fn keep_trying(run: Arc<Run>, users: Users, frontend: usize) {
     let mut is_last = false;
     while !is_last {

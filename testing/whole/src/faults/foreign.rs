@@ -21,17 +21,18 @@ const EARLIER: &str = "earlier";
 const ORDERS_MAX: usize = 40;
 const ORDER_INTERVAL: Duration = Duration::from_millis(150);
 
-/// The worker whose disk was kept.
+/// A worker of the earlier cluster whose disk was kept.
 pub(crate) struct Foreigner {
     id: WorkerId,
-    /// The machine that it had, on which a member runs.
+    /// The machine that the foreign worker ran on, where a member of the later cluster runs.
     machine: usize,
     disk: Disk,
-    /// What the earlier cluster's clients had stored on it for good.
+    /// The rows without an expiry that the earlier cluster's clients had stored on this disk.
     rows: Vec<Row>,
 }
 
-/// Runs that cluster on the machines of the later one, with a further frontend, which is left paused.
+/// Runs the earlier cluster on the machines of the later one, with a further frontend that is left paused. Returns the
+/// worker whose disk is kept.
 pub(crate) async fn run_earlier_cluster(run: &Arc<Run>) -> Result<Foreigner, String> {
     let scenario = &run.scenario;
     let (kept, forgotten) = (within(scenario.worker_machines()), scenario.foreign_frontend_machine());
@@ -99,7 +100,8 @@ pub(super) async fn resume_frontend(run: &Run) {
     visit(run, Fault::ForeignFrontend, machine, [Action::Resume, Action::Pause]).await;
 }
 
-/// Sometimes nobody notices the visitor, and the cluster has to work beside it to the end.
+/// Brings a part of the earlier cluster up on `machine` for a while. Sometimes it is never removed, and the cluster has
+/// to work beside it to the end.
 async fn visit(run: &Run, fault: Fault, machine: usize, [come, go]: [Action; 2]) {
     note!("FAULT {fault:?} begins");
     run.act(machine, come);
@@ -110,7 +112,8 @@ async fn visit(run: &Run, fault: Fault, machine: usize, [come, go]: [Action; 2])
     }
 }
 
-/// Neither cluster may have taken the other's configuration or workers, and the foreigner keeps its rows.
+/// Checks that neither cluster has taken the other's configuration or workers, and that the foreign worker still has
+/// its rows.
 pub(crate) fn check_disks(run: &Run) {
     let Some(Foreigner { disk, rows, .. }) = run.foreigner.get() else { return };
     let members = run.scenario.worker_machines().map(|it| (run.scenario.name(it), run.disk(it), false));

@@ -13,9 +13,9 @@ use crate::run::Run;
 use crate::trace::note;
 use crate::world::Action;
 
-/// The operator gives up if other faults keep the drains from ending for so long.
+/// How long the simulated operator waits for drains that other faults delay, before giving up.
 const DRAIN_TIME: Duration = Duration::from_secs(30);
-/// After a full restart, a worker may wait for a missing witness for the longest heartbeat timeout.
+/// How long a worker may wait for a missing witness after a full restart. It is the longest heartbeat timeout.
 const WITNESS_WAIT: Duration = Duration::from_secs(6);
 
 /// Drains the [leavers](crate::scenario::Scenario::leavers), and switches them off for good when they hold nothing.

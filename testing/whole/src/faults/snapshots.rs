@@ -14,15 +14,15 @@ use crate::run::{Run, Violation, eventually};
 use crate::trace::note;
 use crate::world::{Action, Program};
 
-/// A clone starts and registers in this time, and each frontend asks its original.
+/// The time in which a clone starts and registers, and each frontend asks its original.
 const REFUSAL_TIME: Duration = Duration::from_millis(1_500);
-/// A high-water mark reaches the witnesses in this time, unless other faults are in the way.
+/// The time in which a high-water mark reaches the witnesses, unless other faults are in the way.
 const WITNESS_TIME: Duration = Duration::from_secs(8);
-/// Other faults may delay the discovery of a rollback for so long.
+/// The longest time for which other faults may delay the discovery of a rollback.
 const DISCOVERY_TIME: Duration = Duration::from_secs(120);
 
-/// Only a live original tells a clone from a worker that has moved. So the originals and the frontends
-/// are spared until the clones have registered.
+/// Starts clones of some workers from snapshots of their disks. Only a live original tells a clone from a worker that
+/// has moved, so the originals and the frontends are spared until the clones have registered.
 pub(super) async fn boot_clones(run: &Run) {
     let scenario = &run.scenario;
     let (count, mut originals) = (pick(&[1, 2, scenario.stayers().len()]), BTreeSet::new());
@@ -66,7 +66,7 @@ pub(super) async fn boot_clones(run: &Run) {
     }
 }
 
-/// What only a frontend changes on a disk.
+/// The parts of a disk that change only at a frontend's request.
 #[derive(PartialEq)]
 struct Contents {
     number: u64,
@@ -80,8 +80,9 @@ fn contents(disk: &Disk) -> Contents {
     Contents { number: records.number(), uuid: records.uuid, marks: records.marks, rows: disk.rows() }
 }
 
-/// Stays within the limits of `docs/protocol/repair.md#lost-data`. Every other worker is a witness of the
-/// rollback, so any of them may be missing. The worker is not restarted again before it is found out.
+/// Sets a worker's disk back to an earlier snapshot, within the limits of `docs/protocol/repair.md#lost-data`. Every
+/// other worker is a witness of the rollback, so any of them may be missing. The worker is not restarted again before
+/// it is found out.
 pub(super) async fn restore_disk(run: &Run) {
     let (scenario, workers) = (&run.scenario, run.scenario.worker_machines());
     // Only one copy may be lost, and damage goes to the first worker.

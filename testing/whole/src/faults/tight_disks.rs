@@ -18,11 +18,12 @@ use crate::world::Action;
 /// The free space beyond the reserve and a half, as a share of the cold data. A survivor among four workers needs about
 /// a quarter.
 const ROOM_SHARES: [f64; 5] = [0.0, 0.05, 0.2, 0.3, 1.0];
-/// A put that a frontend sends again may bring a cold row too, so a few rows in the reserve prove nothing.
+/// The least free space, in bytes, that a tight disk must keep. It is below the reserve because a put that a frontend
+/// sends again may bring a cold row too, so a few rows in the reserve prove nothing.
 const FREE_BYTES_MIN: u64 = Capacity::RESERVE_BYTES * 3 / 4;
-/// Written keys reach the disks within this time, unless other faults are in the way.
+/// The time in which written keys reach the disks, unless other faults are in the way.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
-/// The frontend has heard of every disk's size after this time.
+/// The time after which the frontend has heard of every disk's size.
 const REPORTING_TIME: Duration = Duration::from_millis(2_500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +86,8 @@ pub(super) async fn happen(run: &Arc<Run>) {
     }
 }
 
-/// The versions of cold keys that all of their running replicas have, which are so many. Only copies and repairs bring
-/// those to further disks. A client's put of any other version may still wait behind a stalled disk.
+/// Returns the versions of cold keys that at least `replicas` workers hold. Only copies and repairs bring those to
+/// further disks. A client's put of any other version may still wait behind a stalled disk.
 fn settled_cold_rows(run: &Run, replicas: usize) -> ColdRows {
     let mut copies = BTreeMap::<_, usize>::new();
     let rows = run.workers().into_iter().flat_map(|worker| run.disk(worker).rows());

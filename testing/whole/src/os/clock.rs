@@ -12,12 +12,12 @@ pub(crate) fn now() -> Duration {
     Duration::from_nanos(NANOS.load(Ordering::Relaxed))
 }
 
-/// The wall clock is ahead by so much until the next call.
+/// Sets how many milliseconds the running machine's wall clock is ahead, until the next call.
 pub(crate) fn set_wall_error(millis: i64) {
     WALL_ERROR_MILLIS.store(millis, Ordering::Relaxed);
 }
 
-/// What the running machine's wall clock shows at this Unix time.
+/// Returns the time that the running machine's wall clock shows at the true Unix time `time`.
 pub(super) fn with_wall_error(time: Duration) -> Duration {
     let millis = WALL_ERROR_MILLIS.load(Ordering::Relaxed);
     let error = Duration::from_millis(millis.unsigned_abs());

@@ -25,7 +25,7 @@ pub(crate) fn fix_addresses() -> io::Result<()> {
     Err(Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec())
 }
 
-/// From here on this process has no real clock, randomness or network.
+/// Replaces this process's clock, randomness and network by simulated ones that follow from `seed`.
 pub(crate) fn simulate(seed: u64) {
     random::seed(seed);
     libc::replace();

@@ -22,10 +22,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{clock, random};
 
-/// Latencies are multiples of this, so that packets arrive together and take fewer steps.
+/// The unit of which all latencies are multiples, so that packets arrive together and take fewer steps.
 pub(crate) const LATENCY_UNIT: Duration = Duration::from_micros(250);
 
-/// A socket may have something to send. Looking at all of them is slow.
+/// Whether any socket may have something to send. The flag avoids looking at all sockets, which is slow.
 static HAS_OUTPUT: AtomicBool = AtomicBool::new(false);
 
 fn note_output() {
@@ -45,7 +45,7 @@ pub(crate) fn machine(ip: IpAddr) -> usize {
 /// One direction between two machines. Packets keep their order on it.
 #[derive(Default)]
 struct Wire {
-    /// How many faults cut it.
+    /// The number of faults that currently cut this wire.
     cuts: usize,
     packets: VecDeque<Packet>,
     last_arrival: Duration,
@@ -54,9 +54,9 @@ struct Wire {
 pub(crate) struct Network {
     stacks: EnterGuard,
     hosts: Vec<HostId>,
-    /// By sender and receiver.
+    /// The wires between the machines, indexed by sender and then by receiver.
     wires: Vec<Vec<Wire>>,
-    /// For each time, the wires on which a packet arrives then.
+    /// The wires on which a packet arrives, as pairs of sender and receiver, by time of arrival.
     arrivals: BTreeMap<Duration, Vec<(usize, usize)>>,
     latency_units_max: u32,
     traffic: Xxh3,
@@ -73,7 +73,7 @@ impl Network {
         Self { stacks: net.enter(), hosts, wires, arrivals, latency_units_max, traffic }
     }
 
-    /// Sockets belong to this machine until the next call.
+    /// Makes `machine` the owner of all sockets that are used until the next call.
     pub(crate) fn enter(&self, machine: usize) {
         self.stacks.set_current(self.hosts[machine]);
     }

@@ -13,18 +13,19 @@ use tokio::task::JoinHandle;
 
 use super::clock;
 
-/// What it costs a runtime to look for events without waiting. So a loop that spins until some
-/// time comes to an end.
+/// The simulated time that a runtime spends when it looks for events without waiting. It is above zero so that a loop
+/// which spins until some time comes to an end.
 const POLL_TIME: Duration = Duration::from_micros(1);
 
 thread_local! {
     /// Ends the step that is under way.
     static STEP: Cell<Option<Waker>> = const { Cell::new(None) };
-    /// Set when the running process has become idle: the time of its next timer.
+    /// The time of the running process's next timer. It is set when that process has become idle.
     static IDLE_UNTIL: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// The running process has nothing to do for so long, unless a packet comes.
+/// Ends the step of the running process, which has nothing to do for `timeout` unless a packet comes. A zero timeout
+/// only advances the clock a little.
 pub(super) fn wait(timeout: Option<Duration>) {
     if timeout == Some(Duration::ZERO) {
         return clock::advance_to(clock::now() + POLL_TIME);
@@ -36,7 +37,7 @@ pub(super) fn wait(timeout: Option<Duration>) {
 pub(crate) struct Process {
     runtime: Runtime,
     main: JoinHandle<()>,
-    /// When it has to be stepped next.
+    /// The time at which the process has to be stepped next.
     pub(crate) due: Duration,
 }
 
@@ -50,7 +51,7 @@ impl Process {
         Self { main: runtime.spawn(main), runtime, due: Duration::ZERO }
     }
 
-    /// Runs its tasks until all of them wait.
+    /// Runs the process's tasks until all of them wait, and notes when it is due again.
     pub(crate) fn step(&mut self) {
         self.due = self.runtime.block_on(poll_fn(|cx| match IDLE_UNTIL.take() {
             Some(time) => Poll::Ready(time),

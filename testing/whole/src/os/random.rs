@@ -1,4 +1,4 @@
-//! All that the seed decides.
+//! The random numbers of a simulation, all of which follow from its seed.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use rand::distr::uniform::{SampleRange, SampleUniform};
 use rand::rngs::Xoshiro256PlusPlus as Generator;
 use rand::{Rng, RngExt, SeedableRng};
 
-/// The simulation's own choices, and the bytes that programs ask the system for. They are apart so
-/// that a seed keeps its scenario when the product changes.
+/// Two random generators: one for the simulation's own choices, and one for the bytes that programs ask the system for.
+/// They are separate so that a seed keeps its scenario when the product changes.
 static GENERATORS: Mutex<Option<[Generator; 2]>> = Mutex::new(None);
 
 pub(super) fn seed(seed: u64) {

@@ -15,7 +15,8 @@ use crate::history::TAGS;
 use crate::os::random::within;
 use crate::run::{Run, Violation};
 
-/// Only a lasting difference counts, since slow commands and expiry still change keys. Then the follower leaves.
+/// Checks that the follower becomes equal to the cluster, and then dismisses it. Only a lasting difference counts,
+/// since slow commands and expiry still change keys.
 pub(crate) async fn check(run: &Arc<Run>) {
     let deadline = Instant::now() + run.scenario.slow_timeout + RECOVERY_TIME;
     if run.scenario.has_follower
@@ -55,7 +56,8 @@ async fn compare(run: &Arc<Run>) -> Result<(), String> {
     Ok(())
 }
 
-/// `None` if the key is of another kind than `like`, or cannot be read.
+/// Reads a key from the cluster as the same kind of value as `like`. Returns `None` if it is of another kind, or cannot
+/// be read.
 async fn read(connection: &mut Connection, name: &str, like: &Shown) -> Option<Shown> {
     match like {
         Shown::Absent => connection.call(&format!("EXISTS {name}")).await.is("0").then_some(Shown::Absent),

@@ -14,11 +14,12 @@ struct Entry {
     expires_at: Option<UnixMillis>,
 }
 
-/// Those of the two databases that clients use. An expired key is hidden, and stays until the stream deletes it.
+/// A follower's keys in the two databases that clients use. An expired key is hidden, and stays until the stream
+/// deletes it.
 #[derive(Default)]
 pub(super) struct Keys([BTreeMap<String, Entry>; 2]);
 
-/// What clients can read of a key.
+/// The value of a key as clients can read it.
 #[derive(Debug, PartialEq)]
 pub(super) enum Shown {
     Absent,
@@ -61,7 +62,7 @@ impl Keys {
         }
     }
 
-    /// Returns the last moment among the steps.
+    /// Decodes and applies a sequence of the stream's steps. Returns the last moment among them, if they name any.
     pub(super) fn apply(&mut self, mut steps: &[u8]) -> Result<Option<UnixMillis>, String> {
         let mut moment = None;
         while !steps.is_empty() {
