@@ -14,11 +14,11 @@ use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, Promet
 pub enum Kind {
     Counter,
     Gauge,
-    /// With upper bounds in the metric's unit, as in [`Metric::buckets`].
+    /// A distribution over buckets. [`Metric::buckets`] has their upper bounds, in the metric's unit.
     Histogram,
 }
 
-/// One metric family.
+/// The definition of one metric family: its name, kind, label names, help text and, for a histogram, bucket bounds.
 #[derive(Debug)]
 pub struct Metric {
     pub name: &'static str,
@@ -28,10 +28,11 @@ pub struct Metric {
     pub buckets: &'static [f64],
 }
 
-/// From 100 µs, a cache hit on loopback, to 10 s, four times a request's deadline.
+/// The histogram buckets for durations, in seconds. They reach from 100 µs, a cache hit on loopback, to 10 s, four
+/// times a request's deadline.
 const SECONDS: &[f64] =
     &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-/// Powers of four up to the largest batch.
+/// The histogram buckets for numbers of items, such as the requests in a batch. They reach up to the largest batch.
 const ITEMS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0];
 
 macro_rules! metrics {
@@ -43,7 +44,7 @@ macro_rules! metrics {
             help: $help,
             buckets: metrics!(@buckets $($buckets)?),
         }; )*
-        /// All of them.
+        /// Every metric in the table.
         pub const ALL: &[&Metric] = &[$(&$ident),*];
     };
     (@buckets) => { &[] };
@@ -244,7 +245,8 @@ impl Metric {
         metrics::Key::from_parts(self.name, labels.collect::<Vec<_>>())
     }
 
-    /// A handle; `values` in the order of [`Metric::labels`].
+    /// Returns the handle of this counter's series with the given label values, which are in the order of
+    /// [`Metric::labels`].
     pub fn counter(&self, values: &[&str]) -> Counter {
         metrics::with_recorder(|r| r.register_counter(&self.key(Kind::Counter, values), &METADATA))
     }

@@ -17,40 +17,45 @@ use crate::{Ballot, Checksum, Epoch, KeyHash, PartitionId, Promise, VectorClock,
 
 /// The most hashes, rows or entries in one message.
 pub const SYNC_ENTRIES_MAX: usize = 4_096;
-/// The most rows that a [`SyncRequest::Summary`] looks at; a larger partition is summed up in
-/// stretches.
+/// The most rows that a [`SyncRequest::Summary`] looks at. A larger partition is summarized in several ranges of
+/// hashes.
 pub const SUMMARY_ROWS_MAX: usize = 65_536;
 
+/// A request that healing sends to one worker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyncRequest {
-    /// The ballots of a stretch of a partition, tombstones too, in the order of hashes. →
-    /// [`SyncReply::Digested`]
+    /// Asks for the ballots of up to `limit` rows of a partition, tombstones included, in hash order from `from` on.
+    /// The reply is [`SyncReply::Digested`].
     Digest { partition: PartitionId, epoch: Epoch, from: KeyHash, limit: u32 },
-    /// The same of up to [`SUMMARY_ROWS_MAX`] rows, as one checksum. → [`SyncReply::Summed`]
+    /// Asks for one checksum over the hashes and ballots of up to [`SUMMARY_ROWS_MAX`] rows of a partition, from the
+    /// hash `from` on. The reply is [`SyncReply::Summed`].
     Summary { partition: PartitionId, epoch: Epoch, from: KeyHash },
-    /// The ballots of the rows with these hashes, omitting absent ones. → [`SyncReply::Digested`]
+    /// Asks for the ballots of the rows with these hashes. The reply is [`SyncReply::Digested`], which omits absent
+    /// rows.
     Look { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
-    /// Like `Look` for sorted hashes, but reads the rows and their pieces, and says their condition. It may
-    /// end early, after at least one hash. → [`SyncReply::Digested`]
+    /// Asks the worker to read the rows with these sorted hashes and the pieces of their values, and to report each
+    /// row's ballot and whether it is intact. The reply is [`SyncReply::Digested`]. It may end early, after at least
+    /// one hash.
     Verify { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
     /// Rereads this partition's share of the worker's files and own records. → [`SyncReply::Done`]
     CheckFiles { partition: PartitionId, epoch: Epoch },
     /// Carries out what a scrub has decided. Only in a stable epoch. → [`SyncReply::Done`]
     Mend { partition: PartitionId, epoch: Epoch, mending: Mending },
-    /// The rows of these hashes. → [`SyncReply::Rows`]
+    /// Asks for the whole rows with these hashes. The reply is [`SyncReply::Rows`].
     Fetch { partition: PartitionId, epoch: Epoch, hashes: Vec<KeyHash> },
-    /// Begins a copy at a joining replica. This flush replaces its own, which may never have been chosen,
-    /// and its rows from earlier epochs are hidden until the copy passes them. →
-    /// [`SyncReply::Done`]. If a copy has already finished in this epoch, the cluster may rely on
-    /// it, so nothing changes. → [`SyncReply::Whole`]
+    /// Begins a copy at a joining replica. `flush` replaces the replica's own flush ballot, which may never have
+    /// been chosen, and its rows from earlier epochs are hidden until the copy passes them. The reply is
+    /// [`SyncReply::Done`]. If a copy has already finished in this epoch, the cluster may rely on it, so nothing
+    /// changes and the reply is [`SyncReply::Whole`].
     ///
     /// `copy` identifies the copy here and in later requests; those of an earlier copy are refused.
     /// A second copy in one epoch never lowers the first one's flush, because the first skipped the
     /// rows below it.
     Begin { partition: PartitionId, epoch: Epoch, copy: u64, flush: Ballot, flush_clock: VectorClock },
-    /// To a joining replica: stores rows over lower ballots, without promise and GC threshold check; deletes
-    /// rows that stand at exactly the given ballots; from then on, shows all rows below `copied_to` (`None`:
-    /// as far as before). → [`SyncReply::Done`]
+    /// Delivers a part of a copy to a joining replica. The replica stores `rows` over lower ballots, without
+    /// checking its promise or GC threshold, and deletes the rows that have exactly the ballots in `evict`. From
+    /// then on it shows all rows below the hash `copied_to`; `None` leaves that bound unchanged. The reply is
+    /// [`SyncReply::Done`].
     Install {
         partition: PartitionId,
         epoch: Epoch,
@@ -77,32 +82,37 @@ pub enum SyncRequest {
         gc_threshold: Ballot,
         tombstones: Vec<(KeyHash, Ballot)>,
     },
-    /// The journal entries after `since`, up to the first commit still in flight. →
-    /// [`SyncReply::Changed`]
+    /// Asks for the worker's journal entries after the seq `since`, up to the first commit still in flight. The
+    /// reply is [`SyncReply::Changed`].
     Changes { since: u64, limit: u32 },
-    /// Stores peer progress. Its numbers never decrease. → [`SyncReply::Done`]
+    /// Has the worker store its positions in its peers' journals, and their high-water marks. The stored numbers
+    /// never decrease. The reply is [`SyncReply::Done`].
     Remember { memory: PeerProgress },
-    /// Reads the peer progress. → [`SyncReply::Remembered`]
+    /// Asks for the stored [`PeerProgress`]. The reply is [`SyncReply::Remembered`].
     Recall,
 }
 
-/// The repairs that no put can make.
+/// The repairs that a scrub orders at one replica because an ordinary put cannot make them: adding checksums,
+/// discarding damaged rows and closing holes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Mending {
-    /// Checksums for rows that have none, and stand at exactly these ballots.
+    /// Checksums to add to rows that have none. Each applies only if its row has exactly the given ballot.
     pub checksums: Vec<(KeyHash, Ballot, Checksum)>,
-    /// Damaged rows of keys that the other replicas lack, with ballot zero where the header is damaged. A row
-    /// that may have been put under `fence` or later stays.
+    /// Damaged rows to delete because the other replicas lack their keys. The ballot is zero where the header is
+    /// damaged. A row that may have been put under `fence` or later stays.
     pub discard: Vec<(KeyHash, Ballot)>,
     pub fence: Promise,
-    /// Raises the GC threshold: a lost row may have been a tombstone that the others have collected.
+    /// The ballot to which the GC threshold is raised, because a lost row may have been a tombstone that the other
+    /// replicas have collected.
     pub gc_threshold: Ballot,
-    /// Closes the partition's holes if they are of this generation.
+    /// If set, the partition's holes (ranges of hashes in which rows may be lost) are closed, provided that they are
+    /// of this generation.
     pub closes: Option<u64>,
 }
 
 impl SyncRequest {
-    /// The partition that it concerns, and its epoch; `None`: the worker as a whole.
+    /// Returns the partition that the request concerns and its epoch, or `None` if it concerns the worker as a
+    /// whole.
     pub fn scope(&self) -> Option<(PartitionId, Epoch)> {
         match self {
             Self::Digest { partition, epoch, .. }
@@ -120,7 +130,7 @@ impl SyncRequest {
         }
     }
 
-    /// Roughly what the request costs in memory, for byte bounds.
+    /// Estimates the memory that the request takes, in bytes, for queues that are bounded by size.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 128;
         const ENTRY: usize = 64;
@@ -140,6 +150,7 @@ impl SyncRequest {
     }
 }
 
+/// A worker's answer to a [`SyncRequest`] that it has not refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyncReply {
     Digested(Digest),
@@ -147,15 +158,17 @@ pub enum SyncReply {
     /// The requested rows in order, `None` for absent ones. With large values it may stop early,
     /// after at least one.
     Rows(Vec<Option<Row>>),
-    /// Durable.
+    /// The request was carried out, and its effects are durable.
     Done,
-    /// A copy of this epoch has finished before: the joining replica has all that it needs.
+    /// The reply to [`SyncRequest::Begin`] if a copy has already finished in this epoch, so that the joining replica
+    /// needs no further rows.
     Whole,
     Changed(Changes),
     Remembered(PeerProgress),
 }
 
-/// A replica's state of a partition beside its rows.
+/// The metadata that a replica keeps for a partition apart from its rows, such as the flush ballot and the GC
+/// threshold.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionState {
     pub flush: Ballot,
@@ -166,28 +179,30 @@ pub struct PartitionState {
     pub holes: Holes,
 }
 
-/// A stretch of a replica's rows. Rows below the flush are left out.
+/// The hashes and ballots of some rows of a replica, by which replicas are compared without reading values. Rows
+/// below the flush ballot are left out.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Digest {
     pub state: PartitionState,
-    /// In the order of hashes, each once.
+    /// One entry for each row, sorted by hash.
     pub entries: Vec<DigestEntry>,
-    /// Where the next stretch begins; `None` at the end of the partition.
+    /// The hash at which the next digest begins, or `None` at the end of the partition.
     pub next: Option<KeyHash>,
 }
 
+/// The hash and ballot of one row in a [`Digest`], with the facts that a comparison needs about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DigestEntry {
     pub hash: KeyHash,
     pub ballot: Ballot,
     pub tombstone: bool,
-    /// Its key is in database 0, which is the only one that flushes concern.
+    /// Whether the row's key is in database 0, which is the only one that flush ballots affect.
     pub flushable: bool,
     pub condition: Condition,
 }
 
 impl DigestEntry {
-    /// The entry of a row of which only the place is known.
+    /// Makes the entry for a row whose header is damaged, so that only its hash is known.
     pub fn damaged(hash: KeyHash) -> Self {
         Self {
             hash,
@@ -199,7 +214,8 @@ impl DigestEntry {
     }
 }
 
-/// A stretch of a replica's rows as one number. Equal stretches have equal checksums.
+/// A checksum over a range of a replica's rows. Replicas with the same hashes and ballots in the range have equal
+/// checksums.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
     pub state: PartitionState,
@@ -210,34 +226,35 @@ pub struct Summary {
     pub next: Option<KeyHash>,
 }
 
-/// A stretch of a journal.
+/// A part of a worker's journal: the keys and partitions that a run of commits has written or flushed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Changes {
-    /// Each once; in no particular order.
+    /// The partition and hash of each key that was written, without duplicates and in no particular order.
     pub entries: Vec<(PartitionId, KeyHash)>,
     pub flushed: Vec<PartitionId>,
-    /// The entries cover all commits after `since` up to this seq.
+    /// The last journal seq that the entries cover. They cover all commits after the requested seq up to this one.
     pub upto: u64,
-    /// The journal continues after `upto`.
+    /// Whether the journal has further commits after `upto`.
     pub more: bool,
-    /// The journal was pruned past `since`. There are no entries; compare digests instead.
+    /// Whether the journal was pruned past the requested seq. Then there are no entries, and the caller must compare
+    /// digests instead.
     pub pruned: bool,
 }
 
-/// What a worker stores about its peers for crash recovery: see `docs/protocol/repair.md#delta-sync` and
-/// `#lost-data`.
+/// The progress that a worker stores about its peers for crash recovery: see `docs/protocol/repair.md#delta-sync`
+/// and `#lost-data`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerProgress {
-    /// Up to where this worker has caught up with each peer's journal.
+    /// The position in each peer's journal up to which this worker has caught up.
     pub positions: Vec<Position>,
     /// The high-water marks of the other workers.
     pub witnesses: Vec<HighWaterMark>,
 }
 
-/// A place in a peer's journal.
+/// A sequence number in the journal of one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Position {
-    /// Whose journal: the uuid of the peer's data.
+    /// The uuid of the data of the peer whose journal this position is in.
     pub peer: String,
     pub seq: u64,
 }
