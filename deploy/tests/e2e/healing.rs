@@ -16,13 +16,13 @@ use crate::support::{Cluster, eventually, tercet, turn};
 const STRETCH: u64 = 200;
 const CLIENTS: usize = 3;
 
-/// A worker's own listing.
+/// Returns the keys and values that one worker holds, or `None` if the REST request fails.
 async fn listing(cluster: &Cluster, worker: &str) -> Option<Value> {
     let answer = cluster.rest().get(&format!("/api/kv/worker/{worker}")).await;
     (answer.status == 200).then(|| answer.json())
 }
 
-/// Waits until exactly its three replicas list each key with this value.
+/// Waits until each key is listed with the given value by exactly three of the workers.
 async fn wait_for_three_copies(cluster: &Cluster, keys: &[(String, String)], workers: &[&str]) {
     eventually("every key has its three copies", async || {
         let mut copies = vec![0; keys.len()];
@@ -53,7 +53,7 @@ async fn a_worker_is_ready_for_the_next_restart_only_once_it_has_caught_up() {
     cluster.node("kill", "w2").await;
     cluster.node("kill", "frontend").await;
     cluster.node("start", "w2").await;
-    // It needs no frontend to stay ready.
+    // A worker that has caught up stays ready without a frontend.
     caught_up("w1").await;
     assert!(!is_caught_up(&cluster, "w2").await);
     cluster.node("start", "frontend").await;

@@ -38,7 +38,7 @@ async fn an_expiry_is_announced_once_whoever_finds_it() {
         listener.command(command).await;
     }
     client.command("CONFIG SET notify-keyspace-events Kx$").await;
-    // After PING it is left to the sweeper.
+    // PING does not touch the key, so in that case the sweeper finds it.
     for finder in ["PING", "GET brief", "MGET brief lasting", "SET brief v", "MSET brief v lasting v"] {
         for command in ["SET brief v PX 20", "DEBUG SLEEP 0.03", finder] {
             client.command(command).await;
