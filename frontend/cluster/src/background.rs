@@ -1,4 +1,5 @@
-//! Ring changes, healing and sweeps, which only the shard's active frontend may run.
+//! Starts the background work that only a shard's active frontend may run: ring changes, healing, the sweeps for
+//! expired keys and unused pages, the key census and upkeep. Work that is not urgent begins after a delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::{Cluster, repair};
 
 const CLEANUP_RETRY: Duration = Duration::from_secs(1);
 
-/// Runs for as long as it is polled. What it adds to `tasks` goes on until `stopped`.
+/// Runs the shard's background work until the returned future is dropped. The tasks that it spawns on `tasks` go on
+/// until `stopped` is cancelled.
 pub fn run<'a>(
     cluster: &'a Arc<Cluster>,
     coordinator: &'a Coordinator,

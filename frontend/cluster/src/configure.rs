@@ -15,7 +15,7 @@ use super::repair::RepairQueue;
 use super::roster::{Peer, RingState, Roster};
 use super::{Cluster, CoreCell, Formed, OPENED_SHARE, gather};
 
-/// Bloom filters may take this fraction of `owner-cache-bytes`, in addition to the owner cache.
+/// Bloom filters may take `owner-cache-bytes` divided by this number, in addition to the owner cache itself.
 const FILTER_SHARE: usize = 2;
 
 /// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
@@ -61,8 +61,9 @@ impl Cluster {
         new
     }
 
-    /// A replica that an unknown copy has filled may give any in-doubt write its quorum. Call it before the
-    /// cores count on that replica.
+    /// Closes the change queue's readers for indexes and followers if the new ring relies on a replica that this
+    /// frontend has not copied itself. Such a copy may have given any in-doubt write its quorum. Call this before
+    /// the cores count on that replica.
     fn discard_indexes_in_doubt(&self, before: &RingState, after: &RingState) {
         let copies = self.healing.own_copies.lock();
         if !self.partitions.iter().all(|id| copies.cover(id, &before.group(id), &after.group(id))) {
@@ -71,7 +72,8 @@ impl Cluster {
         }
     }
 
-    /// Gives every member its index, and adds those that had none to `new`.
+    /// Gives every member of the configuration its worker index, and returns the resulting ring state. Members that
+    /// had no index get a link, and are added to `new`.
     fn number(
         &self,
         roster: &Roster,

@@ -27,7 +27,7 @@ use self::progress::Progress;
 use self::scrub_orders::ScrubOrders;
 use super::Cluster;
 
-/// Orders that may wait.
+/// The most drain orders that may wait in the queue. Further ones are refused.
 const ORDERS: usize = 16;
 
 /// An operator's order to drain a worker, or to cancel that.
@@ -42,7 +42,7 @@ pub(crate) struct Order {
 pub struct ShardHealing {
     /// The partitions that all joining replicas have copied, each with its joint epoch.
     pub copied: BTreeSet<(PartitionId, Epoch)>,
-    /// The workers that may lack a write.
+    /// The workers that may have missed a write in these shards.
     pub behind: BTreeSet<WorkerId>,
 }
 
@@ -53,14 +53,15 @@ pub struct Healing {
     pub(crate) progress: Progress,
     pub(crate) own_copies: Mutex<OwnCopies>,
     scrubs: ScrubOrders,
-    /// Settles in-doubt writes. Set before the cluster serves.
+    /// The function that settles in-doubt writes. It is set before the cluster serves.
     pub(crate) settle: OnceLock<Settle>,
-    /// Of this shard, if it is not the first. `None` until it is known.
+    /// This shard's state of healing, to be reported to the leader. It is `None` until it is known, and always in
+    /// the first shard.
     pub own: Mutex<Option<ShardHealing>>,
-    /// Of all other shards, if this is the first.
+    /// The combined state of healing that the other shards have reported. Only the first shard uses it.
     pub others: Mutex<ShardHealing>,
     orders: mpsc::Sender<Order>,
-    /// Taken by the task that carries out the orders.
+    /// The receiving end of the drain orders. It is `None` once the task that carries them out has taken it.
     pub(crate) queue: Mutex<Option<mpsc::Receiver<Order>>>,
     /// Workers that may have missed a write since healing last checked.
     missed: Mutex<BTreeSet<WorkerIx>>,
@@ -106,7 +107,8 @@ impl Healing {
         keys.iter().for_each(|key| tombstones.add(RowId::of(key)));
     }
 
-    /// Records how many keys were given an expiry, and how many were deleted for theirs.
+    /// Feeds the expiry throttle with the number of keys that were given an expiry, and the number that were deleted
+    /// because they had expired.
     pub(crate) fn count_expiries(&self, Counts { expiring, expired, .. }: &Counts) {
         if expiring + expired > 0 {
             let mut throttle = self.expiry.lock();

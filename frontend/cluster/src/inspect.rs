@@ -1,4 +1,5 @@
-//! Asks single workers of a real cluster for their journals and rows.
+//! Implements [`Inspect`] for a real cluster: asks individual workers for their journals and rows. It also remembers
+//! the names of keys whose tombstones are collected, because journals hold only hashes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +48,8 @@ impl Cluster {
         }
     }
 
-    /// The rows of a prefix of these hashes. A damaged one is `None`, since it cannot name its key.
+    /// Fetches from one worker the rows for a non-empty prefix of `hashes`, or returns `None` if that fails. An
+    /// absent row is `None`, and so is a damaged one, since it cannot name its key.
     async fn rows_of(
         &self,
         worker: WorkerIx,

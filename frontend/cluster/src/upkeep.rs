@@ -11,14 +11,15 @@ use super::Cluster;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Operations on single keys, and transactions.
+/// Measures a shard's load, counted in transactions and operations on single keys, and records whether it is
+/// stalled.
 #[derive(Default)]
 pub(super) struct Traffic {
-    /// Since the last upkeep.
+    /// The number of operations begun since the last round of upkeep, which runs once a second.
     begun: AtomicU64,
     per_second: AtomicU64,
     is_stalled: AtomicBool,
-    /// Rises when operations of the recovery succeed.
+    /// A progress counter that rises when operations of the transaction log's recovery succeed.
     pub(super) recovered: AtomicU64,
 }
 
@@ -29,7 +30,8 @@ impl Traffic {
 }
 
 impl Cluster {
-    /// Works for as long as it is polled.
+    /// Applies heartbeats, adjusts the throttles and updates the shard's gauges once a second, until the future is
+    /// dropped.
     pub(crate) async fn run_upkeep(&self) {
         let slots = self.partitions.to_string();
         let (operations, keys) = (m::SHARD_OPERATIONS.counter(&[&slots]), m::SHARD_KEYS.share(&[&slots]));
@@ -60,12 +62,14 @@ impl Cluster {
         }
     }
 
-    /// See [`tercet_coordinator::status::ClusterStatus::stalls`].
+    /// Whether commands on this shard have waited for `slow-timeout` while none has succeeded. See
+    /// [`tercet_coordinator::status::ClusterStatus::stalls`].
     pub(super) fn is_stalled(&self) -> bool {
         self.traffic.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Rises while long work goes on that clients wait for: a recovery, or a large value.
+    /// Returns a counter that rises while long work that clients wait for makes progress: a recovery, or the
+    /// transfer of a large value.
     pub fn steps_taken(&self) -> u64 {
         self.traffic.recovered.load(Ordering::Relaxed) + self.bodies.pieces_moved() + self.pages.moved()
     }

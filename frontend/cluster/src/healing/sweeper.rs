@@ -22,14 +22,16 @@ use tokio::time::sleep;
 use crate::Cluster;
 use crate::scan::expired::{self, ExpiredPage};
 
-/// The keys under way while the sweeper keeps up: enough to share commits.
+/// The number of concurrent deletions while the sweeper keeps up. It is high enough for them to share commits.
 const AT_ONCE_MIN: usize = 128;
 const AT_ONCE_MAX: usize = 1_024;
-/// The keys under way double with each such stretch of lag.
+/// The number of concurrent deletions doubles each time that the sweeper's lag grows by this much.
 const DOUBLING_LAG: Duration = Duration::from_secs(4);
-/// From this lag on, the sweeper counts as behind. It has [`AT_ONCE_MAX`] keys under way by then.
+/// The lag above which the sweeper counts as behind, so that writers are throttled. It runs [`AT_ONCE_MAX`]
+/// concurrent deletions by then.
 const LAG_MAX: Duration = Duration::from_secs(15);
-/// A page with fewer keys says nothing about a backlog, however old they are.
+/// The fewest expired keys that a page must have for its lag to count. A few keys are no backlog, however old they
+/// are.
 const BACKLOG_KEYS_MIN: usize = 128;
 
 /// A read-only cluster sweeps only its hidden keys. It does so rarely, because the workers have to pass over all the
@@ -38,7 +40,8 @@ const READ_ONLY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Two frontends may each be wrong by the tolerated skew, and their reference times are not exactly equal.
 const CLOCK_SPREAD: Duration = Duration::from_millis(2 * time::SKEW_MAX_MS + 1_000);
-/// A collection takes a transaction at each replica, so tombstones are cheaper for fewer keys of a partition than this.
+/// The fewest old versions of one partition that are collected without tombstones. A collection takes a transaction
+/// at each replica, so tombstones are cheaper for fewer keys of a partition than this.
 const COLLECTED_KEYS_MIN: usize = 32;
 const COLLECTIONS_AT_ONCE: usize = 16;
 
@@ -49,11 +52,12 @@ struct Sweeper<'a> {
     earlier_lag: Duration,
     /// The highest lag of any page in this round. See [`lag_of`].
     lag: Duration,
-    /// This round has deleted so many keys of one partition that the workers may have left others out.
+    /// Whether this round has deleted so many keys of one partition that the workers may have left others out of
+    /// their listings. The next round then begins at once.
     has_left_rows: bool,
 }
 
-/// Runs for as long as it is polled.
+/// Deletes the shard's expired keys in repeated rounds, until the future is dropped.
 pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
     let (interval, start) = (cluster.config.sweep_interval, RowId::start_of(cluster.partitions.first));
     let (earlier_lag, lag) = (Duration::ZERO, Duration::ZERO);
@@ -137,7 +141,8 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Collects the versions that can stand for their own tombstones, and returns the others.
+    /// Collects, without tombstones, the versions that have expired by every frontend's clock, where a partition has
+    /// enough of them. Returns the other rows, which need a tombstone.
     async fn collect_old(&self, rows: Vec<Row>) -> Vec<Row> {
         let mut clocks = Clocks { now: UnixMillis::now(), spread: CLOCK_SPREAD };
         let (old, mut others): (Vec<_>, Vec<_>) =
@@ -186,7 +191,8 @@ fn is_same_partition(one: &Row, other: &Row) -> bool {
     one.key.partition() == other.key.partition()
 }
 
-/// How long ago the rows of a page have expired, in the median. So a few keys that cannot be deleted do not count.
+/// Returns how long ago the rows of a page expired, or zero if they are too few to be a backlog. It takes the
+/// median, so that a few keys that cannot be deleted do not count.
 fn lag_of(rows: &[Row], now: UnixMillis) -> Duration {
     let mut expiries = Vec::from_iter(rows.iter().filter_map(|row| row.content.expires_at()));
     if expiries.len() < BACKLOG_KEYS_MIN {
@@ -197,7 +203,7 @@ fn lag_of(rows: &[Row], now: UnixMillis) -> Duration {
     Duration::from_millis(now.0.saturating_sub(median.0).max(0).cast_unsigned())
 }
 
-/// The number of keys to have under way at this lag.
+/// Returns the number of concurrent deletions for a sweeper that is `lag` behind.
 fn at_once(lag: Duration) -> usize {
     ((AT_ONCE_MIN as f64 * lag.div_duration_f64(DOUBLING_LAG).exp2()) as usize).min(AT_ONCE_MAX)
 }

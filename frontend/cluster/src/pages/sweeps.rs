@@ -26,21 +26,22 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// not count, because that must keep up with the writers.
 const PAUSE_FACTOR: u32 = 8;
 const ROUNDS_PER_STRETCH: u64 = 4;
-/// A stretch ends with the partition in which it reaches this many pages.
+/// The base size of a stretch, the part of all pages that one round searches for garbage. A stretch ends with the
+/// partition in which it reaches this many pages.
 const STRETCH_PAGES: usize = 20_000;
-/// A stretch doubles at most this many times.
+/// The most times that the number of pages searched in one round is doubled while much garbage is found.
 const DOUBLINGS_MAX: u32 = 4;
 const LISTED_AT_ONCE: usize = 2_000;
 const KEYS_AT_ONCE: usize = 16;
 const DELETED_AT_ONCE: usize = 128;
-/// Deleted pages that are remembered, so that a late reader does not take them for lost.
+/// The number of recently deleted pages that are remembered, so that a late reader does not report them as lost.
 const SWEPT_MAX: usize = 65_536;
 
-/// Pages by the key that they belong to.
+/// The names of listed pages, grouped by the key that they belong to.
 type Listed = BTreeMap<RowId, Vec<PageName>>;
 
 impl Cluster {
-    /// Works for as long as it is polled.
+    /// Finds and deletes the unused pages of large values in repeated rounds, until the future is dropped.
     pub(crate) async fn run_sweeps(self: &Arc<Self>) {
         // The roots in the previous frontend's log are pinned from here on.
         self.recovered().await;
@@ -112,7 +113,8 @@ impl Cluster {
         }
     }
 
-    /// The key that these pages belong to, from the first that is not damaged.
+    /// Returns the key that these pages belong to, as recorded in the first of them that is not damaged. Returns
+    /// `None` if it cannot be read.
     async fn owner_of(&self, pages: &[PageName]) -> Option<Key> {
         // The newest page is likely to be a short one.
         for page in pages.iter().max().into_iter().chain(pages) {
@@ -124,7 +126,8 @@ impl Cluster {
         None
     }
 
-    /// Begins the sweep of one key's pages. `None` if all are in use, or after an error.
+    /// Begins the sweep of one key's pages: seals the key, and marks the pages that its value uses. Returns `None`
+    /// if all are in use, or after an error.
     async fn mark(&self, pages: Vec<PageName>) -> Option<Sweep> {
         let key = self.owner_of(&pages).await?;
         let mut sweep = Sweep::begin(&self.pages.pager, &key, pages);
@@ -139,7 +142,7 @@ impl Cluster {
         with_pages(move || (!sweep.garbage().ok()?.is_empty()).then_some(sweep)).await.ok()?
     }
 
-    /// Returns the number of pages that it has deleted.
+    /// Deletes the pages that the sweep has found unused, and returns their number.
     async fn delete_garbage(&self, mut sweep: Sweep) -> Result<usize, OpError> {
         let garbage = with_pages(move || sweep.garbage().unwrap_or_default()).await?;
         for pages in garbage.chunks(DELETED_AT_ONCE) {
@@ -169,7 +172,9 @@ impl Cluster {
     }
 }
 
-/// How many times the next stretch is doubled, after a round whose stretch was doubled so often has deleted these pages.
+/// Returns how many times the next round's stretch of pages is doubled. `doublings` is that number for the last
+/// round, and `deleted` the pages that it deleted. The stretch grows if at least a quarter of it was garbage, and
+/// shrinks otherwise.
 fn next_doublings(doublings: u32, deleted: usize) -> u32 {
     match deleted >= (STRETCH_PAGES << doublings) / 4 {
         true => DOUBLINGS_MAX.min(doublings + 1),

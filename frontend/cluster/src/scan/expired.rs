@@ -1,4 +1,5 @@
-//! Lists the rows that look expired, for the sweeper.
+//! Lists the rows that look expired, for the sweeper. It merges the workers' listings, and tells the versions on
+//! which a majority agrees from the keys that need a closer look.
 
 use hashbrown::HashMap;
 use tercet_common::quorum::majority;
@@ -9,7 +10,7 @@ use super::pages::View;
 use super::pages_of_all;
 use crate::Cluster;
 
-/// About how many rows a page has.
+/// The number of expired rows that each worker is asked for in one page.
 const PAGE_ROWS: usize = 4_096;
 
 /// A page of rows that look expired. Each key is in it once, without its value.
@@ -17,7 +18,7 @@ const PAGE_ROWS: usize = 4_096;
 pub(crate) struct ExpiredPage {
     /// The versions that a majority of the replicas lists with the same ballot and expiry, in the order of partitions.
     pub(crate) agreed: Vec<Row>,
-    /// The other keys. Some replica may have missed a later version of each.
+    /// The listed keys on which the replicas do not agree. Some replica may have missed a later version of each.
     pub(crate) disputed: Vec<Key>,
     /// Where the next page begins; `None` at the end of the shard.
     pub(crate) next: Option<RowId>,
@@ -38,7 +39,8 @@ pub(crate) async fn list(
     Ok(merge(pages.into_iter().map(|(_, page)| page).collect(), view.ring.config.replicas))
 }
 
-/// The merged page ends where the shortest unfinished one does.
+/// Merges the workers' pages of expired rows, and separates the agreed versions from the disputed keys. The merged
+/// page ends where the shortest unfinished one does.
 fn merge(pages: Vec<ScanPage>, replicas: usize) -> ExpiredPage {
     let next = pages.iter().filter_map(|page| page.next).min();
     let is_inside = |key: &Key| {

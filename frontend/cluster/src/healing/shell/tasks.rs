@@ -30,11 +30,11 @@ use super::paced::Paced;
 use crate::Cluster;
 use crate::healing::ShardHealing;
 
-/// Favours clients, but restores a missing replica quickly.
+/// The limits and intervals of the healing schedule. They favour clients, but restore a missing replica quickly.
 const TUNING: Tuning = Tuning {
     at_once: 16,
     at_once_per_worker: 8,
-    // All partitions within an hour.
+    // At this rate, all partitions are compared within an hour.
     routine_every: Duration::from_millis(3_500),
     first_routine: super::HEAD_START,
     retry_after: Duration::from_millis(250),
@@ -44,13 +44,15 @@ const TUNING: Tuning = Tuning {
 /// Collection counts as behind once this many tombstones are overdue.
 const OVERDUE_TOMBSTONES_MAX: usize = 200_000;
 
-/// A new frontend owns all partitions by then, if each has a quorum.
+/// The time after which a new frontend can be expected to own all partitions, if each has a quorum. From then on,
+/// absences of workers are tracked even if it does not.
 const OWNING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Identifies a copy by partition, joint epoch and joining replica.
 pub(super) type CopyName = (PartitionId, Epoch, WorkerIx);
 
-/// Runs healing tasks and tracks their results. Times count from its creation.
+/// Runs the healing tasks of one shard and tracks their results. The times that it gives to the schedule count from
+/// its creation.
 pub(super) struct Tasks {
     cluster: Arc<Cluster>,
     instruments: Arc<Instruments>,
@@ -58,19 +60,19 @@ pub(super) struct Tasks {
     rotation: Option<Rotation>,
     paced: Arc<Paced>,
     positions: Positions,
-    /// This frontend has owned all partitions, so no further put of an earlier frontend can be
-    /// chosen.
+    /// Whether this frontend has at some time owned all partitions, so that no further put of an earlier frontend
+    /// can be chosen.
     pub(super) owned_all: bool,
     running: JoinSet<Finished>,
     /// Running tasks by tokio id, to identify one that panics.
     names: HashMap<tokio::task::Id, Task>,
     began: Instant,
-    /// The copies of this ring change that were scheduled, and those that are done.
+    /// The copies that were scheduled for the current ring change. Those that are done are also in `copied`.
     called_for: BTreeSet<CopyName>,
     copied: BTreeSet<CopyName>,
-    /// The copies that have failed for damage, and are not done yet.
+    /// The copies that have failed because some key has too few intact replicas, and are not done yet.
     blocked: BTreeSet<CopyName>,
-    /// All replicas, old and new.
+    /// All workers that replicate some partition, including both sides of a ring change.
     workers: BTreeSet<WorkerIx>,
     absences: Absences,
 }
@@ -83,18 +85,19 @@ pub(super) struct Finished {
 }
 
 enum Found {
-    /// In which epoch it was copied.
+    /// The task was a copy, made in this joint epoch.
     Copy(Epoch),
     Compare(Compared),
     Collect(Collected),
     Scrub(Scrubbed),
-    /// With its targets.
+    /// The task was a delta sync for these target workers, with this result.
     Delta(Vec<WorkerIx>, Delta),
-    /// The ring has changed before it could begin.
+    /// The task has no result, because the ring changed before it could begin or because it panicked.
     Nothing,
 }
 
-/// All shards together load a worker as one does.
+/// Returns the schedule's tuning for a shard with these partitions. It is scaled so that all shards together put
+/// about the same load on a worker as a single shard does.
 fn tuning_of(partitions: Partitions) -> Tuning {
     let shards = (f64::from(PARTITIONS) / partitions.count() as f64).round() as usize;
     Tuning {
@@ -108,7 +111,7 @@ impl Tasks {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let config = &cluster.config;
         let put_life = put_life(config.replica_timeout, config.slow_timeout);
-        // News of what a worker has missed in other shards takes its time.
+        // With several shards, reports of the writes that a worker has missed elsewhere arrive with a delay.
         let delay =
             if cluster.partitions == Partitions::ALL { Duration::ZERO } else { config.heartbeat_timeout };
         let positions = Positions::new(put_life + delay, config.heartbeat_timeout);
@@ -246,7 +249,8 @@ impl Tasks {
         healing.collection.lock().is_behind = is_behind;
     }
 
-    /// Schedules the partitions that heartbeats name as damaged, and those whose turn has come.
+    /// Schedules scrubs of the partitions that heartbeats name as damaged, and of those that are due in the regular
+    /// rotation.
     fn schedule_scrubs(&mut self, seen: &BTreeMap<WorkerIx, &Seen>) {
         let (now, own) = (self.now(), self.cluster.partitions);
         for seen in seen.values() {
@@ -259,7 +263,8 @@ impl Tasks {
         due.filter(|id| own.has(*id)).for_each(|partition| self.schedule.scrub(partition, now));
     }
 
-    /// An operator waits for these, so they go before those of the rotation.
+    /// Schedules scrubs that an operator has ordered. The operator waits for them, so they go before those of the
+    /// regular rotation.
     pub(super) fn order_scrubs(&mut self, partitions: Vec<PartitionId>) {
         partitions.into_iter().for_each(|partition| self.schedule.scrub(partition, Duration::ZERO));
     }
@@ -289,7 +294,8 @@ impl Tasks {
         ShardHealing { copied, behind: behind.filter_map(|worker| self.cluster.worker_id(*worker)).collect() }
     }
 
-    /// Sends confirmed positions to their targets. If one is lost, a later one replaces it.
+    /// Sends each worker the positions in its peers' journals that it is confirmed to have reached, for it to store.
+    /// If a message is lost, a later one replaces it.
     fn remember(&mut self) {
         for (target, positions) in self.positions.take_confirmed() {
             let cluster = self.cluster.clone();
@@ -525,7 +531,7 @@ async fn run_delta(
     Finished { task, outcome, found: Found::Delta(job.targets, done) }
 }
 
-/// What a task does, for operators.
+/// Describes a kind of task in words for operators, who see them in reports of failing background work.
 fn activity(kind: Kind) -> &'static str {
     match kind {
         Kind::Copy => "copying partitions",
