@@ -14,17 +14,18 @@ use super::waiters::Waiters;
 /// How much a write needs to see of the version that it replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ValueDetail {
-    /// Nothing, which saves a read. The outline is shown anyway if a keyspace event depends on it.
+    /// The write does not see the old version, which saves a read. The outline is shown anyway if a keyspace event
+    /// or a search index depends on it.
     Blind,
-    /// A large value may come without its bytes.
+    /// The write sees the old version, but a large value may come without its bytes.
     Outline,
     Whole,
 }
 
 impl Coordinator {
-    /// Like [`Self::write`], but `decide` chooses the notices. Those of its last run are sent when
-    /// the write is acknowledged, whether or not anybody waits for the answer. Ballots may be
-    /// provisional.
+    /// Writes one key as `decide` chooses, like [`Self::write`], but `decide` also chooses the notices (events and
+    /// messages). It may run several times. The notices of its last run are sent when the write is acknowledged,
+    /// whether or not anybody waits for the answer. Ballots may be provisional.
     pub fn write_announced<T, F>(
         &self,
         key: Key,
@@ -84,12 +85,13 @@ impl Coordinator {
     }
 }
 
+/// A write of one key on its way through the engine. It runs `decide`, and reports to the commit hook.
 struct Announced<F, T> {
     key: Key,
     decide: F,
     /// Whether `decide` is shown the version that the write replaces.
     is_shown_version: bool,
-    /// How much of that version the engine reads, for `decide` or for a snapshot.
+    /// How much of the replaced version the engine reads, for `decide` or for a snapshot.
     reads: ValueDetail,
     needs_ballots: bool,
     is_read_only: bool,

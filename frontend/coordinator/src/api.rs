@@ -42,14 +42,14 @@ use crate::waiters::Waiters;
 pub struct ScanFilter {
     /// About how many keys a page holds. A page may be empty although more pages follow.
     pub limit: usize,
-    /// Values too. Without, `Content::Value::data` of the rows is empty.
+    /// Whether the scan returns values. If not, `Content::Value::data` of the rows is empty.
     pub with_data: bool,
-    /// Rows at or past their expiry at this time, instead of live ones.
+    /// If set, the scan returns the rows that are at or past their expiry at this time, instead of the live ones.
     pub expired_by: Option<UnixMillis>,
     pub databases: Databases,
 }
 
-/// Live rows (or expired ones, where asked for) of a page, in scan order.
+/// One page of a scan: live rows, or expired ones if the filter asks for those, in scan order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScanPage {
     pub rows: Vec<Row>,
@@ -57,7 +57,7 @@ pub struct ScanPage {
     pub next: Option<RowId>,
 }
 
-/// Live keys in scan order.
+/// One page of a listing: live keys without their values, in scan order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyPage {
     pub keys: Vec<ListedKey>,
@@ -65,16 +65,17 @@ pub struct KeyPage {
     pub next: Option<RowId>,
 }
 
-/// How good a count of keys has to be, from the cheapest to the dearest.
+/// How accurate a count of keys has to be. The variants go from the cheapest to the most expensive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Accuracy {
-    /// The last count, however old, or else an estimate.
+    /// Any count will do: the last one, however old, or else an estimate.
     Any,
-    /// A count from the last few seconds, which is ready at once. With few keys, like [`Self::ExactKeys`].
+    /// A count from the last few seconds, which is ready at once. If there are few keys, it is as exact as
+    /// [`Self::ExactKeys`].
     Recent,
-    /// The bytes may lack the changes since the last checkpoint.
+    /// The number of keys is exact, but their size may lack the changes since the last checkpoint.
     ExactKeys,
-    /// It waits for a checkpoint.
+    /// Both the number of keys and their size are exact. Such a count waits for a checkpoint.
     ExactKeysAndBytes,
 }
 
@@ -84,7 +85,7 @@ pub type KeyCounts = BTreeMap<Database, KeyCount>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyCount {
     pub live: u64,
-    /// Of those, the ones with an expiry.
+    /// The number of live keys that have an expiry.
     pub expiring: u64,
     /// The size of the live keys, as `maxmemory` counts it.
     pub bytes: u64,
@@ -113,13 +114,13 @@ pub enum DrainError {
     Unknown(String),
     #[error("the other workers have no room for its share: {0}. Enlarge the disks or add a worker first")]
     NoRoom(tercet_common::ring_change::Shortfall),
-    /// Nothing was decided; ask again.
+    /// The workers decided no configuration, for the given reason. The caller may ask again.
     #[error("the workers did not decide it in time: {0}")]
     Undecided(String),
 }
 
-/// The gateways' handle. Cheap to clone. Futures may be dropped at any time: a write that was
-/// submitted goes on.
+/// The handle through which gateways read and write keys. It is cheap to clone. Its futures may be dropped at any
+/// time: a write that was submitted goes on.
 #[derive(Clone)]
 pub struct Coordinator {
     pub(super) engine: Arc<Renumbered>,
@@ -129,7 +130,7 @@ pub struct Coordinator {
     reservation: Option<Reservation>,
 }
 
-/// Behind one pointer, because every read clones the handle.
+/// The state that all handles of a frontend share. It lies behind one pointer, because every read clones the handle.
 #[derive(Default)]
 struct Shared {
     pools: Pools,
@@ -156,31 +157,32 @@ impl Coordinator {
         Self { shared: Arc::new(shared), ..Self::new(Arc::new(router)) }
     }
 
-    /// For a new handle, which has no clones yet.
+    /// Sets the sizes of the handle's pools. Panics unless the handle is new and has no clones.
     pub fn with_pools(mut self, sizes: PoolSizes) -> Self {
         Arc::get_mut(&mut self.shared).expect("the handle is new").pools = Pools::new(sizes);
         self
     }
 
-    /// The handle for one of this frontend's shards. All but the engine is shared with this one.
+    /// Returns the handle for one of this frontend's shards, which uses `engine` and shares everything else with
+    /// this handle.
     pub fn for_shard(&self, engine: impl Into<Engine>) -> Self {
         let (engine, locks) = (engine.into(), self.engine.locks.clone());
         let engine = Renumbered { locks, ..Renumbered::new(engine.properties.numbering(), engine) };
         Self { engine: Arc::new(engine), ..self.clone() }
     }
 
-    /// A handle that reaches single keys in any shard, even if this one is that of a shard.
+    /// Returns a handle that reaches single keys in any shard, even if this handle belongs to one shard.
     pub fn for_frontend(&self) -> Self {
         let Some(shards) = self.shards().cloned() else { return self.clone() };
         self.for_shard(Arc::new(Router { shards, hub: self.hub.clone(), idle: self.engine.stored.clone() }))
     }
 
-    /// `None` unless the cluster has several shards.
+    /// Returns the state of the cluster's shards, or `None` unless it has several.
     pub fn shards(&self) -> Option<&Arc<Shards>> {
         self.shared.shards.as_ref()
     }
 
-    /// Where commands with large values wait before they are begun.
+    /// Returns the budget of memory that commands with large values wait for before they begin.
     pub fn memory_budget(&self) -> &MemoryBudget {
         &self.shared.pools.large_values
     }
@@ -203,12 +205,13 @@ impl Coordinator {
         &self.shared.waiters
     }
 
-    /// Subscribers, client-side caches and monitors.
+    /// Returns the frontend's hub, which holds subscribers, client-side caches, monitors and the other observers of
+    /// writes.
     pub fn hub(&self) -> &Hub {
         &self.hub
     }
 
-    /// A handle for one command of this client.
+    /// Returns this handle, set up to run one command on behalf of `caller`.
     pub fn for_caller(self, caller: Caller) -> Self {
         Self { hub: self.hub.for_caller(caller), ..self }
     }
@@ -218,7 +221,8 @@ impl Coordinator {
         Self { reservation, ..self.clone() }
     }
 
-    /// Whether a command could run with either handle.
+    /// Whether two handles are interchangeable for a command: they have the same engine and caller, and neither
+    /// holds a reservation.
     pub fn is_same_handle(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.engine, &other.engine)
             && self.hub.caller() == other.hub.caller()
@@ -281,7 +285,8 @@ impl Coordinator {
         self.submit_read(key, level, true)
     }
 
-    /// As [`Self::read`], with the ballot under which the key's replicas hold the version.
+    /// Reads the live version of a key together with the ballot under which its replicas hold it, never a
+    /// provisional one. Unless `whole` is set, a large value may come without its bytes.
     pub fn read_stored(
         &self,
         key: Key,
@@ -333,13 +338,14 @@ impl Coordinator {
         self.submit_read(key, ReadLevel::Quorum, false)
     }
 
-    /// See [`super::engine::Values::bytes`].
+    /// Fetches a range of the bytes of a row's value. Returns `None` if the value has been replaced meanwhile. See
+    /// [`super::engine::Values::bytes`].
     pub async fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> Result<Option<Bytes>, OpError> {
         self.engine.bytes(row, range).await
     }
 
-    /// As [`Self::write`], for a change that does not depend on the value's bytes: a large value
-    /// may be shown without them.
+    /// Reads, modifies and writes a key like [`Self::write`], for a change that does not depend on the value's
+    /// bytes. `f` may be shown a large value without them.
     pub fn update_outline<T, F>(&self, key: Key, f: F) -> Answer<(Written, T)>
     where
         T: Send + 'static,
@@ -348,13 +354,14 @@ impl Coordinator {
         self.submit_write(key, ValueDetail::Outline, f)
     }
 
-    /// The live value of a key at the default level.
+    /// Reads the live row of a key from a quorum. Returns `None` if the key does not exist.
     pub fn get(&self, key: Key) -> impl Future<Output = Result<Option<Arc<Row>>, OpError>> + Send + use<> {
         let found = self.read(key, ReadLevel::Quorum);
         async move { Ok(found.await?.map(|f| f.row)) }
     }
 
-    /// Writes without looking at what is there. Submitted at once, as [`Self::read`].
+    /// Overwrites a key without reading it. The write is submitted when this is called, not when the future is
+    /// polled.
     pub fn set(
         &self,
         key: Key,
@@ -425,12 +432,14 @@ impl Coordinator {
         self.engine.stored.listings.fence().await
     }
 
-    /// See [`super::engine::Listings::observe_expiry`].
+    /// Returns the times by which a reader that takes no locks judges expiry. See
+    /// [`super::engine::Listings::observe_expiry`].
     pub fn observe_expiry(&self) -> ExpiryTimes {
         self.engine.stored.listings.observe_expiry()
     }
 
-    /// See [`super::engine::Listings::holder_times`].
+    /// Returns, for each key, the time of the running transaction that holds it, if there is one. See
+    /// [`super::engine::Listings::holder_times`].
     pub fn holder_times(&self, keys: &[Key]) -> Vec<Option<UnixMillis>> {
         self.engine.holder_times(keys.to_vec())
     }
@@ -454,7 +463,7 @@ impl Coordinator {
         self.engine.worker_page(worker, from, limit, database).await
     }
 
-    /// See [`super::engine::Admin::scrub`].
+    /// Orders a scrub of a partition, and returns its state. See [`super::engine::Admin::scrub`].
     pub async fn scrub(&self, partition: PartitionId) -> ScrubState {
         self.engine.stored.admin.scrub(partition).await
     }
@@ -463,6 +472,7 @@ impl Coordinator {
         self.engine.stored.admin.drain(worker, leaving).await
     }
 
+    /// Waits until every replica has all writes acknowledged so far. Returns `false` if `timeout` runs out first.
     /// See [`super::engine::Admin::copied`].
     pub async fn copied(&self, timeout: Option<Duration>) -> bool {
         self.engine.stored.admin.copied(timeout).await
@@ -473,13 +483,14 @@ impl Coordinator {
     }
 }
 
-/// Refuses to bring a value into memory whole if that could end the frontend.
+/// Fails if a value of `len` bytes is above 1 GiB. Loading it into memory whole could exhaust the frontend's memory.
 pub fn check_loadable(len: usize) -> Result<(), OpError> {
     let max = 1024 * 1024 * 1024;
     if len > max { Err(OpError::ValueTooLarge { len, max }) } else { Ok(()) }
 }
 
-/// The row with its whole value in memory, if that lies in pages.
+/// Returns the row with its whole value in memory, fetching its pages if it has any. Fails if the value is too large
+/// for [`check_loadable`].
 pub async fn loaded(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
     if !row.content.is_paged() {
         return Ok(row);
@@ -489,7 +500,8 @@ pub async fn loaded(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
         .await
 }
 
-/// Like [`loaded`], for listings: a value with a damaged page comes without its bytes.
+/// Returns the row with its whole value in memory, for a listing. Unlike in [`loaded`], a damaged page is no error:
+/// the value then comes without its bytes.
 pub async fn loaded_if_intact(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
     match (loaded(row.clone()).await, row.content.data_type()) {
         (Err(OpError::Damaged), Some(data_type)) => {
@@ -503,7 +515,8 @@ pub async fn loaded_if_intact(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
     }
 }
 
-/// The bytes of a row that holds them; empty for a tombstone.
+/// Returns the encoded value of a row. It is empty for a tombstone, and for a large value whose bytes were not
+/// fetched.
 pub fn data_of(row: &Row) -> Bytes {
     match &row.content {
         Content::Tombstone | Content::Large { .. } => Bytes::new(),

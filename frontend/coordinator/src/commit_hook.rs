@@ -26,7 +26,8 @@ pub(crate) struct Effect<'a> {
     pub(crate) alerts_watchers: bool,
 }
 
-/// Follows one write from before its submission to its outcome. Dropping it reports an uncertain outcome.
+/// Reports one write to its observers, such as WATCH, snapshots and the change queue, from before its submission to
+/// its outcome. Dropping it reports an uncertain outcome.
 pub(crate) struct CommitHook {
     /// The notices that are sent if the write succeeds. The write's caller adds them.
     pub(crate) announcement: Announcement,
@@ -36,7 +37,8 @@ pub(crate) struct CommitHook {
 }
 
 impl CommitHook {
-    /// Call it before the write reads or locks anything. A snapshot that begins later waits for the write.
+    /// Creates the hook for one write. Call it before the write reads or locks anything. A snapshot that begins
+    /// later waits for the write.
     pub(crate) fn new(coordinator: &Coordinator) -> Self {
         Self {
             announcement: Announcement::new(coordinator.hub().clone()),

@@ -1,4 +1,9 @@
 //! The coordinator: what RESP and REST call to read and write keys.
+//!
+//! [`api::Coordinator`] is the gateways' handle, and [`engine`] defines what it needs from the cluster below. A
+//! write is either a [`transaction`] or a write of one key without locks ([`announced`]). The crate also holds the
+//! features that are built on these: numbered databases, shards, snapshots, eviction, blocked clients, and the
+//! cluster's status and health.
 
 pub mod ahead;
 pub mod announced;

@@ -12,13 +12,14 @@ use tercet_hub::changes::IndexStatus;
 use crate::health::Condition;
 use crate::replication::ReplicationStatus;
 
+/// The state of the whole cluster as one frontend sees it: workers, partitions, frontends and health.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: String,
     /// The cluster's random identity, in hexadecimal. `None` until it has formed, and all its parts are upgraded.
     #[serde(default)]
     pub identity: Option<String>,
-    /// Every partition has a quorum of reachable replicas, and no shard is stalled.
+    /// Whether every partition has a quorum of reachable replicas, and no shard is stalled.
     pub ready: bool,
     /// The ring's configuration number; 0 before the cluster has formed.
     pub epoch: u64,
@@ -42,7 +43,7 @@ pub struct ClusterStatus {
     /// The active frontends, then the standbys that are in touch with them. The gateway fills it in.
     #[serde(default)]
     pub frontends: Vec<FrontendStatus>,
-    /// Of each shard that is served.
+    /// The size and the rate of operations of each shard that is served.
     #[serde(default)]
     pub loads: Vec<ShardLoad>,
     #[serde(default)]
@@ -51,7 +52,7 @@ pub struct ClusterStatus {
     pub indexes: Vec<IndexStatus>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
-    /// The gateway fills it in.
+    /// The state of replication to followers and from a source cluster. The gateway fills it in.
     #[serde(default)]
     pub replication: ReplicationStatus,
     /// Why a frontend that starts or takes over answers LOADING, one sentence each.
@@ -60,13 +61,15 @@ pub struct ClusterStatus {
     /// The shards on which commands have waited for `slow-timeout` while none has succeeded, one sentence each.
     #[serde(default)]
     pub stalls: Vec<String>,
-    /// The gateway fills it in.
+    /// The state of admission for reads and for writes. The gateway fills it in.
     #[serde(default)]
     pub pressure: Vec<Pressure>,
-    /// What the parts have noticed about themselves. [`Self::judged`] turns them into conditions.
+    /// The symptoms that frontends and workers have reported about themselves. [`Self::judged`] turns them into
+    /// conditions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub symptoms: Vec<Symptom>,
-    /// What is wrong, the worst first. `None` until [`Self::judged`], and from release 0.4 and earlier.
+    /// The cluster's health conditions, the worst first. It is `None` before [`Self::judged`] is called, and in a
+    /// status from release 0.4 or earlier.
     #[serde(default)]
     pub conditions: Option<Vec<Condition>>,
 }
@@ -80,7 +83,8 @@ impl ClusterStatus {
         self.loads.iter().find(|load| shard.served && load.first_slot == shard.first_slot)
     }
 
-    /// The shards in order, or the only one. Those of a frontend that has failed are missing.
+    /// Returns each shard with its active frontend, in the order of slots. An unsharded cluster has one entry. The
+    /// shards of a frontend that has failed are missing.
     pub fn shards(&self) -> Vec<(ShardStatus, &FrontendStatus)> {
         let only = [ShardStatus { first_slot: 0, last_slot: SLOTS - 1, served: true }];
         let mut all = Vec::new();
@@ -140,16 +144,17 @@ impl std::fmt::Display for Versions<'_> {
     }
 }
 
-/// The admission of one kind of work.
+/// The state of admission control for one kind of work: its limit, and the clients that wait.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pressure {
-    /// `reads` or `writes`.
+    /// The kind of work: `reads` or `writes`.
     pub work: String,
     pub limit_bytes: usize,
     pub waiting_clients: usize,
-    /// How long the last of them has waited for its turn.
+    /// How long the most recently admitted client waited for its turn, in milliseconds. It is 0 while no client
+    /// waits.
     pub wait_ms: u64,
-    /// `None` while no client waits.
+    /// The resource that makes clients wait, or `None` while no client waits.
     pub limited_by: Option<Resource>,
 }
 
@@ -168,11 +173,11 @@ impl std::fmt::Display for Pressure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Resource {
-    /// Its processor.
+    /// The frontend's processor is the bottleneck.
     Frontend,
-    /// Their processors, disks and network.
+    /// The workers' processors, disks or network are the bottleneck.
     Workers,
-    /// The transaction log grows faster than its keys are put.
+    /// Checkpoints are the bottleneck: the transaction log grows faster than its keys are put.
     Checkpoints,
 }
 
@@ -192,7 +197,7 @@ impl Resource {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct DamagedKeys {
     pub count: usize,
-    /// From [`describe_key`]. Empty for a user who may not list keys.
+    /// The damaged keys, each formatted by [`describe_key`]. It is empty for a user who may not list keys.
     pub names: Vec<String>,
 }
 
@@ -217,35 +222,37 @@ pub fn describe_key(database: u64, key: &[u8]) -> String {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FrontendStatus {
     pub name: String,
-    /// Where Redis clients reach it.
+    /// The address at which Redis clients reach the frontend.
     pub address: String,
-    /// Where other frontends reach it.
+    /// The address at which other frontends reach this one.
     #[serde(skip)]
     pub peer_address: String,
-    /// On the same host, if it has a separate one.
+    /// The frontend's port for Sentinel clients, if it has a separate one. It is on the same host as `address`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sentinel_port: Option<u16>,
     pub incarnation: String,
     pub active: bool,
-    /// It is in touch with most workers, and is not stopping.
+    /// Whether the frontend is in touch with most workers, and is not stopping.
     pub ready: bool,
-    /// How far its clock is ahead of the workers' majority; 0 unless it is far from it.
+    /// How many seconds the frontend's clock is ahead of the workers' majority. It is 0 unless the skew is large.
     #[serde(default)]
     pub clock_skew_seconds: i64,
-    /// `None` from 0.1.0, whose frontends do not report it.
+    /// The frontend's release. It is `None` for release 0.1.0, whose frontends do not report it.
     pub version: Option<String>,
-    /// Empty unless the cluster has several.
+    /// The shards that the frontend holds. It is empty unless the cluster has several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardStatus>,
 }
 
-/// Whether clients reach the same frontend at both, as far as their spelling tells.
+/// Whether two addresses lead clients to the same frontend, judged by their spelling alone. Case is ignored, and
+/// `localhost` equals `127.0.0.1`.
 pub fn is_same_address(one: &str, other: &str) -> bool {
     let plain = |address: &str| address.to_ascii_lowercase().replace("localhost:", "127.0.0.1:");
     plain(one) == plain(other)
 }
 
-/// Names two frontends that cluster clients cannot tell apart.
+/// Returns a sentence that names two frontends which announce the same address, if there are any. Cluster clients
+/// cannot tell those apart.
 pub fn shared_address(frontends: &[FrontendStatus]) -> Option<String> {
     frontends.iter().find_map(|one| {
         let other =
@@ -258,7 +265,7 @@ pub fn shared_address(frontends: &[FrontendStatus]) -> Option<String> {
 pub struct ShardStatus {
     pub first_slot: u16,
     pub last_slot: u16,
-    /// It is not on its way to or from its frontend.
+    /// Whether the frontend serves the shard, which is not so while the shard moves to or from it.
     pub served: bool,
 }
 
@@ -271,21 +278,21 @@ impl std::fmt::Display for ShardStatus {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ShardLoad {
     pub first_slot: u16,
-    /// As of the last count, a few seconds ago.
+    /// The number of live keys in the shard at the last count, a few seconds ago.
     pub keys: u64,
     pub bytes: u64,
-    /// Transactions, and operations on single keys.
+    /// The shard's rate of transactions and operations on single keys.
     pub operations_per_second: u64,
 }
 
-/// The ring's current activity.
+/// The ring change that is under way, or the reason why a needed one waits.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct RingStatus {
-    /// The change under way.
+    /// The ring change that is under way, if any.
     pub change: Option<ChangeStatus>,
     /// Why a needed change has not begun.
     pub waiting: Option<String>,
-    /// The reason in `waiting` is that some worker's disk has no room for the change.
+    /// Whether the reason in `waiting` is that some worker's disk has no room for the change.
     #[serde(default)]
     pub waits_for_room: bool,
     /// The losses of a worker or a zone for which the other disks have no room, one sentence each.
@@ -293,25 +300,25 @@ pub struct RingStatus {
     pub unfit_losses: Vec<String>,
 }
 
-/// A ring change.
+/// The progress of a ring change that is under way.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ChangeStatus {
-    /// `w4 goes out`
+    /// A description of the change for operators, such as `w4 goes out`.
     pub what: String,
-    /// Partition copies: the total, and those finished.
+    /// The number of partition copies that the change needs. `copied` counts the finished ones.
     pub copies: usize,
     pub copied: usize,
-    /// Those that wait because some key has too few intact copies.
+    /// The number of partition copies that wait because some key has too few intact replicas.
     #[serde(default)]
     pub blocked: usize,
-    /// Sent for them so far.
+    /// The number of rows that the change's copies have sent so far.
     pub rows: u64,
     pub bytes: u64,
     pub since_seconds: u64,
 }
 
 impl ChangeStatus {
-    /// Why it cannot finish, if it cannot.
+    /// Returns the reason why the ring change cannot finish, or `None` if nothing blocks it.
     pub fn obstacle(&self) -> Option<String> {
         (self.blocked > 0).then(|| {
             format!(
@@ -325,21 +332,21 @@ impl ChangeStatus {
 /// Pending repairs and comparisons.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct HealingStatus {
-    /// Keys that a worker missed and that wait to be sent.
+    /// The number of keys that some worker has missed, and that wait to be sent to it.
     pub missed_keys: usize,
-    /// Partitions that wait to be compared because of a fault.
+    /// The number of partitions that wait for a comparison of their replicas because of a fault.
     pub suspect_partitions: usize,
-    /// Age of the oldest comparison of all partitions; `None`: some was not compared since this
-    /// frontend started, or since one of its replicas did.
+    /// The age of the least recent comparison among all partitions. It is `None` if some partition was not compared
+    /// since this frontend or one of its replicas started.
     pub oldest_compare_seconds: Option<u64>,
 }
 
-/// The worst-case cost if one more worker died now.
+/// The worst effect on the partitions that the death of one more worker would have.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct NextFailure {
     /// The worker whose loss would cost most; `None` if any one can be lost.
     pub worker: Option<WorkerId>,
-    /// Partitions that would have no quorum then and have one now.
+    /// The number of partitions that have a quorum, and would lose it with that worker.
     pub partitions: usize,
     /// Partitions that would become [impaired](PartitionStatus::impaired).
     #[serde(default)]
@@ -349,12 +356,12 @@ pub struct NextFailure {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WorkerStatus {
     pub id: WorkerId,
-    /// Where its Replica service is; `None` before it registered.
+    /// The address of the worker's Replica service, or `None` before it has registered.
     pub address: Option<String>,
     pub zone: String,
     pub health: Health,
     pub breaker: Breaker,
-    /// Why the frontend has no connection to it.
+    /// The error that keeps the frontend from connecting to the worker, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_error: Option<String>,
     /// An operator has drained the worker, and it holds nothing. The status omits it once it has stopped.
@@ -364,23 +371,26 @@ pub struct WorkerStatus {
     pub heartbeat_age_ms: Option<u64>,
     /// The last heartbeat's Unix time in milliseconds (the original API shows it).
     pub last_heartbeat_ms: Option<i64>,
-    /// As reported in the worker's last heartbeat.
+    /// Whether the worker's database takes commits, as reported in its last heartbeat.
     pub database_commits: Option<bool>,
     pub commit_micros: Option<u64>,
     pub write_backlog: Option<u64>,
-    /// `None` also where the worker cannot see its database's disk.
+    /// The free space on the disk of the worker's database. It is `None` without a heartbeat, or if the worker
+    /// cannot see that disk.
     pub disk_free_bytes: Option<u64>,
     pub keys: Option<u64>,
     pub version: Option<String>,
     #[serde(default)]
     pub role: Role,
-    /// Partitions of which it is a replica, and of those the ones where it comes first.
+    /// The number of partitions that the worker replicates. `primary_partitions` counts those in which it is the
+    /// first replica.
     pub partitions: usize,
     pub primary_partitions: usize,
-    /// How far its clock is ahead of the workers' majority; 0 unless it is far from it.
+    /// How many seconds the worker's clock is ahead of the workers' majority. It is 0 unless the skew is large.
     #[serde(default)]
     pub clock_skew_seconds: i64,
-    /// `None` also before release 0.4.
+    /// The damage that the worker reports of its storage. It is `None` without a report, as from workers before
+    /// release 0.4.
     pub damage: Option<DamageStatus>,
 }
 
@@ -395,13 +405,15 @@ impl WorkerStatus {
 /// Damage to one worker's storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DamageStatus {
-    /// The partitions with damaged copies or holes that are not repaired yet, and the copies in them.
+    /// The number of partitions with damaged copies or holes that are not repaired yet. `copies` counts the damaged
+    /// copies in them.
     pub partitions: usize,
     pub copies: u64,
-    /// Since the worker's start: all damaged copies, and how often it has rebuilt its tables.
+    /// The number of damaged copies that the worker has found since its start. `rebuilds` counts how often it has
+    /// rebuilt its tables.
     pub found: u64,
     pub rebuilds: u64,
-    /// How long ago either last grew.
+    /// The seconds since the worker last found a damaged copy or rebuilt its tables.
     pub last_found_seconds: Option<u64>,
 }
 
@@ -410,7 +422,7 @@ impl DamageStatus {
         self.partitions > 0
     }
 
-    /// Whether it is unrepaired, or was found within a day.
+    /// Whether the damage is unrepaired, or some was found within the last day.
     pub fn needs_attention(&self) -> bool {
         self.is_unrepaired() || self.last_found_seconds.is_some_and(|seconds| seconds < 24 * 3_600)
     }
@@ -439,48 +451,49 @@ pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// It holds partitions and votes.
+    /// The worker holds partitions and votes.
     #[default]
     Member,
     /// A member that may not vote yet: its data is not verified, or it lacks the configuration.
     Joining,
-    /// It is being drained, or has been.
+    /// The worker is being drained, or has been.
     Leaving,
-    /// In no configuration: it waits for a ring change.
+    /// The worker is in no configuration, and waits for a ring change to add it.
     Spare,
-    /// It has different data than the ring expects, or has lost some, and must not vote.
+    /// The worker has different data than the ring expects, or has lost some, and must not vote.
     Replaced,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Breaker {
-    /// Requests flow.
+    /// The circuit breaker lets requests through to the worker.
     Closed,
-    /// Requests are not sent.
+    /// The circuit breaker keeps requests from the worker, because it keeps failing.
     Open,
-    /// One probe is under way.
+    /// The circuit breaker has let one probe through, to test whether the worker has recovered.
     HalfOpen,
-    /// There is no connection.
+    /// The frontend has no connection to the worker.
     Disconnected,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PartitionStatus {
     pub total: usize,
-    /// Partitions that the active frontends have taken over.
+    /// The number of partitions that the active frontends have taken over.
     pub owned: usize,
-    /// Partitions with at least one unreachable replica.
+    /// The number of partitions with at least one unreachable replica.
     pub under_replicated: usize,
-    /// Partitions in a ring change.
+    /// The number of partitions that are in a ring change.
     #[serde(default)]
     pub moving: usize,
-    /// Partitions without a reachable quorum: their keys cannot be read or written now.
+    /// The number of partitions without a reachable quorum. Their keys cannot be read or written.
     pub unavailable: usize,
-    /// Partitions whose quorum needs a worker that stores no writes.
+    /// The number of partitions whose quorum needs a worker that stores no writes.
     #[serde(default)]
     pub unwritable: usize,
-    /// Partitions that lack a replica, and whose quorum needs one with damage: some keys cannot be read now.
+    /// The number of partitions that lack a replica, and whose quorum needs one with damage. Some of their keys
+    /// cannot be read.
     #[serde(default)]
     pub impaired: usize,
 }

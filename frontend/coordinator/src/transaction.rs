@@ -1,4 +1,5 @@
-//! Lock keys, look, decide, and change all or none.
+//! Transactions as the gateways use them: a command locks keys, reads them, decides, and changes all of them or
+//! none.
 //!
 //! ```text
 //! lock(keys) ─▶ Transaction ─▶ commit(changes): the locks pass on at once ─▶ Commit: it is durable
@@ -33,8 +34,8 @@ use super::progress::Waiting;
 use super::responder::Responder;
 use crate::databases::numbering::NO_EXPIRY;
 
-/// From this age on, a transaction that gets further keys shows that its shard works. Short ones must not
-/// count, or they would hide that no commit succeeds.
+/// The age, in milliseconds, from which a transaction that gets further keys counts as progress of its shard. Short
+/// transactions must not count, or they would hide that no commit succeeds.
 const LONG_MILLIS: i64 = 1_000;
 
 /// An engine's reply when it has locked keys.
@@ -43,13 +44,13 @@ pub struct Locked {
     pub locks: Box<dyn Locks>,
 }
 
-/// Locks of keys. Dropping them frees the keys.
+/// The locks that an engine holds on a transaction's keys. Dropping them frees the keys.
 pub trait Locks: Send {
     /// Locks more keys and reads them whole. After an error the transaction cannot be committed.
     fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>>;
 
-    /// Makes all changes or none, each to one of the locked keys and to none twice, then frees
-    /// them. Without changes it proves that what was read stood at one moment.
+    /// Commits all changes or none, and frees the keys. Each change must be to a different one of the locked keys.
+    /// Without changes, the commit proves that the versions which were read were all current at one moment.
     ///
     /// `done` is called in the order of commits, for a transaction without changes only with
     /// [`Order::is_announced`]. It must not begin another transaction.
@@ -60,7 +61,8 @@ pub trait Locks: Send {
 #[derive(Clone, Default)]
 pub struct OpenWrites(Arc<OpenWrite>);
 
-/// Each write holds a clone.
+/// A token that each unfinished write of a client holds. The number of its clones tells whether any such write
+/// exists.
 #[derive(Clone, Default)]
 struct OpenWrite(Arc<()>);
 
@@ -78,7 +80,8 @@ impl OpenWrites {
 #[derive(Default)]
 struct KeyList {
     keys: Vec<Key>,
-    /// The places of all but the first few keys, which are quicker to compare than to hash.
+    /// The positions in `keys` of all but the first few keys, for lookup by hash. The first few are quicker to
+    /// compare than to hash.
     places: HashTable<usize>,
     hasher: DefaultHashBuilder,
 }
@@ -98,7 +101,7 @@ impl KeyList {
         }
     }
 
-    /// Returns those that are new.
+    /// Appends the keys that are not in the list yet, and returns those.
     fn add(&mut self, mut keys: Vec<Key>) -> Vec<Key> {
         self.keys.reserve(keys.len());
         let hashed = (self.keys.len() + keys.len()).saturating_sub(Self::UNHASHED) - self.places.len();
@@ -125,30 +128,32 @@ impl KeyList {
 pub struct Transaction {
     now: UnixMillis,
     keys: KeyList,
-    /// By the places of the keys. Those of `requested` keys are missing.
+    /// The live version of each locked key, at the key's position in `keys`. Keys whose locks are still `requested`
+    /// have no entry.
     rows: Vec<Option<Arc<Row>>>,
-    /// If not, its keys are shown as absent, whatever they hold.
+    /// Whether the keys were read. If not, they are shown as absent, whatever they hold.
     is_read: bool,
-    /// See [`Intent::Upkeep`].
+    /// Whether the transaction is Tercet's own work, and not a client's. See [`Intent::Upkeep`].
     is_upkeep: bool,
     requested: Option<BoxFuture<'static, Result<Versions, CommitError>>>,
     locks: Box<dyn Locks>,
     reservation: Option<Reservation>,
     hook: CommitHook,
-    /// See [`Self::hide_from_watchers`].
+    /// The positions of the keys whose changes WATCH ignores. See [`Self::hide_from_watchers`].
     unwatched: HashSet<usize>,
     engine: Arc<Renumbered>,
-    /// The databases of `shares`.
+    /// The databases on which the transaction holds the shared locks in `shares`.
     databases: DatabaseSet,
     shares: Shares,
     waiting: Waiting,
     writes: Option<OpenWrites>,
-    /// Set if it holds databases exclusively.
+    /// The state of the transaction's swaps and flushes. It is set if the transaction holds databases exclusively.
     pub renaming: Option<Box<Renaming>>,
 }
 
 impl Transaction {
-    /// The time by which the command decides: rows that are over by now are not shown.
+    /// Returns the transaction's time, which stays fixed while it runs. Rows that have expired by this time are not
+    /// shown.
     pub fn now(&self) -> UnixMillis {
         self.now
     }
@@ -216,12 +221,12 @@ impl Transaction {
         Ok(())
     }
 
-    /// The change to the key at this place will not abort the transactions that watch it.
+    /// Keeps the change to the key at position `at` from aborting the transactions that WATCH it.
     pub fn hide_from_watchers(&mut self, at: usize) {
         self.unwatched.insert(at);
     }
 
-    /// Has the open values among its keys checked, because one of them is damaged.
+    /// Has the engine check all decoded collections among the transaction's keys, because one of them is damaged.
     pub fn suspect_collections(&self) {
         let open = self.rows.iter().flatten().filter(|row| row.content.open().is_some());
         open.for_each(|row| self.engine.stored.values.suspect(row.key.clone()));
@@ -231,13 +236,14 @@ impl Transaction {
         self.renaming.as_deref_mut().ok_or(OpError::Busy(Busy::Database))
     }
 
-    /// The keys keep their places.
+    /// Renames the transaction's keys, as after a swap of databases. They keep their positions.
     pub(super) fn rename_keys(&mut self, rename: impl FnMut(Key) -> Key) {
         let renamed = std::mem::take(&mut self.keys).keys.into_iter().map(rename).collect();
         self.keys.add(renamed);
     }
 
-    /// Its changes will not survive a crash without these writes, and become one of them.
+    /// Orders the transaction after a client's unfinished `writes`: its changes will not survive a crash without
+    /// those. If it writes, it becomes one of them.
     pub fn follow(&mut self, writes: Option<OpenWrites>) {
         self.writes = writes;
     }
@@ -248,9 +254,9 @@ impl Transaction {
         (self.hook.announcement.notices, self.hook.announcement.unblocked) = (notices, unblocked);
     }
 
-    /// Makes all changes or none, each to a different key. [`Change::Keep`] only tells the key's
-    /// watchers. Without any change it proves that what was read stood at one moment; only then may
-    /// it be answered.
+    /// Commits all changes or none, each to a different key. [`Change::Keep`] only tells the key's watchers. Without
+    /// any change, the commit proves that the versions which were read were all current at one moment. The command
+    /// may be answered only after that.
     ///
     /// # Panics
     ///
@@ -259,8 +265,8 @@ impl Transaction {
         self.commit_then(changes, |_| ())
     }
 
-    /// As [`Self::commit`]. `then` is told the outcome whether or not anybody waits for it, and even if the
-    /// engine drops the commit.
+    /// Commits like [`Self::commit`], and calls `then` with the outcome. That happens whether or not anybody waits
+    /// for the commit, and even if the engine drops it.
     pub fn commit_then(
         mut self,
         mut changes: Vec<(Key, Change)>,
@@ -335,7 +341,8 @@ impl Transaction {
         written
     }
 
-    /// Whether the cluster is read-only, and the commit would change what it protects.
+    /// Whether the commit must be refused because the cluster is read-only, and the commit would change followed
+    /// keys, or swap or flush databases.
     fn is_refused(&self, changes: &[(Key, Change)]) -> bool {
         let writes_key =
             || changes.iter().any(|(key, change)| matches!(change, Change::Write(_)) && is_followed(key));
@@ -344,7 +351,7 @@ impl Transaction {
     }
 }
 
-/// Judges expiry by `now` if the engine has not judged it.
+/// Removes the expired rows from `versions`, judged by `now`, if the engine has not judged expiry itself.
 fn hide_expired(versions: &mut Versions, now: impl FnOnce() -> UnixMillis) {
     if versions.now == NO_EXPIRY {
         versions.now = now();
@@ -356,28 +363,30 @@ fn hide_expired(versions: &mut Versions, now: impl FnOnce() -> UnixMillis) {
 
 /// The future outcome of a commit, which goes on if this is dropped.
 pub struct Commit {
-    /// About how many bytes it writes.
+    /// The approximate number of bytes that the commit writes.
     pub bytes: usize,
     told: oneshot::Receiver<Result<(), CommitError>>,
-    /// See [`Order::unplaced`]. `None` if it writes nothing.
+    /// A channel that closes once the commit has its place in the log: see [`Order::unplaced`]. It is `None` if the
+    /// commit writes nothing.
     placed: Option<oneshot::Receiver<()>>,
     early: Option<Result<(), CommitError>>,
 }
 
 impl Commit {
-    /// Waits until no later commit can overtake it. That takes time only if it is large or needs puts first.
+    /// Waits until no later commit can overtake this one. That takes time only if it is large or needs puts first.
     pub async fn placed(&mut self) {
         if let Some(placed) = self.placed.take() {
             let _closed = placed.await;
         }
     }
 
-    /// Whether it was refused on the spot with [`CommitError::Again`].
+    /// Whether the commit was refused at once with [`CommitError::Again`], so that the transaction has to begin
+    /// again.
     pub fn must_begin_again(&mut self) -> bool {
         self.early_error() == Some(&CommitError::Again)
     }
 
-    /// Whether it has failed on the spot, and has changed nothing.
+    /// Whether the commit has failed at once, and has certainly changed nothing.
     pub fn is_refused(&mut self) -> bool {
         self.early_error().is_some_and(|error| *error != OpError::Uncertain.into())
     }
@@ -407,14 +416,16 @@ impl Future for Commit {
 /// The access that a transaction has to its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Intent {
-    /// It neither changes them nor asks for more. They may not be locked at all.
+    /// The transaction neither changes its keys nor asks for more. They may not be locked at all.
     Read,
-    /// As `Read`, for a caller that corrects what it reads by an [undo log](tercet_hub::changes::UndoLog).
+    /// The transaction only reads, and takes no locks for the sake of search indexes, because the caller corrects
+    /// what it reads by an [undo log](tercet_hub::changes::UndoLog).
     Peek,
     Write,
-    /// As `Write`, for Tercet's own work. A read-only cluster takes its changes, and a follower shows it expired keys.
+    /// The transaction may write, and is Tercet's own work. A read-only cluster takes its changes, and a follower
+    /// shows it expired keys.
     Upkeep,
-    /// For the commands of a pipeline. The keys after the first `required` are
+    /// The transaction runs several commands of a pipeline. The keys after the first `required` are
     /// [optional](tercet_core::transactions::Lock::optional).
     Squash {
         required: usize,
@@ -440,7 +451,8 @@ impl Coordinator {
         self.lock(keys, Need::Whole, Intent::Write)
     }
 
-    /// As [`Self::begin`], doing only what is needed.
+    /// Locks keys for one command like [`Self::begin`], but reads only as much of their values as `need` asks for,
+    /// and locks only as far as `intent` requires.
     pub fn lock(
         &self,
         names: Vec<Key>,
@@ -457,7 +469,8 @@ impl Coordinator {
         move |key| self.hub().needs_old_version_of(key) || ticket.needs(key)
     }
 
-    /// For overwriting keys that cannot be read. Searches that need their old versions begin again.
+    /// Locks keys without reading them, in order to overwrite keys that cannot be read. Searches that need their old
+    /// versions begin again.
     pub fn lock_unread(
         &self,
         names: Vec<Key>,

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::receipts::CommandId;
 
-/// A place in all lines of one client. Earlier clients have lower ones.
+/// A waiting client's position in the lines of all its keys. Earlier clients have lower tickets.
 pub type Ticket = u64;
 
 /// The reply of a client's call, unless the transaction that ran it has an unknown outcome.
@@ -44,16 +44,17 @@ struct Line {
     clients: BTreeMap<Ticket, Arc<Waiter>>,
 }
 
+/// One blocked client: its call, the keys that it waits at, and the state of its wait.
 pub struct Waiter {
     waiters: Waiters,
     pub ticket: Ticket,
     pub keys: SmallVec<[Key; 3]>,
-    /// The list to which its call moves an item.
+    /// The list to which the client's call moves an item, as with BLMOVE.
     pub destination: Option<Key>,
     pub awaited: Awaited,
     pub caller: Caller,
     pub call: Mutex<Call>,
-    /// Set if its call needs a receipt.
+    /// The id of the client's command, if its call needs a receipt.
     pub id: Option<CommandId>,
     state: Mutex<State>,
     bell: Notify,
@@ -64,9 +65,9 @@ struct State {
     is_in_line: bool,
     is_claimed: bool,
     is_rung: bool,
-    /// When it rings at the latest.
+    /// The time at which the client is woken to check its keys, if nothing wakes it earlier.
     alarm: Option<Instant>,
-    /// It takes nothing more.
+    /// Whether the client has stopped waiting, so that no further transaction may claim it.
     has_left: bool,
     served: Option<Served>,
 }
@@ -75,7 +76,7 @@ struct State {
 pub enum Wakeup {
     Served(Served),
     Rung,
-    /// It has left, and nothing was taken for it.
+    /// The client has stopped waiting, and no item was taken for it.
     Left,
 }
 
@@ -89,7 +90,8 @@ impl Waiters {
         self.len() == 0
     }
 
-    /// A client that is in no line yet. The first `keys` keys of its call may serve it.
+    /// Creates a waiting client that is in no line yet. The first `keys` keys of its call may serve it, and a
+    /// further one is its destination.
     pub fn waiter(
         &self,
         caller: Caller,
@@ -112,7 +114,8 @@ impl Waiters {
         })
     }
 
-    /// The earliest client from a ticket on, among the key's lines that are `wanted`.
+    /// Returns the earliest client that waits at `key` with a ticket of at least `from`, among the lines whose
+    /// condition is `wanted`.
     pub fn first(&self, key: &Key, from: Ticket, wanted: impl Fn(&Awaited) -> bool) -> Option<Arc<Waiter>> {
         let lines = self.0.lines.lock();
         let lines = lines.get(key)?.iter().filter(|line| wanted(&line.awaited));
@@ -124,7 +127,8 @@ impl Waiters {
         !self.is_empty() && self.0.lines.lock().contains_key(key)
     }
 
-    /// A key has changed, or is about to.
+    /// Wakes the clients that wait at a key, so that they check it themselves. Call it when the key has changed or
+    /// is about to.
     pub fn ring(&self, key: &Key) {
         if !self.is_empty() {
             ring_all(self.0.lines.lock().get(key).into_iter().flatten());
@@ -136,7 +140,7 @@ impl Waiters {
         self.0.lines.lock().get(key).into_iter().flatten().map(|line| line.awaited.clone()).collect()
     }
 
-    /// Has the clients of a line rung at this time, unless their alarms are earlier.
+    /// Has the clients that wait for `awaited` at `key` woken at the time `at`, unless their alarms are earlier.
     pub fn set_alarms(&self, key: &Key, awaited: &Awaited, at: Instant) {
         let lines = self.0.lines.lock();
         let line = lines.get(key).into_iter().flatten().filter(|line| line.awaited == *awaited);
@@ -149,13 +153,13 @@ impl Waiters {
         }
     }
 
-    /// Any key may have changed.
+    /// Wakes all waiting clients to check their keys. Call it when any key may have changed.
     pub fn recheck_all(&self) {
         ring_all(self.0.lines.lock().values().flatten());
     }
 }
 
-/// Rings the clients in the order in which they came.
+/// Wakes the clients of these lines to check their keys, in the order in which they came.
 fn ring_all<'a>(lines: impl Iterator<Item = &'a Line>) {
     let clients: BTreeMap<_, _> = lines.flat_map(|line| &line.clients).collect();
     clients.values().for_each(|waiter| waiter.change(|state| state.is_rung = true));
@@ -167,7 +171,7 @@ impl Waiter {
         self.bell.notify_one();
     }
 
-    /// Takes its place in the lines of its keys, which the caller must have locked.
+    /// Puts the client into the lines of its keys, which the caller must have locked.
     pub fn join_lines(self: &Arc<Self>) {
         let (mut all, mut state) = (self.waiters.0.lines.lock(), self.state.lock());
         if state.has_left || std::mem::replace(&mut state.is_in_line, true) {
@@ -208,14 +212,14 @@ impl Waiter {
         }
     }
 
-    /// Stops waiting. A transaction that has claimed it may still serve it.
+    /// Ends the client's wait. A transaction that has already claimed the client may still serve it.
     pub fn leave(&self) {
         self.state.lock().has_left = true;
         self.leave_lines();
     }
 
-    /// The sole right to serve this client. If another transaction has it and does not use it, the
-    /// client looks for itself afterwards.
+    /// Takes the sole right to serve this client. Returns `None` if the client has left, or another transaction has
+    /// that right. If that transaction does not use it, the client checks its keys itself afterwards.
     pub fn claim(self: &Arc<Self>) -> Option<Claim> {
         let mut state = self.state.lock();
         state.is_rung |= state.is_claimed;
@@ -223,7 +227,7 @@ impl Waiter {
         is_free.then(|| Claim(self.clone()))
     }
 
-    /// Cancel-safe.
+    /// Waits until the client is served, has to check its keys, or has left. Cancel-safe.
     pub async fn wakeup(&self) -> Wakeup {
         loop {
             let alarm = {
@@ -256,7 +260,7 @@ impl State {
     }
 }
 
-/// Dropping it lets the client go on waiting.
+/// A transaction's sole right to serve a waiting client. Dropping it lets the client go on waiting.
 pub struct Claim(Arc<Waiter>);
 
 impl Claim {

@@ -16,15 +16,17 @@ use super::renaming::Renaming;
 use crate::api::{Accuracy, Coordinator, OpError, RowId};
 use crate::transaction::Transaction;
 
-/// A database is small if a listing of this many pages finds all its keys, and no more than these.
+/// The most pages that a flush lists to find a database's keys. If that finds them all, and they are at most
+/// [`SMALL_KEYS_MAX`], they are deleted one by one. Otherwise the database is retired.
 const SMALL_PAGES_MAX: usize = 8;
 pub(super) const SMALL_KEYS_MAX: usize = 1_000;
 
 /// How to flush a range of stored databases.
 enum Plan {
-    /// These are all its keys.
+    /// Delete these keys, which are all that the databases hold.
     Delete(Vec<Key>),
-    /// Each database, and the spare that takes its place. One without a spare is paired with itself.
+    /// Retire the first database of each pair, and put the second, an empty spare, in its place. A database without
+    /// a spare is paired with itself.
     Retire(Vec<(Database, Database)>),
 }
 
@@ -43,14 +45,16 @@ impl Renaming {
             && self.coordinator.engine.numbering.resharding().is_none()
     }
 
-    /// The key with the definitions of the search indexes, if it may exist and goes with these stored databases.
+    /// Returns the key that holds the definitions of the search indexes, if a flush of these stored databases must
+    /// delete it and it may exist.
     fn indexes_of(&self, range: Databases) -> Option<Key> {
         let is_flushed =
             range.has(self.layout.numbering.stored(Database::ZERO)) && self.coordinator.shards().is_none();
         is_flushed.then(names::indexes).filter(|key| !self.coordinator.engine.remembers_absence(key))
     }
 
-    /// The keys of stored databases that are not retired. `None` if a limit is exceeded.
+    /// Lists the keys in a range of stored databases, leaving out retired ones. Returns `None` if that takes more
+    /// than `pages_max` pages or finds more than `keys_max` keys.
     async fn list(
         &self,
         range: Databases,
@@ -107,7 +111,8 @@ impl Renaming {
         Ok(Plan::Retire(all().filter(is_flushed).map(with_spare).collect()))
     }
 
-    /// The databases in a range that can go back to their own number, because that is a spare.
+    /// Finds the stored databases in a range whose client database can move back to the stored database of its own
+    /// number, because that is an empty spare. Returns each together with that spare.
     async fn returning(&self, range: Databases) -> Result<Vec<(Database, Database)>, OpError> {
         let moved = self.layout.numbering.moved().map(|(own, stored)| (stored, own));
         let mut pairs: Vec<_> = moved

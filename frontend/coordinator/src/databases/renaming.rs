@@ -19,17 +19,20 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The state of a transaction that holds databases exclusively.
 pub struct Renaming {
-    /// The handle with the exclusive locks.
+    /// The coordinator's handle that holds the exclusive locks on the databases.
     pub coordinator: Coordinator,
-    /// From the transaction's numbers to those that other clients use until it commits.
+    /// Maps the database numbers that the transaction uses after its swaps to those that other clients use until it
+    /// commits.
     pub names: Numbering,
     pub(super) layout: Layout,
-    /// The stored databases that it has put in the place of flushed ones.
+    /// The stored databases that the transaction has put in the place of flushed ones.
     pub(super) spares: BTreeSet<Database>,
     pub(super) has_flushed: bool,
-    /// Its swaps, and the flushes that delete no keys one by one, in order.
+    /// The transaction's swaps, and its flushes that do not delete keys one by one, in order. They go to the change
+    /// queue.
     pub(crate) steps: Vec<Step>,
-    /// All databases that it holds, once a swap was refused because they are not settled. Otherwise empty.
+    /// All databases that the transaction holds, once a swap was refused because their in-doubt writes are not
+    /// settled. Otherwise it is empty.
     pub unsettled: Vec<Databases>,
 }
 
@@ -47,7 +50,8 @@ impl Renaming {
         })
     }
 
-    /// Adds the layout to the changes, and leaves out those to databases that were flushed later.
+    /// Prepares the commit: adds the new layout to `changes`, and removes the changes to databases that the
+    /// transaction flushed afterwards. A flush or swap also closes the search indexes and aborts open snapshots.
     pub(crate) fn prepare(&mut self, changes: &mut Vec<(Key, Change)>) {
         changes
             .retain(|(key, _)| !self.layout.retired.contains(&self.layout.numbering.stored(key.database())));
@@ -71,7 +75,8 @@ impl Renaming {
         outcome.map_err(CommitError::refusal)
     }
 
-    /// Like [`Self::commit`], but the caller has to put the outcome into force.
+    /// Commits the layout and the deletion of these stored keys, like [`Self::commit`], but the caller has to pass
+    /// the outcome to [`Self::end`].
     pub(super) async fn store(&self, deleted: Vec<Key>) -> Result<(), CommitError> {
         let engine = &self.coordinator.engine;
         // A transaction without changes must read, to prove that this frontend is still active.
@@ -91,7 +96,8 @@ impl Renaming {
         told.await.unwrap_or(Err(OpError::Uncertain.into()))
     }
 
-    /// Puts the outcome of the commit into force.
+    /// Acts on the outcome of the commit: adopts the new layout after a success, and starts finding out which layout
+    /// is stored if the outcome is uncertain.
     pub(crate) fn end(self, outcome: &Result<(), CommitError>) {
         let is_new = self.layout != self.coordinator.engine.numbering.layout();
         match outcome {
@@ -139,7 +145,8 @@ impl Renaming {
 }
 
 impl Transaction {
-    /// With several shards, no transaction has a whole database.
+    /// Locks the keys that store the layout of the databases. Fails if the cluster has several shards, since no
+    /// transaction has a whole database there.
     pub(super) async fn lock_layout(&mut self) -> Result<(), OpError> {
         let coordinator = &self.renaming()?.coordinator;
         if coordinator.shards().is_some() {
@@ -160,14 +167,17 @@ impl Transaction {
         self.swap_unsettled(pairs).await
     }
 
-    /// Like [`Self::swap`], for a follower. All its writes go through the log, so none has to be settled.
+    /// Swaps each pair of databases without requiring that in-doubt writes are settled. This is for a follower: all
+    /// its writes go through the log, so none has to be.
     pub async fn swap_unsettled(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
         self.renumber(pairs).await?;
         self.renaming()?.steps.extend(pairs.iter().map(|(one, other)| Step::Swap(*one, *other)));
         Ok(())
     }
 
-    /// Like [`Self::swap`], but in-doubt writes move along with their stored databases.
+    /// Exchanges the stored databases behind each pair of client databases, and renames the transaction's keys to
+    /// match. Unlike in [`Self::swap`], in-doubt writes are not settled first, and move along with their stored
+    /// databases.
     pub(super) async fn renumber(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
         if !pairs.is_empty() {
             self.lock_layout().await?;
@@ -206,7 +216,8 @@ impl Coordinator {
         transaction.commit(Vec::new()).await.map(|()| layout).map_err(CommitError::refusal)
     }
 
-    /// For the handle of a flush or a swap. Only database 0 has indexes.
+    /// Closes the search indexes before a flush or a swap, unless this handle exclusively holds only databases other
+    /// than 0. Only database 0 has indexes.
     pub(super) fn close_indexes(&self) {
         if self.exclusive().is_none_or(|exclusive| exclusive.covers(Database::ZERO.into())) {
             self.hub().changes().close_indexes(self.partitions());

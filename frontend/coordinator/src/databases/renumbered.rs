@@ -19,13 +19,15 @@ use crate::inspect::Inspect;
 use crate::progress::Progress;
 use crate::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
 
-/// Rows that updates and transactions are shown keep their stored keys.
+/// Wraps an engine, and translates between the database numbers that clients use and those under which keys are
+/// stored. The rows that updates and transactions are shown keep their stored keys.
 pub struct Renumbered {
     pub(crate) stored: Engine,
     pub numbering: CurrentNumbering,
     pub(crate) locks: Arc<DatabaseLocks>,
     pub progress: Arc<Progress>,
-    /// Set in the handle of a flush or a swap, whose commands need no shares.
+    /// The exclusive lock on databases, if this is the handle of a flush or a swap. Commands on such a handle take
+    /// no shared locks.
     pub(crate) exclusive: Option<Exclusive>,
 }
 
@@ -85,7 +87,7 @@ fn stored_keys(numbering: &Numbering, keys: Vec<Key>) -> Vec<Key> {
     keys.into_iter().map(|key| numbering.stored_key(key)).collect()
 }
 
-/// The methods of [`Engine`]'s parts, in the numbers of clients.
+/// The engine's operations, taking and returning the database numbers that clients use.
 impl Renumbered {
     pub(crate) fn submit(&self, op: Op) {
         let numbering = self.numbering.get();

@@ -34,16 +34,18 @@ use super::announced::ValueDetail;
 use super::api::{Accuracy, Change, Coordinator, KeyCounts, OpError};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// Counts find what the estimate misses, such as expiry.
+/// The usual interval between exact counts of the data's size. They find changes that the running estimate misses,
+/// such as expiry.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
-/// The same while writes are refused, and the pause after an error.
+/// The interval between counts of the data's size while writes are refused, and the pause after an error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// An estimate that has not changed for this long is checked, unless a count has given it.
+/// Once the size estimate has not changed for this long, it is checked by a count, unless it equals the last count.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
-/// Deletions under way at once.
+/// The most keys that are evicted concurrently.
 const BATCH_KEYS_MAX: u64 = 512;
 
-/// Works for as long as it is polled, and costs nothing while there is no limit.
+/// Enforces `maxmemory` by counting the data and evicting keys, until the future is dropped. It costs nothing while
+/// no limit is set.
 pub async fn run(coordinator: Coordinator) {
     let limit = coordinator.hub().size_limit();
     let mut candidates = Candidates::default();
@@ -75,7 +77,9 @@ pub async fn run(coordinator: Coordinator) {
     }
 }
 
-/// Unless writers wait, at most half of the time goes into counts.
+/// Waits until the next count of the data's size is due, or the settings change. `counted` is the last count's
+/// result. Unless writers wait, the pause is at least `pause_min`, so that at most half of the time goes into
+/// counts.
 async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, pause_min: Duration) {
     let began = Instant::now();
     let (mut size, mut changed_at) = (limit.own_size(), began);
@@ -97,7 +101,8 @@ async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, pause_mi
     }
 }
 
-/// Counts, and evicts what is too much. Returns the size of this frontend's shards, and the least pause before the next count.
+/// Counts the data's size, and evicts keys if it is above the limit. Returns the size of this frontend's shards, and
+/// the least pause before the next count.
 async fn round(
     coordinator: &Coordinator,
     settings: Settings,
@@ -121,14 +126,14 @@ async fn round(
         true => evict_to_limit(coordinator, settings, &others, &counts, candidates, pace).await?,
         false => limit.conclude(settings, Outcome::Done),
     }
-    // Only the others can help then.
+    // This frontend has freed nothing, so only the other frontends can bring the size down.
     if others.bytes > 0 && limit.own_size() == size && limit.limited_size() > settings.bytes_max {
         sleep(BUSY_INTERVAL).await;
     }
     Ok((size, pace.pause(began.elapsed())))
 }
 
-/// The number of keys, and their size.
+/// Returns the number of live keys in all databases, and their size in bytes.
 fn totals(counts: &KeyCounts) -> (u64, u64) {
     counts.values().fold((0, 0), |(keys, bytes), count| (keys + count.live, bytes + count.bytes))
 }
@@ -181,7 +186,8 @@ async fn evict_to_limit(
     Ok(())
 }
 
-/// Deletes a key, unless the reason has gone since it was chosen. Returns the size that is freed.
+/// Evicts a key, unless that is no longer needed or the key no longer qualifies. `left` is the number of bytes that
+/// the batch still has to free. Returns the bytes freed.
 async fn evict(
     coordinator: &Coordinator,
     settings: Settings,

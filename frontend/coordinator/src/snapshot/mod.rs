@@ -51,18 +51,19 @@ pub enum SnapshotError {
     TooMany,
     #[error("the next page of the snapshot is {next}")]
     WrongPage { next: u64 },
-    /// The same request may be repeated.
+    /// A read of the cluster has failed. The snapshot stays open, so the same request may be repeated.
     #[error(transparent)]
     Op(#[from] OpError),
 }
 
-/// The keys of a frontend. If it has another scope later, it has missed writes in between.
+/// Identifies which keys a frontend serves, and in which tenure. If the scope differs at a later time, the frontend
+/// may have missed writes in between, and its snapshots are invalid.
 #[derive(Clone, PartialEq, Eq)]
 enum Scope {
     All {
         incarnation: String,
     },
-    /// `arrivals` shows a shard that has left and come back.
+    /// The frontend serves the shards `own`. The counter `arrivals` reveals a shard that has left and come back.
     Shards {
         own: Vec<Partitions>,
         arrivals: u64,
@@ -82,9 +83,11 @@ struct Snapshot {
     id: String,
     scope: Scope,
     ledger: Mutex<Ledger>,
-    /// See [`Ticket::hold_cuts`].
+    /// Locked exclusively while the snapshot is cut, and shared while a write reports its changes. See
+    /// [`Ticket::hold_cuts`].
     cutting: RwLock<()>,
-    /// If it has one, only fenced replicas may answer for a page.
+    /// The fence of a snapshot that a reader of the change queue continues. If it is set, a page counts only if the
+    /// fence has held while it was read.
     fence: Mutex<Option<Fence>>,
     /// The page that was read last, kept in case its reply is lost.
     last: tokio::sync::Mutex<Option<(u64, Arc<Page>)>>,
@@ -96,7 +99,7 @@ struct Snapshot {
 pub struct Snapshots(Arc<RwLock<Ticket>>);
 
 impl Snapshots {
-    /// To be taken before a write is submitted, and held until it has ended.
+    /// Returns a ticket for a write. The write must take it before it is submitted, and hold it until it has ended.
     pub fn ticket(&self) -> Ticket {
         self.0.read().clone()
     }
@@ -107,7 +110,8 @@ impl Snapshots {
         older_writes.ended().await;
     }
 
-    /// `at_cut` is called at the cut, and returns the numbering.
+    /// Opens a snapshot, and returns its id and its moment. `at_cut` is called at that moment, while no write is
+    /// decided, and returns the numbering of the databases.
     async fn begin(
         &self,
         scope: Scope,

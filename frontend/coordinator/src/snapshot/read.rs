@@ -1,4 +1,5 @@
-//! Reads the pages of a snapshot.
+//! Opens snapshots and reads their pages. A page is made by listing the live keys and reading each from a quorum.
+//! The snapshot's ledger then replaces the values that were overwritten after the cut.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,9 +15,10 @@ use crate::databases::numbering::Numbering;
 use crate::{Coordinator, OpError};
 
 const PAGE_KEYS: usize = 5_000;
-/// A page takes no further live value once it has this much.
+/// The size of values, in bytes, at which a page of a snapshot takes no further live value.
 const PAGE_BYTES: usize = 32 * 1024 * 1024;
-/// Each of these reads brings at most a megabyte: larger values are fetched one at a time.
+/// The number of concurrent reads for a page of a snapshot. Each brings at most a megabyte, because larger values
+/// are fetched one at a time.
 const READS_AT_ONCE: usize = 128;
 /// A scan that brings fewer values than this saves too few reads to be continued.
 const SCANNED_ROWS_MIN: usize = 64;
@@ -67,15 +69,16 @@ impl Coordinator {
         }
     }
 
-    /// Keys are listed in the order of their stored names. All shards have the same numbering.
+    /// Returns the numbering of databases that determines the order of a listing, since keys are listed by their
+    /// stored names. All shards have the same numbering.
     fn listing_numbering(&self) -> Numbering {
         let of_shard =
             self.shards().and_then(|shards| Some(shards.map().own().next()?.1.coordinator.numbering()));
         of_shard.unwrap_or_else(|| self.numbering())
     }
 
-    /// The page with this number, counted from 0: either the next one, or the last one again.
-    /// Cancel-safe.
+    /// Returns the page with this number, counted from 0, of the snapshot `id`. It must be the next page, or the
+    /// last one again. Cancel-safe.
     pub fn snapshot_page<'a>(
         &'a self,
         id: &'a str,

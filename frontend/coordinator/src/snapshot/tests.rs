@@ -90,7 +90,7 @@ async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_served_is_refused() {
+async fn wrong_pages_aborted_snapshots_and_too_many_snapshots_are_refused() {
     let coordinator = Coordinator::new(MemoryEngine::new());
     let snapshots = coordinator.snapshots();
     let (id, ..) = coordinator.begin_snapshot().await.unwrap();

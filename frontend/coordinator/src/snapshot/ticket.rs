@@ -1,4 +1,5 @@
-//! The work that writes do for snapshots.
+//! Tickets, through which writes save the old values that open snapshots need, and through which a snapshot waits
+//! for the writes that began before it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,20 +9,21 @@ use tokio::sync::watch;
 
 use super::Snapshot;
 
-/// Names the snapshots that were open when a write began.
+/// The token that a write holds from its submission to its end. It names the snapshots that were open when the write
+/// began, and lets later snapshots wait for the write.
 #[derive(Clone, Default)]
 pub struct Ticket(Arc<Generation>);
 
 #[derive(Default)]
 struct Generation {
     snapshots: Vec<Arc<Snapshot>>,
-    /// Closes when the last ticket is dropped.
+    /// A channel that closes when the last ticket of this generation is dropped.
     alive: watch::Sender<()>,
     /// Keeps the next generation alive, so that waiting for one waits for all before it.
     next: OnceLock<Ticket>,
 }
 
-/// The writes that hold a ticket from before a renewal.
+/// A handle for waiting until all writes have ended that hold a ticket from before a renewal.
 pub(super) struct OlderWrites(watch::Receiver<()>);
 
 impl OlderWrites {
@@ -51,14 +53,14 @@ impl Ticket {
         self.snapshots().iter().any(|snapshot| snapshot.ledger.lock().needs(key))
     }
 
-    /// No snapshot is cut while the result lives. So a write is on the same side of a cut in the snapshot and in
-    /// the replication stream.
+    /// Returns guards that keep the ticket's snapshots from being cut. So a write falls on the same side of a cut in
+    /// the snapshot and in the replication stream.
     pub(crate) fn hold_cuts(&self) -> Vec<RwLockReadGuard<'_, ()>> {
         self.snapshots().iter().map(|snapshot| snapshot.cutting.read()).collect()
     }
 
-    /// Reports what a write replaces, before anybody can see the write. All keys of one call fall
-    /// on the same side of a cut.
+    /// Gives the open snapshots the old rows that a write replaces. Call it before anybody can see the write. All
+    /// keys of one call fall on the same side of a cut.
     pub(crate) fn save<'a>(
         &self,
         replaced: impl Iterator<Item = (&'a Key, Option<&'a Row>)> + Clone,
@@ -73,7 +75,8 @@ impl Ticket {
         }
     }
 
-    /// For a change that cannot report what it replaces. Readers are given the reason.
+    /// Aborts the ticket's snapshots, for a change that cannot report the values that it replaces. Their readers are
+    /// given `reason`.
     pub fn abort(&self, reason: &'static str) {
         self.snapshots().iter().for_each(|snapshot| snapshot.ledger.lock().abort(reason));
     }
@@ -84,7 +87,8 @@ impl Ticket {
 pub(crate) struct Inclusion(Vec<Arc<Snapshot>>);
 
 impl Inclusion {
-    /// The next write to a key may have saved the failed one's result as the old value.
+    /// Aborts the snapshots that counted on a write which has failed. The next write to one of its keys may have
+    /// saved the failed write's result as the old value.
     pub(crate) fn write_failed(&self) {
         self.0.iter().for_each(|snapshot| snapshot.ledger.lock().abort("a write failed while it began"));
     }
