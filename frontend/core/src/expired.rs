@@ -15,10 +15,11 @@ use super::key_queue::{Batch, Item, Queued};
 use super::{Core, ReadDone};
 use crate::op::{Op, ReadLevel, ReadOp};
 
-/// The number of keys in a full generation, which takes less than two megabytes.
+/// The number of recently expired keys in a full generation of the record. A generation takes less than two
+/// megabytes.
 const GENERATION_KEYS: usize = 50_000;
 
-/// Who announces an expiry.
+/// The party that is responsible for announcing a key's expiry, so that it is announced only once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Announcer {
     /// An operation has found the key expired, and announces that once its put or its commit is acknowledged.
@@ -29,6 +30,7 @@ enum Announcer {
     Collection,
 }
 
+/// A bounded record of the keys that have expired lately, kept in two generations.
 #[derive(Default)]
 pub(super) struct ExpiredKeys {
     /// The expiry times, by the hashes of the keys. It never has more than [`GENERATION_KEYS`].
@@ -96,8 +98,9 @@ impl Core {
         }
     }
 
-    /// Begins the collection of a version that stands for its own tombstone, before the replicas are asked whether they all
-    /// hold it. Returns `false` if it has not expired, or if a put or the transaction log may have a later version.
+    /// Begins collecting an expired version without a tombstone. Call it before the replicas are asked whether they
+    /// all hold the version. Returns `false` if it has not expired, or if a put or the transaction log may have a
+    /// later version.
     pub fn begin_collecting(&mut self, row: &Row) -> bool {
         // The listing may be outdated, and must not replace the record of a later expiry.
         let later = self.expired.get(&row.key).map(|(noted, _)| noted);
@@ -125,7 +128,7 @@ impl Core {
         }
     }
 
-    /// The expiry of a version, if it is over and the key is neither pinned nor being read or put.
+    /// Returns the expiry time of a version, if it has expired and its key is neither pinned nor being read or put.
     fn idle_expiry(&self, row: &Row) -> Option<UnixMillis> {
         let is_idle = !self.is_in_use(&row.key) || mutants::on(Mutant::ExpiredCollectedInUse);
         row.content.expires_at().filter(|_| is_idle && self.has_expired(row))

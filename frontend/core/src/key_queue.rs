@@ -1,5 +1,8 @@
-//! A key queue: the waiting operations on one key, and its current step: waiting, reading the base
-//! (`base`) or putting (`put`).
+//! Key queues, which serialize the operations on one key.
+//!
+//! A queue exists while its key has operations waiting or in flight. The waiting operations form a [`Batch`], which
+//! reads its base if it needs one (`base`), is applied to it, and shares one put (`put`). Meanwhile the next batch
+//! gathers. A queue also waits while its partition is not owned or has no quorum in reach.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,12 +28,12 @@ pub(super) struct Queued {
     pub(super) item: Item,
     pub(super) since: Duration,
     pub(super) deadline: Duration,
-    /// Its change has been sent in a put, so that put's outcome matters to it.
+    /// Whether the operation's change has been sent in a put, so that the outcome of that put matters to it.
     pub(super) sent: bool,
-    /// Why this one fails although the put it shares succeeds.
+    /// The error with which this operation fails even if the put that it shares succeeds.
     pub(super) error: Option<OpError>,
-    /// The version that it wrote or saw. That differs from the put's if a later operation in the
-    /// batch wrote again.
+    /// The ballot and clock of the version that the operation wrote or saw. That differs from the put's if a later
+    /// operation in the batch wrote again.
     pub(super) version: Option<(Ballot, VectorClock)>,
 }
 
@@ -44,7 +47,7 @@ pub(super) enum Item {
         op: ReadOp,
         seen: Option<Box<Row>>,
     },
-    /// Puts the current version again.
+    /// A request of healing to put the key's current version again, under a fresh ballot.
     Rewrite(FlushDone),
 }
 
@@ -79,36 +82,39 @@ impl Queued {
     }
 }
 
-/// The state of one key. Exists only while something is queued or in flight.
+/// The operations on one key, and the step that they are at. It exists only while some operation is queued or in
+/// flight.
 pub(super) struct KeyQueue {
     pub(super) key: Key,
     pub(super) partition: PartitionId,
     pub(super) waiting: VecDeque<Queued>,
     pub(super) phase: Phase,
-    /// This owner's last acknowledged put. Void once the partition's generation changes.
+    /// This owner's last acknowledged put of the key. It is no longer valid once the partition's generation changes.
     pub(super) last_put: Option<LastPut>,
     /// The version that the batch under way replaces, if it has an expiry and the batch has found it alive.
     pub(super) renewed: Option<Arc<Row>>,
-    /// Names the current phase: answers and timers of earlier ones are ignored.
+    /// A counter that identifies the current phase. Answers and timers that carry an earlier round are ignored.
     pub(super) round: u32,
 }
 
 pub(super) struct LastPut {
     pub(super) generation: u64,
     pub(super) row: Row,
-    /// A quorum that holds it.
+    /// A quorum of replicas that have stored the row.
     pub(super) holders: Replicas,
 }
 
-/// The large states are boxed, since copying them at each step would cost more than an allocation.
+/// The step that a key queue is at. The large states are boxed, since copying them at each step would cost more than
+/// an allocation.
 pub(super) enum Phase {
     Idle,
-    /// Waiting for ownership or a reachable quorum. `batch` holds operations whose put was refused.
+    /// The queue waits for ownership of its partition, or for a reachable quorum. `batch` holds operations whose put
+    /// was refused.
     Waiting {
         batch: Option<Box<Batch>>,
     },
     Base(Box<Base>),
-    /// Bytes of a large value are on their way.
+    /// The queue waits while the shell uploads or downloads the bytes of a large value.
     Moving(Box<Moving>),
     Put(Box<Put>),
 }
@@ -118,20 +124,20 @@ pub(super) struct Batch {
     pub(super) ops: Vec<Queued>,
     /// Ballots under which the operations' present results were sent.
     pub(super) sent: SmallVec<[Ballot; 1]>,
-    /// Ballots of earlier applications, which were found not to have happened.
+    /// The ballots of earlier attempts to apply the operations, whose puts were found not to have happened.
     pub(super) abandoned: SmallVec<[Ballot; 1]>,
-    /// A minority may hold one of these puts, and a read could make it chosen. So the operations
-    /// cannot be reported as unapplied until a higher put is acknowledged.
+    /// Whether a minority may hold one of the batch's puts, which a read could make chosen. So the operations cannot
+    /// be reported as unapplied until a higher put is acknowledged.
     pub(super) touched: bool,
-    /// Its put replaces an expired version, whose expiry has yet to be announced.
+    /// Whether the batch's put replaces an expired version whose expiry has yet to be announced.
     pub(super) expires: bool,
-    /// Its put repeats a version from an earlier term.
+    /// Whether the batch's put repeats a version from an earlier term.
     pub(super) adopts: bool,
     /// The bytes last transferred for this batch, and their body.
     pub(super) moved: Option<(Bytes, Body)>,
     /// The base with its collection decoded, if that had to be fetched.
     pub(super) opened: Option<Arc<Row>>,
-    /// The collection being put.
+    /// The decoded form of the collection that the batch puts.
     pub(super) open: Option<Arc<Open>>,
 }
 
@@ -149,7 +155,8 @@ impl Batch {
         self.ops.first().map_or(Duration::ZERO, |op| op.deadline)
     }
 
-    /// Why the batch failed: `unapplied`, if that is certain.
+    /// Returns the error for a failed batch: `unapplied` if none of its puts can take effect, and otherwise
+    /// [`OpError::Uncertain`].
     pub(super) fn failure(&self, unapplied: OpError) -> OpError {
         if self.touched { OpError::Uncertain } else { unapplied }
     }
@@ -158,11 +165,11 @@ impl Batch {
 /// Where a batch's base comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The first operation does not look at it.
+    /// No base was read, because the batch's first operation is a blind write.
     Blind,
-    /// The owner's own last put, acknowledged, or an expired version from its cache.
+    /// The base is the owner's own last acknowledged put, or an expired version from its cache.
     LastPut,
-    /// A quorum of get-for-write; `chosen`: a majority holds that very version.
+    /// The base was read from a quorum with get-for-write. `chosen` says whether a majority holds that very version.
     Replicas { chosen: bool, ballot: Ballot, holder: WorkerIx },
 }
 
@@ -346,7 +353,7 @@ impl Core {
         }
     }
 
-    /// Like [`Self::finish_err`]. After an uncertain outcome it also reports the key for repair,
+    /// Fails all operations of a batch with `error`. After an uncertain outcome it also reports the key for repair,
     /// since the replicas may differ now or later.
     pub(super) fn fail_batch(&mut self, id: Id, batch: Batch, error: OpError) {
         if error == OpError::Uncertain
@@ -386,7 +393,7 @@ impl Core {
     }
 }
 
-/// The answer for a read that shared a put.
+/// Makes the answer for a read that shared a put: the row that it saw, under the ballot and clock in `written`.
 fn found(seen: Option<Box<Row>>, written: &Written) -> Option<Found> {
     let row = Row { ballot: written.ballot, clock: written.clock.clone(), ..*seen? };
     let source = written.synchronous.first()?.clone();

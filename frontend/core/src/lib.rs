@@ -99,12 +99,12 @@ use self::timer::{Timer, Timers};
 pub use self::transfer::{Lacking, Moved, Payload, Transfer, TransferId};
 use crate::op::{Found, Op, OpError, ReadLevel, ReadOp, Update, Written};
 
-/// The name of one request to one replica. Its top byte is zero and free for the shell.
+/// The id of one request to one replica. Its top byte is zero, and free for the shell's use.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct CallId(u64);
 
 impl CallId {
-    /// Bits that the core uses.
+    /// The number of low bits of a call id that the core uses.
     pub const BITS: u32 = 56;
 
     pub fn raw(self) -> u64 {
@@ -116,7 +116,7 @@ impl CallId {
     }
 }
 
-/// Durations and limits of the rules.
+/// The timeouts and size limits with which a core works.
 #[derive(Clone, Debug)]
 pub struct Tuning {
     /// A read or base read asks the next replica after this long.
@@ -126,19 +126,19 @@ pub struct Tuning {
     pub replica_timeout: Duration,
     /// An operation without an outcome for this long ends with an error.
     pub request_timeout: Duration,
-    /// Takes the place of `request_timeout` while a quorum of the replicas is merely slow.
+    /// The timeout that applies instead of `request_timeout` while a quorum of the replicas is merely slow.
     pub slow_timeout: Duration,
-    /// With less than a quorum in reach, operations wait this long for a replica to come back.
+    /// How long operations wait for a replica to come back while less than a quorum is in reach.
     pub quorum_grace: Duration,
     pub value_bytes_max: usize,
-    /// Limits on a collection's elements and bytes.
+    /// The most elements that a collection may have. `collection_bytes_max` limits its size.
     pub collection_len_max: usize,
     pub collection_bytes_max: usize,
-    /// Longer values are stored as bodies.
+    /// The length of the longest value that is stored in its row, in bytes. Longer values are stored as bodies.
     pub inline_bytes_max: usize,
-    /// The size of the owner cache.
+    /// The capacity of the owner cache, in bytes.
     pub cache_bytes: usize,
-    /// Memory for open collections, without their pages.
+    /// The memory for decoded collections in bytes, not counting their pages.
     pub opened_bytes: usize,
 }
 
@@ -178,7 +178,7 @@ pub enum Completion {
     Read {
         done: ReadDone,
         result: Result<Option<Found>, OpError>,
-        /// The caller needs the value's bytes, even if they must be fetched.
+        /// Whether the caller needs the value's bytes, even if they must be fetched.
         whole: bool,
         since: Duration,
     },
@@ -193,7 +193,7 @@ pub enum Completion {
         result: Result<(), OpError>,
         since: Duration,
     },
-    /// Of [`Core::rewrite`] or a probe, which metrics do not count as operations of clients.
+    /// The end of a [`Core::rewrite`] or of a probe. Metrics do not count these as operations of clients.
     Rewrite {
         done: FlushDone,
         result: Result<(), OpError>,
@@ -225,7 +225,7 @@ pub struct Outbox {
     pub missed: Vec<(WorkerIx, Missed)>,
     /// The keys whose tombstones a quorum has acknowledged, for their collection.
     pub tombstones: Vec<Key>,
-    /// Reads wait for [`Core::prove`].
+    /// Whether reads wait for a read-index check, which the shell must begin with [`Core::prove`].
     pub read_index_due: bool,
     pub transfers: Vec<Transfer>,
     pub packings: Vec<Packing>,
@@ -233,7 +233,7 @@ pub struct Outbox {
     pub side_effects: SideEffects,
     /// Keys whose base may be an in-doubt write. The shell must note them before it sends anything.
     pub in_doubt_bases: Vec<Key>,
-    /// Operations that transactions have started. Each ends in a completion.
+    /// The number of operations that transactions or the sweeper have started. Each ends in a completion.
     pub internal_operations: usize,
     /// Pinned keys at which operations have been parked, for [`transactions::Event::Parked`].
     pub parked: Vec<Key>,
@@ -269,7 +269,7 @@ pub struct SideEffects {
     /// Keys that may have changed: a version from an earlier term, perhaps that of an uncertain
     /// write, was made to stand, or the put that ends an expired version is uncertain.
     pub doubtful: Vec<Key>,
-    /// A partition was taken over from another frontend, which may have changed any of its keys.
+    /// Whether a partition was taken over from another frontend, which may have changed any of its keys.
     pub had_rival: bool,
 }
 
@@ -278,15 +278,15 @@ pub struct Outgoing {
     pub worker: WorkerIx,
     pub call: CallId,
     pub request: ReplicaRequest,
-    /// The quorum does not need this reply, so the link may delay the request to batch it.
+    /// Whether the quorum can do without this reply, so that the link may delay the request to batch it.
     pub deferred: bool,
 }
 
-/// Something that others hold, or may hold, and a replica does not.
+/// A write that one replica lacks, although other replicas hold it or may hold it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Missed {
     Key(Key),
-    /// A chosen flush.
+    /// The replica lacks this flush, which is chosen and may be sent to it again.
     Flush {
         partition: PartitionId,
         ballot: Ballot,
@@ -294,11 +294,11 @@ pub enum Missed {
     },
     /// A flush with an unknown outcome, which must not be resent. A comparison resolves it.
     UncertainFlush(PartitionId),
-    /// A write that a read cannot repair. A delta sync finds it.
+    /// The replica lacks a write in this partition that a read cannot repair. A delta sync finds it.
     Unrepaired(PartitionId),
 }
 
-/// Things that happened, for metrics. The shell adds them up and clears them.
+/// Counters of the core's events, for metrics. The shell adds them up and clears them.
 #[derive(Default, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counts {
     pub combined: u64,
@@ -313,10 +313,10 @@ pub struct Counts {
     pub expired: u64,
     /// Acknowledged puts that give a key an expiry. Renewals do not count, as far as the owner cache can tell.
     pub expiring: u64,
-    /// Reads answered from the owner cache, and hits whose read-index check failed.
+    /// The number of reads answered from the owner cache. `unproven` counts the hits whose read-index check failed.
     pub cached: u64,
     pub unproven: u64,
-    /// Reads that a lease has proven, and those that it could not.
+    /// The number of reads that were answered under a lease. `lease_missed` counts those for which no lease held.
     pub lease_held: u64,
     pub lease_missed: u64,
 }
@@ -343,7 +343,7 @@ pub enum CallKind {
 }
 
 impl CallKind {
-    /// In the order of their discriminants.
+    /// The metric labels of the kinds of calls, in the order of their discriminants.
     pub const NAMES: [&str; 8] =
         ["prepare", "put", "get", "get_for_write", "replicate", "flush", "promises", "sync"];
 
@@ -371,20 +371,20 @@ pub enum CallOutcome {
 }
 
 impl CallOutcome {
-    /// In the order of their discriminants.
+    /// The metric labels of the outcomes of calls, in the order of their discriminants.
     pub const NAMES: [&str; 5] = ["ok", "refused", "unknown", "timeout", "unreachable"];
 }
 
-/// The purpose of a call.
+/// The operation that a call to a replica belongs to, and that gets its answer.
 #[derive(Clone, Copy, Debug)]
 enum Target {
-    /// A read and its round. Answers to earlier rounds are stale.
+    /// The call belongs to this read, in this round. Answers to earlier rounds are stale.
     Read(Id, u32),
-    /// A key queue and its round.
+    /// The call belongs to this key queue, in this round.
     KeyQueue(Id, u32),
     Prepare(PartitionId, u32),
     Flush(PartitionId, u32),
-    /// A stretch of a Bloom filter.
+    /// The call reads a range of a partition's key hashes, to fill its Bloom filter.
     Filter(PartitionId, u32),
     /// A round of read-index checks, or else the renewal of a lease. `asked_at` is on the [`LeaseClock`].
     Promises {
@@ -395,21 +395,22 @@ enum Target {
     Repair(PartitionId),
 }
 
+/// A request to a replica that has not been answered yet.
 struct Call {
     worker: WorkerIx,
     target: Target,
     kind: CallKind,
     sent: Duration,
-    /// The request's weight.
+    /// The request's approximate size in bytes, which counts towards its worker's bytes in flight.
     weight: usize,
     /// The version that a put or repair carries. The call may outlive its key queue.
     row: Option<(Key, Ballot)>,
-    /// The body that the row refers to.
+    /// The key and body of the large value that the request's row refers to, if any.
     body: Option<Box<(Key, Body)>>,
 }
 
 impl Call {
-    /// The version, if this call is a put.
+    /// Returns the key and ballot that the call writes, if it is a put.
     fn put(&self) -> Option<&(Key, Ballot)> {
         self.row.as_ref().filter(|_| self.kind == CallKind::Put)
     }
@@ -418,7 +419,7 @@ impl Call {
 /// How a call ended.
 enum Answer {
     Reply(ReplicaReply),
-    /// No answer will come: time-out, or the link broke. It may have had its effect.
+    /// No answer will come, because the call timed out or the link broke. The request may still have taken effect.
     Lost,
 }
 
@@ -426,7 +427,7 @@ enum Answer {
 pub struct Core {
     me: Incarnation,
     tuning: Tuning,
-    /// Never restarts; see [`Ballot`].
+    /// The last sequence number that this core has given to a ballot or body. It never restarts: see [`Ballot`].
     seq: u64,
     now: Duration,
     /// The time by which clients' keys expire. It differs from `time_of_day` only while their expiry is suspended.
@@ -436,16 +437,16 @@ pub struct Core {
     available: Vec<bool>,
     /// When each unavailable worker was last available.
     left_at: Vec<Option<Duration>>,
-    /// By worker.
+    /// The signs of life in each worker's replies, by worker index.
     signs: Vec<Signs>,
-    /// The weight of what each worker has been sent and not answered.
+    /// The approximate bytes of unanswered requests, by worker index.
     bytes_in_flight: Vec<usize>,
     /// Repairs in flight, by worker.
     repairs: Vec<usize>,
     partitions: Vec<Option<Partition>>,
-    /// None is idle between two events.
+    /// The queues of the keys that have operations waiting or in flight. None is idle between two events.
     queues: Arena<KeyQueue>,
-    /// Has the key of each queue, and no other.
+    /// The id of each key's queue. It has exactly one entry for each queue in `queues`.
     queue_of: HashMap<Key, Id>,
     /// Pinned keys, and the operations that are parked at each.
     pins: HashMap<Key, VecDeque<Queued>>,
@@ -456,14 +457,14 @@ pub struct Core {
     expired: ExpiredKeys,
     filters: Filters,
     read_index: ReadIndex,
-    /// `None`: no read depends on a clock.
+    /// The state of read leases, or `None` if they are off. Then no read depends on a clock.
     lease: Option<Lease>,
     opened: Opened,
 
     straggler: Straggler,
     calls: Arena<Call>,
     timers: Timers,
-    /// Feeds the jitter of take-over back-off.
+    /// The state of the pseudo-random generator that spreads the retries of take-overs.
     jitter: u64,
     pub out: Outbox,
 }
@@ -527,7 +528,8 @@ impl Core {
         }
     }
 
-    /// Says what time it is: `now` on a clock that never goes back, `wall` for expiry.
+    /// Sets the time for the following events. `now` is on a clock that never goes back, and `wall` is the time of
+    /// day, by which keys expire.
     pub fn at(&mut self, now: Duration, wall: UnixMillis) {
         self.now = self.now.max(now);
         (self.wall, self.time_of_day) = (wall, wall);
@@ -654,17 +656,17 @@ impl Core {
         }
     }
 
-    /// When [`Self::tick`] has something to do; `None`: nothing is under way.
+    /// Returns the time at which [`Self::tick`] has to be called next, or `None` if no timer is set.
     pub fn next_timer(&self) -> Option<Duration> {
         self.timers.next()
     }
 
-    /// Partitions owned now.
+    /// Returns the number of partitions that this core owns.
     pub fn owned(&self) -> usize {
         self.partitions.iter().flatten().filter(|p| p.promise().is_some()).count()
     }
 
-    /// Operations and replica calls under way, for tests and status.
+    /// Returns the numbers of key queues, reads and replica calls that are under way, for tests and status.
     pub fn in_flight(&self) -> (usize, usize, usize) {
         (self.queues.len(), self.reads.len() + self.cache.reads() + self.read_index.reads(), self.calls.len())
     }
@@ -679,7 +681,7 @@ impl Core {
         self.calls.iter().filter_map(move |(_, call)| Some((partition(call)?, call.worker)))
     }
 
-    /// Key queues that wait for their partition.
+    /// Returns the number of key queues that wait for their partition to be owned or reachable.
     pub fn waiting(&self) -> usize {
         self.partitions.iter().flatten().map(Partition::waiting).sum()
     }
@@ -803,7 +805,7 @@ impl Core {
         }
     }
 
-    /// Sends a request, if the worker may be asked.
+    /// Sends a request if the worker is available, and returns whether it did.
     fn call(&mut self, worker: WorkerIx, target: Target, request: ReplicaRequest) -> bool {
         self.call_deferrable(worker, target, request, false)
     }
@@ -852,7 +854,8 @@ impl Core {
         self.seq
     }
 
-    /// A pseudo-random share of `span` (xorshift64*; only spreads retries).
+    /// Returns a pseudo-random duration below `span`. It comes from a xorshift generator, and serves only to spread
+    /// retries.
     fn jitter(&mut self, span: Duration) -> Duration {
         self.jitter ^= self.jitter << 13;
         self.jitter ^= self.jitter >> 7;
@@ -868,7 +871,8 @@ impl Core {
         self.names[usize::from(worker)].clone()
     }
 
-    /// The row with its collection decoded, if it is in use.
+    /// Returns the row with its collection decoded, if that is cached or quick to decode. Returns `None` otherwise,
+    /// and for other types.
     pub fn opened(&mut self, row: &Row) -> Option<Arc<Row>> {
         self.opened.open(row)
     }
@@ -886,9 +890,9 @@ impl Core {
         self.out.completions.push(Completion::Read { done: op.done, result, whole: op.whole, since });
     }
 
-    /// Ballots and clocks must not contradict each other (`docs/protocol/writes.md#vector-clocks`). Where
-    /// they do, the worker with the lower version is sent the higher one as it is, and keeps both
-    /// for people to look at.
+    /// Checks that the ballots and vector clocks in the replicas' answers do not contradict each other
+    /// (`docs/protocol/writes.md#vector-clocks`). Where they do, the worker with the lower version is sent the
+    /// higher one as it is, and keeps both for people to look at.
     fn check_clocks(&mut self, epoch: Epoch, answers: &[(WorkerIx, Held)]) {
         let rows = || answers.iter().filter_map(|(worker, held)| Some((*worker, held.row.as_ref()?)));
         let pairs = rows().flat_map(|(_, higher)| rows().map(move |(worker, lower)| (worker, lower, higher)));

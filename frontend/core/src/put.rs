@@ -1,4 +1,8 @@
-//! Applying a batch to its base, and the put that comes out of it.
+//! Applies a batch of operations to its base, and drives the resulting put to its outcome.
+//!
+//! The row goes to all replicas, and is acknowledged once a quorum has stored it. Lost and temporarily refused
+//! requests are sent again under the same ballot. If a higher term or epoch rules out a quorum, the batch starts
+//! over after a take-over. A put that fails although some replica may hold it is uncertain.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,20 +21,22 @@ use super::partition::Partition;
 use super::{Answer, COMBINE_BYTES_MAX, Core, Replicas, Target, WorkerIx};
 use crate::op::{Busy, Change, OpError, Written};
 
+/// A put in flight: the row, the batch of operations that waits for it, and its state at each replica.
 pub(super) struct Put {
     pub(super) batch: Batch,
-    /// Its ballot is this frontend's, of the partition's present epoch, and the last of `batch.sent`.
+    /// The version that is being put. Its ballot is this frontend's, of the partition's present epoch, and the last
+    /// of `batch.sent`.
     pub(super) row: Row,
     pub(super) replicas: SmallVec<[(WorkerIx, Delivery); 3]>,
     pub(super) tracker: QuorumTracker,
-    /// Some replica may hold the row although it has not said so.
+    /// Whether some replica may hold the row although it has not acknowledged it.
     pub(super) touched: bool,
     /// Whether all refusals so far were `Busy`; `None` before the first.
     pub(super) only_busy: Option<bool>,
     pub(super) attempts: u32,
     pub(super) timer_set: bool,
     pub(super) began: Duration,
-    /// The replica whose copy was sent as deferred.
+    /// The replica whose request was marked as deferred, so that its link may delay it for batching.
     deferred: Option<WorkerIx>,
 }
 
@@ -39,16 +45,16 @@ pub(super) struct Put {
 pub(super) enum Delivery {
     Pending,
     Stored,
-    /// To be sent again, under the same ballot.
+    /// The replica may lack the put, which is to be sent again under the same ballot.
     Again,
-    /// A higher term or epoch is there.
+    /// The replica has refused the put because it knows a higher term or epoch.
     Deposed,
-    /// Refused for good, for another reason.
+    /// The replica has refused the put for good, because the row is invalid or its hash collides with another key's.
     Never,
 }
 
 impl Put {
-    /// Some replica holds this put or an earlier one of its batch, or may do so yet.
+    /// Whether some replica holds this put or an earlier one of its batch, or may still come to hold it.
     pub(super) fn may_be_stored(&self) -> bool {
         // A refusal covers only one copy of the message. A duplicate may have arrived before the
         // higher promise.
@@ -62,7 +68,7 @@ impl Put {
 
 /// The result of running a batch's operations.
 enum Applied {
-    /// The version that the last write has made.
+    /// The operations have changed the key, and this is the version that the last write has made.
     Changed(Row),
     Unchanged,
     /// A blind write failed, so the operations after it need the real base.
@@ -156,12 +162,14 @@ impl Core {
         }
     }
 
-    /// Transactions judge expiry themselves.
+    /// Whether the batch must treat its base as expired. That is never so if it only replays transactions, since
+    /// those judge expiry themselves.
     fn is_base_expired(&self, batch: &Batch, base: Option<&Row>) -> bool {
         !batch.ops.iter().all(Queued::is_replay) && base.is_some_and(|row| self.has_expired(row))
     }
 
-    /// Runs the operations in order, the first one over `shown`.
+    /// Runs the batch's operations in order. The first sees `shown`, the base, and each later one sees the result of
+    /// those before. Operations beyond the work limit go back to the key's queue.
     fn run_operations(
         &mut self,
         id: Id,

@@ -1,4 +1,8 @@
 //! Reads that need no ownership: two replicas that agree are an answer.
+//!
+//! One replica is asked for the row, and another for its ballot. If they differ, fail or are slow, the third is
+//! asked too. Replicas that lack the agreed version are repaired. If no majority holds the highest version, or it
+//! has expired, the read goes to the key's queue, which puts a version before it answers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +41,7 @@ impl Read {
 struct Asked {
     worker: WorkerIx,
     digest: bool,
-    /// The replica had answered this owner's prepare before it was asked.
+    /// Whether the replica had answered this owner's prepare before it was asked.
     promised: bool,
     state: State,
 }
@@ -49,16 +53,17 @@ enum State {
     Answered(Held),
 }
 
-/// The verdict from the answers so far.
+/// The conclusion that a read can draw from the replicas' answers so far.
 #[expect(clippy::large_enum_variant, reason = "lives for one call")]
 enum Verdict {
-    /// A majority holds this version; `None`: no version at all, or one below a flush.
+    /// A majority holds the version `row`, which is `None` if the key has no version or only one below a flush. The
+    /// `stale` replicas need a repair.
     Agreed { row: Option<Row>, source: WorkerIx, stale: SmallVec<[(WorkerIx, Ballot); 1]> },
     /// A majority holds this version, but only its digest has come so far.
     NeedRow { holder: WorkerIx },
-    /// Enough answers, and they differ.
+    /// Enough replicas have answered, but no majority agrees on the highest version.
     Unequal,
-    /// More answers are needed.
+    /// Too few replicas have answered for a conclusion.
     Open,
 }
 
@@ -181,7 +186,7 @@ impl Core {
                 asked.digest &= held.row.is_none();
                 asked.state = State::Answered(*held);
             }
-            // The base read knows what such an answer is worth.
+            // A damaged copy is left to the base read, which knows how far such an answer can be trusted.
             Answer::Reply(ReplicaReply::Flawed(..)) => return self.confirm(id),
             Answer::Reply(_) | Answer::Lost => {
                 asked.state = State::Failed;
@@ -218,7 +223,8 @@ impl Core {
         }
     }
 
-    /// The broken repair of the mutant `repair-without-promise`.
+    /// Sends the highest version to stale replicas although it is not chosen. This is the deliberate bug of the
+    /// mutant `repair-without-promise`.
     fn repair_unchosen(&mut self, id: Id) {
         let Some(read) = self.reads.get(id) else { return };
         let held = read.asked.iter().filter_map(|a| match &a.state {
@@ -330,7 +336,7 @@ impl Core {
         let (since, deadline, partition) = (read.since, read.deadline, read.partition);
         let is_late = match read.op.level {
             ReadLevel::Quorum => self.is_late(partition, deadline),
-            // A quorum is not enough for it, and no client waits for it.
+            // A read of all replicas gets no extra time from a slow quorum, and no client waits for it.
             ReadLevel::All => now >= deadline,
         };
         let hopeless = !self.has_quorum(partition);

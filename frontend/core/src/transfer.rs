@@ -23,7 +23,7 @@ use super::opened::is_collection;
 use super::{Core, Group, Packing, Waiter, WorkerIx};
 use crate::op::OpError;
 
-/// Names a transfer to the shell.
+/// The id by which the shell reports the end of a transfer. It names the key queue and its round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransferId {
     queue: Id,
@@ -53,20 +53,20 @@ pub enum Payload {
 /// How a transfer ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Moved {
-    /// With the bytes, if they were to be fetched.
+    /// The transfer has succeeded. After a download, this holds the bytes.
     Done(Bytes),
     Opened(Arc<Open>),
-    /// See [`Core::packed`].
+    /// The shell has written a collection's pages, and this is the content to put. See [`Core::packed`].
     Packed(Content),
     /// No replica has the body any more, because the value was replaced.
     Gone,
     /// No replica has an intact copy of some piece.
     Damaged,
-    /// No progress for as long as an operation may take.
+    /// The transfer has made no progress for as long as an operation may take.
     Stalled,
 }
 
-/// A replica refused a row because it lacks the body.
+/// A report that a replica has refused a row because it lacks the row's body, which the shell should send to it.
 pub struct Lacking {
     pub worker: WorkerIx,
     pub key: Key,
@@ -76,11 +76,12 @@ pub struct Lacking {
 pub(super) struct Moving {
     pub(super) batch: Batch,
     row: Row,
-    /// `None` while the value is being packed.
+    /// The body that is being transferred, or `None` while the value is being packed into pages.
     body: Option<Body>,
-    /// The next step: apply the batch to the row if set, or else put the row.
+    /// The step after the transfer. If set, the batch is applied to `row` as a base of this origin. Otherwise `row`
+    /// is put.
     apply: Option<Origin>,
-    /// The promise and generation at the start. If either changes, the base is void.
+    /// The partition's promise when the transfer began. If it or `generation` changes, the base is no longer valid.
     promise: Promise,
     generation: u64,
 }

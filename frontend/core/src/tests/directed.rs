@@ -1,4 +1,4 @@
-//! One rule each.
+//! Tests of the core that each check one rule, with a fixed order of messages.
 
 use std::time::Duration;
 
@@ -22,9 +22,10 @@ fn a_blind_set_is_acknowledged_by_two_and_reaches_the_third() {
     assert_eq!(text(&found.take().unwrap().unwrap().unwrap().row), "v");
 }
 
-/// A count asks a replica that has all acknowledged writes, if it can.
+/// The core must know which replicas have unanswered writes, because a count prefers a replica that has all
+/// acknowledged ones.
 #[test]
-fn it_is_known_who_has_not_answered_a_write() {
+fn replicas_with_unanswered_writes_are_reported() {
     let mut world = World::new(1);
     let answer = world.set(0, "k", "v");
     let mut held = Vec::new();
@@ -42,10 +43,10 @@ fn it_is_known_who_has_not_answered_a_write() {
     assert_eq!(world.cores[0].being_written().count(), 0);
 }
 
-/// Fifty clients who stored a mebibyte each at a slow disk once made three healthy workers count as
-/// dead.
+/// A worker's timeout grows with its unanswered bytes. Otherwise fifty clients that each store a mebibyte on slow
+/// disks would make healthy workers count as dead.
 #[test]
-fn who_has_much_to_store_has_more_time() {
+fn a_workers_timeout_grows_with_its_unanswered_bytes() {
     let mut world = World::new(1);
     world.with(0, |core| PartitionId::all().for_each(|id| core.take_over(id)));
     world.run_all();
@@ -73,10 +74,10 @@ fn a_dead_replica_costs_no_error() {
     assert_eq!(get.take().unwrap().unwrap().unwrap().source.as_str(), "w2");
 }
 
-/// Two answers are enough, so that one replica may gather its copies in large commits: one that is
-/// too slow anyway.
+/// A put needs only two answers, so its copy for the slowest replica is deferred. That replica can then gather its
+/// copies in large commits.
 #[test]
-fn a_put_leaves_the_slowest_replica_its_time() {
+fn a_put_to_the_slowest_replica_is_deferred() {
     let mut world = World::new(1);
     world.set(0, "k", "v");
     world.run_all();
@@ -98,10 +99,10 @@ fn a_put_leaves_the_slowest_replica_its_time() {
     assert!(world.deferred_to.is_empty(), "both others are needed");
 }
 
-/// Large reads once made a line so long that calls were given up and asked again, until healthy
-/// workers counted as dead.
+/// Large reads can make a worker's queue long. If the calls in it timed out and were repeated, healthy workers would
+/// come to count as dead.
 #[test]
-fn a_call_in_the_line_of_a_worker_that_answers_is_not_given_up() {
+fn a_queued_call_does_not_time_out_while_its_worker_answers_others() {
     let mut world = World::new(1);
     world.set(0, "slow", "v");
     world.set(0, "other", "v");
@@ -121,8 +122,8 @@ fn a_call_in_the_line_of_a_worker_that_answers_is_not_given_up() {
     world.run_all();
     assert_eq!(text(&slow.take().unwrap().unwrap().unwrap().row), "v");
 
-    // A worker that answers nothing is given up as before, and one that never comes to this call in
-    // the end.
+    // Calls to a worker that answers nothing still time out, and in the end so does a call that the worker never
+    // gets to.
     world.get(0, "slow");
     world.wire.clear();
     world.pass(TUNING.replica_timeout * 2, |_| true);
@@ -342,9 +343,10 @@ pub(super) fn an_expired_value_is_absent_once_its_tombstone_is_acknowledged() {
     assert_eq!(get.take().unwrap().unwrap(), None);
 }
 
-/// Its owner answers those behind it that there is nothing, so nobody may find it by another clock.
+/// The owner tells the operations behind such a write that the key is absent, so no frontend with a slower clock may
+/// find the value.
 #[test]
-fn a_value_that_is_over_when_it_is_written_is_over_for_every_clock() {
+fn a_value_written_after_its_expiry_is_absent_for_every_clock() {
     let mut world = World::new(1);
     let at = UnixMillis(world.wall.0 - 1);
     let content = Content::string("v", Some(at));
@@ -357,7 +359,7 @@ fn a_value_that_is_over_when_it_is_written_is_over_for_every_clock() {
 }
 
 #[test]
-fn what_a_replica_missed_is_told_once_a_quorum_has_it() {
+fn a_write_that_a_replica_missed_is_reported_after_its_acknowledgement() {
     let mut world = World::new(1);
     let set = world.set(0, "k", "v");
     // The third replica's call is lost, which shows only after the write was acknowledged.
@@ -378,9 +380,9 @@ fn what_a_replica_missed_is_told_once_a_quorum_has_it() {
     assert!(world.replicas.iter().all(|replica| text(&replica.rows[&key("k")]) == "w"));
 }
 
-/// A key counted as mended once it had been read, whatever became of its repair.
+/// A key must not count as repaired merely because it was read: a repair that fails is reported as missed again.
 #[test]
-fn a_repair_that_does_not_arrive_is_told() {
+fn a_lost_repair_is_reported_as_missed() {
     let mut world = World::new(1);
     let is_repair =
         |packet: &Packet| matches!(packet, Packet::Request { request: ReplicaRequest::Replicate { .. }, .. });
@@ -436,7 +438,7 @@ fn operations_that_share_a_put_answer_different_versions() {
 }
 
 #[test]
-fn what_waits_behind_a_blind_write_that_is_too_large_sees_the_key_as_it_is() {
+fn an_update_behind_an_oversized_blind_write_sees_the_stored_value() {
     let mut world = World::new(2);
     world.set(1, "k", "41");
     world.run_all();
@@ -469,7 +471,7 @@ fn a_value_over_the_limit_fails_alone() {
 }
 
 #[test]
-fn nothing_is_left_behind() {
+fn no_queue_call_or_timer_remains_after_all_operations_end() {
     let mut world = World::new(1);
     for n in 0..50 {
         world.set(0, &format!("k{n}"), "v");

@@ -1,4 +1,4 @@
-//! Each rule of the coordinator can be broken, and a test notices.
+//! Checks that for each deliberate bug (mutant) in the core, some test fails.
 
 use tercet_common::mutants::{Mutant, fails_without};
 

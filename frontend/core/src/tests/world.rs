@@ -33,7 +33,7 @@ pub(super) const FIRST_INCARNATION: u64 = 100;
 pub(super) const START: UnixMillis = UnixMillis(1_000_000);
 
 thread_local! {
-    /// The pages of this test. They do not travel over the wire.
+    /// The store for the pages of large values in this test. Pages do not travel over the simulated network.
     pub(super) static PAGES: Arc<MemorySource> = Arc::default();
 }
 
@@ -69,18 +69,19 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Replicas 0, 1, 2 hold every partition. Nobody remembers anything, so that the replicas are
-    /// asked.
+    /// Creates a world with this many frontends, in which replicas 0, 1 and 2 hold every partition. The owner caches
+    /// are off, so every read asks the replicas.
     pub(super) fn new(frontends: usize) -> Self {
         Self::with_workers(frontends, 3, 0)
     }
 
-    /// The same with memory.
+    /// Creates a world with three replicas and this many frontends, each with an owner cache of 1 MiB.
     pub(super) fn caching(frontends: usize) -> Self {
         Self::with_workers(frontends, 3, 1024 * 1024)
     }
 
-    /// The same; workers beyond those three hold nothing yet.
+    /// Creates a world with these numbers of frontends and workers, and owner caches of `cache_bytes`. Workers 0, 1
+    /// and 2 hold every partition, and further ones nothing yet.
     pub(super) fn with_workers(frontends: usize, workers: WorkerIx, cache_bytes: usize) -> Self {
         let tuning = Tuning { cache_bytes, ..TUNING };
         let names: Vec<WorkerId> = (1..=workers).map(|n| WorkerId::new(&format!("w{n}")).unwrap()).collect();
@@ -107,13 +108,13 @@ impl World {
         }
     }
 
-    /// The same with Bloom filters.
+    /// Turns on Bloom filters in all cores of the world.
     pub(super) fn filtering(mut self) -> Self {
         self.cores.iter_mut().for_each(|core| core.keep_filters(FilterBudget::new(1024 * 1024)));
         self
     }
 
-    /// Feeds one core, and puts what it sends on the wire.
+    /// Runs `event` on one frontend's core at the world's time, and puts the requests that it sends on the wire.
     pub(super) fn with(&mut self, frontend: usize, event: impl FnOnce(&mut Core)) {
         let core = &mut self.cores[frontend];
         core.at(self.now, self.wall);
@@ -145,7 +146,7 @@ impl World {
         }
     }
 
-    /// Delivers everything, in order, except what `lost` says is lost.
+    /// Delivers packets in order until the wire is empty, and drops those for which `lost` returns true.
     pub(super) fn run(&mut self, mut lost: impl FnMut(&Packet) -> bool) {
         while !self.wire.is_empty() {
             let packet = self.wire.remove(0);
@@ -155,7 +156,7 @@ impl World {
         }
     }
 
-    /// Delivers everything, in order, until such a packet comes; that one stays on the wire.
+    /// Delivers packets in order until `stop` returns true for the next one, which stays on the wire.
     pub(super) fn run_until(&mut self, mut stop: impl FnMut(&Packet) -> bool) {
         while self.wire.first().is_some_and(|packet| !stop(packet)) {
             let packet = self.wire.remove(0);
@@ -208,7 +209,7 @@ impl World {
         answer
     }
 
-    /// An increment; its answer is the number that it made.
+    /// Submits an increment of a key. Returns its pending answer, and a cell that receives the new number.
     pub(super) fn incr(&mut self, frontend: usize, key: &str) -> (Answer<Written>, Arc<Mutex<i64>>) {
         let made = Arc::new(Mutex::new(0));
         let result = made.clone();
@@ -238,7 +239,7 @@ impl World {
     }
 }
 
-/// A request to this worker.
+/// Returns a predicate that matches the requests to this worker.
 pub(super) fn to(worker: WorkerIx) -> impl Fn(&Packet) -> bool {
     move |packet| matches!(packet, Packet::Request { worker: w, .. } if *w == worker)
 }

@@ -281,7 +281,7 @@ impl Transactions {
         }
         let (need, wall) = (transaction.need, transaction.wall.unwrap_or(self.wall));
         let needs_register = transaction.caller.needs_ballots() || !entry.satisfies(need, wall);
-        // Waiting in vain for a quorum would hold up all who need the transaction's other keys.
+        // Waiting in vain for a quorum would hold up every command that needs the transaction's other keys.
         if transaction.keys.len() > 1
             && needs_register
             && self.now >= self.tuning.quorum_grace
