@@ -27,7 +27,7 @@ const DISK_RESERVE_BYTES: u64 = 2 << 30;
 pub(crate) struct RdbFile(Digest<'static, u64, Table<16>>);
 
 impl RdbFile {
-    /// Also returns the first bytes of the file, which hold these function libraries.
+    /// Begins an RDB file of this version. Also returns its first bytes: the header and these function libraries.
     pub(crate) fn begin<'a>(version: u16, libraries: impl IntoIterator<Item = &'a Bytes>) -> (Self, Vec<u8>) {
         let (mut this, mut head) = (Self(file::CHECKSUM.digest()), file::header(version).into_bytes());
         libraries.into_iter().for_each(|text| _ = file::push_library(&mut head, text));
@@ -35,26 +35,27 @@ impl RdbFile {
         (this, head)
     }
 
-    /// Returns the items, which are the next bytes of the file.
+    /// Adds encoded items to the file's checksum, and returns them unchanged as the next bytes of the file.
     pub(crate) fn add(&mut self, items: Vec<u8>) -> Vec<u8> {
         self.0.update(&items);
         items
     }
 
-    /// The last bytes of the file.
+    /// Ends the file, and returns its last bytes: the end marker and the checksum.
     pub(crate) fn end(mut self) -> Vec<u8> {
         [&self.add(vec![file::END])[..], &self.0.finalize().to_le_bytes()].concat()
     }
 }
 
-/// A file that is sent while it is made. Its length is not known in advance, so a random mark shows its end.
+/// An RDB file that is sent while it is made. Its length is not known in advance, so a random mark shows its end.
 pub struct MarkedFile {
     mark: String,
     file: RdbFile,
 }
 
 impl MarkedFile {
-    /// Also returns the first bytes to send, which hold these function libraries.
+    /// Begins an RDB file of this version. Also returns the first bytes to send: the mark, the header and these
+    /// function libraries.
     pub fn begin<'a>(version: u16, libraries: impl IntoIterator<Item = &'a Bytes>) -> (Self, Vec<u8>) {
         let mark = format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>());
         let (file, head) = RdbFile::begin(version, libraries);
@@ -62,18 +63,19 @@ impl MarkedFile {
         (Self { mark, file }, bytes)
     }
 
-    /// Returns the items, which are to be sent next.
+    /// Adds encoded items to the file's checksum, and returns them unchanged, to be sent next.
     pub fn add(&mut self, items: Vec<u8>) -> Vec<u8> {
         self.file.add(items)
     }
 
-    /// The last bytes to send.
+    /// Ends the file, and returns the last bytes to send: the end marker, the checksum and the random mark.
     pub fn end(self) -> Vec<u8> {
         [self.file.end(), self.mark.into_bytes()].concat()
     }
 }
 
-/// Holds a file until its length is known. It has no name in its directory, so a crash leaves nothing behind.
+/// A file on disk that holds an RDB file until its length is known. It has no name in its directory, so a crash
+/// leaves nothing behind.
 pub(crate) struct TemporaryFile {
     file: Arc<File>,
     /// The number of bytes that have been appended.
@@ -92,7 +94,7 @@ impl TemporaryFile {
         .await
     }
 
-    /// Fails if the bytes would take the disk below its reserve.
+    /// Appends bytes to the file. Fails if they would take the disk's free space below its reserve.
     pub(crate) async fn append(&mut self, bytes: Vec<u8>) -> io::Result<()> {
         let (file, offset) = (self.file.clone(), self.len);
         self.len += bytes.len() as u64;

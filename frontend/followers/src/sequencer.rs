@@ -11,9 +11,10 @@ use tercet_hub::changes::{Cut, Event, Outcome, Step};
 
 #[derive(Default)]
 pub(crate) struct Sequencer {
-    /// Followers may hold another version of these keys than the cluster.
+    /// The keys whose value is unknown after an uncertain write, so that followers may hold another version than the
+    /// cluster.
     unknown: BTreeSet<Key>,
-    /// The steps since a key became unknown. Empty while none is.
+    /// The steps that are held back since some key's value became unknown. It is empty while no key's is.
     held: Vec<Step>,
 }
 
@@ -27,7 +28,8 @@ impl Sequencer {
         &self.unknown
     }
 
-    /// Takes the next event. An error says why the stream cannot go on.
+    /// Takes the next event of the change queue, and returns the transaction or cut that is ready for the stream, if
+    /// any. An error says why the stream cannot go on.
     pub(crate) fn take(&mut self, event: Event, outcome: Outcome) -> Result<Option<Ready>, &'static str> {
         match (event, outcome) {
             // The stream has no offset in the middle of a transaction, so that snapshot fails.
@@ -41,7 +43,7 @@ impl Sequencer {
                     self.unknown.insert(step.key().ok_or("a flush or a swap was uncertain")?.clone());
                 }
             }
-            // It outranks no in-doubt write, so an unknown key stays unknown.
+            // Finding a key absent supersedes no in-doubt write, so an unknown key stays unknown.
             (Event::Absent(keys), Outcome::Durable) => {
                 self.held.extend(keys.into_iter().map(|key| Step::Put { key, content: Content::Tombstone }));
             }
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_an_uncertain_write_waits_for_its_whole_value() {
+    fn writes_after_an_uncertain_one_are_held_until_its_key_is_rewritten() {
         let sequencer = &mut Sequencer::default();
         assert_eq!(write(sequencer, put("a", "refused"), Outcome::NotApplied), None);
         assert_eq!(write(sequencer, put("a", "1"), Outcome::Durable), Some(vec![put("a", "1")]));
@@ -118,7 +120,7 @@ mod tests {
         for mutant in [Mutant::StreamSkipsUncertain, Mutant::StreamPastUnknown] {
             assert!(mutants::fails_without(
                 mutant,
-                what_follows_an_uncertain_write_waits_for_its_whole_value
+                writes_after_an_uncertain_one_are_held_until_its_key_is_rewritten
             ));
         }
     }

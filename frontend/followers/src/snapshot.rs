@@ -30,9 +30,10 @@ pub(crate) struct Snapshot {
     keys: SnapshotEncoder,
     pub(crate) channel: Arc<Channel>,
     pub(crate) position: Position,
-    /// Not after the cut.
+    /// The time at which the snapshot was requested, which is never later than its cut.
     time: UnixMillis,
-    /// They are read just after the cut. The stream replaces them whole, so a later version does no harm.
+    /// The stored function libraries. Like `indexes` and `field_expiry`, they are read just after the cut. The
+    /// stream replaces them whole, so a later version does no harm.
     functions: Content,
     indexes: Content,
     field_expiry: Content,
