@@ -29,9 +29,9 @@ use super::{HASHES_MAX, HealError, OwnerView, Part, Peers, Stable, look, order};
 /// The result of collecting tombstones.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Collected {
-    /// Tombstones that no replica has any more.
+    /// The number of tombstones that were deleted from all replicas.
     pub collected: u64,
-    /// The hashes of the tombstones that could not go yet, in order.
+    /// The hashes of the tombstones that could not be collected yet, in order.
     pub left: Vec<KeyHash>,
 }
 
@@ -106,7 +106,7 @@ pub(super) fn view<P: Peers>(peers: &P, group: &Stable) -> Result<OwnerView, Hea
     if view.promise.epoch == group.epoch { Ok(view) } else { Err(HealError::Moved) }
 }
 
-/// Which tombstones may go.
+/// The conditions that the owner's promise and its operations in flight put on the tombstones that may be collected.
 pub(super) struct Bound {
     promise: Promise,
     lowest_in_flight: Option<Ballot>,
@@ -125,14 +125,17 @@ impl Bound {
         Ok(Self { promise: behind.promise, lowest_in_flight, reading })
     }
 
-    /// A tombstone above this owner's promise belongs to a later owner and is left alone.
+    /// Whether the tombstone with this hash and ballot may be collected. It must be below the owner's ballots in
+    /// flight, and its key's base must not be being read. A tombstone above this owner's promise belongs to a later
+    /// owner and is left alone.
     pub(super) fn allows(&self, hash: KeyHash, ballot: Ballot) -> bool {
         let settled = self.lowest_in_flight.is_none_or(|lowest| ballot < lowest);
         ballot.promise() <= self.promise && settled && !self.reading.contains(&hash)
     }
 }
 
-/// The tombstone of a key that every replica holds or has collected.
+/// Returns the ballot of a key's tombstone, if every replica holds it or has already collected it. `across` has each
+/// replica's entry for the key.
 fn tombstone(across: &[Option<DigestEntry>], states: &[&PartitionState]) -> Option<Ballot> {
     let ballot = across.iter().flatten().map(|entry| entry.ballot).max()?;
     let gone = |(entry, state): (&Option<DigestEntry>, &&PartitionState)| match entry {

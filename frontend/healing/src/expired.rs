@@ -24,7 +24,8 @@ use super::in_doubt::{Owner, prepare_all};
 use super::stretch::across;
 use super::{HASHES_MAX, HealError, OwnerView, Stable, look};
 
-/// The clocks by which an expiry is final.
+/// The owner's time and the spread of the frontends' clocks, which together tell whether a version has expired for
+/// every frontend.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks {
     /// The owner's time. The caller has taken it as an observer without locks, so no running transaction is given a key
@@ -43,8 +44,9 @@ impl Clocks {
     }
 }
 
-/// Collects those of the versions that can stand for their own tombstones, and has the owner announce their expiry. All
-/// replicas must answer. Returns the hashes of the keys that no replica has any more, in order.
+/// Deletes from all replicas those of `rows` that expired long enough ago to need no tombstone, and has the owner
+/// announce their expiry. All replicas must answer. Returns the hashes of the keys that no replica has any more, in
+/// order.
 ///
 /// The rows are of the group's partition and need no values. More than one replica must have confirmed each expiry.
 pub async fn collect_expired<O: Owner>(

@@ -95,7 +95,7 @@ pub enum Unanswered {
     Lost,
 }
 
-/// A flush to be given to a replica that missed it.
+/// A flush that a quorum holds, to be sent to a replica that missed it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChosenFlush {
     pub partition: PartitionId,
@@ -105,6 +105,7 @@ pub struct ChosenFlush {
     pub clock: VectorClock,
 }
 
+/// The owner's promise and operations in flight in one partition, which limit the tombstones that may be collected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnerView {
     pub promise: Promise,
@@ -134,22 +135,22 @@ impl Stable {
 pub enum HealError {
     #[error("worker {worker}: {why}")]
     Worker { worker: WorkerIx, why: Unanswered },
-    /// Its answer breaks the rules of `tercet_common::sync`.
+    /// The worker's answer breaks the rules of `tercet_common::sync`.
     #[error("worker {worker} gave a malformed answer")]
     Malformed { worker: WorkerIx },
-    /// The task is obsolete: make a new one from the present ring.
+    /// The partition is in another epoch. The task is obsolete, and a new one must be made from the present ring.
     #[error("the partition is in another epoch by now")]
     Moved,
     #[error("fewer than a majority of the old replicas can be copied from")]
     TooFewSources,
-    /// Flushes kept coming while it was copied.
+    /// The copy could not finish, because the partition was flushed again and again meanwhile.
     #[error("the partition was flushed again and again")]
     Unsteady,
     #[error("too few replicas have an intact copy of some key")]
     Damaged,
     #[error("this frontend does not own the partition")]
     NotOwned,
-    /// A bug. The next run may hit it again.
+    /// The task has panicked, which is a bug. The next run may hit it again.
     #[error("the task has panicked")]
     Panicked,
     #[error("the owner could not rewrite a key: {0}")]
@@ -244,7 +245,7 @@ async fn fetch<P: Peers>(
 struct Part {
     worker: WorkerIx,
     state: PartitionState,
-    /// In the order of hashes.
+    /// The worker's digest entries, sorted by hash.
     entries: Vec<DigestEntry>,
 }
 

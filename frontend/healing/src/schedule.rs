@@ -67,7 +67,7 @@ pub enum Work {
     Scrub {
         partition: PartitionId,
     },
-    /// One sync serves all workers that need one.
+    /// A delta sync. One sync serves all workers that need one.
     Delta,
 }
 
@@ -89,7 +89,7 @@ pub struct Task {
     pub kind: Kind,
     pub work: Work,
     pub began: Duration,
-    /// The workers that it keeps busy.
+    /// The workers whose limit of concurrent tasks this task counts against.
     workers: Vec<WorkerIx>,
     failures: u32,
 }
@@ -98,14 +98,15 @@ pub struct Task {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
     Done,
-    /// To be tried again later.
+    /// The task has failed, and is tried again later.
     Failed,
-    /// Nothing is left to be done: the ring has changed.
+    /// The task is no longer needed, because the ring has changed.
     Obsolete,
 }
 
 impl Ended {
-    /// A ring change makes a copy obsolete. All other work is retried in the new epoch.
+    /// Classifies the outcome of a task. A ring change makes a copy obsolete. All other work is retried in the new
+    /// epoch.
     pub fn of(kind: Kind, outcome: &Result<(), HealError>) -> Self {
         match outcome {
             Ok(()) => Self::Done,
@@ -115,26 +116,29 @@ impl Ended {
     }
 }
 
-/// A partition that has lost a replica is one failure away from losing its quorum. Its copies may
-/// use this many times the usual number of tasks ...
+/// The factor by which the limits on concurrent tasks are raised for copies of a partition that has lost a replica.
+/// Such a partition is one failure away from losing its quorum.
 const URGENT: usize = 2;
-/// ... while a copy that a person has ordered can wait: it gets the usual number divided by this.
+/// The divisor by which the limits on concurrent tasks are lowered for copies whose replicas are all usable. Such a
+/// copy is part of a planned change, and can wait.
 const PLANNED: usize = 2;
 /// After the routine comparison of a partition with a restarted replica, the next one waits this many times as
 /// long as that one took.
 const PAUSE_FACTOR: u32 = 4;
-/// Scrubs of [`Kind::Scrub`] mostly pause while clients are active. So they have a limit of their own, and take
-/// none of a worker's tasks.
+/// The most tasks of [`Kind::Scrub`] that run at once. They mostly pause while clients are active, so they have this
+/// limit of their own, and do not count against a worker's tasks.
 const SCRUBS_AT_ONCE: usize = 4;
-/// A heartbeat that arrives this soon after a scrub may describe the time before it. The wait doubles with each
-/// scrub that leaves damage, because such a scrub renews the partition's term.
+/// How long after a scrub the heartbeats that report damage in its partition are ignored, since they may describe
+/// the time before it. The wait doubles with each scrub that leaves damage, because such a scrub renews the
+/// partition's term.
 const RESCRUB_AFTER: Duration = Duration::from_secs(2);
 const RESCRUB_AFTER_MAX: Duration = Duration::from_secs(300);
 
+/// The limits on concurrent healing tasks, and the intervals of routine comparisons and retries.
 #[derive(Clone, Copy, Debug)]
 pub struct Tuning {
-    /// The most tasks at once, in all and for each worker. [`URGENT`] and [`PLANNED`] change it for
-    /// copies.
+    /// The most tasks that run at once. `at_once_per_worker` is the limit for each worker. [`URGENT`] and
+    /// [`PLANNED`] change it for copies.
     pub at_once: usize,
     pub at_once_per_worker: usize,
     /// Time between two routine comparisons. Comparing the whole ring takes 1024 times as long.
@@ -176,20 +180,23 @@ impl Backlog {
     }
 }
 
+/// The schedule's state of one partition.
 #[derive(Default)]
 struct Place {
-    /// All replicas, old and new; empty until known.
+    /// The partition's replicas, including both sides of a ring change. It is empty until they are known.
     workers: Vec<WorkerIx>,
     joint: bool,
     busy: bool,
     compared: Option<Duration>,
-    /// A replica has restarted since the running task began.
+    /// Whether a replica has restarted since the partition's running task began, so that the task does not count as
+    /// a comparison.
     outdated: bool,
-    /// How many scrubs in a row have left damage, and from when on heartbeats count again.
+    /// The backoff for scrubs of this partition: how many in a row have left damage, and the time from which reports
+    /// of damage count again.
     rescrub: Waiting,
 }
 
-/// A task that waits.
+/// The retry state of a waiting task: how often it has failed, and the earliest time at which it may begin.
 #[derive(Clone, Copy, Default)]
 struct Waiting {
     failures: u32,
@@ -204,7 +211,7 @@ pub struct Schedule {
     under_way: usize,
     by_worker: BTreeMap<WorkerIx, usize>,
     syncing: bool,
-    /// The running tasks of [`Kind::Scrub`].
+    /// The number of running tasks of [`Kind::Scrub`].
     scrubs: usize,
     next_routine: Duration,
     routine_runs: bool,
@@ -213,8 +220,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The routine comparison begins at partition number `routine_from`. Choose it at random, so that frequent
-    /// failovers do not keep the routine comparison among the same partitions.
+    /// Creates an empty schedule, whose routine comparison begins at partition number `routine_from`. Choose it at
+    /// random, so that frequent failovers do not keep the routine comparison among the same partitions.
     pub fn new(tuning: Tuning, routine_from: usize) -> Self {
         Self {
             tuning,
@@ -251,8 +258,8 @@ impl Schedule {
         self.wait(Kind::Touched, Work::Compare { partition });
     }
 
-    /// A comparison has met keys that were being written. The partition is compared again after a
-    /// pause, so that it does not keep other partitions waiting.
+    /// Schedules another comparison of a partition whose last one met keys that were being written. It begins after
+    /// a pause, so that it does not keep other partitions waiting.
     pub fn unsettled(&mut self, partition: PartitionId, now: Duration) {
         let later = Waiting { failures: 0, not_before: now + self.tuning.retry_after };
         self.waiting.entry((Kind::Touched, Work::Compare { partition })).or_insert(later);
@@ -263,8 +270,8 @@ impl Schedule {
         self.partitions_of(worker).into_iter().for_each(|partition| self.touched(partition));
     }
 
-    /// The worker has started again. It should lack nothing, so its partitions are only compared
-    /// sooner.
+    /// Notes that a worker has restarted. It should lack nothing, so its partitions only move to the front of the
+    /// routine comparison.
     pub fn started(&mut self, worker: WorkerIx) {
         for partition in self.partitions_of(worker) {
             let place = &mut self.places[partition.index()];
@@ -292,7 +299,8 @@ impl Schedule {
         self.waiting.entry((Kind::Collect, Work::Collect { partition })).or_insert(new);
     }
 
-    /// A heartbeat that arrived at `heard` names the partition as damaged.
+    /// Schedules a scrub of a partition that a heartbeat, received at `heard`, reports as damaged. A report from too
+    /// soon after the last scrub is ignored.
     pub fn damaged(&mut self, partition: PartitionId, heard: Duration) {
         if heard >= self.places[partition.index()].rescrub.not_before {
             self.wait(Kind::Damage, Work::Scrub { partition });
@@ -306,7 +314,8 @@ impl Schedule {
         waiting.not_before = waiting.not_before.min(due);
     }
 
-    /// A scrub has reached the end of the partition, which settles all reports of damage so far.
+    /// Notes that a scrub has reached the end of the partition, which settles all reports of damage so far. If it
+    /// has left damage, the wait before the next one doubles.
     pub fn scrubbed(&mut self, partition: PartitionId, has_left_damage: bool, now: Duration) {
         self.waiting.remove(&(Kind::Damage, Work::Scrub { partition }));
         let rescrub = &mut self.places[partition.index()].rescrub;
@@ -375,8 +384,8 @@ impl Schedule {
         }
     }
 
-    /// The partition that was compared longest ago. Those that are not compared take turns, however
-    /// often their replicas restart.
+    /// Returns the next routine comparison, if one is due: that of the partition which was compared longest ago.
+    /// Partitions that were never compared take turns, however often their replicas restart.
     fn routine(&self, now: Duration, usable: &impl Fn(WorkerIx) -> bool) -> Option<Work> {
         if self.routine_runs || now < self.next_routine.max(self.tuning.first_routine) {
             return None;
@@ -507,7 +516,8 @@ mod tests {
         PartitionId::new(n).unwrap()
     }
 
-    /// Ten partitions on workers 0, 1, 2; the routine comparison is far away.
+    /// Returns a schedule with ten partitions on workers 0, 1 and 2, in which no routine comparison is due for a
+    /// long time.
     fn schedule() -> Schedule {
         let mut schedule = Schedule::new(TUNING, 0);
         (0..10).for_each(|n| schedule.place(p(n), vec![0, 1, 2], &[]));
@@ -614,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_being_written_is_looked_at_again_after_others() {
+    fn an_unsettled_partition_is_compared_again_after_a_pause() {
         let mut schedule = schedule();
         schedule.unsettled(p(1), at(0));
         schedule.unsettled(p(1), at(100));
@@ -639,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_changes_hands_is_copied_only() {
+    fn a_partition_in_a_ring_change_gets_only_copy_tasks() {
         let mut schedule = schedule();
         schedule.touched(p(5));
         schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
@@ -652,7 +662,8 @@ mod tests {
         assert_eq!(works(&mut other, at(0)), []);
     }
 
-    /// The partitions of routine comparisons that take ten milliseconds each, and when they begin.
+    /// Runs `count` routine comparisons of ten milliseconds each, and returns the partition and the start time of
+    /// each.
     fn routines(schedule: &mut Schedule, from: Duration, count: usize) -> Vec<(u16, Duration)> {
         let mut now = from;
         let mut routine = |_| loop {
@@ -669,7 +680,7 @@ mod tests {
     }
 
     #[test]
-    fn the_routine_comparison_goes_round_for_good_at_its_rate_once_all_was_compared() {
+    fn routine_comparisons_cycle_at_their_normal_rate_after_the_first_pass() {
         let mut schedule = schedule();
         schedule.next_routine = at(0);
         let first = routines(&mut schedule, at(0), 10);
@@ -684,9 +695,9 @@ mod tests {
         assert_eq!(schedule.backlog(last).oldest_compare, Some(9 * TUNING.routine_every));
     }
 
-    /// Comparing all of them at once would cost clients about half their throughput.
+    /// Comparing all partitions of a restarted worker at once would cost clients about half their throughput.
     #[test]
-    fn the_partitions_of_a_worker_that_has_started_come_before_others_and_in_passing() {
+    fn a_restarted_workers_partitions_come_first_in_the_routine_comparison() {
         let mut schedule = schedule();
         schedule.place(p(20), vec![4, 5, 6], &[]);
         schedule.next_routine = at(0);

@@ -9,10 +9,12 @@ use std::time::Duration;
 
 /// While the work is behind, writers may add this many keys for each one that it removes.
 const ADDED_PER_REMOVED: f64 = 0.8;
-/// The pause begins here, and ends when it falls below this.
+/// The shortest pause per kibibyte written. Throttling begins with this pause, and ends when the pause falls below
+/// it.
 const PAUSE_MIN: Duration = Duration::from_micros(10);
 const PAUSE_MAX: Duration = Duration::from_millis(10);
-/// Writers always get a kibibyte for this many keys that the work removes, since they may not be the backlog's cause.
+/// Caps the pause, so that writers may always write a kibibyte for this many keys that the background work removes.
+/// They may not be the backlog's cause.
 const REMOVED_PER_PAUSE_MAX: f64 = 8.0;
 /// The pause changes by at most this factor in a second, so that the writers' rate stays even.
 const CHANGE_MAX: f64 = 1.25;
@@ -28,11 +30,11 @@ pub struct Throttle {
     pub added: u64,
     /// The keys that the background work has removed since the last adjustment.
     pub removed: u64,
-    /// The work is further behind than it should be, and more time would help it.
+    /// Whether the background work is further behind than it should be, and slower writers would help it.
     pub is_behind: bool,
     added_per_second: f64,
     removed_per_second: f64,
-    /// Zero, or between [`PAUSE_MIN`] and [`PAUSE_MAX`].
+    /// The current pause per kibibyte written. It is zero, or between [`PAUSE_MIN`] and [`PAUSE_MAX`].
     pause: Duration,
 }
 
@@ -65,8 +67,8 @@ impl Throttle {
 mod tests {
     use super::*;
 
-    /// A machine that handles `capacity` keys a second, of which unhindered writers take three quarters. Returns the
-    /// writers' rate and the backlog in each second of ten minutes.
+    /// Simulates a machine that handles `capacity` keys a second, of which unhindered writers take three quarters.
+    /// Returns the writers' rate and the backlog in each second of ten minutes.
     fn run(capacity: f64, mut backlog: f64, adding_share: f64) -> Vec<(f64, f64)> {
         let mut throttle = Throttle::default();
         let second = |_| {

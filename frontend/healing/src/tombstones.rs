@@ -14,11 +14,12 @@ use tercet_common::{KeyHash, PartitionId, Partitions, RowId};
 
 /// The mean number of tombstones that wait in a partition under steady deletions. The fullest has twice as many.
 const WAITING_PER_PARTITION: usize = 128;
-/// A partition with this many tombstones does not wait for the others to fill.
+/// The number of tombstones at which a partition's collection is due, however few the other partitions have.
 const BATCH_FULL: usize = 1_024;
-/// Fewer tombstones than this are left to the routine comparison.
+/// The fewest tombstones for which a partition gets a collection. Fewer are left to the routine comparison.
 const BATCH_MIN: usize = 32;
-/// The limit on the names of all partitions. A partition that would exceed it is searched whole.
+/// The most key hashes of tombstones that are remembered for all partitions together. A partition that would exceed
+/// this is searched whole.
 const NAMES_MAX: usize = 1_000_000;
 
 /// The rows that a collection looks at.
@@ -31,7 +32,7 @@ pub enum Selection {
 
 /// The tombstones of one shard that wait for their collection.
 pub struct Tombstones {
-    /// By the partition's index.
+    /// The waiting tombstones of each partition, by the partition's index.
     partitions: Vec<Waiting>,
     /// The sum of the lengths of all `names`. Never above [`NAMES_MAX`].
     names: usize,
@@ -46,7 +47,7 @@ struct Waiting {
     nameless: usize,
     /// The tombstones that the last collection has put back. They get no third attempt.
     put_back: Vec<KeyHash>,
-    /// [`Tombstones::due`] has returned the partition, and its collection has not begun.
+    /// Whether [`Tombstones::due`] has returned the partition, and its collection has not begun.
     is_due: bool,
 }
 
@@ -101,7 +102,8 @@ impl Tombstones {
         self.partitions.iter().filter(|waiting| waiting.is_due).map(Waiting::len).sum()
     }
 
-    /// Begins the collection of a partition.
+    /// Begins the collection of a partition: removes its waiting tombstones, and returns the rows that the
+    /// collection must look at.
     pub fn take(&mut self, partition: PartitionId) -> Selection {
         let waiting = &mut self.partitions[partition.index()];
         let names = std::mem::take(&mut waiting.names);
@@ -113,8 +115,8 @@ impl Tombstones {
         }
     }
 
-    /// Ends a collection that had to leave these tombstones, which are sorted. Most of them had yet to reach the third
-    /// replica.
+    /// Takes back the tombstones that a collection could not delete, for one more attempt. `left` must be sorted.
+    /// Most of them had yet to reach the third replica.
     pub fn put_back(&mut self, partition: PartitionId, mut left: Vec<KeyHash>) {
         left.retain(|hash| self.partitions[partition.index()].put_back.binary_search(hash).is_err());
         left.iter().for_each(|&hash| self.add(RowId { partition, hash }));

@@ -97,9 +97,9 @@ fn a_tombstone_stays_while_the_base_of_its_key_is_read() {
     assert_eq!(collected(&world, &group).unwrap().collected, 1);
 }
 
-/// It was in flight when the digests were read, and ended before the owner was asked again.
+/// The put was in flight when the digests were read, and ended before the owner was asked again.
 #[test]
-fn what_was_in_flight_before_the_digests_counts() {
+fn a_put_in_flight_before_the_digests_prevents_collection() {
     let (world, group) = world();
     put(&world, 1, Content::Tombstone, &[0, 1, 2]);
     let ballot = world.0.lock().held(0).rows[&hash(1)].ballot;
@@ -109,7 +109,7 @@ fn what_was_in_flight_before_the_digests_counts() {
 }
 
 #[test]
-fn what_comes_in_flight_during_the_digests_counts() {
+fn a_put_that_begins_during_the_digests_prevents_collection() {
     let (world, group) = world();
     put(&world, 1, Content::Tombstone, &[0, 1, 2]);
     let ballot = world.0.lock().held(0).rows[&hash(1)].ballot;
@@ -162,13 +162,13 @@ enum Step {
         dead: bool,
         to: u8,
     },
-    /// An old put comes late to one replica; or comes again.
+    /// An old put reaches one replica late, or for a second time.
     Late {
         nth: usize,
         worker: usize,
     },
     Compare,
-    /// With one replica that misses the message, or none.
+    /// A collection whose request is missed by the replica `misses`, if there is one of that number.
     Collect {
         misses: usize,
     },

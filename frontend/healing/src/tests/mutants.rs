@@ -1,4 +1,4 @@
-//! Each rule of the procedures can be broken, and a test notices.
+//! Checks that for each deliberate bug (mutant) in the healing procedures, some test fails.
 
 use tercet_common::mutants::{Mutant, fails_without};
 

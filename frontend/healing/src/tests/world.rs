@@ -34,11 +34,13 @@ pub(super) struct State {
     pub(super) in_doubt: Vec<Key>,
     pub(super) reading: Vec<KeyHash>,
     pub(super) owned: bool,
-    /// Entries of a digest, and a quarter of the rows of a summary; rows of an answer.
+    /// The most entries in a digest. A summary covers four times as many rows, and `fetch_rows` limits the rows of a
+    /// fetch.
     pub(super) page: usize,
     pub(super) fetch_rows: usize,
     hook: Option<Hook>,
-    /// Rows fetched, rows installed or replicated, requests by name.
+    /// The number of rows that the procedures have fetched. `given` counts those that they have installed or
+    /// replicated.
     pub(super) fetched: u64,
     pub(super) given: u64,
     pub(super) rewritten: u64,
@@ -49,7 +51,7 @@ pub(super) struct State {
 pub(super) struct Worker {
     pub(super) uuid: String,
     pub(super) down: bool,
-    /// It refuses the values that repairs bring, for lack of disk space.
+    /// Whether the worker refuses the values that repairs bring, for lack of disk space.
     pub(super) is_full: bool,
     pub(super) partitions: BTreeMap<PartitionId, Held>,
     pub(super) journal: Vec<(u64, PartitionId, Option<KeyHash>)>,
@@ -58,7 +60,7 @@ pub(super) struct Worker {
     pub(super) memory: PeerProgress,
 }
 
-/// A partition in a worker.
+/// The rows and the state that a fake worker holds of one partition.
 #[derive(Default, Clone)]
 pub(super) struct Held {
     pub(super) epoch: Epoch,
@@ -121,7 +123,7 @@ impl Worker {
         self.partitions.entry(partition).or_default()
     }
 
-    /// The rule of puts; with `chosen`, of chosen rows.
+    /// Stores a row by the rules of a put. If the row is `chosen`, the promise is not checked.
     pub(super) fn put(&mut self, row: Row, chosen: bool) -> Result<(), Refusal> {
         let (partition, hash) = (row.key.partition(), row.key.hash());
         let held = self.held(partition);
@@ -285,7 +287,7 @@ impl Worker {
     }
 }
 
-/// FNV-1a over (hash, ballot) of each entry: equal stretches, equal numbers.
+/// Computes a summary's checksum: FNV-1a over the hash and ballot of each entry.
 fn checksum(entries: &[DigestEntry]) -> u64 {
     let bytes = |entry: &DigestEntry| {
         let Ballot { epoch, term, seq } = entry.ballot;
@@ -338,7 +340,7 @@ impl World {
         }))
     }
 
-    /// Runs before each request.
+    /// Installs a hook that runs before each request to a worker.
     pub(super) fn before_each(&self, hook: impl FnMut(&mut State, WorkerIx, &SyncRequest) + Send + 'static) {
         self.0.lock().hook = Some(Box::new(hook));
     }
@@ -381,7 +383,7 @@ impl State {
         promise(epoch, self.term)
     }
 
-    /// A put of the owner that reaches these workers.
+    /// Makes a put of the owner that reaches only the workers `to`, and returns its row.
     pub(super) fn put(&mut self, epoch: u64, key: Key, content: Content, to: &[WorkerIx]) -> Row {
         self.seq += 1;
         let row = Row {
@@ -512,7 +514,7 @@ impl Peers for World {
     }
 }
 
-/// This owner has no core and no large values. The simulation has both.
+/// The fake cluster's owner has no core and no large values. The simulation has both.
 impl Owner for World {
     async fn in_core<T: Send + 'static>(
         &self,
@@ -543,7 +545,7 @@ pub(super) fn run<T>(procedure: impl Future<Output = T>) -> T {
     procedure.now_or_never().expect("workers in memory answer at once")
 }
 
-/// Keys of one partition.
+/// Returns the test key with this number. All these keys are in one partition.
 pub(super) fn key(n: usize) -> Key {
     Key::new(Database::ZERO, format!("{{tag}}{n}")).unwrap()
 }
