@@ -1,4 +1,5 @@
-//! Notifications to other clients when a write ends.
+//! Collects and delivers what a write has to tell other clients when it ends: keyspace events, messages and
+//! invalidations of client-side caches. It also passes the write's change of size to the estimate for `maxmemory`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,15 +15,16 @@ use super::{Caller, Hub};
 /// The command of a blocked client that has run as part of a write.
 pub struct Unblocked {
     pub caller: Caller,
-    /// How many of [`Announcement::changed`] had changed before it ran.
+    /// The number of keys in [`Announcement::changed`] that had changed before the blocked command ran.
     pub changed_before: usize,
-    /// The keys that it has read, or else written.
+    /// The keys that the command has read if it `only_reads`, and otherwise those that it has written.
     pub keys: Vec<Key>,
     pub only_reads: bool,
 }
 
 impl Unblocked {
-    /// As in Redis, the client hears of earlier changes, then gets its reply, then hears of its own.
+    /// Updates client-side caching for the unblocked command. As in Redis, its client hears of earlier changes, then
+    /// gets its reply, then hears of its own changes.
     fn announce(&self, hub: &Hub) {
         let (tracking, Caller { tracker, caches, .. }) = (hub.tracking(), self.caller);
         if let Some(tracker) = tracker.and_then(|id| tracking.tracker(id)) {
@@ -37,7 +39,7 @@ impl Unblocked {
     }
 }
 
-/// Collects what a write has to tell while it is under way.
+/// Collects the notices, cache invalidations and change of size that a write causes, and delivers them when it ends.
 ///
 /// Notices are sent only after a commit. Keys are invalidated however the write ends,
 /// because a write whose outcome is unknown may have changed them.
@@ -45,7 +47,8 @@ pub struct Announcement {
     hub: Hub,
     pub changed: SmallVec<[Key; 1]>,
     pub notices: Vec<Notice>,
-    /// Empty unless some client has tracking on.
+    /// The blocked commands that have run as part of the write, in order. It is empty unless some client has
+    /// tracking on.
     pub unblocked: Vec<Unblocked>,
     /// The bytes that the write adds towards `maxmemory`.
     growth: i64,
@@ -60,7 +63,7 @@ impl Announcement {
         &self.hub
     }
 
-    /// For a write that is no command, such as a PUT over REST: adds the events of SET or DEL.
+    /// Adds the keyspace events of SET or DEL, for a write that is not a command, such as a PUT over REST.
     pub fn replaced(&mut self, key: &Key, existed: bool, content: &Content) {
         let (classes, exists) = (self.hub.event_classes(), content.data_type().is_some());
         let events = [
@@ -79,7 +82,8 @@ impl Announcement {
         self.growth = 0;
     }
 
-    /// Records for `maxmemory` what becomes of a key. `before` is `None` also if the key was not read.
+    /// Records how the write changes a key's size, for the estimate that `maxmemory` uses. `before` is `None` also
+    /// if the key was not read.
     pub fn resizes(&mut self, key: &Key, before: Option<&Row>, after: &Content) {
         if !self.hub.size_limit().is_set() {
             return;
@@ -91,7 +95,9 @@ impl Announcement {
         }
     }
 
-    /// Call it before the writer gets its reply, and for each key in the order of its writes.
+    /// Ends the write. If it is committed, this updates the size estimate, invalidates client-side caches and sends
+    /// the notices. Otherwise it only invalidates. Call it before the writer gets its reply, and for each key in the
+    /// order of its writes.
     pub fn end(mut self, is_committed: bool) {
         if !is_committed {
             return;

@@ -1,5 +1,6 @@
-//! Everything that clients are told without asking: Pub/Sub messages, keyspace events,
-//! invalidations of client-side caches, and the lines of MONITOR.
+//! The in-memory state that all clients of a frontend share, and that commands and writes report to. Its first job
+//! is to deliver what clients are told without asking: Pub/Sub messages, keyspace events, invalidations of
+//! client-side caches, and the lines of MONITOR.
 //!
 //! ```text
 //! command ─▶ notices ─▶ Announcement ─ write has ended ─┬─▶ channels ─┐
@@ -9,6 +10,11 @@
 //!
 //! All of it lives in the memory of one frontend. A sender never waits for a receiver: it appends
 //! to the receiver's bounded [`Inbox`]. See `docs/messaging.md` for the guarantees.
+//!
+//! The hub also holds other state that follows the writes: the estimate of the data's size for `maxmemory`
+//! ([`size_limit`]), the usage counts and idle times by which eviction chooses keys ([`usage`]), the change queue
+//! for search indexes and followers ([`changes`]), the keys under WATCH ([`watches`]), and the schedule of expiring
+//! hash fields ([`ending`]).
 
 pub mod activity;
 mod announcement;
@@ -86,7 +92,7 @@ pub struct Caller {
     pub tracker: Option<u64>,
     /// Whether the client may cache what this command reads.
     pub caches: bool,
-    /// CLIENT NO-TOUCH.
+    /// Whether the client has set CLIENT NO-TOUCH, so that its commands do not count as uses of their keys.
     pub no_touch: bool,
 }
 
@@ -160,7 +166,7 @@ impl Hub {
         self.touch(key, Lookup::Normal, UnixMillis::now());
     }
 
-    /// Whether such a lookup by the caller counts for the key's idle time and frequency.
+    /// Whether this kind of lookup by the caller counts as a use of the key, for its idle time and frequency.
     fn is_access(&self, lookup: Lookup) -> bool {
         (lookup == Lookup::Touch || lookup == Lookup::Normal && !self.caller.no_touch)
             && !self.shared.usage.ignores_reads.load(Ordering::Relaxed)
@@ -188,7 +194,8 @@ impl Hub {
         classes.selects(Event::NEW) || classes.selects(Event::EXPIRED)
     }
 
-    /// Like [`Self::needs_old_version`], but it also asks the search indexes.
+    /// Whether a write that replaces this key has to read it first, because a keyspace event or a search index
+    /// depends on the old version.
     pub fn needs_old_version_of(&self, key: &Key) -> bool {
         self.needs_old_version() || self.changes().is_any_indexed(std::slice::from_ref(key))
     }

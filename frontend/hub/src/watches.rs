@@ -11,10 +11,11 @@ use tercet_core::op::is_provisional;
 
 use super::Hub;
 
+/// The keys that clients WATCH, each with a count of its writes.
 #[derive(Default)]
 pub struct Watches {
     keys: Mutex<HashMap<Key, Counts>>,
-    /// Spares writes the lock while nobody watches.
+    /// The number of watches. Writes read it to avoid taking the lock while no key is watched.
     len: AtomicUsize,
 }
 

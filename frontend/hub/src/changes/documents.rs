@@ -13,9 +13,11 @@ use super::log::{Entry, Excerpt, Position};
 use super::reader::Reader;
 use super::status::IndexStatus;
 
-/// The weight of a change beside its bytes. It stands for the work of consuming the change.
+/// The fixed amount, in bytes, that each change adds to an index's backlog on top of its size. It stands for the
+/// work of consuming the change.
 const CHANGE_WEIGHT: usize = 4 * 1024;
-/// The weight of a value in pages, which shares most of them with its other versions.
+/// The amount, in bytes, that a paged value adds to an index's backlog, whatever its size. It shares most of its
+/// pages with its other versions.
 const PAGED_WEIGHT: usize = 64 * 1024;
 
 /// The content of a key, or `None` if that is in doubt.
@@ -46,7 +48,8 @@ impl Documents {
         image_of_document(self.document(content))
     }
 
-    /// A quarantined value may have been of any type.
+    /// Returns the content if it may be a document of this index, and otherwise a tombstone. A quarantined value
+    /// counts as a document, since it may have been of any type.
     fn document<'a>(&self, content: &'a Content) -> &'a Content {
         let is_document = content.data_type() == Some(self.data_type) || content.is_quarantined();
         if is_document { content } else { &Content::Tombstone }
@@ -87,7 +90,8 @@ fn image_of_document(content: &Content) -> Image {
 }
 
 impl Excerpt {
-    /// For the reader of an index: the content that these events have left in each key that they may have changed.
+    /// Returns the content that these events have left in each key that they may have changed, or `None` for a key
+    /// that is in doubt. The excerpt must come from the reader of an index.
     pub fn after_images(&self) -> Vec<(Key, Image)> {
         let (mut images, mut places) = (Vec::new(), HashMap::new());
         for (event, outcome) in self.events().filter(|(_, outcome)| *outcome != Outcome::NotApplied) {
@@ -114,7 +118,8 @@ fn documents_of(event: &Event) -> impl Iterator<Item = (&Key, Option<&Content>)>
     puts.chain(doubt)
 }
 
-/// Keeps the documents of an index readable as the writes that it has consumed so far have left them.
+/// Lets a search read an index's documents as they were when this log was created. It collects the old contents of
+/// the keys that the index's unconsumed and later writes replace.
 pub struct UndoLog {
     reader: Arc<Reader>,
     start: Position,
@@ -129,8 +134,8 @@ impl UndoLog {
         Self { reader, start, next: start, images: HashMap::new() }
     }
 
-    /// The old contents of all keys that have been written since. A key that was read before this call, and
-    /// is not among them, is unchanged. `None` if that can no longer be told.
+    /// Returns the old contents of all keys that have been written since the undo log's start. A key that was read
+    /// before this call, and is not among them, is unchanged. `None` if that can no longer be told.
     pub fn images(&mut self) -> Option<&HashMap<Key, Image>> {
         let later = self.reader.log.lock().since(self.start, self.next)?;
         for entry in &later.entries {

@@ -1,4 +1,4 @@
-//! The things that readers of the change queue are told.
+//! The events that readers of the change queue receive, the steps that make up a write, and the outcomes of writes.
 
 use std::sync::Arc;
 
@@ -6,14 +6,15 @@ use tercet_common::{Content, Database, Databases, Key, Row, UnixMillis};
 use tercet_core::op::OpError;
 use tercet_core::transactions::names;
 
-/// An edited value shares all but a few nodes with its other versions.
+/// The most bytes that an edited value counts for in a reader's backlog. It shares all but a few nodes with its
+/// other versions.
 const EDITED_WEIGHT_MAX: usize = 16 * 1024;
 
 /// The change that a write makes to one key.
 #[derive(Clone, Copy)]
 pub struct Change<'a> {
     pub key: &'a Key,
-    /// The live version that it replaces. `None` also if the key was not read.
+    /// The live version that the change replaces. `None` also if the key was not read.
     pub before: Option<&'a Row>,
     pub after: &'a Content,
     /// The edits that turn `before` into `after`, if the value was made that way.
@@ -33,19 +34,19 @@ pub fn is_followed(key: &Key) -> bool {
 /// A part of a write. Databases have the numbers that clients use.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// A whole value, or a tombstone.
+    /// Replaces a key with a whole value, or with a tombstone.
     Put {
         key: Key,
         content: Content,
     },
-    /// Without edits, only the expiry changes.
+    /// Turns the value `before` into `after` by applying `edits`. If there are no edits, only the expiry changes.
     Edit {
         key: Key,
         before: Content,
         after: Content,
         edits: Vec<u8>,
     },
-    /// Of one database, or of all.
+    /// Deletes all keys of one database, or of all databases.
     Flush(Databases),
     Swap(Database, Database),
 }
@@ -75,7 +76,7 @@ impl Step {
         }
     }
 
-    /// About how many bytes it takes to send.
+    /// Returns the approximate number of bytes that it takes to send the step to a follower.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Put { key, content } => key.as_bytes().len() + content.data_len(),
@@ -91,7 +92,8 @@ impl Step {
     }
 }
 
-/// Whether they are known to differ at most in their expiry, without a look at their bytes.
+/// Whether two contents are known to differ at most in their expiry. It compares their identity, and does not look
+/// at their bytes.
 fn is_same_value(before: &Content, after: &Content) -> bool {
     match (before, after) {
         (Content::Value { .. }, Content::Value { .. }) => {
@@ -105,6 +107,7 @@ fn is_same_value(before: &Content, after: &Content) -> bool {
 /// A function that is called once all earlier events are in the replication stream, and no later one is.
 pub type Cut = Arc<dyn Fn() + Send + Sync>;
 
+/// One item in the change queue, as a reader receives it.
 #[derive(Clone)]
 pub enum Event {
     /// The steps of one write that pass the reader's filter.
@@ -116,7 +119,7 @@ pub enum Event {
     Expired(Vec<Key>),
     /// A transaction has found these expired keys absent, and has written nothing.
     Absent(Vec<Key>),
-    /// The moment of a snapshot.
+    /// Marks the moment of a snapshot in the order of events.
     Cut(Cut),
 }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use super::documents::Image;
 use super::event::{Event, Outcome};
 
-/// Undo logs that need more history than this lose it.
+/// The most bytes of consumed events that are kept for undo logs. An undo log that needs more loses its history.
 const HISTORY_WEIGHT_MAX: usize = 1024 * 1024 * 1024;
 
 /// A place between two events of a reader: the number of those before it.
@@ -24,12 +24,12 @@ pub(super) struct Entry {
     pub(super) replaced: Vec<Image>,
     /// The amount by which the entry counts towards the limits of its log.
     pub(super) weight: usize,
-    /// Not set while the write is under way.
+    /// The outcome of the event's write. It is not set while the write is under way.
     pub(super) outcome: OnceLock<Outcome>,
 }
 
 impl Entry {
-    /// An entry that weighs as much as the memory of its event.
+    /// Creates an entry without an outcome, whose weight is the memory that its event takes.
     pub(super) fn new(event: Event) -> Self {
         Self { weight: event.weight(), event, replaced: Vec::new(), outcome: OnceLock::new() }
     }
@@ -56,13 +56,14 @@ pub(super) struct Log {
     entries: VecDeque<Arc<Entry>>,
     /// The position of the first of `entries`.
     first: Position,
-    /// All events before this position have ended. It is never below `first`.
+    /// The position up to which the reader has consumed the events, all of which have their outcomes. It is never
+    /// below `first`.
     consumed: Position,
     /// How many undo logs need the events from each position on.
     pins: BTreeMap<Position, usize>,
-    /// The weight of the entries before `consumed`.
+    /// The total weight, in bytes, of the entries before `consumed`, which are kept for undo logs.
     history_weight: usize,
-    /// The weight of the entries from `consumed` on.
+    /// The total weight, in bytes, of the entries that are not consumed yet.
     pub(super) backlog_weight: usize,
 }
 
@@ -103,7 +104,8 @@ impl Log {
         self.trim()
     }
 
-    /// Keeps the events that have yet to be consumed, and returns their position.
+    /// Keeps the events that are not consumed yet in the log until [`Self::unpin`], for an undo log. Returns the
+    /// position of the first of them.
     pub(super) fn pin(&mut self) -> Position {
         *self.pins.entry(self.consumed).or_default() += 1;
         self.consumed
@@ -116,7 +118,8 @@ impl Log {
         self.trim();
     }
 
-    /// All events from `next` on, for the undo log that has pinned `start`. `None` if its history is lost.
+    /// Returns all events from `next` on, for the undo log that has pinned `start`. Returns `None` if the history
+    /// since `start` has been dropped.
     pub(super) fn since(&self, start: Position, next: Position) -> Option<Excerpt> {
         let entries = || self.entries.range(self.place(next)..).cloned().collect();
         (start >= self.first).then(|| Excerpt { entries: entries(), end: self.end() })

@@ -33,9 +33,9 @@ pub use self::status::IndexStatus;
 #[derive(Default)]
 pub struct Changes {
     readers: RwLock<Vec<Arc<Reader>>>,
-    /// Whether `readers` has one for an index. Without any reader, a write looks only at the two flags.
+    /// Whether `readers` has a reader for a search index. Without any reader, a write looks only at the two flags.
     has_indexes: AtomicBool,
-    /// Whether `readers` has one for followers.
+    /// Whether `readers` has a reader for followers.
     has_followers: AtomicBool,
     /// Held while an event is appended, so that all readers agree on the order.
     appending: Mutex<()>,

@@ -1,4 +1,5 @@
-//! One consumer's view of the change queue.
+//! One consumer's view of the change queue. A [`Reader`] keeps the events that pass its [`Filter`] until they are
+//! consumed, and hands them out in order once their outcomes are known.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,9 +14,10 @@ use super::documents::Documents;
 use super::event::{Event, Outcome, is_followed};
 use super::log::{Entry, Excerpt, Log, Position};
 
-/// Writers wait while an index has this much to consume: 16,000 small changes.
+/// The weight of unconsumed changes, in bytes, above which the writers of an index's keys wait. It equals about
+/// 16,000 small changes.
 const INDEX_BACKLOG_WEIGHT_MAX: usize = 64 * 1024 * 1024;
-/// A reader for followers is closed once it has this much to consume.
+/// The weight of unconsumed changes, in bytes, above which a reader for followers is closed.
 const FOLLOWER_BACKLOG_WEIGHT_MAX: usize = 1024 * 1024 * 1024;
 /// The weight of the events that [`Reader::ended`] returns at a time.
 const EXCERPT_WEIGHT_MAX: usize = INDEX_BACKLOG_WEIGHT_MAX / 8;
@@ -31,16 +33,17 @@ pub enum Filter {
     Expiries { databases: u16 },
 }
 
-/// The events that have passed a filter, for one consumer.
+/// One consumer's part of the change queue: the events that have passed its filter, in their serial order.
 pub struct Reader {
     pub(super) filter: Filter,
     pub(super) log: Mutex<Log>,
     /// Whether the backlog of an index is above its limit.
     is_behind: AtomicBool,
     has_ended: Notify,
-    /// Cancelled before the reader misses a change. Nothing that was derived from it counts from then on.
+    /// A token that is cancelled before the reader misses a change. From then on, nothing that was derived from the
+    /// reader's events may be used.
     pub closed: CancellationToken,
-    /// The argument of the first call of [`Self::close`].
+    /// The reason why the reader was closed, as given to the first call of [`Self::close`].
     reason: OnceLock<&'static str>,
 }
 
@@ -69,14 +72,15 @@ impl Reader {
         self.is_behind.load(Ordering::Relaxed)
     }
 
-    /// Gives an event of the consumer's own the next place among this reader's events.
+    /// Appends an event that the consumer itself has made, such as a snapshot's cut, to this reader only.
     pub fn record(self: &Arc<Self>, event: Event) -> Recorded {
         let mut recorded = Recorded::default();
         recorded.append(self, Entry::new(event));
         recorded
     }
 
-    /// Every write that anybody can have seen so far lies before this position.
+    /// Returns the position after the reader's last event. Every write that anybody can have seen so far lies before
+    /// it.
     pub fn end(&self) -> Position {
         self.log.lock().end()
     }

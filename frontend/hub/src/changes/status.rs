@@ -1,4 +1,4 @@
-//! A search index, as operators see it.
+//! The status of a search index, as operators see it: its size, the progress of its build, and any failure.
 
 use std::fmt;
 
@@ -9,9 +9,9 @@ pub struct IndexStatus {
     pub name: String,
     pub documents: usize,
     pub bytes: usize,
-    /// From 0 to 1, while it is being built.
+    /// The progress of the index's build, from 0 to 1, or `None` if it is not being built.
     pub progress: Option<f64>,
-    /// Why searches fail, if waiting does not help.
+    /// The error with which searches fail, if it is one that waiting does not cure.
     pub failure: Option<String>,
 }
 
