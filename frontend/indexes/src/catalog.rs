@@ -15,16 +15,18 @@ use tercet_runner::Failure;
 use tercet_search::{Definition, Request, errors};
 use tokio::time::timeout;
 
-/// Each write compares its keys with the prefixes of all indexes.
+/// The most indexes that a cluster may have. They are limited because each write compares its keys with the prefixes
+/// of all indexes.
 const INDEXES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1024 * 1024;
 /// How long a flush waits for the catalog if its frontend knows of no index.
 const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The definitions and aliases of all search indexes, decoded from the key that stores them.
 #[derive(Clone, Default)]
 pub(crate) struct Catalog {
     pub(crate) definitions: BTreeMap<Bytes, Definition>,
-    /// Each leads to one of `definitions`.
+    /// Maps each alias to the name of its index, which is always in `definitions`.
     aliases: BTreeMap<Bytes, Bytes>,
 }
 
@@ -36,7 +38,7 @@ struct Stored {
 
 #[derive(Message)]
 struct StoredIndex {
-    /// Of FT.CREATE.
+    /// The arguments of the FT.CREATE command that defines the index.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     arguments: Vec<Bytes>,
     #[prost(bytes = "bytes", repeated, tag = "2")]
@@ -72,7 +74,7 @@ impl Catalog {
         Ok(if bytes.is_empty() { Content::Tombstone } else { Content::string(bytes, None) })
     }
 
-    /// By its name or an alias.
+    /// Finds the definition of an index by its name or an alias.
     pub(crate) fn find(&self, name: &[u8]) -> Option<&Definition> {
         self.definitions.get(name).or_else(|| self.definitions.get(self.aliases.get(name)?))
     }
@@ -95,12 +97,13 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the index that it has led to.
+    /// Removes an alias, and returns the definition of the index that it named. Returns `None` if there is no such
+    /// alias.
     pub(crate) fn remove_alias(&mut self, alias: &[u8]) -> Option<&Definition> {
         self.definitions.get(&self.aliases.remove(alias)?)
     }
 
-    /// `other` wins where both have a name.
+    /// Adds the definitions and aliases of `other`. Where both catalogs have a name, that of `other` wins.
     pub(crate) fn merge(&mut self, other: Self) {
         self.definitions.extend(other.definitions);
         self.aliases.extend(other.aliases);
@@ -111,7 +114,8 @@ impl Catalog {
     }
 }
 
-/// The reverse of [`Definition::arguments`].
+/// Parses the arguments of FT.CREATE into a definition, or returns `None` if they are invalid. This is the reverse
+/// of [`Definition::arguments`].
 pub(crate) fn definition_of(arguments: &[Bytes]) -> Option<Definition> {
     if let Ok(Request::Create(definition)) = Request::parse("ft.create", arguments) {
         Some(definition)
@@ -120,7 +124,8 @@ pub(crate) fn definition_of(arguments: &[Bytes]) -> Option<Definition> {
     }
 }
 
-/// The hash slot of all keys of an index. With several shards it needs one.
+/// Returns the hash slot that all keys of an index are in. Fails unless its prefixes share one hash tag, which an
+/// index needs in a cluster with several shards.
 pub(crate) fn slot_of(definition: &Definition) -> Result<u16, CommandError> {
     let slots = definition.prefixes().iter().map(|prefix| slot_of_prefix(prefix));
     slots.reduce(|all, slot| all.filter(|_| all == slot)).flatten().ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! One index's part of the metrics.
+//! Reports one search index's state and size to the gauges that sum up all indexes.
 
 use tercet_common::metrics::{SEARCH_BYTES, SEARCH_DOCUMENTS, SEARCH_INDEXES, Share};
 use tercet_hub::changes::IndexStatus;

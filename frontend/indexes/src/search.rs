@@ -20,18 +20,19 @@ use crate::admission::SizeClasses;
 use crate::live::{LiveIndex, OUTDATED, Snapshot, Times};
 use crate::work::{self, SEARCHES};
 
-/// Keys that are read together. So many need no locks if they are in memory.
+/// The number of documents that a search reads together. A read of this many keys needs no locks if they are in
+/// memory.
 pub(crate) const KEYS_AT_ONCE: usize = 256;
 /// The work between two calls of [`Limit::is_reached`], in the unit of [`pages::spend`].
 const STEP_WORK: usize = 2_000;
-/// The limit on [`Documents::expiring`].
+/// The most bytes of soon-expiring documents that a search keeps in [`Documents::expiring`].
 const EXPIRING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Says when a query has to stop.
+/// Tells a query when to stop: at its deadline, or once nobody waits for its answer.
 #[derive(Clone)]
 pub(crate) struct Limit {
     deadline: Instant,
-    /// Nobody waits for the answer any more.
+    /// A token that is cancelled once nobody waits for the answer.
     abandoned: CancellationToken,
 }
 
@@ -41,7 +42,8 @@ impl Limit {
         Self { deadline, abandoned: CancellationToken::new() }
     }
 
-    /// It interrupts an inline run that takes long.
+    /// Whether the query has to stop. Each call also counts as work, and so interrupts an inline run that takes
+    /// long, which is then repeated on a thread.
     pub(crate) fn is_reached(&self) -> bool {
         pages::spend(STEP_WORK);
         self.check().is_err()
@@ -57,7 +59,8 @@ pub(crate) fn key(name: Bytes) -> Key {
     Key::new(Database::ZERO, name).expect("an index holds only the names of keys")
 }
 
-/// The limit also ends the waits for a permit, a thread and documents. The permit covers the answer's memory.
+/// Runs a query on a snapshot, in the smallest size class whose memory suffices. Returns the answer with a permit
+/// that covers its memory. `limit` also ends the waits for a permit, a thread and documents.
 pub(crate) async fn search<'a>(
     classes: &'a SizeClasses,
     live: &LiveIndex,
@@ -132,10 +135,11 @@ struct Documents<'a> {
     undo_log: UndoLog,
     times: Times,
     limit: &'a Limit,
-    /// Those that may expire during the search. They are kept, so that each further round misses fewer.
+    /// The documents that may expire during the search. They are kept, so that each further round of the search
+    /// misses fewer.
     expiring: HashMap<Key, Content>,
     expiring_bytes: usize,
-    /// Of those that were supplied last.
+    /// The sizes, in bytes, of the documents that the last call of [`Self::supply`] has read.
     sizes: Vec<usize>,
 }
 
@@ -148,7 +152,8 @@ impl<'a> Documents<'a> {
         work::is_long(self.sizes.iter().copied())
     }
 
-    /// Gives `found` the documents that it wants, except for the `expired` ones.
+    /// Reads the documents that `found` wants, and gives them to it. The keys of those that have expired meanwhile
+    /// are added to `expired` instead.
     async fn supply(&mut self, mut found: Found, expired: &mut Vec<Key>) -> Result<Found, Failure> {
         self.sizes.clear();
         for first in (0..found.wanted().len()).step_by(KEYS_AT_ONCE) {

@@ -1,4 +1,7 @@
 //! Fills an index from the stored keys, while clients write.
+//!
+//! Three stages run concurrently: one lists the keys, one reads them in batches, and one inserts their documents.
+//! The writes in the meantime reach the index through the change queue, and the scan skips their keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +29,8 @@ use crate::search::key;
 use crate::work::{self, UPKEEP};
 
 const PAGE_KEYS: usize = 10_000;
-/// More than one slice of documents can add to an index.
+/// The free memory, in bytes, below which a build drops the index's predecessor. It is more than one slice of
+/// documents can add to an index.
 const ROOM_MIN: usize = 64 * 1024 * 1024;
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -35,11 +39,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Limits the batches that all builds are reading, so that clients' operations find room.
 static READERS: Semaphore = Semaphore::const_new(4);
 
-/// Some of the keys or their contents, and the progress once they are in the index.
+/// A batch that one stage of a build passes to the next: keys or their contents, with the build's progress from 0 to
+/// 1 once they are in the index.
 type Part<T> = (Vec<T>, f64);
 
 impl LiveIndex {
-    /// With a `lag`, the index has a mirror's documents already.
+    /// Fills the index from the stored keys, and marks it as built. With a `lag`, the index already has a mirror's
+    /// documents, and only the keys that the mirror may lack are read.
     pub(super) async fn build(&self, lag: Option<Lag>) -> Result<(), OpError> {
         let (began, is_from_mirror, name) = (Instant::now(), lag.is_some(), quoted(self.definition.name()));
         let (fence, only) = match lag {
@@ -77,7 +83,8 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// The documents that the journals know only by their hashes.
+    /// Returns the keys of the indexed documents that have changed, but that the workers' journals name only by
+    /// their hashes.
     async fn nameless_keys(&self, changed: Arc<Changed>) -> Result<Vec<Key>, OpError> {
         if changed.nameless.is_empty() {
             return Ok(Vec::new());
@@ -91,7 +98,8 @@ impl LiveIndex {
         .await
     }
 
-    /// Frees the memory of the predecessor before this index is given up for the lack of it.
+    /// Drops the index that FT.ALTER has replaced if memory is short, so that this index is not given up for lack of
+    /// it.
     async fn make_room(&self) {
         if !self.state.lock().await.charge.memory.has_room_for(ROOM_MIN)
             && let Some(old) = self.end_predecessor()
@@ -100,7 +108,8 @@ impl LiveIndex {
         }
     }
 
-    /// Repeats a step until only fenced replicas can have answered it.
+    /// Runs a read until `fence` has held throughout, so that only fenced replicas can have answered it. A broken
+    /// fence is replaced.
     async fn fenced<T, F>(&self, fence: &mut Fence, step: impl Fn() -> F) -> Result<T, OpError>
     where
         F: Future<Output = Result<T, OpError>>,
@@ -114,7 +123,8 @@ impl LiveIndex {
         }
     }
 
-    /// Names the keys to read: `only` these, or else all documents.
+    /// Sends the keys that the build has to read to `listed`: those in `only` if it is set, and otherwise the keys
+    /// of all documents.
     async fn list(
         &self,
         mut fence: Fence,
@@ -175,7 +185,8 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// The reads are linearizable, so each shows a durable version.
+    /// Reads the contents of these keys. The reads are linearizable, so each shows a durable version. The image of a
+    /// key that is damaged or in doubt is `None`.
     pub(crate) async fn read_batch(&self, keys: &[Key]) -> Result<Vec<(Key, Image)>, OpError> {
         let _permit = READERS.acquire().await;
         let reads =
@@ -227,7 +238,8 @@ fn share_before(place: RowId, partitions: Partitions) -> f64 {
     (whole + f64::from(place.hash.0[0]) / 256.0) / partitions.count() as f64
 }
 
-/// Tries until it succeeds or the tenure ends. Searches time out by themselves meanwhile.
+/// Repeats `attempt` with a growing pause, until it succeeds or the tenure ends. Searches time out by themselves
+/// meanwhile.
 async fn retry<T, F: Future<Output = Result<T, OpError>>>(
     hub: &Hub,
     attempt: impl Fn() -> F,

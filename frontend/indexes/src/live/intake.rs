@@ -18,7 +18,8 @@ const SLICE_BYTES: usize = 2 * 1024 * 1024;
 pub(crate) struct Intake<'a> {
     definition: &'a Definition,
     keys: VecDeque<Key>,
-    /// Of the same keys. They are lost if the work on them fails.
+    /// The keys that are not converted yet, each with its content, in the order of `keys`. They are lost if a
+    /// conversion fails.
     images: VecDeque<(Key, Image)>,
 }
 
@@ -31,7 +32,8 @@ impl<'a> Intake<'a> {
         self.keys.is_empty()
     }
 
-    /// At least one entry, unless it is done. Also returns whether inserting them takes long.
+    /// Converts the next slice of keys into index entries: at least one, unless none is left. Also returns whether
+    /// inserting them takes long.
     pub(crate) async fn next_slice(&mut self) -> (Vec<(Key, Entry)>, bool) {
         let definition = self.definition.clone();
         let state = (std::mem::take(&mut self.images), Vec::<Entry>::new(), 0_usize);
@@ -59,7 +61,8 @@ fn memory(entry: &Entry) -> usize {
     if let Entry::Document(document) = entry { document.memory() } else { 0 }
 }
 
-/// Expired fields are indexed too, because a running transaction may yet renew them. Each search judges their expiry.
+/// Converts a key's content into its entry for the index. Expired fields are indexed too, because a running
+/// transaction may yet renew them. Each search judges their expiry.
 fn entry(definition: &Definition, key: &Key, image: &Image) -> Entry {
     let Some(content) = image else { return Entry::Unknown(Unknown::InDoubt) };
     let document = || {

@@ -38,38 +38,42 @@ use crate::work::{self, UPKEEP};
 /// How long an index that did not fit into memory is not built again.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(30);
 
-/// The snapshot or its index no longer counts. The search may begin again.
+/// The error of a search whose snapshot or index is no longer valid. The search may begin again.
 pub(crate) const OUTDATED: Failure = Failure::Op(OpError::Busy(Busy::Indexing));
 
 /// Why an index is built.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin {
-    /// It has been in use before, as after a failover.
+    /// The index is defined in the catalog and has been in use before, as after a failover.
     Catalog,
-    /// It has been altered or given up, so it is not known to fit into memory.
+    /// The index has been altered or given up, so it is not known to fit into memory.
     Unproven,
-    /// As `Unproven`, but no client can have seen it complete.
+    /// FT.CREATE has just defined the index. It is not known to fit into memory, and no client can have seen it
+    /// complete.
     Created { skips_scan: bool },
 }
 
+/// A search index on the active frontend, which a task of its own builds and keeps in step with the writes.
 pub(crate) struct LiveIndex {
     pub(crate) definition: Definition,
-    /// Of the tenure whose writes it follows.
+    /// The coordinator of the tenure whose writes the index follows.
     pub(crate) coordinator: Coordinator,
     pub(crate) documents: Arc<Documents>,
-    /// Its reader of the change queue, which gets the writes to `documents`.
+    /// The index's reader of the change queue, which gets the writes to `documents`.
     pub(crate) capture: Arc<Reader>,
-    /// It is not held while anything waits for the cluster, or while a search runs.
+    /// The index's contents. The lock is not held while anything waits for the cluster, or while a search runs.
     state: Arc<Mutex<State>>,
     changed: Notify,
     pub(crate) uses: AtomicU64,
-    /// It lacks the documents that are older than itself.
+    /// Whether the index was created without a scan of the existing keys, so that it lacks the documents that are
+    /// older than itself.
     pub(crate) skips_scan: bool,
     /// The index that FT.ALTER has replaced with this one. It ends before any search can see this one.
     predecessor: parking_lot::Mutex<Option<Running>>,
 }
 
-/// Dropping it ends the index.
+/// The owning handle of a live index. Dropping it removes the index's reader from the change queue, which ends the
+/// index.
 pub(crate) struct Running(pub(crate) Arc<LiveIndex>);
 
 impl Drop for Running {
@@ -79,7 +83,8 @@ impl Drop for Running {
 }
 
 impl Running {
-    /// The index that can serve while its successor is built.
+    /// Returns the index that can serve searches while a successor of this one is built: this index's own
+    /// predecessor if it still has one, and otherwise this index.
     pub(crate) fn into_predecessor(self) -> Self {
         let earlier = self.0.predecessor.lock().take();
         earlier.unwrap_or(self)
@@ -87,7 +92,8 @@ impl Running {
 }
 
 impl LiveIndex {
-    /// Its task runs until the capture is closed, and then notifies `ended`.
+    /// Creates an index, and spawns the task that builds it and keeps it current. The task runs until the index's
+    /// reader of the change queue is closed, and then notifies `ended`.
     pub(crate) fn start(
         definition: Definition,
         coordinator: Coordinator,
@@ -161,7 +167,8 @@ impl LiveIndex {
         Some(predecessor.0.clone())
     }
 
-    /// The index that answers this query: its predecessor for as long as that will do.
+    /// Returns the index that answers this query. That is the predecessor from before FT.ALTER while it is open and
+    /// the query uses no added field, and otherwise this index.
     pub(crate) fn answering(self: &Arc<Self>, query: &Query) -> Arc<Self> {
         let will_do = |old: &Arc<Self>| {
             !old.capture.closed.is_cancelled()
@@ -170,14 +177,16 @@ impl LiveIndex {
         self.predecessor().filter(will_do).unwrap_or_else(|| self.clone())
     }
 
-    /// See [`Recent::step`]. The index must be built. `None` if it has ended.
+    /// Returns the next keys, at most `count`, to send to a standby's mirror, and advances its cursor: see
+    /// [`Recent::step`]. The index must be built. Returns `None` if it has ended.
     pub(crate) async fn step_mirror(&self, cursor: &mut MirrorCursor, count: usize) -> Option<Step> {
         let State { index, recent, .. } = &mut *self.state.lock().await;
         let recent = recent.get_or_insert_with(|| Recent::new(rand::random()));
         (!self.capture.closed.is_cancelled()).then(|| recent.step(index, cursor, count))
     }
 
-    /// Changes the state in one step, on a thread if that `is_long`.
+    /// Applies `change` to the index's state in one step, on a thread if it `is_long`. The index ends if it no
+    /// longer fits into memory, or the change panics.
     async fn change(
         &self,
         is_long: bool,
@@ -218,7 +227,8 @@ impl LiveIndex {
         }
     }
 
-    /// How to build its successor, if it needs one by now.
+    /// Returns the origin with which to build a replacement, if this index has ended. Returns `None` while it runs,
+    /// and for a while after it was given up for lack of memory.
     pub(crate) async fn successor(&self) -> Option<Origin> {
         if !self.capture.closed.is_cancelled() {
             return None;
@@ -233,7 +243,8 @@ impl LiveIndex {
         self.state.lock().await.progress().is_some() && !self.capture.closed.is_cancelled()
     }
 
-    /// The index as far as it has come and its progress, during the build that FT.CREATE has begun.
+    /// Returns a copy of the unfinished index and its progress from 0 to 1, during the build that FT.CREATE has
+    /// begun. Returns `None` at any other time.
     pub(crate) async fn first_build(&self) -> Option<(Index, f64)> {
         let state = self.state.lock().await;
         let Stage::Building { origin: Origin::Created { .. }, progress, .. } = state.stage else {
@@ -242,8 +253,8 @@ impl LiveIndex {
         (!self.capture.closed.is_cancelled()).then(|| (state.index.clone(), progress))
     }
 
-    /// Waits until the index has every write that anybody has seen so far. It has only durable ones.
-    /// Returns a copy of it, with the way to read its documents as they are then.
+    /// Waits until the index has every write that anybody has seen so far. It holds only durable writes. Returns a
+    /// copy of the index, with an undo log for reading its documents as they are at that moment.
     pub(crate) async fn catch_up(&self, deadline: Instant) -> Result<(Index, UndoLog), Failure> {
         let caught_up = async {
             drop(self.wait_for(|state| state.progress().is_none()).await);

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use super::LiveIndex;
 use crate::search::key;
 
-/// An index, and the way to its documents, as of one moment.
+/// A copy of an index at one moment, with the undo log for reading its documents as they were then.
 pub(crate) struct Snapshot {
-    /// The expiry of the documents that transactions hold is suspended in it.
+    /// The copy of the index. Expiry is suspended in it for the documents that running transactions hold.
     pub(crate) index: Index,
     pub(crate) undo_log: UndoLog,
     pub(crate) times: Times,
@@ -29,16 +29,18 @@ pub(crate) struct Times {
 }
 
 impl Times {
-    /// The time for the fields of a document. If it `is_replaced` since the snapshot, its writer may have been
-    /// running already, and may have renewed a field that the index does not know.
+    /// Returns the time by which the expiry of a document's fields is judged. If it `is_replaced` since the
+    /// snapshot, its writer may have been running already, and may have renewed a field that the index does not
+    /// know.
     pub(crate) fn of(&self, key: &Key, is_replaced: bool) -> UnixMillis {
         self.held.get(key).copied().unwrap_or(if is_replaced { self.horizon } else { self.now })
     }
 }
 
 impl LiveIndex {
-    /// Like [`Self::catch_up`], for a search outside a transaction. It comes before the running transactions in the
-    /// serial order, so nothing counts as expired that one of them can still renew.
+    /// Takes a snapshot of the index for a search outside a transaction, once the index has caught up. The search
+    /// comes before the running transactions in the serial order, so nothing counts as expired that one of them can
+    /// still renew.
     pub(crate) async fn snapshot(&self, deadline: Instant) -> Result<Snapshot, Failure> {
         if self.is_building().await {
             self.catch_up(deadline).await?;

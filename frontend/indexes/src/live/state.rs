@@ -15,7 +15,7 @@ use crate::gauges::Gauges;
 use crate::memory::{Charge, Memory};
 use crate::mirror::recent::Recent;
 
-/// What a key holds, as far as an index is concerned.
+/// The content of a key as an index sees it: a document, no document, or unknown.
 pub(crate) enum Entry {
     Document(Document),
     Absent,
@@ -24,31 +24,33 @@ pub(crate) enum Entry {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unknown {
-    /// Until the key has been written again.
+    /// The key's content is unknown until the key has been written again, as after an uncertain write.
     InDoubt,
     Damaged,
 }
 
 pub(super) enum Stage {
-    /// The scan skips the `written` keys, because it may have read an older version.
+    /// The index is being filled by a scan. The scan skips the `written` keys, because it may have read an older
+    /// version.
     Building { written: HashSet<Key>, written_bytes: usize, progress: f64, origin: Origin },
-    /// The scan may have shown writes up to this position.
+    /// The scan has ended. It may have shown writes up to this position of the change queue, so the index is exact
+    /// only from there on.
     Built(Position),
-    /// It did not fit into memory at this time. Its capture is closed.
+    /// The index did not fit into memory at this time. Its reader of the change queue is closed.
     GivenUp(Instant),
 }
 
 pub(super) struct State {
-    /// Once `position` has reached that of [`Stage::Built`], it shows exactly the durable writes before
-    /// `position`, but for the `unknown` keys.
+    /// The indexed documents. Once `position` has reached that of [`Stage::Built`], they show exactly the durable
+    /// writes before `position`, except for the `unknown` keys.
     pub(super) index: Index,
-    /// How far the capture is consumed.
+    /// The position in the change queue up to which writes have been applied to the index.
     pub(super) position: Position,
-    /// The index has a part of the writes after `position`, so no search may see it.
+    /// Whether the index has only a part of the writes after `position`, so that no search may see it.
     pub(super) is_torn: bool,
     pub(super) unknown: BTreeMap<Key, Unknown>,
     pub(super) stage: Stage,
-    /// Kept from the first question of a standby on.
+    /// The recently written keys, for updating the standbys' mirrors. It is `None` until a standby first asks.
     pub(super) recent: Option<Recent>,
     pub(super) charge: Charge,
     gauges: Gauges,
@@ -104,7 +106,8 @@ impl State {
         if let Stage::Building { progress, .. } = self.stage { Some(progress) } else { None }
     }
 
-    /// The error of searches, if waiting does not help.
+    /// Returns the error with which searches fail if waiting does not help: the index does not fit into memory, or a
+    /// document is damaged.
     pub(super) fn failure(&self) -> Option<String> {
         if let Stage::GivenUp(_) = self.stage {
             return Some("OOM the index does not fit into 'search-memory-bytes'".to_owned());

@@ -18,10 +18,10 @@ use crate::work;
 const SETTLED_AT_ONCE: usize = 128;
 const SETTLE_PAUSE: Duration = Duration::from_millis(200);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Expired documents that are dropped in one go.
+/// The most expired documents that are dropped from an index in one change of its state.
 const EXPIRED_AT_ONCE: usize = 64;
 
-/// Threads for vector graphs. No answer waits for them.
+/// Limits the threads that link vectors into graphs. No search waits for this work.
 static GRAPHS: Semaphore = Semaphore::const_new(2);
 
 impl LiveIndex {
@@ -50,7 +50,8 @@ impl LiveIndex {
         }
     }
 
-    /// Decides what the unknown keys hold. Damaged ones are tried again too, since repair may have helped.
+    /// Settles the keys whose content is unknown to the index, by writing each again. Damaged ones are tried again
+    /// too, since repair may have helped.
     pub(super) async fn settle(&self) -> Result<(), OpError> {
         loop {
             let end = self.capture.end();

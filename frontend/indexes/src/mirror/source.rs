@@ -1,4 +1,5 @@
-//! The active frontend's answers to its standbys. It keeps nothing about any one of them.
+//! Answers the standbys' requests for updates of their mirrors of the search indexes. Each request carries its
+//! cursors, so the active frontend keeps no state for any one standby.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,19 +19,23 @@ use crate::live::LiveIndex;
 /// How long a reply waits for indexes that have writes under way, or keys in doubt.
 const EXACT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEYS_AT_ONCE: usize = 512;
-/// At this weight of a reply, each index gets only one step. At the next, its documents are skipped.
+/// The size of a reply, in bytes, from which each further index gets only one step of keys. From
+/// [`REPLY_WEIGHT_MAX`] on, documents are skipped.
 const REPLY_WEIGHT: usize = 2 * 1024 * 1024;
 const REPLY_WEIGHT_MAX: usize = 16 * REPLY_WEIGHT;
-/// What a key weighs beside its bytes. It stands for the work of reading it.
+/// The amount, in bytes, that each key adds to a reply's weight on top of its size. It stands for the work of
+/// reading the key.
 const KEY_WEIGHT: usize = 512;
-/// Each change sends its whole document, so a larger one is left for the failover to read.
+/// The size of the largest document that is sent to a mirror. Each change sends its whole document, so a larger one
+/// is left to be read after a failover.
 const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 
 impl Indexes {
     pub fn update_mirrors(&self, request: MirrorRequest) -> BoxFuture<'_, Result<MirrorReply, Failure>> {
         Box::pin(async move {
             let mut all = self.all_live();
-            // The mirror of one that skips its scan would pass for complete. That of an earlier build would pass for warm.
+            // The mirror of an index that skips its scan would pass for complete, and that of an earlier build for
+            // warm.
             all.retain(|live| !live.skips_scan && live.documents.status.lock().progress.is_none());
             // The bookmark comes first, so that it lies before every write that the indexes lack.
             let workers = self.coordinator.engine().inspect().filter(|_| !all.is_empty());
@@ -63,7 +68,8 @@ async fn is_exact(live: &LiveIndex, deadline: Instant) -> bool {
     live.catch_up(deadline).await.is_ok()
 }
 
-/// It takes at least one step, so that a busy index does not keep the others from their bookmarks.
+/// Builds the update for the mirror of one index, advances `cursor`, and adds the update's size to `weight`. It
+/// takes at least one step, so that a busy index does not keep the others from their bookmarks.
 async fn update(
     live: &LiveIndex,
     cursor: &mut MirrorCursor,
