@@ -1,4 +1,4 @@
-//! Clients that wait until there is something for them.
+//! Tests of blocking commands, such as BLPOP and XREAD BLOCK.
 
 use tercet_common::{Content, Database, Key};
 
@@ -6,7 +6,7 @@ use super::support::TestServer;
 use crate::connection::End;
 use crate::testing::TestClient;
 
-/// Waits until so many clients wait.
+/// Waits until exactly `count` clients are blocked.
 pub(super) async fn until_blocked(server: &TestServer, count: usize) {
     let is_so = || server.gateway.clients.all().iter().filter(|client| client.is_blocked()).count() == count;
     let wait = async {
@@ -17,7 +17,7 @@ pub(super) async fn until_blocked(server: &TestServer, count: usize) {
     tokio::time::timeout(std::time::Duration::from_secs(30), wait).await.expect("clients wait");
 }
 
-/// A client whose command waits.
+/// Connects a client, sends the command `line`, and returns the client once it is blocked.
 async fn blocked(server: &TestServer, line: &str) -> TestClient {
     let waiting = server.gateway.clients.all().iter().filter(|client| client.is_blocked()).count();
     let mut client = server.connect();
@@ -58,7 +58,7 @@ async fn each_kind_of_value_has_its_own_waiters() {
 }
 
 #[tokio::test]
-async fn a_moved_item_is_given_on() {
+async fn a_moved_item_serves_the_client_blocked_on_its_destination() {
     let server = TestServer::new();
     let mut pusher = server.connect();
     let mut last = blocked(&server, "BLPOP c 0").await;
@@ -116,7 +116,7 @@ async fn the_wait_ends_in_time_or_by_another_client() {
 }
 
 #[tokio::test]
-async fn who_leaves_takes_nothing_along() {
+async fn a_blocked_client_that_disconnects_pops_no_item() {
     let server = TestServer::new();
     let mut pusher = server.connect();
     let gone = blocked(&server, "BLPOP l 0\r\nPING").await;
@@ -128,7 +128,7 @@ async fn who_leaves_takes_nothing_along() {
 }
 
 #[tokio::test]
-async fn what_follows_a_waiting_command_waits_too() {
+async fn commands_pipelined_after_a_blocked_one_wait_for_it() {
     let server = TestServer::new();
     let mut pusher = server.connect();
     let mut client = blocked(&server, "BLPOP l 0\r\nGET k\r\nSET k 2").await;

@@ -13,7 +13,7 @@ const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC";
 const ALL: &str = "FT.SEARCH i * SORTBY n";
 const BOTH: &str = "[2 d:a [n 1] d:b [n 2]]";
 
-/// One document is older than the index, and one newer.
+/// Creates an index with two documents, one written before the index and one after. Returns the client that did so.
 async fn indexed(server: &TestServer) -> TestClient {
     let mut client = server.connect();
     client.play(&format!("HSET d:a n 1 => 1\n{CREATE} => OK\nHSET d:b n 2 => 1\n{ALL} => {BOTH}")).await;
@@ -24,7 +24,7 @@ fn key(name: &'static str) -> Key {
     Key::new(Database::ZERO, name).unwrap()
 }
 
-/// Sends a command, and holds its first operation back until the result is called.
+/// Sends a command, and holds its first operation back in the engine until the returned function is called.
 pub(super) async fn hold(server: &TestServer, client: &mut TestClient, line: &str) -> impl FnOnce() + use<> {
     let submitted = server.engine.submitted();
     server.engine.hold();
