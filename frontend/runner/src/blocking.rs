@@ -25,7 +25,8 @@ use super::program::{Program, Scope};
 use super::receipts::Output;
 use super::{Failure, Pending};
 
-/// A client that would wait longer looks in between, so that no sum of times overflows.
+/// The longest delay of a blocked client's alarm. A client that would wait longer checks its keys in between, so
+/// that no sum of times overflows.
 const ALARM_DELAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Waits until the call has an answer, its time has passed, or `ended` gives another answer.
@@ -93,7 +94,7 @@ async fn pass(timeout: Option<Duration>) {
     }
 }
 
-/// Nothing is taken for the client once this is dropped.
+/// A blocked client's wait. Dropping it takes the client out of its lines, so that no further item is taken for it.
 struct Waiting {
     coordinator: Coordinator,
     waiter: Arc<Waiter>,
@@ -137,7 +138,7 @@ impl Waiting {
     }
 }
 
-/// Runs a client's call on the draft, and says whether it got an answer. `None` if the client is
+/// Runs a blocked client's call on the draft, and returns whether the call got an answer. `None` if the client is
 /// not to be served any more.
 fn try_serve(waiter: &Arc<Waiter>, draft: &mut Draft, spared_keys: usize) -> Option<bool> {
     let claim = waiter.claim()?;
@@ -184,7 +185,8 @@ fn is_same_stream(draft: &mut Draft, key: &Key) -> bool {
     before.is_some() && before == draft.look_at(key).ok().flatten().and_then(|entry| state(&entry.value))
 }
 
-/// Sees to it that the key's clients look again when time alone has given them something.
+/// Sets alarms for the key's blocked clients, so that they check again when the passing of time alone gives them an
+/// entry, as for XREADGROUP with CLAIM.
 fn set_alarms(waiters: &Waiters, draft: &mut Draft, key: &Key) {
     for awaited in waiters.awaited(key) {
         if !matches!(awaited, Awaited::GroupEntries { claim_after_ms: Some(_), .. }) {

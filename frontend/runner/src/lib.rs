@@ -40,15 +40,16 @@ pub use self::pending::{Failure, Pending};
 pub use self::sequence::Sequence;
 pub use self::squash::{SizeLimits, Ticket};
 
-/// Keys that one command or transaction may name. All of them are in memory while it runs.
+/// The most keys that one command or transaction may name. All of them are in memory while it runs.
 pub const KEYS_MAX: usize = 1 << 20;
 
 thread_local! {
-    /// Seeded once; the commands of a thread go on where the one before has stopped.
+    /// The random generator for the commands that run on this thread. It is seeded once, and each command continues
+    /// where the one before has stopped.
     static RANDOM: RefCell<Random> = RefCell::new(Random::new(rand::random()));
 }
 
-/// Starts a call that follows no other.
+/// Starts a call by itself, without ordering it after any other call of its client.
 pub fn start(coordinator: &Coordinator, call: Call) -> Result<Pending, CommandError> {
     Sequence::default().start(coordinator, call)
 }

@@ -1,4 +1,4 @@
-//! A started command, and how it may end.
+//! [`Pending`], the future reply of a started command, and [`Failure`], the ways in which it can fail.
 
 use std::borrow::Cow;
 use std::pin::Pin;
@@ -18,13 +18,13 @@ pub enum Pending {
     Read(Box<SingleRead>),
     /// A write of one key, with the reply that its function gave.
     Written(Answer<WrittenReply>),
-    /// From [`super::Sequence::gather`].
+    /// A call that [`super::Sequence::gather`] has kept, to run together with its neighbours in a pipeline.
     Gathered(Ticket),
     Later(BoxFuture<'static, Result<Reply, Failure>>),
 }
 
 impl Pending {
-    /// Whether it has gone straight to its key's replicas, so that later commands would overtake it.
+    /// Whether the command has gone straight to its key's replicas, so that later commands could overtake it.
     pub fn is_direct(&self) -> bool {
         matches!(self, Self::Read(_) | Self::Written(_))
     }
@@ -40,7 +40,7 @@ impl From<Result<Reply, Failure>> for Pending {
     }
 }
 
-/// Yields once.
+/// Resolves to the command's reply. It must not be polled again afterwards.
 impl Future for Pending {
     type Output = Result<Reply, Failure>;
 
@@ -67,10 +67,10 @@ impl Future for Pending {
 /// Why a started command has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The command itself refused. It changed nothing.
+    /// The command itself has returned an error, such as a wrong type. It changed nothing.
     #[error(transparent)]
     Command(#[from] CommandError),
-    /// The cluster could not do it.
+    /// The cluster could not carry out the command's read or write.
     #[error(transparent)]
     Op(#[from] OpError),
 }

@@ -36,7 +36,7 @@ pub(super) fn start(coordinator: &Coordinator, call: Call) -> Pending {
     }))
 }
 
-/// Where a call does not need the whole of a value, the bytes of a large one stay where they are.
+/// Starts reading a call's key. If the call does not need the whole value, the bytes of a large one are not fetched.
 fn look_up(coordinator: &Coordinator, used: &KeyUse) -> Answer<Option<Found>> {
     match used.part {
         Part::Whole => coordinator.read(used.key.clone(), ReadLevel::Quorum),
@@ -54,8 +54,9 @@ pub struct SingleRead {
 }
 
 impl SingleRead {
-    /// The row was current at some unknown moment since the read began. If something in it has expired during
-    /// that time, it may have been renewed first. Only a transaction can tell, since it knows its moment.
+    /// Runs the call on the row that was read. The row was current at some unknown moment since the read began. If
+    /// something in it has expired during that time, it may have been renewed first. Only a transaction can tell,
+    /// since it knows its moment.
     pub(super) fn proceed(self, row: Option<Arc<Row>>) -> Pending {
         let Self { mut call, coordinator, asked_at, .. } = self;
         let now = UnixMillis::now();
@@ -67,8 +68,7 @@ impl SingleRead {
     }
 }
 
-/// Goes on with the row that a call's only key had at `now`. Expiry is judged by that time, however late
-/// the call runs.
+/// Runs a call on the row that its only key had at `now`. Expiry is judged by that time, however late the call runs.
 pub(super) fn proceed(
     coordinator: &Coordinator,
     mut call: Call,
@@ -110,7 +110,7 @@ async fn answer(
     on_thread(coordinator, call, rows, bytes, now).await
 }
 
-/// Runs a call where it can wait for pages and take its time.
+/// Runs a call on a thread of a pool, where it may wait for pages and take long.
 async fn on_thread(
     coordinator: Coordinator,
     mut call: Call,
@@ -151,7 +151,8 @@ fn with_more_keys(coordinator: Coordinator, mut call: Call, more: Vec<tercet_com
     atomic::start(atomic::transact(coordinator, keys, move |draft| draft.run(&mut call)))
 }
 
-/// The part of a large string that has to be fetched for the call.
+/// Returns the row and the byte range to fetch, if the call needs a part of a large string whose bytes are not in
+/// memory.
 pub(super) fn missing_bytes(call: &Call, rows: &[Option<Arc<Row>>]) -> Option<(Arc<Row>, Range<usize>)> {
     match (&call.keys[..], rows) {
         ([used], [Some(row)]) if row.content.body().is_some() => Some((row.clone(), rows::slice(used, row)?)),

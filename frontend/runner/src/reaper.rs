@@ -17,13 +17,13 @@ use super::Failure;
 const REAP_INTERVAL: Duration = Duration::from_millis(100);
 const REAPED_AT_ONCE: usize = 128;
 const RETRY_MILLIS: i64 = 5_000;
-/// The pause before a search, and between attempts at one of its steps.
+/// The pause before a search for hashes with expiring fields, and between attempts at one of its steps.
 const SEARCH_DELAY: Duration = Duration::from_secs(1);
 const PAGE_KEYS: usize = 100;
 /// The pause after a page of the search, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 4;
 
-/// Works for as long as it is polled.
+/// Removes expired hash fields, and rebuilds their schedule when needed, until the future is dropped.
 pub async fn run(coordinator: Coordinator) {
     tokio::join!(keep_reaping(&coordinator), keep_searching(&coordinator));
 }
@@ -55,8 +55,8 @@ pub async fn reap(coordinator: &Coordinator, now: UnixMillis) {
     deletions.await;
 }
 
-/// Searches at the start, when a shard has arrived, after a promotion, and after SWAPDB, which leaves the schedule with the
-/// wrong databases.
+/// Searches all hashes for expiring fields whenever the schedule may be incomplete: at the start, when a shard has
+/// arrived, after a promotion, and after SWAPDB, which leaves the schedule with the wrong databases.
 async fn keep_searching(coordinator: &Coordinator) {
     let (numbering, mut searched) = (coordinator.engine().numbering(), None);
     loop {
@@ -82,7 +82,8 @@ async fn search(coordinator: &Coordinator) {
     }
 }
 
-/// Returns where the next page begins.
+/// Reads one page of a database's hashes, which puts those with expiring fields on the schedule. Returns where the
+/// next page begins.
 async fn search_page(
     coordinator: &Coordinator,
     database: Database,

@@ -25,29 +25,35 @@ use super::squash::transactions::Squash;
 use super::squash::{Group, Kind, SizeLimits, reads};
 use super::{Failure, Pending, check_key_count, overwrite, read};
 
-/// Other clients have their turn after a waiting command that took this long to execute.
+/// A command that had to wait, and then took longer than this to execute, yields so that other clients get their
+/// turn.
 const LONG: Duration = Duration::from_micros(100);
 
-/// See the module.
+/// Starts the commands of one client, chooses the route of each, and keeps them in order without waiting for their
+/// replies.
 #[derive(Default)]
 pub struct Sequence {
-    /// Closes when the last command has executed.
+    /// A channel that closes when the client's latest command has executed. It is `None` if no command is known to
+    /// be waiting.
     last: Option<oneshot::Receiver<()>>,
-    /// Shared with each command that runs as a transaction, until it is answered.
+    /// A token that each command which runs as a transaction holds until it is answered. Its reference count tells
+    /// whether any is unanswered.
     unanswered: Arc<()>,
-    /// Of the command that is being started, if it needs a receipt.
+    /// The id of the command that is being started, if it needs a receipt.
     pub id: Option<CommandId>,
     /// Whether the command that is being started has others of its client before or behind it.
     pub is_pipelined: bool,
-    /// The client needs no order among its writes to different keys.
+    /// Whether the client needs no order among its writes to different keys.
     pub is_unordered: bool,
     writes: OpenWrites,
-    /// They follow all started commands, and start before any other does.
+    /// The calls that are kept to run together. They follow all started commands, and start before any other command
+    /// does.
     gathered: Option<Box<Group>>,
     cost: Arc<Cost>,
 }
 
-/// What a client's commands have cost beyond their arguments.
+/// The measured cost of a client's recent commands beyond their arguments: bytes written and time computed.
+/// Admission charges it to the next command.
 #[derive(Default)]
 pub(super) struct Cost {
     written_bytes: AtomicUsize,
@@ -69,7 +75,8 @@ impl Cost {
 enum Way {
     DirectRead,
     DirectWrite,
-    /// It needs no transaction if it is gathered, and its key is in memory.
+    /// The call is a pipelined read of one key. It needs no transaction if it is gathered with others, and its key
+    /// is in memory.
     SharedRead,
     Transaction,
 }
@@ -79,12 +86,13 @@ pub struct Executor {
     pub(super) coordinator: Coordinator,
     pub(super) id: Option<CommandId>,
     pub(super) cost: Arc<Cost>,
-    /// `None` if the client needs no order.
+    /// The client's unfinished writes, which the command must follow. It is `None` if the client needs no order.
     pub(super) writes: Option<OpenWrites>,
 }
 
 impl Executor {
-    /// Like [`atomic::execute`], and the client's next command cannot overtake it afterwards.
+    /// Executes a program like [`atomic::execute`], with a receipt if the command has an id. If the client needs
+    /// order, this returns only once its next command cannot overtake the commit.
     pub async fn execute<T: Output>(self, program: Program<T>) -> Result<Executed<T>, Failure> {
         let Self { coordinator, id, cost, writes } = self;
         let program = if let Some(id) = id { program.with_receipt(id) } else { program };
@@ -110,7 +118,8 @@ impl Executor {
     }
 }
 
-/// Only a direct read can fetch a part of a large value. A transaction would load all of it.
+/// Whether the call reads a slice of one key that is not in memory. Only a direct read can fetch a part of a large
+/// value. A transaction would load all of it.
 pub(super) fn reads_cold_slice(coordinator: &Coordinator, call: &Call) -> bool {
     let [used] = &call.keys[..] else { return false };
     used.access == Access::Read
@@ -119,7 +128,8 @@ pub(super) fn reads_cold_slice(coordinator: &Coordinator, call: &Call) -> bool {
 }
 
 impl Sequence {
-    /// About the most bytes that a command has written as a transaction since the last call.
+    /// Returns about the most bytes that one of the client's commands has written as a transaction since the last
+    /// call, and resets that number.
     pub fn take_written_bytes(&self) -> usize {
         self.cost.written_bytes.swap(0, Relaxed)
     }
@@ -136,7 +146,8 @@ impl Sequence {
         (!self.is_unordered).then(|| self.writes.clone())
     }
 
-    /// Whether the client's next command has to wait for this one's reply.
+    /// Whether the client's next command has to wait for the reply of the command `started`, because it could
+    /// overtake it otherwise.
     pub fn is_held_up_by(&self, started: &Pending) -> bool {
         // The engine keeps later commands on the same key behind a write.
         started.is_direct() && !(self.is_unordered && matches!(started, Pending::Written(_)))
@@ -192,7 +203,7 @@ impl Sequence {
         }
     }
 
-    /// Like [`Self::start`], but the call may be kept to run together with the next ones. It must name all its
+    /// Starts a call like [`Self::start`], or keeps it to run together with the next ones. It must name all its
     /// keys, and have few `bytes` of arguments.
     ///
     /// The caller must call [`Self::start_gathered`] before it waits for anything, and await the replies in order.

@@ -17,7 +17,7 @@ fn key(name: &'static str) -> Key {
     Key::new(Database::ZERO, name).unwrap()
 }
 
-/// The reply to a call; the engine in memory answers at once.
+/// Runs a call, and returns its reply or its error line. The in-memory engine answers at once.
 fn run(coordinator: &Coordinator, call: Call) -> Result<Reply, String> {
     let reply =
         start(coordinator, call).map_err(Failure::from).and_then(|pending| pending.now_or_never().unwrap());
@@ -31,7 +31,7 @@ fn set(name: &'static str, value: &'static str) -> Call {
     })
 }
 
-/// The strings of all keys, in one reply.
+/// Returns a call that reads the strings of these keys into one reply, as MGET does.
 fn get(names: &[&'static str]) -> Call {
     Call::new(names.iter().map(|name| KeyUse::read(key(name))), |view| {
         let values: Result<Vec<_>, _> = view.places().map(|at| view.string(at)).collect();
@@ -123,7 +123,7 @@ fn a_damaged_value_is_an_error() {
 }
 
 #[test]
-fn of_a_large_string_only_the_part_is_fetched_that_a_call_wants() {
+fn only_the_requested_slice_of_a_large_string_is_fetched() {
     let body = Body::new(BodyId::new(Incarnation(1), 1), 5_000_000);
     let content = Content::Large { data_type: DataType::String, body, expires_at: None };
     let row = Row { key: key("k"), ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
@@ -145,7 +145,7 @@ fn the_number_of_keys_is_bounded() {
     assert!(check_key_count(KEYS_MAX + 1).is_err());
 }
 
-/// Pops from the first list that has something.
+/// Returns a call that pops an item from the first of these lists that is not empty.
 fn pop(names: &[&'static str]) -> Call {
     Call::new(names.iter().map(|name| KeyUse::update(key(name))), |view| {
         for at in view.places() {
@@ -158,7 +158,7 @@ fn pop(names: &[&'static str]) -> Call {
 }
 
 #[test]
-fn of_several_keys_the_one_that_changes_is_changed() {
+fn a_call_on_several_keys_writes_the_one_that_it_changes() {
     let (_, coordinator) = engine();
     let run = |call| run(&coordinator, call);
     let push = |name| {
@@ -264,7 +264,7 @@ async fn the_expiry_of_a_large_value_changes_without_its_bytes() {
 const LIMITS: SizeLimits =
     SizeLimits { string_bytes_max: 999, collection_bytes_max: 999, collection_len_max: 999 };
 
-/// Starts the calls together.
+/// Gathers the calls and starts them together, as a pipeline does. Returns their pending replies.
 fn squash(
     sequence: &mut Sequence,
     coordinator: &Coordinator,

@@ -43,19 +43,21 @@ pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut G
     replies.send(found.commit(Vec::new()).map(move |check| {
         Vec::from_iter(ran.into_iter().map(|(key, ballot, reply)| match check {
             Ok(()) => reply,
-            // It may have failed for the sake of a single key.
+            // The shared check may have failed because of a single key, so each read is confirmed by itself.
             Err(_) => confirm(&coordinator, key, ballot, reply),
         }))
     }));
 }
 
-/// A read of such a row takes its version in order, but builds its reply only when that is due. Otherwise a
-/// client that does not read could keep a thousand large replies in memory.
+/// Whether a row is too large for its reply to be built at once. A read of such a row takes its version in order,
+/// but builds its reply only when that is due. Otherwise a client that does not read could keep a thousand large
+/// replies in memory.
 fn is_large(row: &Row) -> bool {
     row.content.data_len() > EAGER_BYTES_MAX
 }
 
-/// The versions of the first keys, as far as they are in memory. `None` if there are none.
+/// Takes the versions of the calls' keys from memory, as a read-only transaction, up to the first key that is not
+/// there. Returns `None` if there are none.
 fn look_up<'a>(
     coordinator: &Coordinator,
     calls: impl Iterator<Item = &'a Call> + Clone,
@@ -68,8 +70,8 @@ fn look_up<'a>(
     found.now_or_never()?.ok().filter(|found| !found.keys().is_empty())
 }
 
-/// Gives the reply if a read of its own finds the same version. A newer one will not do, since the
-/// client's later commands may have taken effect already.
+/// Reads the key again after the shared check has failed, and gives `reply` only if it finds the same `ballot`. A
+/// newer one will not do, since the client's later commands may have taken effect already.
 fn confirm(coordinator: &Coordinator, key: Key, ballot: Option<Ballot>, reply: Pending) -> Pending {
     let found = coordinator.outline(key);
     Pending::later(async move {
