@@ -1,4 +1,5 @@
-//! Which commands `maxmemory`, full disks and the search indexes refuse or hold up.
+//! Decides which commands are refused or held up because data may not grow: at `maxmemory`, with full disks, or
+//! while search indexes are full or behind.
 
 use std::sync::atomic::Ordering;
 
@@ -26,8 +27,8 @@ pub(super) fn refusal(gateway: &Gateway) -> Option<&'static str> {
     }
 }
 
-/// Whether code with these flags is refused as a whole. Code without flags is refused at its first
-/// write, if that may add data.
+/// Whether a script or function with these flags is refused before it runs while there is no room for data. Code
+/// without flags is refused at its first write, if that may add data.
 pub(super) fn refuses_code(flags: Flags) -> bool {
     !flags.allow_oom && !flags.no_writes
 }

@@ -11,7 +11,8 @@ use tercet_hub::size_limit::Verdict;
 use crate::gateway::Gateway;
 
 impl Gateway {
-    /// What its clients and its background work run into.
+    /// Returns the symptoms that this gateway sees itself: failing replies, refused or slowed writes, and failing
+    /// background work.
     pub fn own_symptoms(&self) -> Vec<Symptom> {
         let (mut all, limit) = (self.stats.replies.symptoms(), self.hub().size_limit());
         if limit.verdict() == Verdict::Refuse {
@@ -31,7 +32,8 @@ impl Gateway {
         all
     }
 
-    /// Completes the coordinator's status, and judges it.
+    /// Adds the gateway's facts (frontends, admission, replication and symptoms) to the coordinator's status, and
+    /// derives the health conditions from it.
     pub fn judge(&self, mut status: ClusterStatus) -> ClusterStatus {
         status.symptoms.extend_from_slice(&self.symptoms.lock());
         ClusterStatus {
@@ -53,7 +55,8 @@ impl Gateway {
         (!self.failover.is_standby()).then(|| self.coordinator.frontend_status())
     }
 
-    /// Like [`Self::conditions`], for a caller that has gathered [`Self::own_status`] already.
+    /// Returns the conditions that this frontend knows of, like [`Self::conditions`], from an [`Self::own_status`]
+    /// that the caller has already gathered.
     pub fn conditions_in(&self, own_status: Option<ClusterStatus>) -> Vec<Condition> {
         let Some(mut status) = own_status else { return health::conditions(self.symptoms.lock().clone()) };
         status.damaged.names.clear();

@@ -17,7 +17,7 @@ type Checksum = Digest<'static, u64, Table<16>>;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ResumePoint {
     len: u64,
-    /// Of everything after the header.
+    /// The checksum of all bytes between the file's header and the resume point.
     checksum: u64,
     version: u16,
 }
@@ -30,13 +30,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// The file must be open for reading, too.
+    /// Begins a new RDB file in `file`, which must be open for reading as well as writing.
     pub fn new(file: File) -> io::Result<Self> {
         let checksum = CHECKSUM.checksum(&[]);
         Self::resume(file, ResumePoint { len: HEADER_BYTES as u64, checksum, version: file::VERSION_MIN })
     }
 
-    /// Drops what was written after the resume point, and verifies the rest.
+    /// Continues an unfinished file from a resume point. It drops what was written after that point, and fails if
+    /// the rest does not match its checksum.
     pub fn resume(mut file: File, at: ResumePoint) -> io::Result<Self> {
         file.set_len(at.len)?;
         let checksum = checksum(&file, HEADER_BYTES as u64..at.len)?;
@@ -70,7 +71,7 @@ impl Writer {
         self.append(&item, version)
     }
 
-    /// Takes the frontend's record of a `Content-Type`.
+    /// Appends the frontend's record of a key's `Content-Type` to the file.
     pub fn media_type(&mut self, record: &[u8]) -> io::Result<()> {
         let mut item = Vec::new();
         file::push_media_type(&mut item, record);
@@ -89,7 +90,7 @@ impl Writer {
         self.out.write_all(item)
     }
 
-    /// Makes everything so far durable.
+    /// Makes everything written so far durable, and returns the point from which [`Self::resume`] can continue.
     pub fn resume_point(&mut self) -> io::Result<ResumePoint> {
         self.out.flush()?;
         self.out.get_ref().sync_data()?;
@@ -97,7 +98,8 @@ impl Writer {
         Ok(ResumePoint { len, checksum: self.checksum.clone().finalize(), version: self.version })
     }
 
-    /// The header is written last, so nobody takes an unfinished file for an RDB file.
+    /// Completes the file with its end marker, header and checksum, and makes it durable. The header is written
+    /// last, so nobody takes an unfinished file for an RDB file.
     pub fn finish(mut self) -> io::Result<()> {
         self.out.write_all(&[file::END])?;
         let mut out = self.out.into_inner()?;

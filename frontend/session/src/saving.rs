@@ -21,12 +21,12 @@ use super::gateway::{Gateway, unix_seconds};
 use crate::rdb_writer::Writer;
 
 pub(super) const FILE_NAME: &str = "dump.rdb";
-/// Always the same, so that a save replaces what a crash has left.
+/// The name of the file while it is written. It is always the same, so that a save replaces what a crash has left.
 const UNFINISHED_NAME: &str = "dump.rdb.unfinished";
 /// How often a save that waits for the cluster checks whether its frontend has left.
 const LEAVING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The saves of one gateway.
+/// The state and history of one gateway's SAVE and BGSAVE commands.
 pub(super) struct Saving(Mutex<History>);
 
 #[derive(Clone, Copy, Default)]
@@ -37,7 +37,7 @@ pub(super) struct History {
     pub(super) saves: u64,
     pub(super) last_took: Option<Duration>,
     pub(super) has_failed: bool,
-    /// Calls of BGREWRITEAOF. Scripts wait for this number to rise.
+    /// The number of calls of BGREWRITEAOF. Operators' scripts wait for this number to rise.
     pub(super) rewrites: u64,
 }
 
@@ -76,8 +76,9 @@ fn written_at(dir: &Path) -> i64 {
 }
 
 impl Gateway {
-    /// With several shards, each frontend saves its own into a directory of its name. So in a shared
-    /// `snapshot-dir`, a part of the keys replaces neither another part nor the whole.
+    /// Returns the directory that this frontend saves to, or `None` if `snapshot-dir` is not set. With several
+    /// shards, each frontend saves its own into a directory of its name. So in a shared `snapshot-dir`, a part of
+    /// the keys replaces neither another part nor the whole.
     pub(super) fn save_dir(&self) -> Option<PathBuf> {
         let mut dir = self.config.snapshot_dir.clone()?;
         if self.coordinator.shards().is_some() {
@@ -86,7 +87,8 @@ impl Gateway {
         Some(dir)
     }
 
-    /// LASTSAVE. Without a directory it is the present, since every acknowledged write is durable.
+    /// Returns the reply to LASTSAVE: the Unix time of the last save, in seconds. Without a `snapshot-dir` it is the
+    /// present time, since every acknowledged write is durable.
     pub(super) fn last_save(&self) -> i64 {
         self.config.snapshot_dir.as_ref().map_or_else(unix_seconds, |_| self.saving.history().saved_at)
     }
@@ -100,7 +102,8 @@ pub(super) struct Save {
 }
 
 impl Save {
-    /// `None` if no directory is configured.
+    /// Takes the right to run the gateway's only save. Returns `None` if no directory is configured, and fails if a
+    /// save is under way.
     pub(super) fn claim(gateway: &Arc<Gateway>) -> Result<Option<Self>, CommandError> {
         let Some(dir) = gateway.save_dir() else { return Ok(None) };
         let mut history = gateway.saving.0.lock();
@@ -160,7 +163,8 @@ async fn on_thread<T: Send + 'static>(
     with_pages(work).await.map_err(Failure::from)?
 }
 
-/// Gives up if the frontend leaves, because its successor may need the directory.
+/// Returns the next encoded chunk of the snapshot. It gives up if the frontend stops being the active one, because
+/// its successor may need the directory.
 async fn next_chunk(gateway: &Gateway, keys: &mut SnapshotEncoder) -> Result<Option<Chunk>, SaveError> {
     let left = async {
         while !gateway.failover.has_left() {

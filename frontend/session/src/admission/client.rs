@@ -15,52 +15,58 @@ use tokio::time::{Sleep, sleep};
 
 use super::{Admission, TURN_COST, Turn};
 
-/// Every command's overhead beside its bytes.
+/// The least cost of a command on top of its arguments, in bytes.
 const COMMAND_COST: usize = 512;
 const COST_PER_MICROSECOND: usize = 8;
-/// Replies are cheap, because they touch no disk and go to no replica.
+/// The number of reply bytes that count as one byte of cost. Replies are cheap, because they touch no disk and go to
+/// no replica.
 const REPLY_BYTES_PER_COST: usize = 8;
 /// A client whose unanswered commands cost no more than this needs no turn. It waits for each reply,
 /// so it cannot take more than its share.
 const SHORT_COST: usize = 4 * 1024;
-/// With more commands than this in flight, that holds only for single commands. Thousands of short
-/// pipelines are a burst too.
+/// The number of commands in flight above which even short pipelines need a turn, and only single commands are
+/// exempt. Thousands of short pipelines are a burst too.
 const CROWDED_COMMANDS: usize = 2_048;
 
-/// A dearer command is not squashed with others, so that its true cost is known before the next one starts.
+/// The highest cost of a command that may be squashed with others. A more expensive one runs alone, so that its true
+/// cost is known before the next one starts.
 const SQUASHED_COST_MAX: usize = 4 * 1024;
 
-/// A command that wants to start.
+/// Describes a command that asks for admission, so that its cost can be estimated.
 pub(crate) struct Demand {
     pub(crate) writes: bool,
-    /// Of its arguments. For a write, the bytes that the previous one wrote if those are more.
+    /// The size of the command's arguments, in bytes. For a write, it is the bytes that the previous write stored,
+    /// if those are more.
     pub(crate) bytes: usize,
-    /// The client's commands in flight, and about how many wait behind this one.
+    /// The number of the client's commands in flight. `behind` estimates how many wait after this one.
     pub(crate) ahead: usize,
     pub(crate) behind: usize,
-    /// The commands of all clients that are in flight.
+    /// The number of commands that all clients together have in flight.
     pub(crate) in_flight: usize,
 }
 
+/// One client's state in admission: the turn that it holds or awaits, and the cost of its recent commands.
 #[derive(Default)]
 pub(crate) struct Turns {
     awaited: Option<oneshot::Receiver<Turn>>,
     present: Option<Arc<Turn>>,
-    /// The cost that is left of the present or the awaited turn, and the cost that is used.
+    /// The cost that is left of the present or the awaited turn. `used` is the cost that has been spent of it.
     credit: usize,
     used: usize,
     last_cost: usize,
     reply_bytes: usize,
-    /// Of the last two commands. The shorter time counts, as the thread may have been preempted.
+    /// The time that each of the client's last two commands computed. The shorter one counts, as the thread may have
+    /// been preempted.
     computed: [Duration; 2],
     /// The cost of further writes for which the client has already booked time with the pacer.
     booked: usize,
-    /// The wait for the time that it has booked.
+    /// The timer that runs until the time that the client has booked with the pacer begins.
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Turns {
-    /// Ready once a command may start. It has to hold the turn until it is answered.
+    /// Polls for a command's admission. Once the command may start, this returns its turn, which it must hold until
+    /// it is answered, or `None` if it needs no turn.
     pub(crate) fn poll_admit(
         &mut self,
         cx: &mut Context<'_>,

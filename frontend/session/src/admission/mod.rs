@@ -24,16 +24,18 @@ use self::limit::Limit;
 use self::pacer::Pacer;
 use self::queue::{Queue, Share};
 
-/// The cost of a full turn. A single command may cost more.
+/// The cost of a full turn, in bytes. A single command may cost more.
 const TURN_COST: usize = 16 * 1024;
 /// How often the limit is adjusted while clients take turns.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// After this long without a turn the limit starts afresh, because the next work may be of another kind.
 const IDLE: Duration = Duration::from_secs(2);
-/// The frontend sets the limit if its threads are busy for this share of the time.
+/// The share of time for which the frontend's threads must be busy for the frontend, and not the workers, to be
+/// reported as the bottleneck.
 const BUSY_SHARE: f64 = 0.9;
 
-/// Reads have a limit of their own, so that cached ones neither wait for the disks nor hide their delay.
+/// Decides when the clients' commands may start, by limiting the work in flight. Reads have a limit of their own, so
+/// that cached ones neither wait for the disks nor hide their delay.
 pub struct Admission {
     reads: Arc<Gate>,
     writes: Arc<Gate>,
@@ -58,7 +60,8 @@ impl Admission {
         self.is_pacing.store(pause.is_some(), Ordering::Relaxed);
     }
 
-    /// Notes that a writer waits for background work outside admission.
+    /// Notes that a writer waits outside admission for background work, such as eviction, so that a lasting slowdown
+    /// is reported with this cause.
     pub(crate) fn note_wait(&self, cause: &'static str) {
         self.pacer.lock().note_wait(cause, Instant::now());
     }
@@ -77,8 +80,8 @@ impl Admission {
         self.writes.state.lock().queue.debt > 0.0
     }
 
-    /// Call it when a command has found no quorum. Its delay was no queueing, and the waiting clients
-    /// should get their errors soon.
+    /// Opens up the limits for reads and writes. Call it when a command has found no quorum: its delay was not
+    /// caused by queueing, and the waiting clients should get their errors soon.
     pub(crate) fn open(&self) {
         for gate in [&self.reads, &self.writes] {
             gate.state.lock().queue.limit.open();
@@ -90,7 +93,7 @@ impl Admission {
     }
 }
 
-/// The admission of one kind of work.
+/// The limit and the queue of waiting clients for one kind of work: reads or writes.
 struct Gate {
     work: &'static str,
     state: Mutex<State>,
@@ -105,13 +108,13 @@ struct State {
     queue: Queue<(Instant, oneshot::Sender<Turn>)>,
     /// When a turn was last asked for. `None` unless [`Gate::keep_adjusting`] runs.
     asked_at: Option<Instant>,
-    /// How long the last client has waited.
+    /// How long the most recently admitted client waited in the queue.
     waited: Duration,
     /// The busy share of the frontend's threads, as a moving average.
     busy: f64,
 }
 
-/// Commands that were admitted together. It ends when it is dropped.
+/// The permission for a few commands of one client to run. It counts against the limit until it is dropped.
 pub(crate) struct Turn {
     gate: Arc<Gate>,
     share: Share,
@@ -140,7 +143,8 @@ impl Gate {
         gate
     }
 
-    /// A turn, or the receiver of a later one.
+    /// Asks for a turn of this cost. Returns it at once if the limit allows, and otherwise queues the client and
+    /// returns the receiver on which the turn will arrive.
     fn ask(self: &Arc<Self>, cost: usize, now: Instant) -> Result<Turn, oneshot::Receiver<Turn>> {
         let mut state = self.state.lock();
         if state.asked_at.replace(now).is_none() {
@@ -172,7 +176,8 @@ impl Gate {
         served.into_iter().for_each(|(client, turn)| drop(client.send(turn)));
     }
 
-    /// Runs until the gate is idle.
+    /// Adjusts the gate's limit and publishes its metrics at each [`INTERVAL`]. Once the gate has been idle for
+    /// [`IDLE`], it resets the limit and returns.
     async fn keep_adjusting(self: Arc<Self>) {
         loop {
             let (began_at, busy_before) = (Instant::now(), busy_time());

@@ -4,11 +4,12 @@
 
 use std::time::{Duration, Instant};
 
-/// The cost for which one pause is made.
+/// The cost of writes, in bytes, for which the pacer makes one pause.
 const COST_PER_PAUSE: f64 = 1_024.0;
-/// A larger write counts for this much. Backlogs consist of keys, and one large value must not hold up all writers.
+/// The most bytes that one booking counts for in the pacer, however large its write is. Backlogs consist of keys,
+/// and one large value must not hold up all writers.
 const COST_MAX: usize = 256 * 1024;
-/// Writers may use time that has passed this recently, which makes up for coarse timers.
+/// How far into the past a writer may book unused time. This makes up for coarse timers.
 const BURST: Duration = Duration::from_millis(5);
 /// No write waits longer than this.
 const WAIT_MAX: Duration = Duration::from_secs(2);

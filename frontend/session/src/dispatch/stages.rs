@@ -28,7 +28,7 @@ pub(super) struct Attempt<'a> {
     pub(super) entry: &'static Entry,
     pub(super) command: &'a mut Command,
     pub(super) replay: Option<&'a Replay>,
-    /// From [`Command::resume`].
+    /// The deadline of the command's earlier wait, if it has waited, as returned by [`Command::resume`].
     pub(super) deadline: Option<Instant>,
     pub(super) now: Instant,
 }
@@ -36,9 +36,9 @@ pub(super) struct Attempt<'a> {
 /// Why a stage does not pass a command on.
 pub(super) enum Stop {
     Wait,
-    /// It is kept for EXEC.
+    /// The command is queued in MULTI, to run at EXEC.
     Queue,
-    /// It has run at another frontend.
+    /// The command has already run at another frontend, and this is its reply.
     Answer(Reply),
     Refuse(Failure),
 }
@@ -59,8 +59,9 @@ pub(super) struct Admitted {
 }
 
 impl Dispatcher {
-    /// The order of the stages decides which of several errors a client gets. They are inlined, because
-    /// every command passes all of them.
+    /// Passes a command through all stages, and returns the resources that it was granted, or why it cannot start.
+    /// The order of the stages decides which of several errors a client gets. They are inlined, because every
+    /// command passes all of them.
     pub(super) fn decide(
         &mut self,
         mut attempt: Attempt<'_>,
@@ -156,7 +157,8 @@ impl Dispatcher {
         }
     }
 
-    /// The cached ones must have been confirmed since the shard came to this frontend.
+    /// Makes a command wait until the cached users, and the cached functions if it uses any, have been confirmed
+    /// since its shard came to this frontend.
     #[inline]
     fn await_users_and_functions(
         &self,
@@ -242,7 +244,8 @@ impl Dispatcher {
         }
     }
 
-    /// The scripts and functions that the command calls may be stored in another shard.
+    /// Makes a command wait until the scripts and functions that it calls are fetched, since they may be stored in
+    /// another shard.
     #[inline]
     fn fetch_code(&mut self, attempt: &mut Attempt<'_>, cx: &mut Context<'_>) -> Result<(), Stop> {
         let Self { gateway, session, .. } = self;
@@ -261,7 +264,8 @@ impl Dispatcher {
         words + self.session.queued_bytes(entry) + command.value_bytes
     }
 
-    /// Waits for the client's earlier commands that this one may not overlap. Returns the shards of them all.
+    /// Makes a command wait for the client's earlier commands that it may not overlap. Returns the shards of them
+    /// all.
     #[inline]
     fn await_pipeline(
         &mut self,
@@ -279,8 +283,8 @@ impl Dispatcher {
         if !may_overtake && pipeline.admits(footprint, weight) { Ok(spread) } else { Err(Stop::Wait) }
     }
 
-    /// A command that may block needs no turn: it says nothing about the cluster's delay, and is the only
-    /// one of its client.
+    /// Makes a data command wait for its turn in admission. A command that may block needs no turn: it says nothing
+    /// about the cluster's delay, and is the only one of its client.
     #[inline]
     fn await_turn(
         &mut self,

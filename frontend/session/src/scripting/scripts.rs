@@ -22,7 +22,8 @@ use super::pace::Pace;
 use crate::document::Document;
 
 const PREFIX: &str = "script:";
-/// A document that each flush in a sharded cluster gives a new value.
+/// The name of a stored document to which each SCRIPT FLUSH in a sharded cluster gives a new value, so that other
+/// frontends notice the flush.
 pub(crate) const FLUSH_MARK: &str = "flushed";
 const SHA_DIGITS: usize = 40;
 const CACHE_BYTES: usize = 64 * 1024 * 1024;
@@ -54,8 +55,8 @@ pub(crate) struct Scripts {
     coordinator: Coordinator,
     sandboxes: Arc<Pool>,
     cache: Mutex<Cache<String, Cached>>,
-    /// Held exclusively by a flush, so that the cache never gains a script that it deletes.
-    /// Has the [`FLUSH_MARK`], once that was read.
+    /// A lock that a flush holds exclusively, so that the cache never gains a script that the flush deletes. It
+    /// holds the value of the [`FLUSH_MARK`], once that was read.
     flushing: RwLock<Option<Bytes>>,
     storing: Arc<Semaphore>,
 }
@@ -102,7 +103,7 @@ impl Scripts {
         Ok(self.remember(script, is_permanent))
     }
 
-    /// Finds a script by its SHA-1 in either case. A client relies on it, so it becomes permanent.
+    /// Finds a script by its SHA-1, in upper or lower case. A client relies on it, so it becomes permanent.
     pub(crate) async fn find(&self, sha: &[u8]) -> Result<Option<Arc<Stored>>, Failure> {
         if sha.len() != SHA_DIGITS {
             return Ok(None);
@@ -127,14 +128,15 @@ impl Scripts {
         Ok(Some(stored))
     }
 
-    /// As [`Self::find`], for a command that has entered its shard and must not hold a move up.
+    /// Finds a script by its SHA-1 like [`Self::find`], for a command that has entered its shard and must not hold
+    /// up the shard's move. It makes the script permanent in the background, and gives up a read if a shard leaves.
     pub(super) async fn find_fetched(
         self: &Arc<Self>,
         sha: &[u8],
         shards: &Shards,
     ) -> Result<Option<Arc<Stored>>, Failure> {
         let Some(stored) = self.cached_as(sha) else {
-            // It does not exist, or is too large for the cache.
+            // The script does not exist, or is too large for the cache.
             let mut leaving: FuturesUnordered<_> =
                 shards.map().own().map(|(_, shard)| shard.leaving.clone().cancelled_owned()).collect();
             return tokio::select! {
@@ -148,7 +150,8 @@ impl Scripts {
         Ok(Some(stored))
     }
 
-    /// If this fails, other frontends answer NOSCRIPT, as the nodes of a Redis Cluster do.
+    /// Stores a script in the background, unless too many are waiting for that. If it fails, other frontends answer
+    /// NOSCRIPT, as the nodes of a Redis Cluster do.
     fn store_later(self: &Arc<Self>, stored: &Arc<Stored>, is_permanent: bool) {
         let bytes = (stored.script.text.len() + TASK_BYTES).min(STORING_BYTES_MAX);
         let Ok(room) = self.storing.clone().try_acquire_many_owned(bytes as u32) else { return };
@@ -167,7 +170,8 @@ impl Scripts {
         });
     }
 
-    /// Empties the cache if a flush `is_certain`, or the mark shows one.
+    /// Empties the cache of scripts if a flush `is_certain`, or if the stored [`FLUSH_MARK`] has changed since it
+    /// was last read.
     pub(crate) async fn refresh(&self, is_certain: bool) -> Result<(), Failure> {
         let mut known = self.flushing.write().await;
         let mark =
@@ -178,7 +182,8 @@ impl Scripts {
         Ok(())
     }
 
-    /// Lets frontends that were not told of a flush notice it.
+    /// Gives the [`FLUSH_MARK`] a new value, so that frontends that were not told of a flush notice it, and empties
+    /// the cache.
     pub(crate) async fn mark_flush(&self) -> Result<(), Failure> {
         let mark = Document::read(&self.coordinator, Database::SCRIPTS, FLUSH_MARK).await?;
         // If another flush comes first, its mark serves both.
@@ -186,7 +191,7 @@ impl Scripts {
         self.refresh(true).await
     }
 
-    /// Deletes those that this frontend's shards store.
+    /// Empties the cache, and deletes the scripts that this frontend's shards store.
     pub(crate) async fn flush(&self) -> Result<(), Failure> {
         let _alone = self.flushing.write().await;
         *self.cache.lock() = Cache::new(CACHE_BYTES);
@@ -201,7 +206,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// By a client's word.
+    /// Looks a script up in the cache by a SHA-1 as a client has sent it, which may be in upper case or malformed.
     pub(super) fn cached_as(&self, sha: &[u8]) -> Option<Arc<Stored>> {
         self.cached(&str::from_utf8(sha).ok().filter(|sha| sha.len() == SHA_DIGITS)?.to_ascii_lowercase())
     }
