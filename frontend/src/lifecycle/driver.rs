@@ -1,4 +1,6 @@
-//! The one task of the life cycle: it gathers what has happened, asks the pure parts, and does as they say.
+//! The task that drives a frontend's life cycle. It gathers the ring configuration, the other frontends' reports and
+//! the time, passes them to the pure decision logic, and carries out the resulting actions: it begins and ends
+//! tenures, proposes configurations, and decides where clients are served.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -31,13 +33,16 @@ use super::peers::{Peers, Upstream, polls};
 use super::tenure::Held;
 use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, mirrors, or_never, settings, wire};
 
-/// A frontend that has not polled for this long is forgotten.
+/// How long after its last poll another frontend is forgotten.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(1);
-/// If no frontend of several shards has offered its parameters by then, all have just started.
+/// How long a frontend of a sharded cluster waits for another one to offer its hand-over state. After that it
+/// assumes that all have just started, and opens without it.
 const HANDOVER_STATE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the previous leader is sent the news that it has been replaced.
+/// How long a new leader keeps trying to tell the previous one that it has been replaced.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The state of the life cycle's task: its knowledge of the ring, the workers and the other frontends, and the
+/// tenures that this frontend holds.
 pub(crate) struct Driver {
     pub(super) shared: Arc<Shared>,
     pub(super) membership: Arc<MembershipHandle>,
@@ -46,7 +51,7 @@ pub(crate) struct Driver {
     pub(super) me: Incarnation,
     pub(super) is_stopping: bool,
     pub(super) ring: Option<Arc<RingConfig>>,
-    /// The newest leader that the workers or another frontend have told of.
+    /// The newest claim to leadership that the workers or another frontend have reported.
     pub(super) claim: Option<Claim>,
     pub(super) hearsay: Hearsay,
     pub(super) others_keeping: OthersKeeping,
@@ -56,17 +61,20 @@ pub(crate) struct Driver {
     pub(super) reconciler: Reconciler,
     pub(super) clients: Clients,
     pub(super) health: Health,
-    /// The settings that the frontends compare. They are taken anew every second, since the password may change.
+    /// This frontend's values of the settings that frontends compare with each other. They are taken anew every
+    /// second, since the password may change.
     pub(super) settings: Settings,
     pub(super) instance: Instance,
-    /// All run under `instance`.
+    /// The tenures that this frontend holds. All of them run under `instance`.
     pub(super) held: BTreeMap<Tenure, Held>,
     proposal: Option<(Box<RingConfig>, BoxFuture<'static, ()>)>,
-    /// This frontend's own while it leads. Otherwise the last one of any leader of several shards.
+    /// The placement of shards on frontends: this frontend's own while it leads, and otherwise the last one that any
+    /// leader of several shards has reported.
     pub(super) placement: Placement,
     /// The last hand-over, and the name of the standby that was chosen for it.
     pub(super) release: Option<(Release, String)>,
-    /// For the next instance that opens.
+    /// The state that the next instance inherits when it opens, from this frontend's previous instance or from
+    /// another frontend.
     pub(super) handover_state: Option<HandoverState>,
     pub(super) setting_tried_at: Option<Instant>,
 }
@@ -109,7 +117,8 @@ impl Driver {
         }
     }
 
-    /// Runs until `listeners` has ended, which it does some time after `shutdown`.
+    /// Runs the life cycle until the future `listeners` has ended, which it does some time after `shutdown` is
+    /// cancelled.
     pub(crate) async fn run(
         &mut self,
         mut calls: mpsc::Receiver<Report>,
@@ -191,7 +200,8 @@ impl Driver {
         self.shared.commands.pulse();
     }
 
-    /// Takes the report of a frontend that polls this one. Returns whether it is news.
+    /// Records the report of a frontend that polls this one. Returns whether the report is new, so that the driver
+    /// has to act.
     fn hear_call(&mut self, mut report: Report) -> bool {
         if self.is_refuted(&report) {
             return false;
@@ -221,7 +231,8 @@ impl Driver {
         is_news
     }
 
-    /// Takes the outcome of a poll. Returns whether it is news.
+    /// Records the outcome of polling the frontend `id`: its report, or `None` after a failure. Returns whether the
+    /// outcome is new, so that the driver has to act.
     fn hear_answer(&mut self, id: Incarnation, polled: Option<Report>) -> bool {
         let status = contacts::status_of(id, polled.as_ref(), self.me);
         if let Some(report) = polled.as_ref().filter(|_| status != PeerStatus::Replaced) {
@@ -237,7 +248,8 @@ impl Driver {
         self.peers.contacts.hear(id, status, polled, self.origin.elapsed())
     }
 
-    /// Follows a claim, if it is the newest.
+    /// Adopts a claim to leadership if it is newer than the known one. If this frontend has become the leader, it
+    /// tells the previous one.
     pub(super) fn learn(&mut self, claim: Option<Claim>) {
         let Some(claim) =
             claim.filter(|claim| self.claim.as_ref().is_none_or(|known| known.epoch < claim.epoch))
@@ -326,7 +338,8 @@ impl Driver {
         self.others().filter(|other| wire::is_ready(other))
     }
 
-    /// Carries one round of actions out. Returns whether another one is due.
+    /// Asks the reconciler for its next actions, and carries them out. Returns whether they have changed the
+    /// situation, so that another round is due.
     fn reconcile(&mut self, ring: &Arc<RingConfig>, now: Duration) -> bool {
         if self.held.is_empty() && ring.is_sharded() != self.is_sharded() {
             self.replace_instance();
@@ -373,7 +386,8 @@ impl Driver {
         goes_on
     }
 
-    /// The ring shows the outcome.
+    /// Returns a future that proposes `next` as the ring configuration, and pauses after a failure. The caller
+    /// learns the outcome from the ring.
     fn propose(&self, next: RingConfig, reason: &'static str) -> BoxFuture<'static, ()> {
         if let Err(error) = Active::new(self.me, self.address()) {
             tracing::error!(%error, "the setting `advertise` cannot be used");
@@ -401,7 +415,7 @@ impl Driver {
         self.replace_instance();
     }
 
-    /// Sends the clients on from the present gateways, which must have no tenure.
+    /// Replaces the present gateways, which must have no tenure, with fresh ones, and sends their clients on.
     fn replace_instance(&mut self) {
         assert!(self.held.is_empty());
         if self.instance.is_open {
@@ -502,7 +516,8 @@ impl Driver {
         }
     }
 
-    /// The route changes to [`Route::Wait`] with every new instance, so equal kinds have equal gateways.
+    /// Publishes where clients are served, unless that is unchanged. It is enough to compare the kinds of local
+    /// routes, because the route changes to [`Route::Wait`] with every new instance.
     fn route(&self, route: Route) {
         match (&*self.shared.route.borrow(), &route) {
             (Route::Relay(old), Route::Relay(new)) if Arc::ptr_eq(old, new) => return,
