@@ -1,4 +1,5 @@
-//! Healing procedures that begin at any time, at any frontend.
+//! Starts healing procedures at random times and frontends during a simulation. After the faults have ended, it
+//! compares the replicas until they are equal.
 
 use std::time::Duration;
 
@@ -86,7 +87,8 @@ impl World {
         Selection::Named(hashes)
     }
 
-    /// The partition, if the frontend considers it stable.
+    /// Returns the partition's epoch and replicas as the frontend knows them. Returns `None` during a ring change,
+    /// or if the frontend is not running.
     pub(crate) fn stable(&self, frontend: usize, partition: usize) -> Option<Stable> {
         let frontend = &self.frontends[frontend];
         frontend.core.as_ref().filter(|_| !frontend.has_ended())?;
