@@ -40,17 +40,18 @@ use tercet_common::{
     PartitionId, Piece, Promise, Row, Term, UnixMillis, VectorClock,
 };
 
-/// A partition as it is stored.
+/// The stored metadata of one partition, apart from its rows.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct PartitionRecord {
     pub promise: Promise,
-    /// Tombstones at or below it may have been collected: an absent row's put must be above it.
+    /// The ballot at or below which tombstones may have been collected. A put of a key without a row must be above
+    /// it.
     pub gc_threshold: Ballot,
-    /// Versions of keys in database 0 below it count as tombstones at it.
+    /// The flush ballot. Versions of keys in database 0 below it count as tombstones at this ballot.
     pub flush: Ballot,
-    /// The clock of that flush.
+    /// The vector clock of the flush at the ballot `flush`.
     pub flush_clock: VectorClock,
-    /// The highest ballot of any row or flush ever committed, even a superseded one, and its clock.
+    /// The highest ballot of any row or flush ever committed, even a superseded one. `vector` is its clock.
     pub highest: Ballot,
     pub vector: VectorClock,
     /// The last joint epoch whose copy has finished here.
@@ -61,11 +62,13 @@ pub struct PartitionRecord {
 /// The identity and progress of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Drawn when the database was first used, and by [`Store::renew_identity`].
+    /// The random id of this database's data. It is drawn when the database is first used, and again by
+    /// [`Store::renew_identity`].
     pub worker_uuid: String,
-    /// Grows with every [`Store::open`].
+    /// The number of the worker's current start over this data. It grows with every [`Store::open`].
     pub boot_generation: u64,
-    /// Grows with every durable change of rows, partitions, promises and the register.
+    /// The sequence number of the last durable transaction. It grows with every change of rows, partitions, promises
+    /// and the register.
     pub journal_seq: u64,
     pub register: RingRegister,
 }
@@ -83,11 +86,12 @@ pub struct RingRegister {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
     pub identity: Identity,
-    /// One for each of the 1024 partitions, by index.
+    /// The records of all 1024 partitions, by index.
     pub partitions: Vec<PartitionRecord>,
-    /// See [`Store::keep_lease`].
+    /// The longest time that a read lease from before this start may still run. See [`Store::keep_lease`].
     pub lease: Duration,
-    /// The database was [broken](StoreError::Broken). If it has lost promises or votes, its identity is new.
+    /// Whether the database was [broken](StoreError::Broken) and has been rebuilt. If it has lost promises or votes,
+    /// its identity is new.
     pub was_rebuilt: bool,
 }
 
@@ -99,33 +103,32 @@ impl Loaded {
     }
 }
 
-/// One transaction: all of it or nothing.
+/// The promises, flushes and rows of one group commit. They are stored in one transaction: all or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommitBatch {
-    /// Raised promises. A stored promise is never lowered.
+    /// The promises to raise, by partition. A stored promise is never lowered.
     pub promises: Vec<(PartitionId, Promise)>,
-    /// Flush ballots with their clocks. Never lowered.
+    /// The flush ballots to store, with their clocks. A stored flush ballot is never lowered.
     pub flushes: Vec<(PartitionId, Ballot, VectorClock)>,
-    /// Sorted by place, without duplicates. A row is written only over a lower ballot, or over the same
-    /// one if it has a checksum. Concurrent
-    /// commits never write the same place.
+    /// The rows to write, sorted by place and without duplicates. A row is written only over a lower ballot, or over
+    /// the same one if it has a checksum. Concurrent commits never write the same place.
     pub rows: Vec<Write>,
 }
 
 /// Where a row is kept: its key's partition and hash.
 pub type Place = (PartitionId, KeyHash);
 
-/// A piece of a body ([`tercet_common::body`]).
+/// The address of one piece of a large value's body ([`tercet_common::body`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PieceOf {
-    /// The row that the value belongs to.
+    /// The place of the row that the value belongs to.
     pub place: Place,
     pub body: Body,
     pub nth: u32,
 }
 
 impl PieceOf {
-    /// Whether these bytes can be this piece.
+    /// Whether `piece` has the length that this piece must have, and is not damaged.
     pub fn fits(self, piece: &Piece) -> bool {
         let range = self.body.piece(self.nth);
         piece.data.len() as u64 == range.end - range.start
@@ -137,14 +140,14 @@ impl PieceOf {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     pub place: Place,
-    /// Shared with the row cache and the memtable.
+    /// The row to store. It is shared with the row cache and the memtable.
     pub row: Arc<Row>,
-    /// The caller knows that the stored ballot is lower or absent, so the store need not check. The
-    /// caller also guarantees that no [`Store::change`] of the partition overlaps the commit. A
-    /// hash collision may then be found only later, and is logged.
+    /// Whether the caller knows that the stored ballot is lower or absent, so that the store need not check. The
+    /// caller also guarantees that no [`Store::change`] of the partition overlaps the commit. A hash collision may
+    /// then be found only later, and is logged.
     pub known: bool,
-    /// The stored row is damaged, and the caller knows that it was older. No other write replaces a row whose
-    /// header is damaged.
+    /// Whether the stored row is damaged, and the caller knows that it was older. No other write replaces a row
+    /// whose header is damaged.
     pub replaces_damage: bool,
 }
 
@@ -162,7 +165,7 @@ impl From<Row> for Write {
     }
 }
 
-/// The next place after this one, if there is any.
+/// Returns the smallest place after this one, or `None` at the end of the last partition.
 fn behind((partition, hash): Place) -> Option<Place> {
     match u128::from_be_bytes(hash.0).checked_add(1) {
         Some(next) => Some((partition, KeyHash(next.to_be_bytes()))),
@@ -190,7 +193,8 @@ pub struct PartitionChange {
     /// a lower ballot may replace an evicted one. Sorted by hash, without duplicates. Ballot zero stands
     /// for a damaged header.
     pub evict: Vec<(KeyHash, Ballot)>,
-    /// The flush becomes exactly this, even a lower one.
+    /// If set, the partition's flush ballot and its clock become exactly these, even if the ballot is lower than the
+    /// stored one.
     pub flush: Option<(Ballot, VectorClock)>,
     /// Raises the GC threshold to at least this.
     pub gc_threshold: Ballot,
@@ -202,8 +206,8 @@ pub struct PartitionChange {
     pub promise: Promise,
     /// Raises the epoch of the last finished copy to at least this.
     pub copied: Epoch,
-    /// For rows that have none, and stand at exactly these ballots. Some may be skipped. Like `closes_holes`,
-    /// this may take effect even if the rest does not.
+    /// Checksums to add to rows that have none and have exactly these ballots. Some may be skipped. Like
+    /// `closes_holes`, this may take effect even if the rest does not.
     pub checksums: Vec<(KeyHash, Ballot, Checksum)>,
     pub closes_holes: bool,
 }
@@ -239,35 +243,39 @@ impl PartitionChange {
 pub enum RowOutcome {
     /// The row was written, or this ballot was already stored.
     Stored,
-    /// A higher ballot was there.
+    /// The row was not written, because its key is stored at this higher ballot.
     Superseded { ballot: Ballot },
-    /// Another key with the same hash was there.
+    /// The row was not written, because another key with the same hash is stored.
     KeyCollision,
-    /// A row with a damaged header was there.
+    /// The row was not written, because a row with a damaged header is in its place.
     Damaged,
 }
 
+/// The outcome of one transaction of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommitOutcome {
-    /// Durable. Outcomes in the order of [`CommitBatch::rows`] or [`PartitionChange::rows`].
+    /// The transaction is durable under `journal_seq`. `rows` has the outcome of each row, in the order of
+    /// [`CommitBatch::rows`] or [`PartitionChange::rows`].
     Committed { journal_seq: u64, rows: Vec<RowOutcome> },
-    /// Nothing of it happened or ever will; the store is still good.
+    /// The transaction has had no effect and never will. The store is still usable.
     Aborted(StoreError),
-    /// It may or may not have happened. The store is lost until [`Store::open`] succeeds again.
+    /// The transaction may or may not have been committed. The store is lost until [`Store::open`] succeeds again.
     Unknown(StoreError),
 }
 
+/// The limits and filters for one page of [`Store::scan`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanOptions {
     pub last_partition: PartitionId,
     pub limit: usize,
-    /// The limit on a page's weight. A single row may exceed it.
+    /// The most bytes that the rows of a page may weigh. A single row may exceed it.
     pub bytes_max: usize,
-    /// If false, values are returned empty.
+    /// Whether rows come with their values. If false, values are returned empty.
     pub with_data: bool,
     pub with_tombstones: bool,
-    /// Only rows whose expiry is at or before this, always without their values. Of a partition with more than
-    /// [`EXPIRED_ROWS_MAX`](tercet_common::message::EXPIRED_ROWS_MAX) such rows, those that expire last may be left out.
+    /// If set, the scan returns only rows whose expiry is at or before this time, always without their values. Of a
+    /// partition with more than [`EXPIRED_ROWS_MAX`](tercet_common::message::EXPIRED_ROWS_MAX) such rows, those that
+    /// expire last may be left out.
     pub expired_by: Option<UnixMillis>,
     pub databases: Databases,
 }
@@ -280,7 +288,7 @@ impl ScanOptions {
         kind && self.databases.has(row.key.database()) && self.expired_by.is_none_or(expires)
     }
 
-    /// A row as a page shows it.
+    /// Returns a copy of the row as the scan returns it: without its value, unless the options ask for values.
     fn shown(&self, row: &Row) -> Row {
         let mut row = row.clone();
         if let Content::Value { data, .. } = &mut row.content
@@ -293,11 +301,11 @@ impl ScanOptions {
     }
 }
 
-/// A page may come short, even empty, and still have a `next`: the rows that it may look at are
-/// bounded too.
+/// One page of a scan. It may be short, even empty, and still have a `next`, because the number of rows that a scan
+/// examines is bounded too.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Page {
-    /// Rows below their partition's flush are left out.
+    /// The rows of the page, in the order of their places. Rows below their partition's flush ballot are left out.
     pub rows: Vec<Row>,
     /// Rows that may belong to the page, and are damaged.
     pub damaged: Vec<DamagedRow>,
@@ -336,7 +344,7 @@ impl Filling {
 pub struct ListOptions {
     pub last_partition: PartitionId,
     pub limit: usize,
-    /// The limit on the keys' weight. A single key may exceed it.
+    /// The most bytes that the keys of a listing may weigh. A single key may exceed it.
     pub bytes_max: usize,
     /// Keys that have expired at this time are not listed.
     pub now: UnixMillis,
@@ -363,7 +371,7 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// As [`Row::is_flushed_by`].
+    /// Whether a flush at this ballot has deleted the key, by the rule of [`Row::is_flushed_by`].
     fn is_flushed_by(&self, flush: Ballot) -> bool {
         self.key.key.database() == Database::ZERO && self.ballot < flush
     }
@@ -391,7 +399,7 @@ impl Lister {
         Self { options, listing: Listing::default(), bytes: 0 }
     }
 
-    /// How many more it may take.
+    /// Returns how many more keys the listing may take.
     fn missing(&self) -> usize {
         self.options.limit.saturating_sub(self.listing.keys.len())
     }
@@ -421,20 +429,22 @@ pub(crate) fn digest_entry(hash: KeyHash, row: &Row) -> DigestEntry {
     }
 }
 
-/// The ballots of a stretch of a partition. It may come short, even empty, and still have a `next`.
+/// The hashes and ballots of a range of a partition's rows. It may come short, even empty, and still have a `next`.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Stretch {
-    /// In the order of hashes. Rows below the flush are left out.
+    /// One entry for each row, sorted by hash. Rows below the flush ballot are left out.
     pub entries: Vec<DigestEntry>,
     /// Where the next stretch begins; `None` at the end of the partition.
     pub next: Option<KeyHash>,
 }
 
-/// Limits on saved conflicts. Later ones are dropped, since the first show how the trouble began.
+/// The most conflicts that a store saves. [`CONFLICT_BYTES_MAX`] limits their size. Later ones are dropped, since
+/// the first show how the trouble began.
 pub const CONFLICTS_MAX: usize = 100;
 pub const CONFLICT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Two versions of one key of which the lower has seen the higher ([`Row::contradicts`]).
+/// Two versions of one key whose vector clocks contradict their ballots: the one with the lower ballot has seen the
+/// other ([`Row::contradicts`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     pub higher: Row,
@@ -459,17 +469,18 @@ pub struct Usage {
     pub disk: Option<Disk>,
     pub pool_in_use: usize,
     pub pool_size: usize,
-    /// Rows, those of tombstones included; an estimate that lags behind. 0 before the first one.
+    /// An estimate of the number of rows, tombstones included. It lags behind, and is 0 until the first estimate is
+    /// made.
     pub keys: u64,
     /// The seq of the newest durable transaction, including those whose call returns no seq.
     pub journal_seq: u64,
     /// How often this store has found its database [broken](StoreError::Broken).
     pub rebuilds: u64,
-    /// The data must not grow: see [`Reserve`].
+    /// Whether the disk is so full that the data must not grow: see [`Reserve`].
     pub is_short_of_disk: bool,
-    /// The room for rows that no client waits for. `None` if the worker cannot see the disk.
+    /// The disk space that copies and repairs may still use. `None` if the worker cannot see the disk.
     pub room: Option<Room>,
-    /// Commits succeed, but might not survive a power cut.
+    /// Whether commits succeed, but might not survive a power cut.
     pub lacks_durability: bool,
 }
 
@@ -488,12 +499,13 @@ pub struct Room {
     pub repair_bytes: u64,
 }
 
-/// What is wrong with a stored row.
+/// The part of a stored row that is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// Its key, ballot, type or expiry. Stores check these apart from the value, since they sort and filter by them.
+    /// The row's key, ballot, type or expiry is damaged. Stores check these apart from the value, since they sort
+    /// and filter by them.
     Header,
-    /// Something else; this is its ballot.
+    /// The row's header is intact and has this ballot, but the rest of the row is damaged.
     Value(Ballot),
     /// The row at this ballot is intact, but its body is not.
     Pieces(Ballot),
@@ -504,7 +516,7 @@ pub enum Damage {
 pub struct DamagedRow {
     pub id: RowId,
     pub damage: Damage,
-    /// Its key, if that still leads to `id`.
+    /// The row's key, if it could be read and still hashes to `id`.
     pub key: Option<Key>,
 }
 
@@ -514,7 +526,8 @@ impl DamagedRow {
     }
 }
 
-/// What the scrub of one partition checks beside its rows: one of several equal parts of the files.
+/// The part of the database's files that the scrub of one partition checks besides its rows: part number `nth` among
+/// `of` equal parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     pub partition: PartitionId,
@@ -529,13 +542,13 @@ pub enum StoreError {
     /// than [`Store::open`]: the store is lost, or was about to be; open it again.
     #[error("the database cannot be reached: {0}")]
     Unreachable(String),
-    /// Did not end in time.
+    /// The database did not finish the call within its timeout.
     #[error("the database did not answer in time: {0}")]
     Timeout(String),
-    /// No space left. Reads go on.
+    /// The database's disk has no space left. Reads still work.
     #[error("the database's disk is full: {0}")]
     DiskFull(String),
-    /// The database must not be used: settings, schema, another writer. Waiting does not help.
+    /// The database must not be used, because of its settings, its schema or another writer. Waiting does not help.
     #[error("{0}")]
     Refused(String),
     /// These rows, of those that [`Store::read`] was asked for, fail their checksums.
@@ -545,10 +558,11 @@ pub enum StoreError {
     /// [`Store::open`] rebuilds it from what can be read.
     #[error("the database is damaged: {0}")]
     Broken(String),
-    /// The store is lost. If this happens again on a disk that takes writes, the database counts as [`Self::Broken`].
+    /// The database has reported an I/O error, and the store is lost. If this happens again on a disk that takes
+    /// writes, the database counts as [`Self::Broken`].
     #[error("the database's disk has failed: {0}")]
     Io(String),
-    /// Anything else that the database answered.
+    /// The database has answered with an error that fits no other variant.
     #[error("the database answered: {0}")]
     Failed(String),
 }
@@ -565,27 +579,29 @@ pub trait Store: Send + Sync + 'static {
     /// schema, becomes the only writer, ends this database's other backends and waits until they
     /// are gone, so that no orphaned commit lands later, and loads what the worker keeps in memory.
     fn open(&self) -> BoxFuture<'_, Result<Loaded, StoreError>>;
-    /// One durable transaction with one journal row. Several may be under way; they may end in any
-    /// order. Every other call sees what is committed, wherever the store keeps it.
+    /// Commits a batch as one durable transaction with one journal row. Several may be under way; they may end in
+    /// any order. Every other call sees what is committed, wherever the store keeps it.
     ///
     /// Not cancel-safe: a future that is dropped before it ends counts as
     /// [`CommitOutcome::Unknown`].
     fn commit(&self, batch: CommitBatch) -> BoxFuture<'_, CommitOutcome>;
-    /// The committed rows of these keys, in order. Those below their partition's flush may still be
-    /// there, or not. Where the values are large, the answer may end early, after at least one key:
-    /// ask for the rest again.
+    /// Reads the committed rows of these keys, in order. Those below their partition's flush may still be there, or
+    /// not. Where the values are large, the answer may end early, after at least one key: ask for the rest again.
     fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> BoxFuture<'_, Result<Vec<Option<Row>>, StoreError>>;
+    /// Reads one page of rows at or after `from`, in the order of partition and key hash.
     fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>>;
-    /// The live keys at or after `from`. Where many others were deleted, an answer may come short.
+    /// Lists the live keys at or after `from`. Where many other keys were deleted, the listing may be short.
     fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>>;
-    /// Live values at `now`, without the rows in `except`.
+    /// Counts the keys of these partitions that are live at `now`, for each database, leaving out the rows in
+    /// `except`.
     fn count(
         &self,
         partitions: Vec<PartitionId>,
         except: BTreeSet<RowId>,
         now: UnixMillis,
     ) -> BoxFuture<'_, Result<Counts, StoreError>>;
-    /// Like [`Store::count`], but quick at any load, and approximate after recent writes.
+    /// Estimates the live keys of these partitions. Unlike [`Store::count`], it is quick at any load, and
+    /// approximate after recent writes.
     fn estimate_count(
         &self,
         partitions: Vec<PartitionId>,
@@ -593,8 +609,8 @@ pub trait Store: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Counts, StoreError>> {
         self.count(partitions, BTreeSet::new(), now)
     }
-    /// Like [`Store::commit`], beside the group commits, with a journal row that names the hashes
-    /// of `rows` and `evict`.
+    /// Applies a repair of one partition as one durable transaction, beside the group commits of [`Store::commit`].
+    /// Its journal row names the hashes of `rows` and `evict`.
     ///
     /// Not cancel-safe: a future that is dropped before it ends counts as
     /// [`CommitOutcome::Unknown`].
@@ -607,8 +623,8 @@ pub trait Store: Send + Sync + 'static {
         from: KeyHash,
         limit: usize,
     ) -> BoxFuture<'_, Result<Stretch, StoreError>>;
-    /// The ballots of those of these hashes that are there and not below the flush, in the order of
-    /// hashes, each once.
+    /// Returns the ballots of the rows with these hashes, sorted by hash and each once. Rows that are absent or
+    /// below the flush ballot are left out.
     fn look(
         &self,
         partition: PartitionId,
@@ -622,9 +638,9 @@ pub trait Store: Send + Sync + 'static {
     /// Stores peer progress. Its numbers never decrease, but a high-water mark with a new uuid
     /// replaces that worker's old one.
     fn remember(&self, memory: PeerProgress) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// All peer progress, sorted by peer and by worker.
+    /// Reads the stored peer progress, with positions sorted by peer and high-water marks by worker.
     fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>>;
-    /// Overwrites the register. After an error the new one may be durable or not.
+    /// Overwrites the stored ring register. After an error the new one may be durable or not.
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Overwrites the longest time that a read lease may have to run, with a journal row. After an error
     /// the new one may be durable or not.
@@ -651,10 +667,10 @@ pub trait Store: Send + Sync + 'static {
     /// Rereads a share of the database's files, and checks the worker's own records in it. Corrects the
     /// partition's key counters.
     fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>>;
-    /// The body with the file that holds all of it here, whichever of the key's files that is. A
-    /// row may name it.
+    /// Looks for a file of the key at `place` that holds the whole of `body`. Returns the body as stored in that
+    /// file, which a row may then name, or `None` if there is none.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
-    /// The body files that no row refers to, by their roots.
+    /// Lists the body files that no row refers to, each with its key's place and the id of its root body.
     fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>>;
     /// Deletes a body file unless a stored row refers to it. The caller must make sure that no such
     /// row is committed meanwhile.
@@ -669,7 +685,7 @@ pub trait Store: Send + Sync + 'static {
     fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Returns when the store is lost, even if idle, or at once if it is not open. Cancel-safe.
     fn lost(&self) -> BoxFuture<'_, ()>;
-    /// Cheap: it is called for every heartbeat.
+    /// Returns the store's resource usage. It must be cheap, because it is called for every heartbeat.
     fn usage(&self) -> Usage {
         Usage::default()
     }
@@ -678,14 +694,15 @@ pub trait Store: Send + Sync + 'static {
     fn partition_bytes(&self) -> Vec<u64> {
         Vec::new()
     }
-    /// What is wrong with the database, as of the last test commit. As cheap as [`Store::usage`].
+    /// Returns the database's symptoms, as of the last test commit. As cheap as [`Store::usage`].
     fn symptoms(&self) -> Vec<Symptom> {
         Vec::new()
     }
-    /// Returns when the disk has become short, which cannot wait for the next heartbeat. Cancel-safe.
+    /// Waits until the disk has become short of space, which must be reported before the next regular heartbeat.
+    /// Cancel-safe.
     fn ran_short(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
-    /// Ends the connections in order. [`Store::open`] may follow.
+    /// Closes the connections to the database in an orderly way. [`Store::open`] may follow.
     fn close(&self) -> BoxFuture<'_, ()>;
 }

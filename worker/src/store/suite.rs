@@ -22,9 +22,9 @@ use super::{
     StoreError, Stretch, Write, digest_entry, place_of,
 };
 
-/// One empty database of its own.
+/// An empty database for one test of the suite.
 pub(crate) trait Fixture: Send + Sync {
-    /// A store over the database, not open yet.
+    /// Returns a store over the fixture's database, which is not open yet.
     fn store(&self) -> Arc<dyn Store>;
     /// Puts a row under a hash that is not its key's.
     fn plant(&self, row: Row, hash: KeyHash) -> BoxFuture<'_, ()>;
@@ -64,8 +64,8 @@ macro_rules! tests {
             a_listing_shows_what_is_live_and_nothing_else
             a_listing_is_bounded_and_misses_nothing
             the_sweeper_sees_only_what_has_expired
-            the_count_minds_expiry_deletion_and_flush
-            all_is_there_after_a_restart
+            the_count_leaves_out_expired_deleted_and_flushed_keys
+            rows_and_the_register_survive_a_restart
             vectors_and_highest_ballots_survive_a_restart
             the_boot_generation_grows
             concurrent_commits_of_the_same_keys_all_end
@@ -74,7 +74,7 @@ macro_rules! tests {
             numbers_beyond_63_bits_are_refused_whole
             the_register_is_kept_as_it_is_sent
             the_length_of_leases_is_raised_and_lowered
-            an_identity_is_renewed_for_good
+            a_renewed_identity_survives_reopening
             a_change_writes_only_over_lower_ballots
             a_change_evicts_only_exact_ballots
             a_row_takes_the_place_of_a_higher_one_that_is_evicted
@@ -82,17 +82,17 @@ macro_rules! tests {
             a_change_is_refused_whole
             changes_and_commits_at_once_all_end
             a_digest_walks_a_partition_in_stretches
-            a_look_finds_what_is_there
-            the_journal_tells_what_was_written
+            a_lookup_by_hash_omits_absent_and_flushed_rows
+            the_journal_lists_written_keys_and_flushes
             a_stretch_of_the_journal_is_bounded_and_never_torn
-            what_is_remembered_only_grows
+            stored_peer_progress_never_decreases
             leftovers_are_dropped_bit_by_bit
-            conflicts_are_kept_once_and_not_without_end
+            conflicts_are_saved_once_and_up_to_a_limit
             bodies_lie_in_pieces_until_no_row_names_them
-            what_a_row_holds_itself_is_read_in_pieces_too
+            an_inline_value_can_be_read_in_pieces
             a_second_store_is_refused_while_the_first_lives
             a_closed_store_answers_unreachable
-            a_loss_is_told
+            closing_the_store_is_reported_as_a_loss
         );
     };
     (@each $knowing:literal, $fixture:expr; $($name:ident)*) => {
@@ -156,7 +156,8 @@ async fn opened(fixture: &dyn Fixture) -> (Arc<dyn Store>, Loaded) {
     (store, loaded)
 }
 
-/// Nothing else may write to the store meanwhile.
+/// Commits a batch, and returns the outcomes of its rows. In a suite that marks writes as known, it reads the stored
+/// rows first, so nothing else may write to the store meanwhile.
 async fn outcomes(store: &dyn Store, mut batch: CommitBatch) -> Vec<RowOutcome> {
     if KNOWING.get() {
         let standing = store.read(batch.rows.iter().map(|write| write.place).collect()).await.unwrap();
@@ -337,7 +338,7 @@ async fn page(store: &dyn Store, from: (PartitionId, KeyHash), options: ScanOpti
     store.scan(RowId { partition: from.0, hash: from.1 }, options).await.unwrap()
 }
 
-/// All rows, page by page, each page within its limit.
+/// Scans all rows page by page, and checks that each page keeps its limit.
 pub(crate) async fn all_pages(store: &dyn Store, options: ScanOptions) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut from = (PartitionId::new(0).unwrap(), START);
@@ -355,7 +356,7 @@ pub(crate) async fn all_pages(store: &dyn Store, options: ScanOptions) -> Vec<Ro
     }
 }
 
-/// All of a partition's digest, stretch by stretch, each within its limit.
+/// Reads a partition's whole digest in parts, and checks that each part keeps the limit.
 pub(crate) async fn all_entries(store: &dyn Store, partition: PartitionId, limit: usize) -> Vec<DigestEntry> {
     let (mut entries, mut from) = (Vec::new(), Some(START));
     while let Some(start) = from {
@@ -441,7 +442,7 @@ pub(crate) fn live_at(now: i64) -> ListOptions {
     }
 }
 
-/// All keys, listing by listing, each within its limit.
+/// Lists all keys page by page, and checks that each page keeps its limit.
 pub(crate) async fn all_keys(store: &dyn Store, options: ListOptions) -> Vec<Listed> {
     let (mut keys, mut next) = (Vec::new(), Some((PartitionId::MIN, START)));
     while let Some((partition, hash)) = next {
@@ -537,7 +538,7 @@ pub(crate) async fn the_sweeper_sees_only_what_has_expired(fixture: &dyn Fixture
     assert_eq!(all_pages(&*store, none).await, []);
 }
 
-pub(crate) async fn the_count_minds_expiry_deletion_and_flush(fixture: &dyn Fixture) {
+pub(crate) async fn the_count_leaves_out_expired_deleted_and_flushed_keys(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     let rows = [row("{t}a", 1, "v"), row("{t}b", 5, "v"), expiring("{t}c", 5, 100), tombstone("{t}d", 6)];
     put(&*store, rows).await;
@@ -555,7 +556,7 @@ pub(crate) async fn the_count_minds_expiry_deletion_and_flush(fixture: &dyn Fixt
     assert_eq!(store.count(vec![], [].into(), UnixMillis(0)).await, Ok(Counts::new()));
 }
 
-pub(crate) async fn all_is_there_after_a_restart(fixture: &dyn Fixture) {
+pub(crate) async fn rows_and_the_register_survive_a_restart(fixture: &dyn Fixture) {
     let (store, before) = opened(fixture).await;
     put(&*store, [row("a", 1, "v"), tombstone("b", 2)]).await;
     let register =
@@ -719,7 +720,7 @@ pub(crate) async fn the_length_of_leases_is_raised_and_lowered(fixture: &dyn Fix
     }
 }
 
-pub(crate) async fn an_identity_is_renewed_for_good(fixture: &dyn Fixture) {
+pub(crate) async fn a_renewed_identity_survives_reopening(fixture: &dyn Fixture) {
     let (store, loaded) = opened(fixture).await;
     put(&*store, [row("k", 1, "v")]).await;
     let first = store.renew_identity().await.unwrap();
@@ -967,7 +968,7 @@ pub(crate) async fn a_digest_walks_a_partition_in_stretches(fixture: &dyn Fixtur
     assert_eq!(from.entries.first(), expected.iter().find(|entry| entry.hash >= rows[35].key.hash()));
 }
 
-pub(crate) async fn a_look_finds_what_is_there(fixture: &dyn Fixture) {
+pub(crate) async fn a_lookup_by_hash_omits_absent_and_flushed_rows(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     let mut rows =
         [row("{t}a", 5, "v"), tombstone("{t}b", 6), row("{t}flushed", 1, "v"), row("{t}c", 2, "v")];
@@ -981,7 +982,7 @@ pub(crate) async fn a_look_finds_what_is_there(fixture: &dyn Fixture) {
     assert_eq!(store.look(tagged(), Vec::new()).await, Ok(Vec::new()));
 }
 
-pub(crate) async fn the_journal_tells_what_was_written(fixture: &dyn Fixture) {
+pub(crate) async fn the_journal_lists_written_keys_and_flushes(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     assert_eq!(store.changes(0, 10).await, Ok(Changes::default()));
     put(&*store, [row("{t}a", 1, "v"), row("elsewhere", 1, "v")]).await;
@@ -1041,7 +1042,7 @@ pub(crate) async fn a_stretch_of_the_journal_is_bounded_and_never_torn(fixture: 
     }
 }
 
-pub(crate) async fn what_is_remembered_only_grows(fixture: &dyn Fixture) {
+pub(crate) async fn stored_peer_progress_never_decreases(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     assert_eq!(store.recall().await, Ok(PeerProgress::default()));
     let position = |peer: &str, seq| Position { peer: peer.to_owned(), seq };
@@ -1090,7 +1091,7 @@ pub(crate) async fn a_second_store_is_refused_while_the_first_lives(fixture: &dy
     assert!(matches!(first.open().await, Err(StoreError::Refused(_))));
 }
 
-pub(crate) async fn a_loss_is_told(fixture: &dyn Fixture) {
+pub(crate) async fn closing_the_store_is_reported_as_a_loss(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     assert!(store.lost().now_or_never().is_none());
     futures_util::future::join(store.lost(), store.close()).await;
@@ -1113,7 +1114,7 @@ pub(crate) async fn a_closed_store_answers_unreachable(fixture: &dyn Fixture) {
     assert_eq!(read_one(&*store, "k").await, None);
 }
 
-pub(crate) async fn conflicts_are_kept_once_and_not_without_end(fixture: &dyn Fixture) {
+pub(crate) async fn conflicts_are_saved_once_and_up_to_a_limit(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     let conflict =
         |key: &str, higher| Conflict { higher: row(key, higher, "higher"), lower: row(key, 1, "lower") };
@@ -1129,7 +1130,7 @@ pub(crate) async fn conflicts_are_kept_once_and_not_without_end(fixture: &dyn Fi
     assert_eq!(all_pages(&*store, everything()).await, [], "none of it is data");
 }
 
-/// Returns how many there were.
+/// Deletes the body files that no row refers to, and returns how many there were.
 pub(crate) async fn drop_loose_bodies(store: &dyn Store) -> usize {
     let loose = store.loose_bodies().await.unwrap();
     for (place, root) in &loose {
@@ -1165,13 +1166,13 @@ pub(crate) async fn bodies_lie_in_pieces_until_no_row_names_them(fixture: &dyn F
     assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(read_part(&*store, at(2, 1), 0..3).await.unwrap(), None);
     put(&*store, [tombstone("k", 6)]).await;
-    // A small row may take a while to its table, and the body lives as long. A change waits for it.
+    // A small row may take a while to reach the table, and the old body lives until then. A change waits for that.
     changed(&*store, PartitionChange::none(place.0)).await;
     assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(store.find_body(place, body(1)).await, Ok(None));
 }
 
-pub(crate) async fn what_a_row_holds_itself_is_read_in_pieces_too(fixture: &dyn Fixture) {
+pub(crate) async fn an_inline_value_can_be_read_in_pieces(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     let value: String = (0..300_000).map(|n| format!("{n:06}")).collect();
     let whole = row("k", 5, &value);

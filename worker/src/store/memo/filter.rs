@@ -1,10 +1,10 @@
-//! A Bloom filter of the keys that the table has of one partition. Its size is fixed: a fuller one takes
-//! more new keys for stored ones, which only costs their conflict check.
+//! A Bloom filter of one partition's keys in the table, which tells that a key is new. Its size is fixed: a fuller
+//! one takes more new keys for stored ones, which only costs their conflict check.
 
 use tercet_common::KeyHash;
 
 const WORDS: usize = 1_024;
-/// With this many keys, about one new key in six is mistaken.
+/// The number of keys at which a filter counts as full. It then mistakes about one new key in six for a stored one.
 pub(in crate::store) const FILTER_KEYS_MAX: usize = 16 * WORDS;
 
 pub(in crate::store) struct Filter {
@@ -14,7 +14,8 @@ pub(in crate::store) struct Filter {
 }
 
 impl Filter {
-    /// From all hashes of the partition, or from at least [`FILTER_KEYS_MAX`]: then it excludes no key.
+    /// Builds the filter from all key hashes of a partition. If there are [`FILTER_KEYS_MAX`] or more, the list may
+    /// be incomplete, and the filter excludes no key.
     pub(in crate::store) fn of(hashes: &[[u8; 16]]) -> Self {
         let words = Box::new([if hashes.len() < FILTER_KEYS_MAX { 0 } else { u64::MAX }; WORDS]);
         let mut filter = Self { words, insertions: 0 };

@@ -17,19 +17,22 @@ pub(super) use self::excerpt::{EXCERPT_KEY_BYTES_MAX, EXCERPT_ROWS_MAX, Excerpt}
 pub(super) use self::filter::{FILTER_KEYS_MAX, Filter};
 use super::Place;
 
-/// Enough for the default databases, and the ranges that FLUSHALL lists.
+/// The most excerpts that are cached. It is enough for the default databases, and the ranges that FLUSHALL lists.
 const EXCERPTS_MAX: usize = 20;
 
-/// A point in time, measured in reported changes.
+/// A logical time: the number of changes of the table that have been reported to the memo.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Moment(u64);
 
+/// Cached facts about the worker's table: key counts, Bloom filters, first expiry times, and listings of small
+/// databases.
 pub(super) struct Memo {
     now: Moment,
     partitions: Vec<Facts>,
-    /// By partition: no row expires earlier, unless it is flushed or the memtable has a newer version of its key.
+    /// A lower bound on the expiry times in each partition, by its index. No row expires earlier, unless it is
+    /// flushed or the memtable has a newer version of its key.
     first_expiry: Vec<UnixMillis>,
-    /// The most recently used one is last.
+    /// The cached listings of small databases. The most recently used one is last.
     excerpts: Vec<Excerpt>,
 }
 
@@ -40,14 +43,16 @@ struct Facts {
     filter: Option<Filter>,
 }
 
-/// Live keys, those of them that expire, and their size. A part of an estimate may be negative.
+/// Three totals: the number of live keys, the number of those with an expiry, and their size in bytes. A part of an
+/// estimate may be negative.
 pub(super) type Sums = [i64; 3];
 
-/// The live keys that the table has of one partition.
+/// A cached count of one partition's live keys in the table, for each database.
 pub(super) struct Tally {
     /// Keys that are left out, because the memtable or the frontend has newer versions. Sorted.
     pub(super) without: Vec<KeyHash>,
-    /// It holds while the latest expiry that is over lies in this range.
+    /// The times for which the tally is valid: it holds while the latest expiry time that has passed lies in this
+    /// range.
     pub(super) valid: Range<UnixMillis>,
     pub(super) sums: Vec<(Database, Sums)>,
 }
@@ -66,7 +71,8 @@ impl Memo {
         self.now
     }
 
-    /// Reports a change of which nothing is remembered here, for those who watch [`Self::now`].
+    /// Advances [`Self::now`] for a change that affects nothing in the memo, so that callers which compare moments
+    /// notice it.
     pub(super) fn tick(&mut self) {
         self.now.0 += 1;
     }
@@ -96,7 +102,7 @@ impl Memo {
         }
     }
 
-    /// Reports that other rows count as live, as after a flush.
+    /// Drops the partition's cached count, because the set of its live rows has changed, as after a flush.
     pub(super) fn recount(&mut self, id: PartitionId) {
         self.tick();
         let facts = &mut self.partitions[id.index()];
@@ -114,7 +120,8 @@ impl Memo {
         }
     }
 
-    /// The time at which a search for the partition's expired rows may begin.
+    /// Returns the expiry time from which a search for the partition's expired rows has to look. Rows that expire
+    /// earlier are flushed or superseded.
     pub(super) fn first_expiry(&self, id: PartitionId) -> UnixMillis {
         self.first_expiry[id.index()]
     }
@@ -131,12 +138,14 @@ impl Memo {
         }
     }
 
-    /// Only a hint: it lacks the keys that were written while it was being read.
+    /// Returns the partition's Bloom filter, if it has one. The filter is only a hint: it lacks the keys that were
+    /// written while it was being read.
     pub(super) fn filter(&mut self, id: PartitionId) -> &mut Option<Filter> {
         &mut self.partitions[id.index()].filter
     }
 
-    /// The excerpt of these databases. A new one knows no partition.
+    /// Returns the cached listing of these databases, and marks it as recently used. If there is none, it creates
+    /// one that knows no partition yet.
     pub(super) fn excerpt(&mut self, databases: Databases) -> &mut Excerpt {
         let excerpt = match self.excerpts.iter().position(|excerpt| excerpt.databases == databases) {
             Some(at) => self.excerpts.remove(at),

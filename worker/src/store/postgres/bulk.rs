@@ -18,7 +18,8 @@ use super::disk::{self, NEAR_INTERVAL};
 use super::monitor::Monitor;
 use super::server::{ANOTHER_SERVER, Server};
 
-/// Work that was stopped begins again once the free space has grown by one part in this many, or after this time.
+/// Bulk work that was stopped for lack of space may begin again once the free space has grown by one part in this
+/// many, or after [`RETRY_AFTER`].
 const GROWTH_PARTS: u64 = 8;
 const RETRY_AFTER: Duration = Duration::from_secs(3_600);
 
@@ -40,7 +41,8 @@ fn no_room(what: &str) -> StoreError {
     StoreError::DiskFull(format!("{what} needs more free space: enlarge the disk"))
 }
 
-/// The work that was stopped, with the time and the free space at its beginning.
+/// The kinds of bulk work that were stopped for lack of space, each with the time of the stop and the free bytes
+/// when it began.
 #[derive(Default)]
 pub(super) struct Stopped(Mutex<BTreeMap<&'static str, (Instant, u64)>>);
 

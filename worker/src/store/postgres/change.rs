@@ -31,9 +31,9 @@ use super::flight::InFlight;
 use super::journal::JournalRow;
 use super::redo;
 
-/// `$1` partition, `$2` hashes, `$3` to `$6` the ballots. One index look-up per hash, whatever the
-/// planner believes of the table. It locks the rows in the order of the hashes, and keeps one that a commit has
-/// overwritten meanwhile.
+/// The statement that deletes a partition's rows if they have the given ballots. Its parameters are: `$1` partition,
+/// `$2` hashes, `$3` to `$6` the ballots. One index look-up per hash, whatever the planner believes of the table. It
+/// locks the rows in the order of the hashes, and keeps one that a commit has overwritten meanwhile.
 pub(super) static EVICT: LazyLock<String> = LazyLock::new(|| {
     format!(
         "DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT e.ctid \
@@ -48,7 +48,8 @@ pub(super) static EVICT: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// The parameters of [`EVICT`], and `$7` the checksums. It waits for no lock, so it cannot deadlock.
+/// The statement that adds checksums to rows that have none. It takes the parameters of [`EVICT`], and `$7` the
+/// checksums. It waits for no lock, so it cannot deadlock.
 static SET_CHECKSUMS: LazyLock<String> = LazyLock::new(|| {
     format!(
         "UPDATE tercet.entry AS e SET checksum = ($7::bigint[])[array_position($2::bytea[], e.key_hash)], \
@@ -64,15 +65,16 @@ static SET_CHECKSUMS: LazyLock<String> = LazyLock::new(|| {
 
 static WRITE_AGAIN: LazyLock<String> = LazyLock::new(upsert_rows);
 
-/// A change that evicts nothing needs no order between statements: one statement, one round trip,
-/// as a group commit.
+/// The single statement for a change that evicts nothing. Such a change needs no order between its parts, so it
+/// takes one round trip, as a group commit does.
 pub(super) static CHANGE_AT_ONCE: LazyLock<String> = LazyLock::new(|| {
     let placed = Part { name: "placed", sql: SET_PARTITION.to_owned(), params: 16 };
     together(&[Part::journal(), Part::rows(), placed])
 });
 
-/// `$1` partition, `$2` to `$4` the promise, `$5` to `$8` the GC threshold, `$9` whether the flush is set,
-/// to `$10` to `$13` with the clock `$14`; `$15` the epoch of a finished copy; `$16` the seq.
+/// The statement that updates a partition's record after a change. Its parameters are: `$1` partition, `$2` to `$4`
+/// the promise, `$5` to `$8` the GC threshold, `$9` whether the flush is set, to `$10` to `$13` with the clock
+/// `$14`; `$15` the epoch of a finished copy; `$16` the seq.
 const SET_PARTITION: &str = "UPDATE tercet.partition SET \
        promised = GREATEST(promised, ROW($2::bigint, $3::bigint, $4::bigint)::tercet.promise), \
        floor = GREATEST(floor, ROW($5::bigint, $6::bigint, $7::bigint, $8::bigint)::tercet.ballot), \
@@ -116,7 +118,8 @@ pub(super) async fn change(session: &Session, change: &PartitionChange) -> Commi
     outcome
 }
 
-/// An error means that nothing was committed.
+/// Runs the statements of a change, and returns the outcome of its commit. An error means that nothing was
+/// committed.
 async fn run(session: &Session, change: &PartitionChange) -> Result<CommitOutcome, StoreError> {
     debug_assert!(change.is_sorted(), "rows and evictions must be sorted by hash, each once");
     let statements = Statements::new(change)?;
@@ -177,7 +180,7 @@ async fn mend(session: &Session, change: &PartitionChange) -> Result<(), StoreEr
     Ok(())
 }
 
-/// The change as parameters.
+/// A [`PartitionChange`], encoded as the parameters of its SQL statements.
 struct Statements<'a> {
     change: &'a PartitionChange,
     /// Rows and placeholders, in the order of hashes. Empty if the change has no rows.
@@ -190,7 +193,7 @@ struct Statements<'a> {
     /// The places of all rows and evictions, for the journal.
     places: Vec<u8>,
     sets_flush: bool,
-    /// The partition, if it is flushed: for the journal.
+    /// The partition's id if the change sets its flush ballot, and otherwise empty. It goes into the journal row.
     flushed: Vec<i16>,
     promise: [i64; 4],
     gc_threshold: [i64; 4],

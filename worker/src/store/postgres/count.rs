@@ -30,9 +30,11 @@ const SAMPLE_ROWS: usize = 256;
 /// expiry, and at least [`SAMPLE_ROWS_MIN`].
 const EXPIRED_ROWS_COUNTED: i64 = 4_096;
 const SAMPLE_ROWS_MIN: i64 = 4;
-/// Every count reads the changes that are not folded, so this many are folded without waiting.
+/// The number of applied rows after which the logged changes of the key counters are folded into them at once. Every
+/// count has to read the changes that are not folded.
 const UNFOLDED_MAX: u64 = 10_000;
-/// A correction waits so long for its turn, and runs so long. Both together are well below a scrub's patience.
+/// How long a correction of the key counters may wait for its turn, and how long it may then run. Both together are
+/// well below the timeout of a scrub's request.
 const CORRECTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 const DELTAS: &str = "SELECT unnest(added) AS counter, 1::bigint AS keys, unnest(added_bytes) AS bytes \
@@ -41,10 +43,10 @@ const ADD_UP: &str = "GROUP BY counter HAVING sum(keys) <> 0 OR sum(bytes) <> 0 
      ON CONFLICT (counter) DO UPDATE SET keys = c.keys + excluded.keys, bytes = c.bytes + excluded.bytes";
 const SIZE: &str = "tercet.size_of(e.key, e.value, e.outer_len)";
 
-/// `$1` the partitions whose database 0 is counted row by row, `$2` the latest expiry that is over,
-/// `$3` a byte for each partition: 0 if it is not wanted, 2 if it may hold flushed rows, else 1. The rows
-/// of `$4` partitions and `$5` hashes are subtracted `$6` times. A result without a database has a
-/// partition's next expiry.
+/// The statement that counts the live keys in the table, by partition and database. Its parameters are: `$1` the
+/// partitions whose database 0 is counted row by row, `$2` the latest expiry that is over, `$3` a byte for each
+/// partition: 0 if it is not wanted, 2 if it may hold flushed rows, else 1. The rows of `$4` partitions and `$5`
+/// hashes are subtracted `$6` times. A result without a database has a partition's next expiry.
 ///
 /// `$7` limits the expired rows that are counted; NULL means all. A partition that has more than its share of them is
 /// *sampled*: its first rows by hash show what part of its keys has expired. Its next expiry is given as `$2`, so that
@@ -113,8 +115,8 @@ static FOLD: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// Adds to the counters of a partition what they differ by from its rows. Both are read in one snapshot, so
-/// writes may go on.
+/// Returns the statement that corrects a partition's key counters by their difference from its rows. Both are read
+/// in one snapshot, so writes may go on.
 fn correction(partition: u16) -> String {
     format!(
         "WITH changes AS (SELECT * FROM tercet.key_count_change) \
@@ -280,7 +282,8 @@ pub(super) async fn stored_bytes(session: &Session) -> Result<u64, StoreError> {
     query(session, &sql, &[]).await?.first().map_or(Ok(0), |row| unsigned(row.get(0)))
 }
 
-/// For each partition by its index, the number and the size of the keys that [`stored_bytes`] adds up.
+/// Returns the number and the size in bytes of the keys that [`stored_bytes`] adds up, for each partition by its
+/// index.
 pub(super) async fn by_partition(session: &Session) -> Result<Vec<(u64, u64)>, StoreError> {
     let sql = format!(
         "WITH changes AS (TABLE tercet.key_count_change) \
@@ -305,7 +308,8 @@ pub(super) async fn lacks_rows(client: &Client, timeout: Duration) -> Result<boo
     Ok(!within(timeout, client.query(&sql, &[])).await?.is_empty())
 }
 
-/// Takes note of rows that the redo log has brought to the table.
+/// Counts rows that were applied from the redo log to the table, and asks for the key counters to be folded once
+/// those are many.
 pub(super) fn applied(session: &Session, rows: usize) {
     if session.unfolded.fetch_add(rows as u64, Ordering::Relaxed) >= UNFOLDED_MAX {
         session.fold_due.notify_one();
@@ -324,8 +328,8 @@ pub(super) async fn fold(session: &Session) -> Result<(), StoreError> {
     within(session.timeout, client.batch_execute(&FOLD)).await
 }
 
-/// Counts a partition's rows anew. The counters have no checksums, and damage to rows skews them too.
-/// It gives up if that takes long, because the rest of the scrub matters more.
+/// Corrects a partition's key counters by counting its rows anew. The counters have no checksums, and damage to rows
+/// skews them too. It gives up if that takes long, because the rest of the scrub matters more.
 pub(super) async fn correct(session: &Session, partition: PartitionId) -> Result<(), StoreError> {
     let turn = async { (session.counters_turn.lock().await, session.repairs.acquire().await) };
     let Ok(_turn) = tokio::time::timeout(CORRECTION_TIMEOUT, turn).await else { return Ok(()) };

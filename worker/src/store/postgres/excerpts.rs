@@ -16,7 +16,8 @@ use super::read::query;
 pub(super) static LOAD: LazyLock<String> = LazyLock::new(|| load_statement("true"));
 pub(super) static LOAD_NUMBERED: LazyLock<String> = LazyLock::new(|| load_statement("e.database <> 0"));
 
-/// `$1` partitions, `$2` and `$3` first and last database. One in 16 of the other databases' rows is
+/// Returns the statement that loads the rows of an excerpt, among those that pass the condition `among`. Its
+/// parameters are: `$1` partitions, `$2` and `$3` first and last database. One in 16 of the other databases' rows is
 /// returned as a milestone, as in [`super::list`].
 fn load_statement(among: &str) -> String {
     let wanted = format!("(e.database BETWEEN $2::smallint AND $3::smallint OR {})", has_damaged_header());
@@ -29,7 +30,8 @@ fn load_statement(among: &str) -> String {
     )
 }
 
-/// `None` if the table has to be read.
+/// Answers a scan without values from the cached excerpt of its databases. Returns `None` if the table has to be
+/// read instead.
 pub(super) async fn scan(
     session: &Session,
     from: RowId,
@@ -49,7 +51,7 @@ pub(super) async fn scan(
     ))
 }
 
-/// `None` if the table has to be read.
+/// Answers a listing from the cached excerpt of its database. Returns `None` if the table has to be read instead.
 pub(super) async fn list(
     session: &Session,
     from: RowId,
@@ -70,7 +72,8 @@ pub(super) async fn list(
     ))
 }
 
-/// The bounds of one page.
+/// The bounds of one page that is answered from an excerpt: its databases, where it begins and ends, and its limit on
+/// rows.
 struct Span<'a> {
     session: &'a Session,
     databases: Databases,
@@ -80,7 +83,8 @@ struct Span<'a> {
 }
 
 impl Span<'_> {
-    /// Reads as many unknown partitions as fit one statement.
+    /// Loads into the excerpt as many of the span's uncached partitions as fit one statement. If the databases turn
+    /// out to be too large, the excerpt is given up.
     async fn load(&self) -> Result<(), StoreError> {
         let Self { session, databases, from, last_partition, .. } = *self;
         let (read_at, mut unknown) = {
@@ -136,7 +140,7 @@ impl Span<'_> {
             .take_while(|((id, _), _)| *id <= last_partition && end.is_none_or(|end| *id < end))
             .filter(|((id, _), row)| !row.is_flushed_by(purge.flush_of(*id)))
             .filter_map(|(place, row)| Some((place, pick(place, row)?)));
-        // Each row of the memtable may hide one.
+        // Each row of the memtable may hide one row of the excerpt.
         let enough = limit.max(1).saturating_add(memtable.len());
         let picked = rows.by_ref().take(enough).map(|(_, row)| row).collect();
         let next = rows.next().map(|(place, _)| place).or(end.map(|id| (id, KeyHash([0; 16]))));
@@ -144,7 +148,8 @@ impl Span<'_> {
     }
 }
 
-/// `None` if the key is too long, or the row is damaged. Pages then come from the table.
+/// Decodes a result row for an excerpt. Returns `None` if the key is too long or the row is damaged, and pages then
+/// come from the table.
 fn placed_row(stored: &Stored) -> Option<(Place, Row)> {
     let place = place_at(stored, 0).ok().filter(|_| stored.get(3))?;
     Some((place, row_at(stored, place, 4, None).ok()?))

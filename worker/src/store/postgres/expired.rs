@@ -17,8 +17,9 @@ use super::columns::{database_column, key_at, partition_id, place_at, row_at, ro
 use super::read::{Reading, query};
 use super::{Session, redo};
 
-/// `$1` partitions, `$2` the expiry at which to begin in each, `$3` the last expiry, `$4` and `$5` the first and the last
-/// database, `$6` rows. The join keeps the order of the partitions, and stops at the limit.
+/// The statement that reads the rows which expire first in each partition. Its parameters are: `$1` partitions, `$2`
+/// the expiry at which to begin in each, `$3` the last expiry, `$4` and `$5` the first and the last database, `$6`
+/// rows. The join keeps the order of the partitions, and stops at the limit.
 pub(super) static OLDEST: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT p.id, e.key_hash, {} FROM unnest($1::smallint[], $2::bigint[]) AS p (id, first) \
@@ -30,7 +31,8 @@ pub(super) static OLDEST: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// `$1` and `$2` are those of [`OLDEST`].
+/// The statement that finds the next expiry time in each partition. `$1` are the partitions, and `$2` the expiry at
+/// which to begin in each.
 pub(super) const FIRST_EXPIRY: &str = "SELECT p.id, (SELECT expires_at FROM tercet.entry \
        WHERE partition = p.id AND expires_at >= p.first ORDER BY expires_at LIMIT 1) \
      FROM unnest($1::smallint[], $2::bigint[]) AS p (id, first)";

@@ -115,20 +115,23 @@ pub struct PostgresStore {
     monitor: Arc<Monitor>,
 }
 
-/// Outlives the session that has found the database [broken](StoreError::Broken).
+/// Records that the database was found [broken](StoreError::Broken) or had an I/O error. It outlives the session, so
+/// that the next [`Store::open`] can rebuild the database.
 #[derive(Default)]
 struct Breakage {
-    /// Set until the store is open again, or the rebuild has failed for a reason that waiting does not cure.
+    /// Whether the database is known to be broken. It stays set until the store is open again, or the rebuild has
+    /// failed for a reason that waiting does not cure.
     is_found: AtomicBool,
     count: AtomicU64,
-    /// Set from an [I/O error](StoreError::Io) until the disk is tested.
+    /// Whether an [I/O error](StoreError::Io) has occurred, and the disk has not been tested since.
     has_io_error: AtomicBool,
-    /// The disk has taken a write since an I/O error, so another one is more than an outage.
+    /// Whether the disk has taken a write since an I/O error, so that another such error means damage and not an
+    /// outage.
     is_disk_tested: AtomicBool,
 }
 
 impl Breakage {
-    /// Returns whether the error ends the session.
+    /// Records an error if it shows damage or a failing disk. Returns whether the error ends the session.
     fn note(&self, error: &StoreError) -> bool {
         let is_broken = match error {
             StoreError::Broken(_) => true,
@@ -153,7 +156,7 @@ struct Control {
     lost: Lost,
 }
 
-/// The tasks of a session end with it.
+/// An open session together with its background tasks. Dropping it stops the maintenance task and closes the pools.
 struct Opened {
     session: Arc<Session>,
     control_driver: JoinHandle<()>,
@@ -169,42 +172,44 @@ impl Drop for Opened {
     }
 }
 
-/// The store between one `open` and the next.
+/// The connections and in-memory state of the store, from one [`Store::open`] to the next.
 struct Session {
     control: Client,
     statements: ControlStatements,
     writers: Connections,
     readers: Connections,
     ledger: Mutex<Ledger>,
-    /// A journal checkpoint is due.
+    /// Wakes the maintenance task when a journal checkpoint is due.
     checkpoint_due: Notify,
     purge: Mutex<Purge>,
-    /// Taken before a connection, and before `purge_turn`. Never closed.
+    /// Limits the concurrent repair transactions. A permit is taken before a connection, and before `purge_turn`.
+    /// The semaphore is never closed.
     repairs: Semaphore,
-    /// Flushed rows are to be deleted.
+    /// Wakes the task that deletes flushed rows.
     purge_due: Notify,
-    /// Held by a statement that deletes flushed rows, and by a change that may lower a flush. For
-    /// no longer than one transaction.
+    /// A lock that keeps the deletion of flushed rows apart from a change that may lower a flush ballot. Either
+    /// holds it for no longer than one transaction.
     purge_turn: tokio::sync::Mutex<()>,
     /// Rows that are in the redo log and not in the table yet.
     memtable: Mutex<Memtable>,
-    /// Locked after `purge`, which is locked after `memtable`.
+    /// The cache of facts about the table. It is locked after `purge`, which is locked after `memtable`.
     memo: Mutex<Memo>,
-    /// When a search last found no loose body.
+    /// The memo's moment at which a search last found no body file that no row refers to.
     none_loose_at: Mutex<Option<Moment>>,
-    /// Wakes the task that applies the redo log, and the requests waiting for it. Only changes
-    /// and leftover deletions wait, so there are few.
+    /// Wakes the task that applies the redo log to the table. `settling` has the requests that wait for it. Only
+    /// changes and leftover deletions wait, so there are few.
     apply_due: Notify,
     settling: Mutex<Vec<Settle>>,
-    /// Held shared while reading the table and then the memtable, and exclusively while removing
-    /// rows from the memtable.
+    /// A lock that is held shared while reading the table and then the memtable, and exclusively while removing rows
+    /// from the memtable.
     table: tokio::sync::RwLock<()>,
-    /// Rows applied since the key counters were folded, and the signal that those are many.
+    /// The number of rows applied since the key counters were last folded. `fold_due` is signalled when they are
+    /// many.
     unfolded: AtomicU64,
     fold_due: Notify,
-    /// Held by a statement that changes `key_count`. Taken before `repairs`.
+    /// A lock that every statement which changes `key_count` holds. It is taken before `repairs`.
     counters_turn: tokio::sync::Mutex<()>,
-    /// An estimate of the rows.
+    /// An estimate of the number of rows in the table, for heartbeats.
     rows: AtomicU64,
     wants_prefix_index: bool,
     common_prefixes: Mutex<prefixes::CommonPrefixes>,
@@ -213,7 +218,7 @@ struct Session {
     monitor: Arc<Monitor>,
     /// How long one statement may take, its answer included.
     timeout: Duration,
-    /// For work that needs a connection outside the pools.
+    /// The database's connection settings, for work that needs a connection outside the pools.
     target: Target,
     /// The database's directory, if the worker can see it.
     data_directory: Option<PathBuf>,
@@ -381,7 +386,8 @@ impl Session {
         result.inspect_err(|error| self.failed(error))
     }
 
-    /// Like [`Self::watch`], for an attempt of background work.
+    /// Records the result of an attempt at the background work `what`, and returns its value if it succeeded. As in
+    /// [`Self::watch`], a broken database loses the store.
     fn note<T>(&self, what: &'static str, result: Result<T, StoreError>) -> Option<T> {
         let result = self.watch(result);
         // A lost store is a condition of its own.

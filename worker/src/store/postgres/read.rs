@@ -21,24 +21,26 @@ use super::columns::{
 use super::connect::within;
 use super::{Session, excerpts, expired};
 
-/// Keys of one statement.
+/// The most keys that one statement reads.
 const READ_KEYS_MAX: usize = 1_024;
 /// Values up to this size come with the batch. Larger ones are fetched singly while there is room.
 const AT_ONCE_BYTES_MAX: i32 = 32 * 1024;
-/// The limit on large values per call. A single value may exceed it.
+/// The most bytes of large values that one read returns. A single value may exceed it.
 const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Rows of one page.
+/// The most rows that one page of a scan returns.
 const SCAN_ROWS_MAX: usize = 10_000;
 /// Rows that one page may look at for each that it may return. A page over a stretch of tombstones
 /// comes back short or empty, but soon, and says where to go on.
 const EXAMINED_PER_ROW: usize = 4;
 const EXAMINED_MIN: usize = 1_000;
 
-/// As `Row::is_flushed_by`.
+/// The SQL condition that no flush of partition `p` has deleted the row `e`. It is the negation of
+/// `Row::is_flushed_by`.
 pub(super) const NOT_FLUSHED: &str = "(e.database <> 0 OR (e.epoch, e.n, e.incarnation, e.seq) \
      >= ((p.flush).epoch, (p.flush).n, (p.flush).incarnation, (p.flush).seq))";
 
-/// The lateral join with a limit leaves the planner one choice: one index look-up per key.
+/// The statement that reads rows by partition and key hash, with the values of at most `$3` bytes. The lateral join
+/// with a limit leaves the planner one choice: one index look-up per key.
 pub(super) static READ: LazyLock<String> = LazyLock::new(|| {
     let columns = row_columns();
     format!(
@@ -52,7 +54,7 @@ pub(super) static READ: LazyLock<String> = LazyLock::new(|| {
 
 pub(super) static SCAN: LazyLock<String> = LazyLock::new(|| scan_statement(&walk("")));
 
-/// Through the index of what is not in database 0.
+/// The scan statement for databases other than 0. It uses the partial index that leaves out database 0.
 pub(super) static SCAN_OTHERS: LazyLock<String> =
     LazyLock::new(|| scan_statement(&walk("AND e.database <> 0")));
 
@@ -64,10 +66,10 @@ fn walk(and: &str) -> String {
     )
 }
 
-/// One statement examines a bounded stretch of rows, weighs the wanted ones, and sends values for
-/// those that fit. The weights come from lengths alone, which PostgreSQL knows without reading a
-/// large value. The last row that it answers may be one too many: it tells where the next page
-/// begins.
+/// Returns the statement for one page of a scan. It examines the bounded range of rows that `stretch` selects,
+/// weighs the wanted ones, and sends values for those that fit. The weights come from lengths alone, which
+/// PostgreSQL knows without reading a large value. The last row that it answers may be one too many: it tells where
+/// the next page begins.
 ///
 /// `$1` partition and `$2` hash to begin at, `$3` last partition, `$4` rows to examine, `$5` limit,
 /// `$6` bytes, `$7` with data, `$8` with tombstones, `$9` and `$10` first and last database.

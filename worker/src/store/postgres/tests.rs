@@ -79,7 +79,7 @@ impl Fixture for OnPostgres {
 
 suite::tests!(OnPostgres::new());
 
-/// The same suite, with every eligible row going through the redo log.
+/// Runs the store's test suite with every eligible row going through the redo log.
 mod by_the_log {
     use super::*;
 
@@ -129,7 +129,7 @@ async fn put(store: &PostgresStore, row: Row) {
     assert_eq!(rows, [RowOutcome::Stored]);
 }
 
-/// A batch of known writes.
+/// Returns a batch whose writes are marked as `known`, so that they may go to the redo log.
 fn known(rows: impl IntoIterator<Item = Row>) -> CommitBatch {
     let mut batch = batch(rows);
     batch.rows.iter_mut().for_each(|write| write.known = true);
@@ -145,10 +145,10 @@ async fn count(admin: &Client, table: &str) -> i64 {
     admin.query_one(&format!("SELECT count(*) FROM tercet.{table}"), &[]).await.unwrap().get(0)
 }
 
-/// Rows stay in the redo log until the transaction ends.
+/// SQL that locks the table against writes, so that rows stay in the redo log until the transaction ends.
 const HOLD_THE_TABLE_BACK: &str = "BEGIN; LOCK TABLE tercet.entry IN SHARE MODE";
 
-/// As if the worker had crashed.
+/// Terminates the worker's backends, as if the worker had crashed.
 async fn end_backends(admin: &Client) {
     let end = "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity \
          WHERE datname = current_database() AND usename = 'tercet'";
@@ -260,7 +260,8 @@ async fn a_commit_that_is_cancelled_has_not_happened_and_one_whose_backend_is_en
     }
 }
 
-/// A transaction of a former life of the worker, which has written and not committed.
+/// Opens a transaction that has written and not committed, as a crashed worker leaves behind. Returns its connection
+/// and its backend's process id.
 async fn orphan(database: &str) -> (Client, Pid) {
     let orphan = connect(&format!("{database} application_name='tercet 0123456789abcdef w1'")).await;
     orphan.batch_execute("BEGIN; UPDATE tercet.entry SET value = 'orphaned', seq = 99").await.unwrap();
@@ -293,7 +294,7 @@ async fn a_backend_that_does_not_end_keeps_the_store_shut() {
     let stopped = store.open().await;
     kill(pid, Signal::SIGCONT).unwrap();
     assert!(matches!(stopped, Err(StoreError::Timeout(_))), "{stopped:?}");
-    // It ends when it gets to it.
+    // The backend ends once it handles the signal.
     until("the store opens", async || store.open().await.is_ok()).await;
     assert!(orphan.batch_execute("COMMIT").await.is_err());
     assert_eq!(read_one(&store, "k").await, Some(row("k", 1, "v")));
@@ -318,7 +319,7 @@ async fn a_server_that_could_lose_commits_is_refused() {
 }
 
 #[tokio::test]
-async fn who_waits_longer_for_standbys_goes_on_to() {
+async fn synchronous_commit_is_turned_on_and_a_stronger_setting_is_kept() {
     let (database, admin) = database().await;
     let name: String = admin.query_one("SELECT current_database()", &[]).await.unwrap().get(0);
     for (default, kept) in [("on", "on"), ("remote_apply", "remote_apply"), ("off", "on")] {
@@ -364,7 +365,7 @@ async fn a_database_of_another_worker_or_cluster_is_refused() {
 }
 
 #[tokio::test]
-async fn what_waiting_cures_is_told_from_what_it_does_not() {
+async fn transient_and_permanent_errors_are_distinguished() {
     let (database, _) = database().await;
     let nowhere = tempfile::tempdir().unwrap();
     let nobody = store(&format!("host={} user=tercet", nowhere.path().display()));
@@ -432,7 +433,7 @@ async fn a_store_that_was_taken_over_makes_no_new_connection() {
 #[tokio::test]
 async fn an_error_of_the_server_aborts_cleanly() {
     let (database, admin) = database().await;
-    // The tables take their time; what follows is to be cut short.
+    // Creating the tables is slow, so it happens before the short timeout is set.
     opened(&database).await.close().await;
     let mut config = config(&database);
     config.statement_timeout = Duration::from_secs(1);
@@ -448,7 +449,7 @@ async fn an_error_of_the_server_aborts_cleanly() {
 }
 
 #[tokio::test]
-async fn what_a_flush_hides_is_deleted_in_the_end() {
+async fn flushed_rows_are_eventually_deleted() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     let partition = row("{t}", 0, "").key.partition();
@@ -475,7 +476,7 @@ async fn what_a_flush_hides_is_deleted_in_the_end() {
     assert!(read_one(&store, "{t}above").await.is_some());
     assert_eq!(read_one(&store, "elsewhere").await, Some(elsewhere));
 
-    // Whatever the last life left behind.
+    // Flushed rows that were left at a stop are deleted after the next start.
     store.close().await;
     let left = "INSERT INTO tercet.entry (partition, kind, key_hash, epoch, n, incarnation, seq, key, clock) \
          VALUES ($1, 0, '\\x00112233445566778899aabbccddeeff', 1, 1, 1, 1, 'left', '')";
@@ -484,8 +485,8 @@ async fn what_a_flush_hides_is_deleted_in_the_end() {
     stored_become(2).await;
 }
 
-/// The order of things: flushed rows are being deleted; the flush is lowered; a row between the two
-/// flushes comes in.
+/// Flushed rows are being deleted, then the flush ballot is lowered, and then a row between the two flush ballots
+/// arrives. That row must stay.
 #[tokio::test]
 async fn rows_below_a_flush_that_was_lowered_stay() {
     let (database, admin) = database().await;
@@ -598,7 +599,7 @@ async fn a_change_that_breaks_before_its_commit_never_happened() {
 }
 
 #[tokio::test]
-async fn the_journal_is_told_up_to_what_is_under_way() {
+async fn the_journal_is_reported_up_to_the_first_commit_in_flight() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     put(&store, row("{t}a", 1, "v")).await;
@@ -692,8 +693,8 @@ async fn large_values_come_as_many_at_once_as_there_is_room_for() {
     assert!(read(33).await == wanted[33..]);
 }
 
-/// Between a commit and the second look at it, another commit may have gone over its rows. They
-/// were stored all the same, and may have been read.
+/// Another commit may overwrite a commit's rows before their outcomes are looked up. They were stored all the same,
+/// and may have been read.
 #[tokio::test]
 async fn a_row_that_was_written_counts_as_stored_whatever_came_after() {
     let (database, _) = database().await;
@@ -849,7 +850,7 @@ async fn every_statement_by_key_goes_through_its_index() {
 }
 
 #[tokio::test]
-async fn the_view_shows_any_bytes_to_people() {
+async fn the_view_shows_arbitrary_bytes_readably() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     put(&store, row("gr\u{fc}n", 1, "wert")).await;
@@ -918,9 +919,10 @@ async fn every_table_and_column_is_explained() {
     assert_eq!(missing, [""; 0]);
 }
 
-/// Others would mistake it for a boot that they know, and trust promises that it has forgotten.
+/// If a restored backup repeated a boot generation, others would mistake it for a boot that they know, and trust
+/// promises that it has forgotten.
 #[tokio::test]
-async fn data_that_was_set_back_starts_in_no_generation_that_there_was() {
+async fn a_restored_database_repeats_no_boot_generation() {
     let (database, admin) = database().await;
     let generation = async || {
         let store = store(&database);
@@ -949,7 +951,7 @@ async fn rows_go_to_the_log_and_then_to_the_table_and_the_log_is_emptied() {
     assert_eq!(read_one(&store, "a").await, Some(row("a", 2, "new")), "from the table");
 }
 
-/// The pages of a large value all lie in one partition.
+/// Many logged rows in one partition are a real case, because the pages of a large value all lie in one partition.
 #[tokio::test]
 async fn a_partition_with_many_logged_rows_reaches_the_table_in_short_transactions() {
     const COMMIT_ROWS: usize = 200;
@@ -970,7 +972,7 @@ async fn a_partition_with_many_logged_rows_reaches_the_table_in_short_transactio
 }
 
 #[tokio::test]
-async fn what_only_the_log_holds_survives_a_crash() {
+async fn rows_that_are_only_in_the_redo_log_survive_a_crash() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     admin.batch_execute(HOLD_THE_TABLE_BACK).await.unwrap();
@@ -991,13 +993,13 @@ async fn what_only_the_log_holds_survives_a_crash() {
 }
 
 #[tokio::test]
-async fn what_was_evicted_does_not_come_back_from_the_log() {
+async fn an_evicted_row_does_not_come_back_from_the_redo_log() {
     let (database, admin) = database().await;
     let store = opened(&database).await;
     let elsewhere = row("elsewhere", 1, "v");
     let partition = row("{t}", 0, "").key.partition();
     assert_ne!(elsewhere.key.partition(), partition);
-    // The log may keep a commit for the sake of another row. Here it is seen to that it does.
+    // The log may keep a commit for the sake of another row. This test makes sure that it does.
     admin.batch_execute(HOLD_THE_TABLE_BACK).await.unwrap();
     log(&store, [row("{t}dead", 5, "v"), row("{t}lives", 5, "v"), elsewhere.clone()]).await;
     admin.batch_execute("CREATE TABLE kept AS TABLE tercet.redo; COMMIT").await.unwrap();
@@ -1039,10 +1041,10 @@ async fn a_row_that_goes_to_the_table_at_once_takes_the_place_of_the_one_in_the_
     assert_eq!(read_one(&store, "b").await, Some(row("b", 5, "v")));
 }
 
-/// Against the store in memory, which has no log: whatever is asked, at any time, and after any
-/// crash.
+/// Compares the PostgreSQL store with the one in memory, which has no redo log. Their answers must be equal at any
+/// time, and after any crash.
 #[tokio::test]
-async fn the_log_makes_no_difference_to_anybody() {
+async fn the_store_with_a_redo_log_answers_like_the_one_in_memory() {
     use rand::{RngExt, SeedableRng};
     let (database, _) = database().await;
     let (store, disk) = (opened(&database).await, MemoryDisk::new("model"));
