@@ -91,7 +91,7 @@ fn edited(open: &Open, edit: impl FnOnce(&mut List)) -> Open {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum TreeOperation {
     /// The first key, the number of keys, and the length of their data.
     Insert(u16, u16, usize),
     Remove(u16),
@@ -104,16 +104,16 @@ enum Step {
     Crash,
 }
 
-fn any_step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = TreeOperation> {
     prop_oneof![
-        8 => (0..900_u16, 1..40_u16, 0..40_usize).prop_map(|(key, count, len)| Step::Insert(key, count, len)),
-        2 => (0..900_u16, 0..1_500_usize).prop_map(|(key, len)| Step::Insert(key, 1, len)),
-        4 => (0..900_u16).prop_map(Step::Remove),
-        3 => (0..400_usize, 0..90_usize).prop_map(|(start, len)| Step::RemoveRange(start.saturating_sub(50), len)),
-        4 => Just(Step::BeginWrite),
-        4 => Just(Step::EndWrite),
-        2 => Just(Step::Sweep),
-        2 => prop_oneof![Just(Step::FailWrite), Just(Step::Snapshot), Just(Step::Crash)],
+        8 => (0..900_u16, 1..40_u16, 0..40_usize).prop_map(|(key, count, len)| TreeOperation::Insert(key, count, len)),
+        2 => (0..900_u16, 0..1_500_usize).prop_map(|(key, len)| TreeOperation::Insert(key, 1, len)),
+        4 => (0..900_u16).prop_map(TreeOperation::Remove),
+        3 => (0..400_usize, 0..90_usize).prop_map(|(start, len)| TreeOperation::RemoveRange(start.saturating_sub(50), len)),
+        4 => Just(TreeOperation::BeginWrite),
+        4 => Just(TreeOperation::EndWrite),
+        2 => Just(TreeOperation::Sweep),
+        2 => prop_oneof![Just(TreeOperation::FailWrite), Just(TreeOperation::Snapshot), Just(TreeOperation::Crash)],
     ]
 }
 
@@ -142,44 +142,44 @@ proptest! {
         let (mut writes, mut snapshot, mut stored) = (Vec::new(), None, None::<(Bytes, Model)>);
         for (nth, step) in steps.into_iter().enumerate() {
             match step {
-                Step::Insert(first, count, len) => {
+                TreeOperation::Insert(first, count, len) => {
                     for key in (first..first + count).map(key) {
                         let data = vec![nth as u8; len];
                         let old = tree.insert(&key, &data).map(|old| old.data().to_vec());
                         prop_assert_eq!(old, model.insert(key, data));
                     }
                 }
-                Step::Remove(n) => prop_assert_eq!(tree.remove(&key(n)).is_some(), model.remove(&key(n)).is_some()),
-                Step::RemoveRange(start, len) => {
+                TreeOperation::Remove(n) => prop_assert_eq!(tree.remove(&key(n)).is_some(), model.remove(&key(n)).is_some()),
+                TreeOperation::RemoveRange(start, len) => {
                     tree.remove_range(start..start + len);
                     let mut ranks = 0..;
                     model.retain(|_, _| !(start..start + len).contains(&ranks.next().unwrap()));
                 }
-                Step::BeginWrite => {
+                TreeOperation::BeginWrite => {
                     let mut writer = Writer::new(&store.pager, &store.key, &[]);
                     writer.write(&tree, &mut store.sink());
                     writes.push((writer, model.clone()));
                 }
-                Step::EndWrite if writes.is_empty() => {}
-                Step::EndWrite => {
+                TreeOperation::EndWrite if writes.is_empty() => {}
+                TreeOperation::EndWrite => {
                     let (mut writer, model) = writes.remove(nth % writes.len());
                     writer.release_nodes();
                     stored = Some((writer.root().bytes, model));
                 }
-                Step::FailWrite => writes.clear(),
-                Step::Sweep => {
+                TreeOperation::FailWrite => writes.clear(),
+                TreeOperation::Sweep => {
                     let sweep = store.begin_sweep();
                     if let Some((data, _)) = stored.clone() {
                         sweep.keep(&Content::Value { data_type: DataType::List, data, expires_at: None }).unwrap();
                     }
                     store.end_sweep(sweep);
                 }
-                Step::Snapshot => {
+                TreeOperation::Snapshot => {
                     if let Some((tree, model)) = snapshot.replace((tree.clone(), model.clone())) {
                         check(&tree, &model);
                     }
                 }
-                Step::Crash => {
+                TreeOperation::Crash => {
                     let Some((root, saved)) = &stored else { continue };
                     store.pager = Pager::new(Incarnation(2 + nth as u64), cache_bytes, store.disk.clone());
                     tree = parse_root(&store.pager, &store.key, root).unwrap().1.remove(0);

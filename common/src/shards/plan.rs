@@ -39,7 +39,7 @@ pub enum Offer {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum PlacementAction {
     /// Ask these tenures to end, so that their shards can move. Usually there are none.
     Release(Vec<Tenure>),
     /// Ask all tenures to close their logs.
@@ -68,17 +68,19 @@ fn place_of(shard: &Shard, hosts: &[Host]) -> Option<usize> {
 
 /// Decides the leader's next step in spreading the shards evenly over `hosts`. Among equally loaded hosts, a shard's
 /// previous host is preferred, and then earlier ones. `count` is the new number of shards, if a resharding was ordered.
-pub fn plan(config: &RingConfig, hosts: &[Host], count: Option<usize>) -> Step {
+pub fn plan(config: &RingConfig, hosts: &[Host], count: Option<usize>) -> PlacementAction {
     let takers = || (0..hosts.len()).filter(|host| hosts[*host].offer == Offer::Takes);
     if takers().next().is_none() {
-        return Step::Release(Vec::new());
+        return PlacementAction::Release(Vec::new());
     }
     let is_closed = |shard| match stage_of(shard, hosts) {
         Some(stage) => stage == Stage::Closed,
         None => mutants::on(Mutant::ReshardPastFailure),
     };
     if let Some(count) = count.filter(|_| config.shards.iter().all(is_closed)) {
-        return Step::Reshard(takers().cycle().take(count).map(|host| hosts[host].active.clone()).collect());
+        return PlacementAction::Reshard(
+            takers().cycle().take(count).map(|host| hosts[host].active.clone()).collect(),
+        );
     }
 
     let (vacant, held): (Vec<_>, Vec<_>) =
@@ -98,10 +100,10 @@ pub fn plan(config: &RingConfig, hosts: &[Host], count: Option<usize>) -> Step {
             loads[host] += 1;
             (nth, hosts[host].active.clone())
         };
-        return Step::Move(vacant.into_iter().map(place).collect());
+        return PlacementAction::Move(vacant.into_iter().map(place).collect());
     }
     if count.is_some() {
-        return Step::Close;
+        return PlacementAction::Close;
     }
 
     // From the last shard on, so that the leader stays.
@@ -113,5 +115,5 @@ pub fn plan(config: &RingConfig, hosts: &[Host], count: Option<usize>) -> Step {
             shard.tenure()
         })
     });
-    Step::Release(surplus.collect())
+    PlacementAction::Release(surplus.collect())
 }

@@ -1,4 +1,4 @@
-use super::plan::{Host, Offer, Stage, Step, plan};
+use super::plan::{Host, Offer, PlacementAction, Stage, plan};
 use super::*;
 use crate::{Member, WorkerId};
 
@@ -23,11 +23,11 @@ fn settle(mut config: RingConfig, alive: &[u64]) -> Vec<u64> {
     for _ in 0..20 {
         let stage = |tenure| if released.contains(&tenure) { Stage::Released } else { Stage::Serving };
         match plan(&config, &hosts(&config, alive, stage), None) {
-            Step::Release(tenures) if tenures.is_empty() => {
+            PlacementAction::Release(tenures) if tenures.is_empty() => {
                 return config.shards.iter().map(|shard| shard.active.incarnation.0).collect();
             }
-            Step::Release(tenures) => released = tenures,
-            Step::Move(moves) => config = config.moved(moves),
+            PlacementAction::Release(tenures) => released = tenures,
+            PlacementAction::Move(moves) => config = config.moved(moves),
             step => panic!("{step:?} without an order"),
         }
     }
@@ -72,17 +72,17 @@ fn a_frontend_hands_over_only_if_another_one_takes_shards() {
     let config = sharded(&[1, 2]);
     let mut hosts = hosts(&config, &[1, 2], |_| Stage::Serving);
     hosts[0].offer = Offer::Leaves;
-    assert_eq!(plan(&config, &hosts, None), Step::Release(vec![config.shards[0].tenure()]));
+    assert_eq!(plan(&config, &hosts, None), PlacementAction::Release(vec![config.shards[0].tenure()]));
     hosts[1].offer = Offer::Keeps;
-    assert_eq!(plan(&config, &hosts, None), Step::Release(Vec::new()));
+    assert_eq!(plan(&config, &hosts, None), PlacementAction::Release(Vec::new()));
 }
 
 #[test]
 fn the_number_changes_only_when_every_present_tenure_has_closed() {
     let config = sharded(&[1, 2]);
     let closed = hosts(&config, &[1, 2], |_| Stage::Closed);
-    assert_eq!(plan(&config, &closed, Some(3)), Step::Reshard([1, 2, 1].map(frontend).into()));
-    assert_eq!(plan(&config, &closed[..1], Some(3)), Step::Move(vec![(1, frontend(1))]));
-    assert_eq!(plan(&config.moved(vec![(1, frontend(2))]), &closed, Some(3)), Step::Close);
-    assert_eq!(plan(&config, &closed, None), Step::Move(vec![(0, frontend(1)), (1, frontend(2))]));
+    assert_eq!(plan(&config, &closed, Some(3)), PlacementAction::Reshard([1, 2, 1].map(frontend).into()));
+    assert_eq!(plan(&config, &closed[..1], Some(3)), PlacementAction::Move(vec![(1, frontend(1))]));
+    assert_eq!(plan(&config.moved(vec![(1, frontend(2))]), &closed, Some(3)), PlacementAction::Close);
+    assert_eq!(plan(&config, &closed, None), PlacementAction::Move(vec![(0, frontend(1)), (1, frontend(2))]));
 }

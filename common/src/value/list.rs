@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[derive(Debug, Clone)]
-    enum Step {
+    enum ListOperation {
         Insert(Index),
         Push,
         Unshift,
@@ -187,14 +187,14 @@ mod tests {
         RemoveRange(Index, usize),
     }
 
-    fn any_step() -> impl Strategy<Value = Step> {
+    fn any_step() -> impl Strategy<Value = ListOperation> {
         prop_oneof![
-            2 => any::<Index>().prop_map(Step::Insert),
-            2 => Just(Step::Push),
-            2 => Just(Step::Unshift),
-            1 => any::<Index>().prop_map(Step::Replace),
-            2 => any::<Index>().prop_map(Step::Remove),
-            1 => (any::<Index>(), 0_usize..9).prop_map(|(a, n)| Step::RemoveRange(a, n)),
+            2 => any::<Index>().prop_map(ListOperation::Insert),
+            2 => Just(ListOperation::Push),
+            2 => Just(ListOperation::Unshift),
+            1 => any::<Index>().prop_map(ListOperation::Replace),
+            2 => any::<Index>().prop_map(ListOperation::Remove),
+            1 => (any::<Index>(), 0_usize..9).prop_map(|(a, n)| ListOperation::RemoveRange(a, n)),
         ]
     }
 
@@ -219,30 +219,30 @@ mod tests {
                 }
                 let value = Bytes::from(nth.to_string());
                 match step {
-                    Step::Insert(at) => {
+                    ListOperation::Insert(at) => {
                         let at = at.index(model.len() + 1);
                         model.insert(at, value.clone());
                         list.insert(at, value);
                     }
-                    Step::Push => {
+                    ListOperation::Push => {
                         model.push(value.clone());
                         list.insert(list.len(), value);
                     }
-                    Step::Unshift => {
+                    ListOperation::Unshift => {
                         model.insert(0, value.clone());
                         list.insert(0, value);
                     }
                     _ if model.is_empty() => prop_assert_eq!(list.remove(0), None),
-                    Step::Replace(at) => {
+                    ListOperation::Replace(at) => {
                         let at = at.index(model.len());
                         let old = std::mem::replace(&mut model[at], value.clone());
                         prop_assert_eq!(list.replace(at, value), Some(old));
                     }
-                    Step::Remove(at) => {
+                    ListOperation::Remove(at) => {
                         let at = at.index(model.len());
                         prop_assert_eq!(list.remove(at), Some(model.remove(at)));
                     }
-                    Step::RemoveRange(start, count) => {
+                    ListOperation::RemoveRange(start, count) => {
                         let start = start.index(model.len());
                         let range = start..model.len().min(start + count);
                         model.drain(range.clone());

@@ -335,17 +335,17 @@ mod tests {
     }
 
     #[derive(Debug, Clone)]
-    enum Step {
+    enum SortedSetOperation {
         Insert(u16, i8),
         Remove(u16),
         RemoveRange(usize, usize),
     }
 
-    fn any_step() -> impl Strategy<Value = Step> {
+    fn any_step() -> impl Strategy<Value = SortedSetOperation> {
         prop_oneof![
-            12 => (0_u16..300, -9_i8..9).prop_map(|(name, score)| Step::Insert(name, score)),
-            4 => (0_u16..300).prop_map(Step::Remove),
-            1 => (0_usize..300, 0_usize..20).prop_map(|(from, len)| Step::RemoveRange(from, from + len)),
+            12 => (0_u16..300, -9_i8..9).prop_map(|(name, score)| SortedSetOperation::Insert(name, score)),
+            4 => (0_u16..300).prop_map(SortedSetOperation::Remove),
+            1 => (0_usize..300, 0_usize..20).prop_map(|(from, len)| SortedSetOperation::RemoveRange(from, from + len)),
         ]
     }
 
@@ -374,15 +374,15 @@ mod tests {
                     before = set.clone();
                 }
                 match step {
-                    Step::Insert(name, n) => {
+                    SortedSetOperation::Insert(name, n) => {
                         let name = Bytes::from(name.to_string());
                         prop_assert_eq!(set.insert(name.clone(), score(n)), model.insert(name, score(n)));
                     }
-                    Step::Remove(name) => {
+                    SortedSetOperation::Remove(name) => {
                         let name = Bytes::from(name.to_string());
                         prop_assert_eq!(set.remove(&name), model.remove(&name));
                     }
-                    Step::RemoveRange(from, to) => {
+                    SortedSetOperation::RemoveRange(from, to) => {
                         let ranked = sorted(&model);
                         let gone = &ranked[from.min(ranked.len())..to.min(ranked.len())];
                         let removed: Vec<_> = set.range(from..to).collect();

@@ -38,10 +38,10 @@ const SCRIPTS: &[(&str, &str)] = &[
 
 struct Section<'a> {
     title: &'a str,
-    steps: Vec<Step<'a>>,
+    steps: Vec<ScriptLine<'a>>,
 }
 
-struct Step<'a> {
+struct ScriptLine<'a> {
     line: &'a str,
     args: Vec<Bytes>,
     expected: &'a str,
@@ -61,7 +61,7 @@ fn parse(script: &str) -> Vec<Section<'_>> {
             Some(command) => (true, command),
             None => (false, command),
         };
-        let step = Step { line, args: words(command), expected, eventually };
+        let step = ScriptLine { line, args: words(command), expected, eventually };
         sections.last_mut().expect("a script begins with a section").steps.push(step);
     }
     sections
@@ -151,7 +151,7 @@ async fn run_in_one_piece(address: SocketAddr, section: &Section<'_>, wrong: &mu
     }
 }
 
-fn check(step: &Step<'_>, reply: &Reply, wrong: &mut String) {
+fn check(step: &ScriptLine<'_>, reply: &Reply, wrong: &mut String) {
     let reply = reply.to_string();
     if !matches(step.expected, &reply) {
         let _ = writeln!(wrong, "    {}\n        came: {reply}", step.line);

@@ -7,7 +7,7 @@
 
 use tercet_common::{Content, Key, Row, UnixMillis};
 use tercet_hub::Announcement;
-use tercet_hub::changes::{Change, Recorded, Step};
+use tercet_hub::changes::{Change, ChangeStep, Recorded};
 
 use crate::snapshot::{Inclusion, Ticket};
 use crate::{CommitError, Coordinator};
@@ -63,7 +63,7 @@ impl CommitHook {
     /// swaps and flushes, and `now` is the time by which it has decided.
     pub(crate) fn executed<'a>(
         &mut self,
-        database_steps: &[Step],
+        database_steps: &[ChangeStep],
         effects: impl Iterator<Item = Effect<'a>> + Clone,
         are_keys_read: bool,
         now: UnixMillis,

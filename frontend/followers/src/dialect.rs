@@ -5,7 +5,7 @@ use tercet_common::value::Damaged;
 use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::transactions::names;
 use tercet_effects::{Abilities, Omission, push_command, push_edit, push_expiry, push_whole};
-use tercet_hub::changes::Step;
+use tercet_hub::changes::ChangeStep;
 use tercet_runner::rows::entry_of;
 
 use crate::backlog::Moment;
@@ -38,7 +38,7 @@ pub(crate) fn command(words: &[&[u8]]) -> Bytes {
 }
 
 impl Dialect {
-    pub(crate) fn encode(self, transactions: &[Vec<Step>]) -> Result<Encoded, Damaged> {
+    pub(crate) fn encode(self, transactions: &[Vec<ChangeStep>]) -> Result<Encoded, Damaged> {
         let (mut encoded, mut transactions) = (Encoded::default(), transactions.iter().peekable());
         while transactions.peek().is_some() {
             let mut chunk = Chunk { out: Vec::new(), selected: None, omissions: &mut encoded.omissions };
@@ -86,21 +86,23 @@ impl Chunk<'_> {
     }
 
     /// Even one step may take several commands.
-    fn push_transaction(&mut self, steps: &[Step], abilities: Abilities) -> Result<(), Damaged> {
+    fn push_transaction(&mut self, steps: &[ChangeStep], abilities: Abilities) -> Result<(), Damaged> {
         self.push(&[b"MULTI"]);
         for step in steps {
             match step {
-                Step::Flush(Databases { first, last }) if first == last => {
+                ChangeStep::Flush(Databases { first, last }) if first == last => {
                     self.select(*first);
                     self.push(&[b"FLUSHDB", b"ASYNC"]);
                 }
-                Step::Flush(_) => self.push(&[b"FLUSHALL", b"ASYNC"]),
-                Step::Swap(one, other) => {
+                ChangeStep::Flush(_) => self.push(&[b"FLUSHALL", b"ASYNC"]),
+                ChangeStep::Swap(one, other) => {
                     self.push(&[b"SWAPDB", one.to_string().as_bytes(), other.to_string().as_bytes()])
                 }
-                Step::Put { key, content } if key.database().is_hidden() => self.push_hidden(key, content),
-                Step::Edit { key, .. } if key.database().is_hidden() => {}
-                Step::Put { key, content } => {
+                ChangeStep::Put { key, content } if key.database().is_hidden() => {
+                    self.push_hidden(key, content)
+                }
+                ChangeStep::Edit { key, .. } if key.database().is_hidden() => {}
+                ChangeStep::Put { key, content } => {
                     self.select(key.database());
                     match entry_of(content)? {
                         Some(entry) => {
@@ -109,11 +111,11 @@ impl Chunk<'_> {
                         None => self.push(&[b"UNLINK", key.as_bytes()]),
                     }
                 }
-                Step::Edit { key, after, edits, .. } if edits.is_empty() => {
+                ChangeStep::Edit { key, after, edits, .. } if edits.is_empty() => {
                     self.select(key.database());
                     push_expiry(&mut self.out, key.as_bytes(), after.expires_at());
                 }
-                Step::Edit { key, before, after, edits } => {
+                ChangeStep::Edit { key, before, after, edits } => {
                     self.select(key.database());
                     let (before, after) = entry_of(before)?.zip(entry_of(after)?).ok_or(Damaged)?;
                     self.push_effect(key, |out| {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Key};
-use tercet_hub::changes::{Cut, Event, Outcome, Step};
+use tercet_hub::changes::{ChangeStep, Cut, Event, Outcome};
 
 #[derive(Default)]
 pub(crate) struct Sequencer {
@@ -15,11 +15,11 @@ pub(crate) struct Sequencer {
     /// cluster.
     unknown: BTreeSet<Key>,
     /// The steps that are held back since some key's value became unknown. It is empty while no key's is.
-    held: Vec<Step>,
+    held: Vec<ChangeStep>,
 }
 
 pub(crate) enum Ready {
-    Transaction(Vec<Step>),
+    Transaction(Vec<ChangeStep>),
     Cut(Cut),
 }
 
@@ -45,7 +45,8 @@ impl Sequencer {
             }
             // Finding a key absent supersedes no in-doubt write, so an unknown key stays unknown.
             (Event::Absent(keys), Outcome::Durable) => {
-                self.held.extend(keys.into_iter().map(|key| Step::Put { key, content: Content::Tombstone }));
+                self.held
+                    .extend(keys.into_iter().map(|key| ChangeStep::Put { key, content: Content::Tombstone }));
             }
             (Event::Write(_) | Event::Absent(_) | Event::Expired(_), _) => {}
         }
@@ -53,13 +54,13 @@ impl Sequencer {
         Ok((is_whole && !self.held.is_empty()).then(|| Ready::Transaction(std::mem::take(&mut self.held))))
     }
 
-    fn add(&mut self, step: Step) -> Result<(), &'static str> {
+    fn add(&mut self, step: ChangeStep) -> Result<(), &'static str> {
         match step {
-            Step::Swap(..) if !self.unknown.is_empty() => {
+            ChangeStep::Swap(..) if !self.unknown.is_empty() => {
                 return Err("databases were swapped after an uncertain write");
             }
-            Step::Edit { key, after, .. } if self.unknown.contains(&key) => self.put(key, after),
-            Step::Put { key, content } => self.put(key, content),
+            ChangeStep::Edit { key, after, .. } if self.unknown.contains(&key) => self.put(key, after),
+            ChangeStep::Put { key, content } => self.put(key, content),
             step => self.held.push(step),
         }
         Ok(())
@@ -71,7 +72,7 @@ impl Sequencer {
             self.unknown.insert(key);
         } else {
             self.unknown.remove(&key);
-            self.held.push(Step::Put { key, content });
+            self.held.push(ChangeStep::Put { key, content });
         }
     }
 }
@@ -88,11 +89,11 @@ mod tests {
         Key::new(Database::ZERO, name).unwrap()
     }
 
-    fn put(name: &'static str, value: &'static str) -> Step {
-        Step::Put { key: key(name), content: Content::string(value, None) }
+    fn put(name: &'static str, value: &'static str) -> ChangeStep {
+        ChangeStep::Put { key: key(name), content: Content::string(value, None) }
     }
 
-    fn write(sequencer: &mut Sequencer, step: Step, outcome: Outcome) -> Option<Vec<Step>> {
+    fn write(sequencer: &mut Sequencer, step: ChangeStep, outcome: Outcome) -> Option<Vec<ChangeStep>> {
         match sequencer.take(Event::Write(vec![step]), outcome).unwrap()? {
             Ready::Transaction(steps) => Some(steps),
             Ready::Cut(_) => None,
@@ -108,7 +109,8 @@ mod tests {
         assert_eq!(write(sequencer, put("copy of a", "2"), Outcome::Durable), None);
         assert!(sequencer.take(Event::Cut(Arc::new(|| ())), Outcome::Durable).unwrap().is_none());
         let value = Content::string("2", None);
-        let renewal = Step::Edit { key: key("a"), before: value.clone(), after: value, edits: Vec::new() };
+        let renewal =
+            ChangeStep::Edit { key: key("a"), before: value.clone(), after: value, edits: Vec::new() };
         assert_eq!(
             write(sequencer, renewal, Outcome::Durable),
             Some(vec![put("copy of a", "2"), put("a", "2")])
@@ -129,10 +131,12 @@ mod tests {
     fn the_stream_ends_if_the_unknown_keys_have_no_names() {
         let mut sequencer = Sequencer::default();
         assert!(
-            sequencer.take(Event::Write(vec![Step::Flush(Databases::CLIENTS)]), Outcome::Uncertain).is_err()
+            sequencer
+                .take(Event::Write(vec![ChangeStep::Flush(Databases::CLIENTS)]), Outcome::Uncertain)
+                .is_err()
         );
         assert!(sequencer.take(Event::Doubt(key("a")), Outcome::Uncertain).is_ok());
-        let swap = Step::Swap(Database::ZERO, Databases::OTHERS.first);
+        let swap = ChangeStep::Swap(Database::ZERO, Databases::OTHERS.first);
         assert!(sequencer.take(Event::Write(vec![swap]), Outcome::Durable).is_err());
     }
 }

@@ -10,7 +10,7 @@ use tercet_common::{Content, UnixMillis};
 use tercet_config::Config;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_core::transactions::names;
-use tercet_hub::changes::{Event, Step};
+use tercet_hub::changes::{ChangeStep, Event};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -135,7 +135,7 @@ impl Snapshot {
             (names::indexes(), &self.indexes),
             (names::field_expiry(), &self.field_expiry),
         ] {
-            wire::push_step(&mut last, &Step::Put { key, content: content.clone() });
+            wire::push_step(&mut last, &ChangeStep::Put { key, content: content.clone() });
         }
         wire::push_moment(&mut last, Moment { time: self.time, is_demoted: false });
         out.send(command(&[b"FINISH", &last])).await

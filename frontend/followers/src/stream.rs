@@ -14,7 +14,7 @@ use tercet_coordinator::status::describe_key;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError, with_pages};
 use tercet_core::transactions::names;
-use tercet_hub::changes::{Event, Excerpt, Filter, Reader, Step};
+use tercet_hub::changes::{ChangeStep, Event, Excerpt, Filter, Reader};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -193,8 +193,8 @@ impl Stream {
         self.send(transactions.into()).await
     }
 
-    async fn send(&self, transactions: Arc<[Vec<Step>]>) -> Result<(), &'static str> {
-        let bytes = transactions.iter().flatten().map(Step::bytes).sum::<usize>();
+    async fn send(&self, transactions: Arc<[Vec<ChangeStep>]>) -> Result<(), &'static str> {
+        let bytes = transactions.iter().flatten().map(ChangeStep::bytes).sum::<usize>();
         if bytes > self.backlog_bytes {
             return Err("more than `follower-backlog-bytes` was written at once");
         }
@@ -300,7 +300,7 @@ impl Stream {
 /// Encodes on this thread if that is quick, and otherwise on one that may wait for pages.
 async fn encode(
     dialect: Dialect,
-    transactions: &Arc<[Vec<Step>]>,
+    transactions: &Arc<[Vec<ChangeStep>]>,
     is_short: bool,
 ) -> Result<Encoded, &'static str> {
     if is_short && let Ok(encoded) = pages::inline(|| dialect.encode(transactions)) {

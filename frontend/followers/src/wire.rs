@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use tercet_commands::Entry;
 use tercet_common::{Content, DataType, Database, Databases, Key, UnixMillis};
-use tercet_hub::changes::{Step, is_followed};
+use tercet_hub::changes::{ChangeStep, is_followed};
 use tercet_proto::frontends::follower_step::Action;
 use tercet_proto::frontends::{FollowerMoment, FollowerStep};
 
@@ -72,22 +72,22 @@ pub(crate) fn push_part(
 }
 
 /// It reads all pages of a whole value.
-pub(crate) fn push_step(out: &mut Vec<u8>, step: &Step) {
+pub(crate) fn push_step(out: &mut Vec<u8>, step: &ChangeStep) {
     match step {
-        Step::Put { key, content } => match content.clone().packed() {
+        ChangeStep::Put { key, content } => match content.clone().packed() {
             Content::Value { data_type, data, expires_at } => {
                 push_key(out, key, KeyStep::Put { data_type, data, expires_at })
             }
             Content::Tombstone => push_key(out, key, KeyStep::Delete),
             Content::Large { .. } | Content::Open { .. } => unreachable!("the sequencer waits for the bytes"),
         },
-        Step::Edit { key, after, edits, .. } => {
+        ChangeStep::Edit { key, after, edits, .. } => {
             push_key(out, key, KeyStep::Edit { edits: edits.clone().into(), expires_at: after.expires_at() });
         }
-        Step::Flush(Databases { first, last }) => {
+        ChangeStep::Flush(Databases { first, last }) => {
             push(out, *first, Action::FlushAll(first != last), FollowerStep::default())
         }
-        Step::Swap(one, other) => {
+        ChangeStep::Swap(one, other) => {
             push(out, *one, Action::SwapWith(other.get().into()), FollowerStep::default())
         }
     }

@@ -163,7 +163,7 @@ struct Plan {
 }
 
 /// The result of copying one range of key hashes.
-enum Step {
+enum StretchResult {
     Done,
     /// A newer flush has appeared, so the copy must restart.
     Flushed,
@@ -186,8 +186,8 @@ impl<P: Peers> Run<'_, P> {
                 }
             };
             match self.stretch(&stretch).await {
-                Ok(Step::Done) => {}
-                Ok(Step::Flushed) => return Ok(false),
+                Ok(StretchResult::Done) => {}
+                Ok(StretchResult::Flushed) => return Ok(false),
                 Err(error) => {
                     self.replace_source(error)?;
                     continue;
@@ -297,26 +297,26 @@ impl<P: Peers> Run<'_, P> {
         merged.vector.follow(&mut merged.highest, state.highest, &state.vector);
     }
 
-    async fn stretch(&mut self, stretch: &Stretch) -> Result<Step, HealError> {
+    async fn stretch(&mut self, stretch: &Stretch) -> Result<StretchResult, HealError> {
         let begun_under = self.merged.flush;
         let joining = self.joining;
         for part in stretch.parts.iter().filter(|part| part.worker != joining) {
             self.learn(&part.state);
         }
         if self.merged.flush > begun_under {
-            return Ok(Step::Flushed);
+            return Ok(StretchResult::Flushed);
         }
         let plan = self.plan(stretch)?;
         for evict in plan.evict.chunks(SYNC_ENTRIES_MAX) {
             self.install(Vec::new(), evict.to_vec(), None).await?;
             self.done.evicted += evict.len() as u64;
         }
-        let Some(rest) = self.send(&plan).await? else { return Ok(Step::Flushed) };
+        let Some(rest) = self.send(&plan).await? else { return Ok(StretchResult::Flushed) };
         if !rest.is_empty() || stretch.next.is_some() {
             self.install(rest, Vec::new(), stretch.next).await?;
         }
         self.done.kept += plan.kept;
-        Ok(Step::Done)
+        Ok(StretchResult::Done)
     }
 
     /// Determines which sources' copies of a key may be used, given their damage and holes. Fails

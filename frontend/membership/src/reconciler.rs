@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tercet_common::ring_config::Active;
-use tercet_common::shards::plan::{Host, Offer, Stage, Step, plan, stage_of};
+use tercet_common::shards::plan::{Host, Offer, PlacementAction, Stage, plan, stage_of};
 use tercet_common::shards::{Shard, Tenure};
 use tercet_common::{Database, Epoch, Incarnation, Partitions, RingConfig};
 
@@ -280,25 +280,29 @@ impl Reconciler {
             || ring.shards.iter().any(|shard| self.endings.get(&shard.tenure()) == Some(&Ending::Close));
         let step = plan(ring, &hosts, self.ordered_count().filter(|_| is_closing));
         self.endings = match &step {
-            Step::Release(tenures) => tenures.iter().map(|tenure| (*tenure, Ending::Release)).collect(),
-            Step::Close => ring.shards.iter().map(|shard| (shard.tenure(), Ending::Close)).collect(),
-            Step::Move(_) | Step::Reshard(_) => BTreeMap::new(),
+            PlacementAction::Release(tenures) => {
+                tenures.iter().map(|tenure| (*tenure, Ending::Release)).collect()
+            }
+            PlacementAction::Close => {
+                ring.shards.iter().map(|shard| (shard.tenure(), Ending::Close)).collect()
+            }
+            PlacementAction::Move(_) | PlacementAction::Reshard(_) => BTreeMap::new(),
         };
         match step {
-            Step::Reshard(actives) => {
+            PlacementAction::Reshard(actives) => {
                 let setting = it.setting.or(ring.resharding.map(|last| last.setting)).unwrap_or(0);
                 actions.push(Action::Propose(
                     ring.resharded(actives, it.held[0].database, setting).into(),
                     "resharding",
                 ));
             }
-            Step::Move(moves) if ring.is_sharded() => {
+            PlacementAction::Move(moves) if ring.is_sharded() => {
                 actions.push(Action::Propose(ring.moved(moves).into(), "moving shards"))
             }
             // With one shard, the successor makes the claim itself, once it has received this frontend's hand-over
             // state.
             step if !ring.is_sharded() && stages().all(|stage| stage >= Some(Stage::Released)) => {
-                let successor = if let Step::Move(moves) = &step { &moves[0].1 } else { &it.me };
+                let successor = if let PlacementAction::Move(moves) = &step { &moves[0].1 } else { &it.me };
                 actions.extend([
                     Action::Drop(Tenure::ONLY),
                     Action::Renew { successor: Some(successor.incarnation) },

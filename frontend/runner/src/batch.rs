@@ -16,7 +16,7 @@ use super::watch::Watched;
 use super::{Failure, Pending, Sequence, atomic};
 
 /// One command that MULTI has queued, in the form in which EXEC runs it.
-pub enum Step {
+pub enum QueuedCommand {
     Call(Call),
     /// A program, such as a script, that has yet to be prepared. The future is awaited just before the
     /// transaction begins.
@@ -49,17 +49,17 @@ enum Work {
 impl Work {
     /// Prepares a queued command for the transaction. A command that is not part of the transaction runs to
     /// its end here, and leaves only its reply.
-    async fn of(coordinator: &Coordinator, step: Step) -> Self {
+    async fn of(coordinator: &Coordinator, step: QueuedCommand) -> Self {
         match step {
-            Step::Call(call) => Self::Call(call),
-            Step::Program(program) => match program.await {
+            QueuedCommand::Call(call) => Self::Call(call),
+            QueuedCommand::Program(program) => match program.await {
                 Ok(program) => Self::Program(program),
                 // The others must not commit without a script that merely could not be read.
                 Err(failure @ Failure::Op(_)) => Self::Program(failing(failure)),
                 Err(refusal) => Self::Done(Reply::Error(refusal.line())),
             },
-            Step::Started(started) => Self::Done(finish(started).await),
-            Step::Outside(_, start) => Self::Done(finish(start(coordinator)).await),
+            QueuedCommand::Started(started) => Self::Done(finish(started).await),
+            QueuedCommand::Outside(_, start) => Self::Done(finish(start(coordinator)).await),
         }
     }
 }
@@ -69,12 +69,15 @@ pub fn start(
     sequence: &mut Sequence,
     coordinator: &Coordinator,
     watched: Vec<Watched>,
-    steps: Vec<Step>,
+    steps: Vec<QueuedCommand>,
 ) -> Pending {
-    if !steps.iter().all(|step| matches!(step, Step::Call(_) | Step::Program(_) | Step::Started(Err(_)))) {
+    if !steps.iter().all(|step| {
+        matches!(step, QueuedCommand::Call(_) | QueuedCommand::Program(_) | QueuedCommand::Started(Err(_)))
+    }) {
         return atomic::start(run(coordinator.clone(), watched, steps));
     }
-    let calls = steps.iter().filter_map(|step| if let Step::Call(call) = step { Some(call) } else { None });
+    let calls =
+        steps.iter().filter_map(|step| if let QueuedCommand::Call(call) = step { Some(call) } else { None });
     let (keys, handle) = (sequence.must_wait().then(|| Keys::of(calls)), coordinator.clone());
     let executor = sequence.executor(coordinator);
     sequence.follow(coordinator, keys, async move {
@@ -86,7 +89,11 @@ pub fn start(
     })
 }
 
-async fn run(coordinator: Coordinator, watched: Vec<Watched>, steps: Vec<Step>) -> Result<Reply, Failure> {
+async fn run(
+    coordinator: Coordinator,
+    watched: Vec<Watched>,
+    steps: Vec<QueuedCommand>,
+) -> Result<Reply, Failure> {
     let mut replies = vec![Reply::Null; steps.len()];
     let mut steps = steps.into_iter().enumerate();
     let mut watched = Some(watched);
@@ -94,8 +101,8 @@ async fn run(coordinator: Coordinator, watched: Vec<Watched>, steps: Vec<Step>) 
         let (mut work, mut after) = (Vec::new(), Vec::new());
         for (place, step) in steps.by_ref() {
             match step {
-                Step::Outside(When::After, start) => after.push((place, start)),
-                Step::Outside(When::Between, start) => {
+                QueuedCommand::Outside(When::After, start) => after.push((place, start)),
+                QueuedCommand::Outside(When::Between, start) => {
                     after.push((place, start));
                     break;
                 }

@@ -36,7 +36,7 @@ mod words;
 pub use self::budget::QUERY_BYTES_MAX;
 pub use self::definition::{Addition, Definition};
 pub use self::document::Document;
-pub use self::index::{Index, Status, Step};
+pub use self::index::{Index, Status, VectorFieldUpdate};
 pub use self::pipeline::{Answer, Cursor, Found, Timed};
 pub use self::request::{Query, Request};
 

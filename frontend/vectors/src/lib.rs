@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 
 pub use self::element::Element;
 use self::graph::Graph;
-pub use self::graph::{Hnsw, MAX_EF_CONSTRUCTION, MAX_M, Step};
+pub use self::graph::{GraphUpdate, Hnsw, MAX_EF_CONSTRUCTION, MAX_M};
 pub use self::paged::PagedMap;
 pub use self::search::{Neighbor, Query, Stopped};
 pub use self::space::{MAX_DIMENSIONS, Metric, Space, Vector, WrongLength};
@@ -113,14 +113,14 @@ impl Vectors {
 
     /// Computes the next change to the graph, which costs about as much as a search with
     /// [`Hnsw::ef_construction`] candidates. `None` if there is no backlog.
-    pub fn plan(&self) -> Option<Step> {
+    pub fn plan(&self) -> Option<GraphUpdate> {
         self.graph.as_ref()?.plan(&self.documents)
     }
 
     /// Makes a change that was planned on this index or on an unchanged snapshot of it. Computes no distances.
     ///
     /// The step is dropped if its vector was replaced since, or if another step was applied.
-    pub fn apply(&mut self, step: Step) {
+    pub fn apply(&mut self, step: GraphUpdate) {
         if let Some(graph) = &mut self.graph {
             Arc::make_mut(graph).apply(step, &self.documents);
         }

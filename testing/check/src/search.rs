@@ -92,7 +92,7 @@ impl Done {
 }
 
 /// How a configuration was reached, for reconstructing the order.
-struct Step {
+struct SearchNode {
     from: Option<usize>,
     operation: usize,
     depth: usize,
@@ -131,7 +131,7 @@ impl<'a, M: Model> Search<'a, M> {
 
     fn run(&self, budget: usize) -> Verdict {
         let start = Done { prefix: 0, ahead: Vec::new(), open: Vec::new() };
-        let mut steps: Vec<Step> = Vec::new();
+        let mut steps: Vec<SearchNode> = Vec::new();
         let (mut seen, mut visited) = (HashMap::<_, Vec<Vec<usize>>>::new(), 0);
         let mut deepest: (Option<usize>, Done) = (None, start.clone());
         // By promise, and then the latest first.
@@ -162,7 +162,7 @@ impl<'a, M: Model> Search<'a, M> {
                     if matches!(pick, Pick::Open(_)) && next == state {
                         continue;
                     }
-                    steps.push(Step { from: reached, operation, depth: here + 1 });
+                    steps.push(SearchNode { from: reached, operation, depth: here + 1 });
                     let done = self.with(&done, &pick);
                     frontier.insert((done.promise(), steps.len()), (done, next, Some(steps.len() - 1)));
                 }
@@ -232,7 +232,7 @@ fn insert(sorted: &mut Vec<usize>, item: usize) {
     sorted.insert(place, item);
 }
 
-fn order(steps: &[Step], mut reached: Option<usize>) -> Vec<usize> {
+fn order(steps: &[SearchNode], mut reached: Option<usize>) -> Vec<usize> {
     let mut order = Vec::new();
     while let Some(step) = reached {
         order.push(steps[step].operation);

@@ -23,7 +23,7 @@ use tercet_membership::{Seen, WorkerView};
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
 use crate::driver::{ChangeRequest, CopyName, Deciding};
-use crate::ring::{Configuration, Step, after, without};
+use crate::ring::{Configuration, RingTransition, after, without};
 use crate::ring_manager::slot_of;
 use crate::tasks::Job;
 use crate::worker::Worker;
@@ -222,10 +222,10 @@ impl World {
                 let hopeless = driver.failed > COPIES_MAX && !self.calm
                     || joining_replicas(group).any(|slot| gone(&slot));
                 if joining_replicas(group).all(done) {
-                    Some(Step::Complete)
+                    Some(RingTransition::Complete)
                 } else {
                     let whim = !self.calm && self.random.percent(WHIMS);
-                    (hopeless || whim).then_some(Step::Abort)
+                    (hopeless || whim).then_some(RingTransition::Abort)
                 }
             } else {
                 let lost = group.replicas.iter().position(gone);
@@ -249,7 +249,7 @@ impl World {
     }
 
     /// Picks a running worker to replace the lost replica, or any replica if none is lost.
-    fn replacement(&mut self, replicas: Vec<WorkerIx>, lost: Option<usize>) -> Option<Step> {
+    fn replacement(&mut self, replicas: Vec<WorkerIx>, lost: Option<usize>) -> Option<RingTransition> {
         let able = |slot: &usize| {
             let worker = &self.workers[*slot];
             worker.is_running() && worker.set_back.is_none() && !replicas.contains(&(*slot as WorkerIx))
@@ -260,7 +260,7 @@ impl World {
         }
         let joining = self.workers[*self.random.pick(&able)].voter.clone();
         let out = self.random.index(replicas.len());
-        Some(Step::Begin { out: lost.unwrap_or(out), joining })
+        Some(RingTransition::Begin { out: lost.unwrap_or(out), joining })
     }
 
     /// Forgets the copies of other epochs.

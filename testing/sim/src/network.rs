@@ -7,7 +7,7 @@ use tercet_worker::replica::Arrival;
 use crate::agenda::Time;
 use crate::tasks::is_ask;
 use crate::trace::{show_reply, show_request};
-use crate::worker::{Pace, Step};
+use crate::worker::{Pace, WorkerEvent};
 use crate::world::{Event, World};
 
 /// One connection of one frontend's life to one worker.
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    pub(crate) fn worker_step(&mut self, nth: usize, life: u64, step: Step) {
+    pub(crate) fn worker_step(&mut self, nth: usize, life: u64, step: WorkerEvent) {
         let (now, pace) = (self.now, self.pace());
         let worker = &mut self.workers[nth];
         if worker.life != life {
@@ -132,10 +132,10 @@ impl World {
             return self.agenda.plan(worker.disk_paused_until, Event::Worker { worker: nth, life, step });
         }
         worker.step(now, step, pace, &mut self.random);
-        let opens = step == Step::Reopen && worker.is_open();
+        let opens = step == WorkerEvent::Reopen && worker.is_open();
         self.trace.say(now, || format!("  w{} {step:?}", nth + 1));
         self.pump(nth);
-        if matches!(step, Step::CommitEnds(_)) {
+        if matches!(step, WorkerEvent::CommitEnds(_)) {
             self.check_bodies(nth);
         }
         if opens {

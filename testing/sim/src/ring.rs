@@ -120,7 +120,7 @@ pub(crate) fn first(
 
 /// The planned step for a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Step {
+pub(crate) enum RingTransition {
     /// One replica (an index among the replicas) hands over to this worker.
     Begin { out: usize, joining: Voter },
     /// The next replicas take over.
@@ -130,18 +130,20 @@ pub(crate) enum Step {
 }
 
 /// The next configuration, with `step` applied to a partition.
-pub(crate) fn after(ring: &RingConfig, partition: usize, step: &Step) -> RingConfig {
+pub(crate) fn after(ring: &RingConfig, partition: usize, step: &RingTransition) -> RingConfig {
     let mut next = RingConfig { epoch: Epoch(ring.epoch.0 + 1), ..ring.clone() };
     let wanted = next.partitions[partition].next.take();
     match step {
-        Step::Begin { out, joining } => {
+        RingTransition::Begin { out, joining } => {
             let index = ring.index_of_identity(&joining.id, &joining.uuid).map(|index| index as u16);
             let index = index.unwrap_or_else(|| place(&mut next, joining));
             let row = &mut next.partitions[partition];
             row.next.insert(row.replicas.clone())[*out] = index;
         }
-        Step::Complete => wanted.into_iter().for_each(|wanted| next.partitions[partition].replicas = wanted),
-        Step::Abort => {}
+        RingTransition::Complete => {
+            wanted.into_iter().for_each(|wanted| next.partitions[partition].replicas = wanted)
+        }
+        RingTransition::Abort => {}
     }
     next.partitions[partition].epoch = next.epoch;
     next
@@ -201,7 +203,7 @@ mod tests {
         let voters: Vec<Voter> = [1, 3, 4].map(voter).to_vec();
         let first = first(&voters, 2, 1, false, &mut Random::new(7));
         assert!(is_sound(&first));
-        let begin = Step::Begin { out: 1, joining: voter(2) };
+        let begin = RingTransition::Begin { out: 1, joining: voter(2) };
         let joint = after(&first, 1, &begin);
         assert!(is_sound(&joint));
         let rows = |ring: &RingConfig| ring.partitions.iter().filter(|row| row.is_joint()).count();
@@ -212,10 +214,10 @@ mod tests {
         let seen = Configuration::of(Arc::new(joint.clone()), &voters, 2);
         assert!(seen.groups[1].next.as_ref().is_some_and(|next| next.contains(&3)), "slot 3 is w2");
         let left = seen.groups[1].replicas[1];
-        let done = after(&joint, 1, &Step::Complete);
+        let done = after(&joint, 1, &RingTransition::Complete);
         let seen = Configuration::of(Arc::new(done.clone()), &voters, 2);
         assert!(!seen.groups[1].contains(left) && seen.groups[1].contains(3) && !seen.is_joint());
-        let mut given_up = after(&joint, 1, &Step::Abort);
+        let mut given_up = after(&joint, 1, &RingTransition::Abort);
         without(&mut given_up, |member| member.id == voter(2).id);
         assert!(is_sound(&given_up));
         let old = Configuration::of(Arc::new(first), &voters, 2);

@@ -51,7 +51,7 @@ const LIMITS: Limits = Limits {
 
 /// A step that a worker schedules for itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Step {
+pub(crate) enum WorkerEvent {
     CommitEnds(u64),
     CommitTold(u64),
     Look(u64),
@@ -73,7 +73,7 @@ pub(crate) enum Step {
     Probe,
 }
 
-impl Step {
+impl WorkerEvent {
     /// Whether the step runs in the database, and so happens even while the worker is paused.
     pub(crate) fn is_of_database(self) -> bool {
         matches!(
@@ -165,7 +165,7 @@ pub(crate) struct Worker {
     pub database_down_until: Time,
     pub disk_full: bool,
     /// Steps to put on the agenda: after how long, and what.
-    pub planned: Vec<(Time, Step)>,
+    pub planned: Vec<(Time, WorkerEvent)>,
     /// Answers of the register that are to be sent.
     pub decided: Vec<(Envelope, RegisterState)>,
 }
@@ -251,7 +251,7 @@ impl Worker {
             reopening: true,
             probing: false,
         });
-        self.planned.push((0, Step::Reopen));
+        self.planned.push((0, WorkerEvent::Reopen));
     }
 
     /// Kills the process. Its commits in flight may still land.
@@ -270,14 +270,15 @@ impl Worker {
     pub(crate) fn lose_database(&mut self) {
         self.disk.lose();
         let Some(process) = &self.process else { return };
-        self.planned.push((MILLISECOND, Step::NoticeLoss));
-        self.planned.extend(process.commits.keys().map(|seq| (MILLISECOND / 2, Step::CommitTold(*seq))));
+        self.planned.push((MILLISECOND, WorkerEvent::NoticeLoss));
+        self.planned
+            .extend(process.commits.keys().map(|seq| (MILLISECOND / 2, WorkerEvent::CommitTold(*seq))));
     }
 
-    pub(crate) fn step(&mut self, now: Time, step: Step, pace: Pace, random: &mut Random) {
+    pub(crate) fn step(&mut self, now: Time, step: WorkerEvent, pace: Pace, random: &mut Random) {
         let Some(process) = &mut self.process else { return };
         match step {
-            Step::CommitEnds(seq) => {
+            WorkerEvent::CommitEnds(seq) => {
                 let fails = !self.disk_full && random.permille(pace.failing);
                 let fault = fails.then(|| match random.below(5) {
                     0 => Fault::Abort(StoreError::Failed("serialization".to_owned())),
@@ -291,12 +292,13 @@ impl Worker {
                 self.disk.release(seq);
                 if lost {
                     // The concurrent commits have lost their connections too.
-                    self.planned.extend(process.commits.keys().map(|seq| (told, Step::CommitTold(*seq))));
+                    self.planned
+                        .extend(process.commits.keys().map(|seq| (told, WorkerEvent::CommitTold(*seq))));
                 } else {
-                    self.planned.push((told, Step::CommitTold(seq)));
+                    self.planned.push((told, WorkerEvent::CommitTold(seq)));
                 }
             }
-            Step::CommitTold(seq) => {
+            WorkerEvent::CommitTold(seq) => {
                 if let Some((id, mut commit)) = process.commits.remove(&seq) {
                     match (&mut commit).now_or_never() {
                         Some(outcome) => process.ended(id, outcome),
@@ -304,31 +306,31 @@ impl Worker {
                     }
                 }
             }
-            Step::Look(nth) => {
+            WorkerEvent::Look(nth) => {
                 if let Some(reading) = process.reads.get_mut(&nth) {
                     reading.rows = process.store.read(std::mem::take(&mut reading.keys)).now_or_never();
-                    self.planned.push((random.spread(20, MILLISECOND * 4), Step::Looked(nth)));
+                    self.planned.push((random.spread(20, MILLISECOND * 4), WorkerEvent::Looked(nth)));
                 }
             }
-            Step::Looked(nth) => {
+            WorkerEvent::Looked(nth) => {
                 if let Some(Reading { id, rows: Some(rows), .. }) = process.reads.remove(&nth) {
                     process.replica.on_read(id, rows);
                 }
             }
-            Step::Scan(nth) => {
+            WorkerEvent::Scan(nth) => {
                 if let Some(scanning) = process.scans.get_mut(&nth)
                     && let Some(job) = scanning.job.take()
                 {
                     scanning.outcome = scans::run(&*process.store, job).now_or_never();
-                    self.planned.push((random.spread(20, MILLISECOND * 4), Step::Scanned(nth)));
+                    self.planned.push((random.spread(20, MILLISECOND * 4), WorkerEvent::Scanned(nth)));
                 }
             }
-            Step::Scanned(nth) => {
+            WorkerEvent::Scanned(nth) => {
                 if let Some(Scanning { id, outcome: Some(outcome), .. }) = process.scans.remove(&nth) {
                     process.replica.on_scan(id, outcome);
                 }
             }
-            Step::Keep => {
+            WorkerEvent::Keep => {
                 let fails = random.permille(pace.failing);
                 if let Some(keeping) = &mut process.keeping {
                     let promises = std::mem::take(&mut keeping.promises);
@@ -340,48 +342,48 @@ impl Worker {
                         process.store.keep_promises(promises).now_or_never()
                     };
                     keeping.outcome = Some(kept.filter(|_| !fails).unwrap_or(timeout));
-                    self.planned.push((random.spread(20, MILLISECOND), Step::Kept));
+                    self.planned.push((random.spread(20, MILLISECOND), WorkerEvent::Kept));
                 }
             }
-            Step::Kept => {
+            WorkerEvent::Kept => {
                 if let Some(Keeping { outcome: Some(outcome), .. }) = process.keeping.take() {
                     process.replica.on_promises(outcome);
                 }
             }
-            Step::KeepRegister => {
+            WorkerEvent::KeepRegister => {
                 let fails = random.permille(pace.failing).then(|| random.percent(50));
                 process.acceptor.keep(&process.store, &mut self.archive, fails);
-                self.planned.push((random.spread(20, MILLISECOND), Step::RegisterKept));
+                self.planned.push((random.spread(20, MILLISECOND), WorkerEvent::RegisterKept));
             }
-            Step::RegisterKept => {
+            WorkerEvent::RegisterKept => {
                 if let Some(ring) = process.acceptor.kept(&mut self.decided) {
                     process.replica.set_membership(membership(&ring, &self.voter));
                 }
             }
-            Step::KeepLease(length) => {
+            WorkerEvent::KeepLease(length) => {
                 let fails = random.permille(pace.failing);
                 // After an error it may be durable or not.
                 let is_kept = !(fails && random.percent(50))
                     && process.store.keep_lease(length).now_or_never() == Some(Ok(()));
                 self.planned.push((
                     random.spread(20, MILLISECOND),
-                    Step::LeaseKept { has_failed: fails || !is_kept },
+                    WorkerEvent::LeaseKept { has_failed: fails || !is_kept },
                 ));
             }
-            Step::LeaseKept { has_failed } => {
+            WorkerEvent::LeaseKept { has_failed } => {
                 process.is_keeping_lease = false;
                 let timeout = Err(StoreError::Timeout("keeping the lease".to_owned()));
                 process.replica.on_lease_record(if has_failed { timeout } else { Ok(()) });
             }
-            Step::LeaseTimer => process.replica.on_lease_timer(self.rate.shown_at(now)),
-            Step::NoticeLoss => {
+            WorkerEvent::LeaseTimer => process.replica.on_lease_timer(self.rate.shown_at(now)),
+            WorkerEvent::NoticeLoss => {
                 if process.store.lost().now_or_never().is_some() {
                     process.replica.lose();
                 }
             }
-            Step::Reopen => {
+            WorkerEvent::Reopen => {
                 if now < self.database_down_until {
-                    self.planned.push((self.database_down_until - now, Step::Reopen));
+                    self.planned.push((self.database_down_until - now, WorkerEvent::Reopen));
                     return;
                 }
                 // No two starts happen at the same time, so a rolled-back disk never repeats a
@@ -397,10 +399,10 @@ impl Worker {
                     process.replica.inherit_leases(loaded.lease, self.rate.shown_at(now));
                     process.replica.open(loaded.partitions);
                 } else {
-                    self.planned.push((5 * MILLISECOND, Step::Reopen));
+                    self.planned.push((5 * MILLISECOND, WorkerEvent::Reopen));
                 }
             }
-            Step::Probe => {
+            WorkerEvent::Probe => {
                 process.probing = false;
                 let outcome = process.store.probe_commit().now_or_never().unwrap_or(Ok(()));
                 process.replica.on_probe(outcome.is_ok());
@@ -428,7 +430,7 @@ impl Worker {
                     let seq = self.disk.held().last().copied().unwrap_or_default();
                     process.commits.insert(seq, (Ending::Commit(id), commit));
                     let time = random.spread(100, pace.commit_time);
-                    self.planned.push((time, Step::CommitEnds(seq)));
+                    self.planned.push((time, WorkerEvent::CommitEnds(seq)));
                 }
             }
         }
@@ -442,7 +444,7 @@ impl Worker {
                     let seq = self.disk.held().last().copied().unwrap_or_default();
                     process.commits.insert(seq, (Ending::Change(id), work));
                     let time = random.spread(100, pace.commit_time);
-                    self.planned.push((time, Step::CommitEnds(seq)));
+                    self.planned.push((time, WorkerEvent::CommitEnds(seq)));
                 }
             }
         }
@@ -450,44 +452,44 @@ impl Worker {
             let Some((id, job)) = process.replica.next_scan() else { break };
             process.last_read += 1;
             process.scans.insert(process.last_read, Scanning { id, job: Some(job), outcome: None });
-            self.planned.push((random.spread(50, 4 * MILLISECOND), Step::Scan(process.last_read)));
+            self.planned.push((random.spread(50, 4 * MILLISECOND), WorkerEvent::Scan(process.last_read)));
         }
         while process.reads.len() < READERS {
             let Some((id, keys)) = process.replica.next_read() else { break };
             process.last_read += 1;
             process.reads.insert(process.last_read, Reading { id, keys, rows: None });
-            self.planned.push((random.spread(50, 4 * MILLISECOND), Step::Look(process.last_read)));
+            self.planned.push((random.spread(50, 4 * MILLISECOND), WorkerEvent::Look(process.last_read)));
         }
         if process.keeping.is_none()
             && let Some(promises) = process.replica.next_promises()
         {
             process.keeping = Some(Keeping { promises, outcome: None });
-            self.planned.push((random.spread(100, pace.commit_time), Step::Keep));
+            self.planned.push((random.spread(100, pace.commit_time), WorkerEvent::Keep));
         }
         if let Some(length) = process.replica.next_lease_record() {
             process.is_keeping_lease = true;
-            self.planned.push((random.spread(100, pace.commit_time), Step::KeepLease(length)));
+            self.planned.push((random.spread(100, pace.commit_time), WorkerEvent::KeepLease(length)));
         }
         let timer = process.replica.lease_timer();
         if std::mem::replace(&mut process.lease_timer, timer) != timer {
             self.planned
-                .extend(timer.map(|at| (self.rate.time_of(at).saturating_sub(now), Step::LeaseTimer)));
+                .extend(timer.map(|at| (self.rate.time_of(at).saturating_sub(now), WorkerEvent::LeaseTimer)));
         }
         if !process.replica.is_open() {
             process.acceptor.refuse();
         } else if !process.acceptor.is_keeping() {
             process.acceptor.go_on(&self.voter.uuid, &mut self.decided);
             if process.acceptor.is_keeping() {
-                self.planned.push((random.spread(100, pace.commit_time), Step::KeepRegister));
+                self.planned.push((random.spread(100, pace.commit_time), WorkerEvent::KeepRegister));
             }
         }
         if process.replica.work().reopen && !process.reopening && !process.has_calls() {
             process.reopening = true;
-            self.planned.push((random.spread(MILLISECOND, 100 * MILLISECOND), Step::Reopen));
+            self.planned.push((random.spread(MILLISECOND, 100 * MILLISECOND), WorkerEvent::Reopen));
         }
         if !process.probing && process.replica.stats().read_only {
             process.probing = true;
-            self.planned.push((random.spread(5 * MILLISECOND, 100 * MILLISECOND), Step::Probe));
+            self.planned.push((random.spread(5 * MILLISECOND, 100 * MILLISECOND), WorkerEvent::Probe));
         }
         process.replica.take_answers()
     }

@@ -36,7 +36,7 @@ use crate::shards::Sharding;
 use crate::shards::reports::Report;
 use crate::trace::Trace;
 use crate::values::Values;
-use crate::worker::{Step, Worker};
+use crate::worker::{Worker, WorkerEvent};
 
 /// The number of heartbeat intervals without faults after which every worker has been heard from again.
 const PULSES_TO_STEADY: u64 = 8;
@@ -62,7 +62,7 @@ pub(crate) enum Event {
     Worker {
         worker: usize,
         life: u64,
-        step: Step,
+        step: WorkerEvent,
     },
     Repair {
         frontend: usize,

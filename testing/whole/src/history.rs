@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tercet_check::{Operation, Outcome, Verdict, check};
 
-use crate::model::{Command, Group, InCallOrder, Numbers, Step, VALUE_SPACING};
+use crate::model::{Command, Group, InCallOrder, KeyCommand, Numbers, VALUE_SPACING};
 use crate::os::clock;
 use crate::run::Violation;
 use crate::trace::note;
@@ -96,7 +96,7 @@ impl Histories {
         let operations = self.groups.lock()[group].len();
         let samples = &mut self.samples.lock()[group];
         if samples.len() * OPERATIONS_PER_SAMPLE < operations {
-            let steps = vec![Step::Get(0), Step::Get(1)];
+            let steps = vec![KeyCommand::Get(0), KeyCommand::Get(1)];
             samples.push(Operation {
                 command: Command::Steps { database, steps, connection: Some(FOLLOWER_CONNECTION) },
                 called: since.as_nanos() as u64,
@@ -125,7 +125,7 @@ impl Histories {
     pub(crate) fn judge(&self, report: impl Fn(Violation, String)) {
         for (group, history) in self.groups.lock().iter_mut().enumerate() {
             history.retain(|operation| match &operation.command {
-                Command::Steps { steps, .. } if steps.iter().all(Step::only_reads) => {
+                Command::Steps { steps, .. } if steps.iter().all(KeyCommand::only_reads) => {
                     operation.answer().is_some()
                 }
                 _ => true,
@@ -210,7 +210,8 @@ fn narrow(history: &mut History) {
     for Operation { command, called, outcome } in history {
         let Command::Steps { steps, .. } = command else { continue };
         for step in steps {
-            let (Step::Set(_, value @ VALUE_SPACING..) | Step::Push(_, value @ VALUE_SPACING..)) = step
+            let (KeyCommand::Set(_, value @ VALUE_SPACING..) | KeyCommand::Push(_, value @ VALUE_SPACING..)) =
+                step
             else {
                 continue;
             };

@@ -12,7 +12,7 @@ pub(crate) const VALUE_SPACING: i64 = 1_000;
 
 /// One command of Redis. Its first field is the key, 0 or 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum KeyCommand {
     Get(usize),
     Set(usize, i64),
     Incr(usize),
@@ -27,7 +27,7 @@ pub(crate) enum Step {
     Search,
 }
 
-impl Step {
+impl KeyCommand {
     pub(crate) fn only_reads(&self) -> bool {
         matches!(self, Self::Get(_) | Self::Range(_) | Self::Search)
     }
@@ -69,7 +69,7 @@ impl Step {
 pub(crate) enum Command {
     Steps {
         database: usize,
-        steps: Vec<Step>,
+        steps: Vec<KeyCommand>,
         /// The connection that sent the command, set once it is answered. An uncertain command has no place in the
         /// order of its connection.
         connection: Option<u64>,

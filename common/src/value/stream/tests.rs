@@ -22,7 +22,7 @@ fn receipt(producer: &[u8], message: &[u8], ms: u64) -> Receipt {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum StreamOperation {
     Add(u64),
     Remove(u64),
     Trim(usize),
@@ -39,23 +39,23 @@ enum Step {
     ClearReceipts,
 }
 
-fn any_step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = StreamOperation> {
     let (group, consumer, ms) = (0_u8..3, 0_u8..4, 0_u64..60);
     prop_oneof![
-        4 => (1_u64..3).prop_map(Step::Add),
-        2 => ms.clone().prop_map(Step::Remove),
-        1 => (0_usize..9).prop_map(Step::Trim),
-        2 => group.clone().prop_map(Step::Create),
-        1 => group.clone().prop_map(Step::Destroy),
-        4 => (group.clone(), consumer.clone()).prop_map(|(g, c)| Step::Join(g, c)),
-        1 => (group.clone(), consumer.clone()).prop_map(|(g, c)| Step::Leave(g, c)),
-        12 => (group.clone(), consumer, ms.clone()).prop_map(|(g, c, ms)| Step::Hold(g, c, ms)),
-        4 => (group.clone(), ms.clone()).prop_map(|(g, ms)| Step::Release(g, ms)),
-        2 => (group, ms.clone()).prop_map(|(g, ms)| Step::Nack(g, ms)),
-        1 => Just(Step::IndexTimes),
-        6 => (0_u8..3, 0_u8..9, ms).prop_map(|(p, m, ms)| Step::Receive(p, m, ms)),
-        1 => (100_000_i64..100_060).prop_map(Step::Prune),
-        1 => Just(Step::ClearReceipts),
+        4 => (1_u64..3).prop_map(StreamOperation::Add),
+        2 => ms.clone().prop_map(StreamOperation::Remove),
+        1 => (0_usize..9).prop_map(StreamOperation::Trim),
+        2 => group.clone().prop_map(StreamOperation::Create),
+        1 => group.clone().prop_map(StreamOperation::Destroy),
+        4 => (group.clone(), consumer.clone()).prop_map(|(g, c)| StreamOperation::Join(g, c)),
+        1 => (group.clone(), consumer.clone()).prop_map(|(g, c)| StreamOperation::Leave(g, c)),
+        12 => (group.clone(), consumer, ms.clone()).prop_map(|(g, c, ms)| StreamOperation::Hold(g, c, ms)),
+        4 => (group.clone(), ms.clone()).prop_map(|(g, ms)| StreamOperation::Release(g, ms)),
+        2 => (group, ms.clone()).prop_map(|(g, ms)| StreamOperation::Nack(g, ms)),
+        1 => Just(StreamOperation::IndexTimes),
+        6 => (0_u8..3, 0_u8..9, ms).prop_map(|(p, m, ms)| StreamOperation::Receive(p, m, ms)),
+        1 => (100_000_i64..100_060).prop_map(StreamOperation::Prune),
+        1 => Just(StreamOperation::ClearReceipts),
     ]
 }
 
@@ -64,23 +64,23 @@ type Model = BTreeMap<u8, BTreeMap<u8, BTreeSet<u64>>>;
 /// The consumer that holds nacked entries in the model.
 const NOBODY: u8 = 9;
 
-fn take(stream: &mut Stream, model: &mut Model, step: Step) -> Option<()> {
+fn take(stream: &mut Stream, model: &mut Model, step: StreamOperation) -> Option<()> {
     let now = UnixMillis(7);
     let number = |stream: &Stream, group: u8| stream.group(&[group]).map(|group| group.number);
     match step {
-        Step::Add(more) => assert!(stream.add(entry(stream.counters().last_id.ms + more))),
-        Step::Remove(ms) => assert_eq!(stream.get(id(ms)).is_some(), stream.remove(id(ms))),
-        Step::Trim(count) => stream.trim(count),
-        Step::Create(group) => {
+        StreamOperation::Add(more) => assert!(stream.add(entry(stream.counters().last_id.ms + more))),
+        StreamOperation::Remove(ms) => assert_eq!(stream.get(id(ms)).is_some(), stream.remove(id(ms))),
+        StreamOperation::Trim(count) => stream.trim(count),
+        StreamOperation::Create(group) => {
             let is_new = !model.contains_key(&group);
             assert_eq!(stream.create_group(Bytes::from(vec![group]), id(1), None), is_new);
             model.entry(group).or_default().entry(NOBODY).or_default();
         }
-        Step::Destroy(group) => {
+        StreamOperation::Destroy(group) => {
             model.remove(&group)?;
             stream.destroy_group(number(stream, group)?);
         }
-        Step::Join(group, consumer) => {
+        StreamOperation::Join(group, consumer) => {
             let consumers = model.get_mut(&group)?;
             let is_new = !consumers.contains_key(&consumer);
             let group = number(stream, group)?;
@@ -88,12 +88,12 @@ fn take(stream: &mut Stream, model: &mut Model, step: Step) -> Option<()> {
             stream.see_consumer(group, &Bytes::from(vec![consumer]), now);
             consumers.entry(consumer).or_default();
         }
-        Step::Leave(group, consumer) => {
+        StreamOperation::Leave(group, consumer) => {
             let held = model.get_mut(&group)?.remove(&consumer)?;
             let consumer = stream.consumer(number(stream, group)?, &[consumer])?.number;
             assert_eq!(stream.remove_consumer(consumer), held.len());
         }
-        Step::Hold(group, consumer, ms) => {
+        StreamOperation::Hold(group, consumer, ms) => {
             let consumers = model.get_mut(&group)?;
             consumers.get(&consumer)?;
             consumers.values_mut().for_each(|held| held.retain(|id| *id != ms));
@@ -103,11 +103,11 @@ fn take(stream: &mut Stream, model: &mut Model, step: Step) -> Option<()> {
             let delivered_at = UnixMillis((ms * consumer % 7) as i64);
             stream.hold(Pending { group, id: id(ms), consumer, delivered_at, deliveries: 1 });
         }
-        Step::Release(group, ms) => {
+        StreamOperation::Release(group, ms) => {
             let was_held = model.get_mut(&group)?.values_mut().any(|held| held.remove(&ms));
             assert_eq!(stream.release(number(stream, group)?, id(ms)).is_some(), was_held);
         }
-        Step::Nack(group, ms) => {
+        StreamOperation::Nack(group, ms) => {
             let consumers = model.get_mut(&group)?;
             consumers.values_mut().for_each(|held| held.retain(|id| *id != ms));
             consumers.get_mut(&NOBODY)?.insert(ms);
@@ -116,12 +116,12 @@ fn take(stream: &mut Stream, model: &mut Model, step: Step) -> Option<()> {
             let latest = stream.pending_by_time(group).take_while(Pending::is_nacked).last();
             assert_eq!(latest.map(|pending| pending.id), Some(id(ms)));
         }
-        Step::IndexTimes => stream.add_time_index(),
-        Step::Receive(producer, message, ms) => {
+        StreamOperation::IndexTimes => stream.add_time_index(),
+        StreamOperation::Receive(producer, message, ms) => {
             stream.add_receipt(&receipt(&vec![0; producer.into()], &[message], ms));
             assert_eq!(stream.receipt(&vec![0; producer.into()], &[message], now), Some(id(ms)));
         }
-        Step::Prune(now) => {
+        StreamOperation::Prune(now) => {
             let now = UnixMillis(now);
             let is_live =
                 |receipt: &Receipt| stream.receipt(&receipt.producer, &receipt.message, now).is_some();
@@ -135,7 +135,7 @@ fn take(stream: &mut Stream, model: &mut Model, step: Step) -> Option<()> {
             );
             assert!(before == live.len() || stream.receipts().len() < before);
         }
-        Step::ClearReceipts => {
+        StreamOperation::ClearReceipts => {
             stream.clear_receipts();
             assert_eq!(stream.receipts().len(), 0);
         }

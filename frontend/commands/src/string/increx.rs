@@ -64,7 +64,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
 
 /// A function that applies the increment to the old value. It returns the new value, unless the increment is
 /// refused, and the reply.
-type Step = Box<dyn Fn(Option<Bytes>) -> Result<(Option<String>, [Reply; 2]), CommandError> + Send>;
+type ApplyIncrement = Box<dyn Fn(Option<Bytes>) -> Result<(Option<String>, [Reply; 2]), CommandError> + Send>;
 
 impl Options {
     fn parse(args: &mut Args) -> Result<(Self, TtlOption), CommandError> {
@@ -99,14 +99,14 @@ impl Options {
         Ok((options, ttl))
     }
 
-    fn into_step(mut self) -> Result<Step, CommandError> {
+    fn into_step(mut self) -> Result<ApplyIncrement, CommandError> {
         match self.increment.take().unwrap_or(Increment::Integer(1)) {
             Increment::Integer(increment) => self.integer_step(increment),
             Increment::Float(increment) => self.float_step(increment),
         }
     }
 
-    fn integer_step(self, increment: i64) -> Result<Step, CommandError> {
+    fn integer_step(self, increment: i64) -> Result<ApplyIncrement, CommandError> {
         let lower = self.lower.map_or(Ok(i64::MIN), |word| integer(&word, "LBOUND"))?;
         let upper = self.upper.map_or(Ok(i64::MAX), |word| integer(&word, "UBOUND"))?;
         if lower > upper {
@@ -124,7 +124,7 @@ impl Options {
         }))
     }
 
-    fn float_step(self, increment: Decimal) -> Result<Step, CommandError> {
+    fn float_step(self, increment: Decimal) -> Result<ApplyIncrement, CommandError> {
         let lower = self.lower.as_ref().map_or(Ok(None), |word| float(word, "LBOUND"))?;
         let upper = self.upper.as_ref().map_or(Ok(None), |word| float(word, "UBOUND"))?;
         let are_infinite = self.lower.is_some() && self.upper.is_some() && lower.is_none() && upper.is_none();

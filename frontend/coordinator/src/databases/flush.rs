@@ -9,7 +9,7 @@ use tercet_common::{Database, Databases, Key, PartitionId};
 use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 use tercet_core::transactions::names;
-use tercet_hub::changes::Step;
+use tercet_hub::changes::ChangeStep;
 
 use super::copies::with_values;
 use super::renaming::Renaming;
@@ -160,7 +160,7 @@ impl Transaction {
                     self.renumber(&swaps).await?;
                     let flushed =
                         swaps.iter().map(|(shown, _)| *shown).filter(|shown| shown.get() < selectable);
-                    self.renaming()?.steps.extend(flushed.map(|shown| Step::Flush(shown.into())));
+                    self.renaming()?.steps.extend(flushed.map(|shown| ChangeStep::Flush(shown.into())));
                 }
                 // The transaction may write to the database next, so it cannot retire it in place.
                 Plan::Retire(_) => match renaming.list(range, usize::MAX, keys_max).await? {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::rare::Branch;
-use tercet_hub::changes::Step;
+use tercet_hub::changes::ChangeStep;
 use tokio::sync::oneshot;
 
 use super::locks::Exclusive;
@@ -30,7 +30,7 @@ pub struct Renaming {
     pub(super) has_flushed: bool,
     /// The transaction's swaps, and its flushes that do not delete keys one by one, in order. They go to the change
     /// queue.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<ChangeStep>,
     /// All databases that the transaction holds, once a swap was refused because their in-doubt writes are not
     /// settled. Otherwise it is empty.
     pub unsettled: Vec<Databases>,
@@ -171,7 +171,7 @@ impl Transaction {
     /// its writes go through the log, so none has to be.
     pub async fn swap_unsettled(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
         self.renumber(pairs).await?;
-        self.renaming()?.steps.extend(pairs.iter().map(|(one, other)| Step::Swap(*one, *other)));
+        self.renaming()?.steps.extend(pairs.iter().map(|(one, other)| ChangeStep::Swap(*one, *other)));
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use tercet_common::{Ballot, Key, Row, VectorClock};
 use super::exit::{self, Marker};
 use super::operations::{Purpose, Write};
 use super::record::{Position, Redo};
-use super::working_set::{Entry, EntryId, LoadFailure, Logged, Step, Version};
+use super::working_set::{Entry, EntryId, LoadFailure, Logged, LoggedStep, Version};
 use super::{Cores, TICK, Transactions, names};
 use crate::op::{CommitError, Written};
 use crate::rare::Branch;
@@ -83,7 +83,7 @@ impl Entry {
 impl Transactions {
     /// Adds a step that was just logged. Steps of one segment are merged, so that a hot key's many
     /// changes become one put.
-    pub(super) fn add_step(&mut self, at: EntryId, step: Step) {
+    pub(super) fn add_step(&mut self, at: EntryId, step: LoggedStep) {
         self.name_in_segment(at);
         let entry = &mut self.entries[at];
         assert!(!entry.is_recovered(), "a recovered key is put before it takes a new step");
@@ -95,7 +95,7 @@ impl Transactions {
         }
         match (entry.steps.last_mut().filter(|last| last.segment == step.segment), &step.redo) {
             (
-                Some(Step { redo: Redo::Edit { edits, expires_at }, position, result, .. }),
+                Some(LoggedStep { redo: Redo::Edit { edits, expires_at }, position, result, .. }),
                 Redo::Edit { edits: more, expires_at: next },
             ) => {
                 edits.extend_from_slice(more);

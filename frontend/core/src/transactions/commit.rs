@@ -13,7 +13,7 @@ use super::answers::Waiting;
 use super::expiry::expiry_of_deleted;
 use super::operations::{Purpose, Write};
 use super::record::{self, Position, Redo};
-use super::working_set::{EntryId, LoadFailure, Logged, Step, Version};
+use super::working_set::{EntryId, LoadFailure, Logged, LoggedStep, Version};
 use super::{Caller, Cores, Order, Phase, Transaction, TransactionId, Transactions, tap};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
@@ -413,7 +413,7 @@ impl Transactions {
                 entry.recounted_in = Some(self.segment.number);
             }
             (entry.version, entry.changed_in) = (Version::Loaded(Some(row)), position.batch);
-            self.add_step(at, Step { redo, result, position: *position, segment: self.segment.number });
+            self.add_step(at, LoggedStep { redo, result, position: *position, segment: self.segment.number });
         }
         let kept =
             if staged.is_empty() { keys.len().saturating_sub(self.limits.slice_keys) } else { keys.len() };

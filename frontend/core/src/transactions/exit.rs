@@ -20,7 +20,7 @@ use tercet_proto::v1;
 
 use super::Transactions;
 use super::record::{ExitMarker, Position};
-use super::working_set::{EntryId, Logged, Step};
+use super::working_set::{EntryId, Logged, LoggedStep};
 use crate::op::CommitError;
 use crate::rare::Branch;
 
@@ -45,7 +45,7 @@ pub(super) fn voiding(upto: Position) -> Content {
 impl ExitMarker {
     /// Returns the steps that this marker does not void, and possibly a ballot: a stored version at or above
     /// it has their edits already.
-    pub(super) fn remaining<'a>(&self, steps: &'a [Step]) -> (&'a [Step], Option<Ballot>) {
+    pub(super) fn remaining<'a>(&self, steps: &'a [LoggedStep]) -> (&'a [LoggedStep], Option<Ballot>) {
         let (applied, unless) = match self.applying.filter(|_| !mutants::on(Mutant::ExitBallotIgnored)) {
             _ if mutants::on(Mutant::ExitMarkerIgnored) => (None, None),
             // A key takes no new step until the earlier ones are applied.

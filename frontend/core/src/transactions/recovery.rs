@@ -16,7 +16,7 @@ use super::names::Names;
 use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
 use super::unapplied::KeyState;
-use super::working_set::{Logged, Step};
+use super::working_set::{Logged, LoggedStep};
 use super::{Cores, Transactions, tap};
 use crate::op::{CommitError, OpError};
 use crate::rare::Branch;
@@ -242,7 +242,7 @@ impl Transactions {
         let kept =
             if redo.replaces() { 0 } else { entry.steps.partition_point(|step| step.position <= position) };
         entry.steps.truncate(kept);
-        entry.steps.push(Step { redo, result, position, segment });
+        entry.steps.push(LoggedStep { redo, result, position, segment });
         (entry.replayed, entry.recounted_in) = (KeyState::after(&entry.steps), Some(segment));
     }
 }

@@ -10,7 +10,7 @@ use super::exit::Marker;
 use super::log::BatchNumber;
 use super::record::Redo;
 use super::scan_order::Place;
-use super::working_set::{Entry, Logged, Step};
+use super::working_set::{Entry, Logged, LoggedStep};
 use super::{Caller, Cores, Transactions};
 use crate::FlushDone;
 use crate::op::{CommitError, OpError};
@@ -105,7 +105,7 @@ impl KeyState {
 
     /// The state in which a replay of these recovered steps leaves their key. Only the first of them can be a
     /// whole value. An edit that empties a collection is logged as a deletion, so a key exists after any edit.
-    pub(super) fn after(steps: &[Step]) -> Option<Self> {
+    pub(super) fn after(steps: &[LoggedStep]) -> Option<Self> {
         let expires_at = match &steps.last()?.redo {
             Redo::Put(content) => return Some(Self::of(content)),
             Redo::Overflow { expires_at, .. } | Redo::Edit { expires_at, .. } => *expires_at,

@@ -39,7 +39,7 @@ pub(super) struct Entry {
     pub(super) version: Version,
     /// Changes that the key's replicas may lack, sorted by position and by segment. Empty unless the
     /// log names the key, and none is in a later segment than `logged` says.
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<LoggedStep>,
     pub(super) logged: Logged,
     /// The batch that has the key's last change. That batch is durable if the entry has no steps.
     pub(super) changed_in: BatchNumber,
@@ -102,7 +102,7 @@ pub(super) enum LoadFailure {
 }
 
 /// One logged change of a key, or several merged ones, that the key's replicas may still lack.
-pub(super) struct Step {
+pub(super) struct LoggedStep {
     pub(super) redo: Redo,
     /// The open version that the step has produced. It is put in place of the steps, so that later versions
     /// share its pages. A recovered step has one only if it logged a root.

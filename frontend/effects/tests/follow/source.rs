@@ -13,7 +13,7 @@ pub(crate) struct Source {
     settled: Option<Open>,
 }
 
-pub(crate) struct Step {
+pub(crate) struct ExecutedTransaction {
     pub(crate) before: Option<Entry>,
     pub(crate) after: Option<Entry>,
     pub(crate) edits: Option<Vec<u8>>,
@@ -21,22 +21,22 @@ pub(crate) struct Step {
 
 impl Source {
     /// Commands are separated by semicolons.
-    pub(crate) fn run(&mut self, transaction: &str) -> Step {
+    pub(crate) fn run(&mut self, transaction: &str) -> ExecutedTransaction {
         self.store.keeps_edits = true;
         let before = self.store.entries.values().next().cloned();
         transaction.split(';').for_each(|line| drop(self.store.run(&words(line))));
         let earlier = self.settled.take();
         let Some(entry) = self.store.entries.values_mut().next() else {
-            return Step { before, after: None, edits: None };
+            return ExecutedTransaction { before, after: None, edits: None };
         };
         let open = self.settled.insert(Open::made(entry.value.clone()));
         let edits = open.settle(earlier.as_ref());
         entry.value = open.value().clone();
-        Step { before, after: Some(entry.clone()), edits }
+        ExecutedTransaction { before, after: Some(entry.clone()), edits }
     }
 }
 
-impl Step {
+impl ExecutedTransaction {
     pub(crate) fn effects(&self, abilities: Abilities) -> (Vec<u8>, Option<Omission>) {
         let mut out = Vec::new();
         let omission = match (&self.before, &self.after, &self.edits) {
@@ -110,7 +110,7 @@ pub(crate) const JSON: Mix = (
 );
 
 /// Calls `check` after each of some random transactions. `EFFECTS_SEEDS` asks for more of them.
-pub(crate) fn explore((first, choices): Mix, mut check: impl FnMut(&Step, &str)) {
+pub(crate) fn explore((first, choices): Mix, mut check: impl FnMut(&ExecutedTransaction, &str)) {
     let choices =
         Vec::from_iter(choices.split('|').chain(["pexpireat k 900000000000#", "persist k"]).map(str::trim));
     for seed in 0..std::env::var("EFFECTS_SEEDS").map_or(4, |seeds| seeds.parse().expect("a number")) {

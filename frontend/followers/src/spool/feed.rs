@@ -12,7 +12,7 @@ use tercet_coordinator::status::describe_key;
 use tercet_coordinator::{Coordinator, with_pages};
 use tercet_core::transactions::names::{self, Names};
 use tercet_core::transactions::record::Redo;
-use tercet_hub::changes::Step;
+use tercet_hub::changes::ChangeStep;
 use tercet_proto::frontends::site_frame::Kind;
 use tercet_proto::frontends::{CopyPlace, FollowerMoment, SiteFrame, SpoolMark, SpoolPlace};
 use tercet_runner::rows::save_if_intact;
@@ -338,7 +338,7 @@ impl<'a> Feed<'a> {
             self.send_steps().await?;
             for (key, row) in keys {
                 let content = row.map_or(Content::Tombstone, |row| row.content.clone());
-                wire::push_step(&mut self.steps, &Step::Put { key, content });
+                wire::push_step(&mut self.steps, &ChangeStep::Put { key, content });
             }
             (self.place.copy, self.pages) = (None, None);
             let moment = Some(FollowerMoment { time_ms: time.0, ..FollowerMoment::default() });

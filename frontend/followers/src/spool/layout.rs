@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tercet_common::{Database, Databases, Key};
 use tercet_coordinator::databases::numbering::Numbering;
-use tercet_hub::changes::{Step, is_followed};
+use tercet_hub::changes::{ChangeStep, is_followed};
 
 /// The stored databases that the source's clients see at some place of the spool.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ impl Layout {
 
     /// The flushes and swaps that make the databases of this layout into those of the next. A stored database that
     /// clients have not seen is empty.
-    pub(super) fn steps_to(&self, next: &Self) -> Vec<Step> {
+    pub(super) fn steps_to(&self, next: &Self) -> Vec<ChangeStep> {
         let (mut steps, all) = (Vec::new(), Vec::from_iter((0..self.count).filter_map(Database::new)));
         // For each client database, the one that its keys have to reach. `None` if it is empty.
         let mut targets = Vec::new();
@@ -51,16 +51,16 @@ impl Layout {
             let stored = Some(self.numbering.stored(shown)).filter(|stored| self.shown(*stored).is_some());
             let target = stored.and_then(|stored| next.shown(stored));
             if stored.is_some() && target.is_none() {
-                steps.push(Step::Flush(shown.into()));
+                steps.push(ChangeStep::Flush(shown.into()));
             }
             targets.push(target);
         }
         if steps.len() == all.len() && all.len() > 1 {
-            return vec![Step::Flush(Databases::CLIENTS)];
+            return vec![ChangeStep::Flush(Databases::CLIENTS)];
         }
         for (at, &shown) in all.iter().enumerate() {
             while let Some(target) = targets[at].filter(|target| *target != shown) {
-                steps.push(Step::Swap(shown, target));
+                steps.push(ChangeStep::Swap(shown, target));
                 targets.swap(at, target.get().into());
             }
         }
@@ -72,7 +72,7 @@ impl Layout {
 mod tests {
     use super::*;
 
-    fn steps(from: [&'static str; 2], to: [&'static str; 2]) -> Vec<Step> {
+    fn steps(from: [&'static str; 2], to: [&'static str; 2]) -> Vec<ChangeStep> {
         let layout = |[numbering, retired]: [&'static str; 2]| {
             Layout::decode(&numbering.into(), &retired.into(), 3).unwrap()
         };
@@ -82,10 +82,16 @@ mod tests {
     #[test]
     fn changes_of_the_table_become_flushes_and_swaps() {
         let [zero, one, two] = [0, 1, 2].map(|number| Database::new(number).unwrap());
-        assert_eq!(steps(["", ""], ["0=1 1=2 2=0", ""]), [Step::Swap(zero, two), Step::Swap(zero, one)]);
-        assert_eq!(steps(["", ""], ["1=9 9=1", "1"]), [Step::Flush(one.into())]);
-        assert_eq!(steps(["", ""], ["0=9 1=0 9=1", "1"]), [Step::Flush(one.into()), Step::Swap(zero, one)]);
-        assert_eq!(steps(["", ""], ["", "0 1 2"]), [Step::Flush(Databases::CLIENTS)]);
+        assert_eq!(
+            steps(["", ""], ["0=1 1=2 2=0", ""]),
+            [ChangeStep::Swap(zero, two), ChangeStep::Swap(zero, one)]
+        );
+        assert_eq!(steps(["", ""], ["1=9 9=1", "1"]), [ChangeStep::Flush(one.into())]);
+        assert_eq!(
+            steps(["", ""], ["0=9 1=0 9=1", "1"]),
+            [ChangeStep::Flush(one.into()), ChangeStep::Swap(zero, one)]
+        );
+        assert_eq!(steps(["", ""], ["", "0 1 2"]), [ChangeStep::Flush(Databases::CLIENTS)]);
         assert_eq!(steps(["", "0 1 2"], ["", ""]), []);
     }
 }

@@ -156,7 +156,7 @@ fn a_newer_version_is_not_deleted_with_the_tombstone() {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum ScenarioAction {
     Put {
         n: usize,
         dead: bool,
@@ -174,12 +174,12 @@ enum Step {
     },
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<ScenarioAction>> {
     let step = prop_oneof![
-        4 => (0_usize..4, any::<bool>(), 1_u8..8).prop_map(|(n, dead, to)| Step::Put { n, dead, to }),
-        3 => (0_usize..40, 0_usize..3).prop_map(|(nth, worker)| Step::Late { nth, worker }),
-        1 => Just(Step::Compare),
-        2 => (0_usize..4).prop_map(|misses| Step::Collect { misses }),
+        4 => (0_usize..4, any::<bool>(), 1_u8..8).prop_map(|(n, dead, to)| ScenarioAction::Put { n, dead, to }),
+        3 => (0_usize..40, 0_usize..3).prop_map(|(nth, worker)| ScenarioAction::Late { nth, worker }),
+        1 => Just(ScenarioAction::Compare),
+        2 => (0_usize..4).prop_map(|misses| ScenarioAction::Collect { misses }),
     ];
     prop::collection::vec(step, 0..60)
 }
@@ -196,18 +196,18 @@ proptest! {
         let mut dead: std::collections::BTreeMap<KeyHash, Ballot> = Default::default();
         for step in steps {
             match step {
-                Step::Put { n, dead, to } => {
+                ScenarioAction::Put { n, dead, to } => {
                     let to: Vec<u16> = (0..3).filter(|worker| to & (1 << worker) != 0).collect();
                     let content = if dead { Content::Tombstone } else { value("v") };
                     sent.push(put(&world, n, content, &to));
                 }
-                Step::Late { nth, worker } => {
+                ScenarioAction::Late { nth, worker } => {
                     if let Some(row) = sent.get(nth) {
                         let _ = world.0.lock().workers[worker].put(row.clone(), false);
                     }
                 }
-                Step::Compare => run(compare(&world, &group, &mut Compared::default())).unwrap(),
-                Step::Collect { misses } => {
+                ScenarioAction::Compare => run(compare(&world, &group, &mut Compared::default())).unwrap(),
+                ScenarioAction::Collect { misses } => {
                     world.before_each(move |state, worker, request| {
                         let collects = matches!(request, SyncRequest::Collect { .. });
                         state.workers.iter_mut().for_each(|worker| worker.down = false);

@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tercet_common::{Content, DataType, Database, Key, Partitions};
 
-use super::event::{Change, Event, Outcome, Step};
+use super::event::{Change, ChangeStep, Event, Outcome};
 use super::log::{Entry, Excerpt, Position};
 use super::reader::Reader;
 use super::status::IndexStatus;
@@ -68,7 +68,7 @@ impl Documents {
             let (before, content) = (before.filter(|_| are_keys_read), self.document(after).clone());
             let images = before.iter().chain(content.body().is_none().then_some(&content));
             weight += CHANGE_WEIGHT + key.as_bytes().len() + images.map(weigh).sum::<usize>();
-            steps.push(Step::Put { key: key.clone(), content });
+            steps.push(ChangeStep::Put { key: key.clone(), content });
             replaced.push(before);
         }
         (!steps.is_empty()).then(|| Entry {
@@ -112,8 +112,8 @@ fn documents_of(event: &Event) -> impl Iterator<Item = (&Key, Option<&Content>)>
     let steps = if let Event::Write(steps) = event { &steps[..] } else { &[] };
     let doubt = if let Event::Doubt(key) = event { Some((key, None)) } else { None };
     let puts = steps.iter().filter_map(|step| match step {
-        Step::Put { key, content } => Some((key, Some(content))),
-        Step::Edit { .. } | Step::Flush(_) | Step::Swap(..) => None,
+        ChangeStep::Put { key, content } => Some((key, Some(content))),
+        ChangeStep::Edit { .. } | ChangeStep::Flush(_) | ChangeStep::Swap(..) => None,
     });
     puts.chain(doubt)
 }

@@ -33,7 +33,7 @@ pub fn is_followed(key: &Key) -> bool {
 
 /// A part of a write. Databases have the numbers that clients use.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum ChangeStep {
     /// Replaces a key with a whole value, or with a tombstone.
     Put {
         key: Key,
@@ -51,7 +51,7 @@ pub enum Step {
     Swap(Database, Database),
 }
 
-impl Step {
+impl ChangeStep {
     /// Describes a change to followers. `now` is the time by which the write has decided.
     pub(super) fn of(Change { key, before, after, edits }: Change<'_>, now: UnixMillis) -> Self {
         let key = key.clone();
@@ -111,7 +111,7 @@ pub type Cut = Arc<dyn Fn() + Send + Sync>;
 #[derive(Clone)]
 pub enum Event {
     /// The steps of one write that pass the reader's filter.
-    Write(Vec<Step>),
+    Write(Vec<ChangeStep>),
     /// An in-doubt write of this key may take effect.
     Doubt(Key),
     /// The expiry of these keys is committed. This event has no place among the writes, since the keys may have been
@@ -128,7 +128,7 @@ impl Event {
     pub(super) fn weight(&self) -> usize {
         let key_weight = |key: &Key| size_of::<Self>() + key.as_bytes().len();
         match self {
-            Self::Write(steps) => steps.iter().map(Step::weight).sum(),
+            Self::Write(steps) => steps.iter().map(ChangeStep::weight).sum(),
             Self::Doubt(key) => key_weight(key),
             Self::Expired(keys) | Self::Absent(keys) => keys.iter().map(key_weight).sum(),
             Self::Cut(_) => 0,

@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 use tercet_common::{Databases, Key, Partitions, UnixMillis};
 
 pub use self::documents::{Documents, Image, UndoLog};
-pub use self::event::{Change, Cut, Event, Outcome, Step, is_followed};
+pub use self::event::{Change, ChangeStep, Cut, Event, Outcome, is_followed};
 use self::log::Entry;
 pub use self::log::{Excerpt, Position};
 pub use self::reader::{Filter, Reader, Recorded};
@@ -77,7 +77,7 @@ impl Changes {
     /// flushes, which come before its `changes`. `now` is the time by which it has decided.
     pub fn record<'a>(
         &self,
-        database_steps: &[Step],
+        database_steps: &[ChangeStep],
         changes: impl Iterator<Item = Change<'a>> + Clone,
         are_keys_read: bool,
         now: UnixMillis,
@@ -87,7 +87,7 @@ impl Changes {
             match &reader.filter {
                 Filter::Index(documents) => documents.entry(changes, are_keys_read),
                 Filter::Followers { .. } => {
-                    let steps = changes.map(|change| Step::of(change, now));
+                    let steps = changes.map(|change| ChangeStep::of(change, now));
                     let steps = Vec::from_iter(database_steps.iter().cloned().chain(steps));
                     (!steps.is_empty()).then(|| Entry::new(Event::Write(steps)))
                 }
@@ -98,7 +98,7 @@ impl Changes {
 
     /// Records a flush that is no part of a transaction, while its databases are locked.
     pub fn record_flush(&self, databases: Databases) -> Recorded {
-        self.record(&[Step::Flush(databases)], std::iter::empty(), false, UnixMillis::now())
+        self.record(&[ChangeStep::Flush(databases)], std::iter::empty(), false, UnixMillis::now())
     }
 
     /// Records that an in-doubt write of this key may take effect. Call it before it can.

@@ -24,7 +24,7 @@ pub(crate) struct Recent {
     bytes: usize,
 }
 
-pub(crate) struct Step {
+pub(crate) struct MirrorBatch {
     /// Whether the mirror has to discard its contents, and start again with these keys.
     pub(crate) begins_anew: bool,
     pub(crate) keys: Vec<Key>,
@@ -53,7 +53,7 @@ impl Recent {
     }
 
     /// Moves the cursor over at most `count` keys. The changed ones come first, since they are not kept for long.
-    pub(crate) fn step(&self, index: &Index, cursor: &mut MirrorCursor, count: usize) -> Step {
+    pub(crate) fn step(&self, index: &Index, cursor: &mut MirrorCursor, count: usize) -> MirrorBatch {
         let end = self.dropped + self.keys.len() as u64;
         let begins_anew = cursor.build != self.build || !(self.dropped..=end).contains(&cursor.changes);
         if begins_anew {
@@ -68,7 +68,7 @@ impl Recent {
             cursor.next_document = next;
         }
         let is_last = cursor.changes == end && cursor.next_document.is_none();
-        Step { begins_anew, keys, is_last: is_last || mutants::on(Mutant::BookmarkWhileBehind) }
+        MirrorBatch { begins_anew, keys, is_last: is_last || mutants::on(Mutant::BookmarkWhileBehind) }
     }
 }
 

@@ -61,9 +61,9 @@ pub(crate) struct Documents {
 }
 
 /// A piece of background work on a graph of vectors.
-pub struct Step {
+pub struct VectorFieldUpdate {
     field: usize,
-    step: tercet_vectors::Step,
+    step: tercet_vectors::GraphUpdate,
 }
 
 impl Index {
@@ -169,15 +169,15 @@ impl Index {
 
     /// Plans one step of the vector graphs' backlog, which may take a millisecond. It can be called on a
     /// snapshot.
-    pub fn plan(&self) -> Option<Step> {
+    pub fn plan(&self) -> Option<VectorFieldUpdate> {
         let fields = self.columns.iter().enumerate();
         let fields = fields.filter_map(|(field, column)| Some((field, column.vectors.as_ref()?)));
         let (field, vectors) = fields.max_by_key(|(_, vectors)| vectors.backlog())?;
-        Some(Step { field, step: vectors.plan()? })
+        Some(VectorFieldUpdate { field, step: vectors.plan()? })
     }
 
     /// Applies a step of work on a vector field, which this index or a snapshot of it has planned.
-    pub fn apply(&mut self, Step { field, step }: Step) {
+    pub fn apply(&mut self, VectorFieldUpdate { field, step }: VectorFieldUpdate) {
         let vectors = Arc::make_mut(&mut self.columns[field]).vectors.as_mut();
         vectors.expect("the step is of this index").apply(step);
     }

@@ -13,7 +13,7 @@ use tercet_common::Database;
 use tercet_coordinator::OpError;
 use tercet_coordinator::shards::Neighbour;
 use tercet_indexes::{Client, Command};
-use tercet_runner::batch::Step;
+use tercet_runner::batch::QueuedCommand;
 use tercet_runner::program::Program;
 use tercet_runner::{Failure, Pending, atomic};
 use tercet_search::{Request, errors};
@@ -129,10 +129,10 @@ fn until_leaving(gateway: Arc<Gateway>, reply: BoxFuture<'static, Result<Reply, 
 }
 
 /// Turns a search query between MULTI and EXEC into a step of the transaction.
-pub(crate) fn step(context: &SessionContext<'_>, entry: &'static Entry, args: Args) -> Step {
+pub(crate) fn step(context: &SessionContext<'_>, entry: &'static Entry, args: Args) -> QueuedCommand {
     let command = parse(context.gateway, context.session, entry, args, log::Context::Multi, None);
     let deadline = Instant::now() + context.gateway.config.slow_timeout;
-    Step::Program(Box::pin(async move {
+    QueuedCommand::Program(Box::pin(async move {
         let command = command?;
         command.await_index(deadline).await;
         Ok(Program { keys: atomic::Keys::default(), run: Box::new(move |scope| command.run_in(scope)) })

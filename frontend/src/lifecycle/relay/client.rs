@@ -39,7 +39,7 @@ const UNCERTAIN: &[u8] = b"-UNCERTAIN the active frontend was lost, and no other
 
 /// The result of serving a client on one route. `Continue` means to go on with the next route, and `Break` to send the
 /// remaining output and close. An error means that the client does not keep up with its replies.
-type Step = io::Result<ControlFlow<()>>;
+type RouteResult = io::Result<ControlFlow<()>>;
 
 /// Serves one Redis client's connection until it closes, through every change of the route.
 pub(in crate::lifecycle) async fn serve<S>(stream: S, peer: Peer, shared: Arc<Shared>)
@@ -164,7 +164,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         routes: &mut watch::Receiver<Route>,
         is_unavailable: bool,
         shared: &Shared,
-    ) -> Step {
+    ) -> RouteResult {
         let (mut changed, mut closing) = (pin!(routes.changed()), pin!(shared.closing.cancelled()));
         poll_fn(|cx| {
             if changed.as_mut().poll(cx).is_ready() {
@@ -192,7 +192,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         .await
     }
 
-    async fn relay(&mut self, uplink: &Uplink, shared: &Shared) -> Step {
+    async fn relay(&mut self, uplink: &Uplink, shared: &Shared) -> RouteResult {
         let (standby, closing) = (shared.report.borrow().name.clone(), shared.closing.child_token());
         let Some(tunnel) = uplink.open(wire::open(&self.peer, standby, &self.handover)) else {
             return Ok(Continue(()));

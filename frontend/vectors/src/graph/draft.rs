@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Graph, Links, Step, Targets};
+use super::{Action, Graph, GraphUpdate, Links, Targets};
 use crate::Vector;
 use crate::ranking::Candidate;
 
@@ -20,8 +20,8 @@ impl<'a> Draft<'a> {
         Self { graph, node, point, links: BTreeMap::new() }
     }
 
-    pub(super) fn finish(self, action: Action) -> Step {
-        Step { version: self.graph.version, node: self.node, action, links: self.links }
+    pub(super) fn finish(self, action: Action) -> GraphUpdate {
+        GraphUpdate { version: self.graph.version, node: self.node, action, links: self.links }
     }
 
     pub(super) fn targets(&self, layer: usize, source: u32) -> &Targets {

@@ -5,12 +5,12 @@ use std::convert::Infallible;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::draft::Draft;
-use super::{Action, Graph, Step, Walk};
+use super::{Action, Graph, GraphUpdate, Walk};
 use crate::Vector;
 use crate::ranking::{Candidate, Ranking};
 
 impl Graph {
-    pub(super) fn plan_link(&self, document: u32, vector: &Vector) -> Step {
+    pub(super) fn plan_link(&self, document: u32, vector: &Vector) -> GraphUpdate {
         let layers = self.draw_layers();
         let action = Action::Link { document, vector: vector.clone(), layers };
         let Ok(candidates) = self.candidates(vector, layers);

@@ -90,7 +90,7 @@ type Targets = SmallVec<[u32; INLINE_LINKS]>;
 const INLINE_LINKS: usize = 32;
 
 /// A planned change to a graph.
-pub struct Step {
+pub struct GraphUpdate {
     version: u64,
     node: u32,
     action: Action,
@@ -192,7 +192,7 @@ impl Graph {
 
     /// Plans the next change to the graph, if there is a backlog. Dead nodes go first: that frees memory, and
     /// no new node spends its links on them.
-    pub(crate) fn plan(&self, documents: &Documents) -> Option<Step> {
+    pub(crate) fn plan(&self, documents: &Documents) -> Option<GraphUpdate> {
         if let Some(node) = self.dead.min() {
             return Some(self.plan_unlink(node));
         }
@@ -201,8 +201,8 @@ impl Graph {
         Some(self.plan_link(document, vector))
     }
 
-    pub(crate) fn apply(&mut self, step: Step, documents: &Documents) {
-        let Step { version, node, action, links } = step;
+    pub(crate) fn apply(&mut self, step: GraphUpdate, documents: &Documents) {
+        let GraphUpdate { version, node, action, links } = step;
         if version != self.version {
             return;
         }

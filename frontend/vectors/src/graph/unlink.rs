@@ -5,7 +5,7 @@
 //! dead node was the only bridge between two clusters.
 
 use super::draft::Draft;
-use super::{Action, Graph, Links, Step};
+use super::{Action, Graph, GraphUpdate, Links};
 
 /// The maximum number of links that one step repairs in each layer. A limit is needed because any number of
 /// nodes may link to a dead one.
@@ -18,7 +18,7 @@ struct Flood {
 }
 
 impl Graph {
-    pub(super) fn plan_unlink(&self, node: u32) -> Step {
+    pub(super) fn plan_unlink(&self, node: u32) -> GraphUpdate {
         let mut draft = Draft::new(self, node, &self.points[node]);
         let layers = &self.nodes[node].links;
         let is_last_step = layers.iter().all(|links| links.incoming.len() <= REPAIRS_PER_STEP);

@@ -61,7 +61,7 @@ impl Write {
 }
 
 /// A write that took effect between two times.
-pub(super) struct Step {
+pub(super) struct TimedWrite {
     /// The name of the lane that sent the write. It is empty for FLUSHALL, which concerns all lanes.
     pub(super) lane: &'static str,
     pub(super) text: String,
@@ -80,7 +80,7 @@ struct Client {
 }
 
 impl Client {
-    async fn apply(&mut self, write: Write) -> anyhow::Result<Step> {
+    async fn apply(&mut self, write: Write) -> anyhow::Result<TimedWrite> {
         let (lane, sent, begun) = (self.lane, now(), Instant::now());
         let text = match write.is_transaction {
             true => format!("SELECT 0; MULTI; {}; SELECT 0; SET {lane}:last {sent}; EXEC", write.text),
@@ -99,7 +99,7 @@ impl Client {
             self.frontend ^= 1;
             sleep(RETRY_PAUSE).await;
         }
-        Ok(Step { lane, text, sent, answered: now(), error })
+        Ok(TimedWrite { lane, text, sent, answered: now(), error })
     }
 
     fn for_cluster(&self, text: String) -> String {
@@ -129,7 +129,7 @@ struct Shared {
     /// The number of FLUSHALLs so far, or `None` to end the clients. Each holds a read lock during a write, so that the
     /// order of a write and a FLUSHALL is known.
     flushes: RwLock<Option<u32>>,
-    steps: Mutex<Vec<Step>>,
+    steps: Mutex<Vec<TimedWrite>>,
 }
 
 /// One client for each lane. Half of them start at the standby.
@@ -193,7 +193,7 @@ impl Clients {
     }
 
     /// Returns the steps in the order of their answers.
-    pub(super) async fn finish(self) -> anyhow::Result<Vec<Step>> {
+    pub(super) async fn finish(self) -> anyhow::Result<Vec<TimedWrite>> {
         *self.shared.flushes.write().await = None;
         self.tasks.join_all().await.into_iter().collect::<anyhow::Result<()>>()?;
         Ok(std::mem::take(&mut self.shared.steps.lock()))

@@ -12,7 +12,7 @@ use tercet_harness::processes;
 use tercet_harness::up::Up;
 use tokio::time::sleep;
 
-use super::history::{Clients, Step, connect, now};
+use super::history::{Clients, TimedWrite, connect, now};
 use super::lanes::SHORT_LIFE_MS;
 use super::s3::{Health, S3};
 use super::state::{Replay, State, ask, flat};
@@ -37,7 +37,7 @@ enum Event {
 }
 
 pub(super) struct Record {
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<TimedWrite>,
     /// The Unix times, in milliseconds, at which faults and flushes started and ended.
     pub(super) events: Vec<u64>,
     /// A moment before the first write that the archive could restore, in Unix milliseconds.

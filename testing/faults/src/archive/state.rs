@@ -8,7 +8,7 @@ use redis::Value;
 use redis::aio::MultiplexedConnection;
 use tercet_harness::redis::Redis;
 
-use super::history::{Step, connect, pipeline};
+use super::history::{TimedWrite, connect, pipeline};
 
 const DATABASES: u8 = 16;
 const DIFFERENCES_SHOWN: usize = 5;
@@ -153,11 +153,11 @@ fn stream(info: &Value) -> Vec<String> {
 /// A Redis that has applied a part of a history.
 pub(super) struct Replay<'a> {
     redis: Redis,
-    unapplied: Vec<&'a Step>,
+    unapplied: Vec<&'a TimedWrite>,
 }
 
 impl<'a> Replay<'a> {
-    pub(super) fn new(steps: &'a [Step]) -> anyhow::Result<Self> {
+    pub(super) fn new(steps: &'a [TimedWrite]) -> anyhow::Result<Self> {
         Ok(Self { redis: Redis::start(&[])?, unapplied: steps.iter().collect() })
     }
 
@@ -166,11 +166,11 @@ impl<'a> Replay<'a> {
     pub(super) async fn check(&mut self, found: &State, moment: u64) -> anyhow::Result<()> {
         let certain = self.apply(|step| step.answered < moment).await?;
         let is_shown =
-            |step: &Step| step.sent <= moment && !found.differences(&certain, step.lane).is_empty();
+            |step: &TimedWrite| step.sent <= moment && !found.differences(&certain, step.lane).is_empty();
         found.check(&self.apply(is_shown).await?)
     }
 
-    async fn apply(&mut self, is_due: impl Fn(&Step) -> bool) -> anyhow::Result<State> {
+    async fn apply(&mut self, is_due: impl Fn(&TimedWrite) -> bool) -> anyhow::Result<State> {
         let mut server = connect(self.redis.address).await?;
         for step in self.unapplied.extract_if(.., |step| is_due(step)) {
             // Without its JSON module, Redis keeps a document as a string with `json` in its name.
@@ -192,7 +192,7 @@ mod tests {
         if skip_without(PROGRAM) {
             return;
         }
-        let step = |text: &str, sent| Step {
+        let step = |text: &str, sent| TimedWrite {
             lane: "a",
             text: text.to_owned(),
             sent,

@@ -11,7 +11,7 @@ use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use super::bank::Bank;
-use super::keys::{COUNTERS, Keys, Step, shard_of};
+use super::keys::{COUNTERS, Keys, NextOperation, shard_of};
 use super::line::Line;
 use super::tally::{Stall, Tally};
 use super::wire::Ended;
@@ -149,10 +149,10 @@ impl Client {
         memory
     }
 
-    async fn take(&self, step: Step, line: &mut Line<'_>, memory: &mut Memory) -> Ended {
+    async fn take(&self, step: NextOperation, line: &mut Line<'_>, memory: &mut Memory) -> Ended {
         let shared = &self.shared;
         match step {
-            Step::Count(counter) => {
+            NextOperation::Count(counter) => {
                 let ended = line.ask(shared.keys.counter(counter), &Command::Incr).await;
                 match &ended {
                     Ended::Answered(Answer::Number(number)) => memory.counters[counter].acknowledge(*number),
@@ -161,7 +161,7 @@ impl Client {
                 }
                 ended
             }
-            Step::On(key, command) => {
+            NextOperation::On(key, command) => {
                 let called = shared.time();
                 let ended = line.ask(&key.name, &command).await;
                 key.note(Operation { command, called, outcome: outcome(ended.clone(), shared.time()) });

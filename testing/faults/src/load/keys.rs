@@ -104,7 +104,7 @@ pub(crate) struct Keys {
 
 /// A client's next operation.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum NextOperation {
     Count(usize),
     On(Arc<Key>, Command),
 }
@@ -171,15 +171,20 @@ impl Keys {
     }
 
     /// The `n`-th operation of `client`.
-    pub(crate) fn step(&self, client: usize, n: u64, rng: &mut StdRng) -> Step {
+    pub(crate) fn step(&self, client: usize, n: u64, rng: &mut StdRng) -> NextOperation {
         let slot = match rng.random_range(0..100) {
             0..20 => {
-                return Step::Count(shard_of(client, self.shards) * COUNTERS + rng.random_range(0..COUNTERS));
+                return NextOperation::Count(
+                    shard_of(client, self.shards) * COUNTERS + rng.random_range(0..COUNTERS),
+                );
             }
             20..45 => {
                 let nth = rng.random_range(0..Type::ALL.len());
                 let slot = &self.collections[client / CLIENTS_PER_HOT_KEY * Type::ALL.len() + nth];
-                return Step::On(self.current(slot), Type::ALL[nth].draw(format!("c{client}.{n}"), rng));
+                return NextOperation::On(
+                    self.current(slot),
+                    Type::ALL[nth].draw(format!("c{client}.{n}"), rng),
+                );
             }
             45..75 => &self.hot[client / CLIENTS_PER_HOT_KEY],
             _ => &self.cold[client * COLD_KEYS_PER_CLIENT + rng.random_range(0..COLD_KEYS_PER_CLIENT)],
@@ -187,7 +192,7 @@ impl Keys {
         let (key, command) = (self.current(slot), command(client, n, rng));
         // INCR cannot work on a padded value.
         let command = if command == Command::Incr && is_large(&key.name) { Command::Get } else { command };
-        Step::On(key, command)
+        NextOperation::On(key, command)
     }
 }
 
@@ -223,7 +228,7 @@ mod tests {
     fn steps(seed: u64) -> String {
         let keys = Keys::new(1, 7);
         let mut rng = StdRng::seed_from_u64(seed);
-        let steps: Vec<Step> = (0..500).map(|n| keys.step(6, n, &mut rng)).collect();
+        let steps: Vec<NextOperation> = (0..500).map(|n| keys.step(6, n, &mut rng)).collect();
         format!("{steps:?}")
     }
 
@@ -239,8 +244,8 @@ mod tests {
         for (client, slots) in [(4, 0..5_456), (5, 5_456..10_912), (14, 10_912..16_384)] {
             for n in 0..200 {
                 let name = match keys.step(client, n, &mut rng) {
-                    Step::Count(nth) => keys.counter(nth).to_owned(),
-                    Step::On(key, _) => key.name.clone(),
+                    NextOperation::Count(nth) => keys.counter(nth).to_owned(),
+                    NextOperation::On(key, _) => key.name.clone(),
                 };
                 assert!(slots.contains(&slot_of(name.as_bytes())), "{name} of client {client}");
             }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::connection::{Connection, Reply, with_patience};
 use super::indexes;
 use crate::history::{DOCUMENTS, Entry, FIRST_QUEUE, TAGS};
-use crate::model::{Command, Step, VALUE_SPACING};
+use crate::model::{Command, KeyCommand, VALUE_SPACING};
 use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::Run;
@@ -24,8 +24,12 @@ pub(crate) fn key_name(group: usize, key: usize) -> String {
 }
 
 /// The step that reads all of a key in the group.
-pub(super) fn read_step(group: usize, key: usize) -> Step {
-    if group < FIRST_QUEUE || DOCUMENTS.contains(&group) { Step::Get(key) } else { Step::Range(key) }
+pub(super) fn read_step(group: usize, key: usize) -> KeyCommand {
+    if group < FIRST_QUEUE || DOCUMENTS.contains(&group) {
+        KeyCommand::Get(key)
+    } else {
+        KeyCommand::Range(key)
+    }
 }
 
 /// The commands that read both keys of the group.
@@ -47,7 +51,7 @@ pub(super) enum Form {
 pub(super) struct Request {
     pub(super) group: usize,
     pub(super) form: Form,
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<KeyCommand>,
 }
 
 /// What a client sends.
@@ -67,24 +71,28 @@ impl Request {
         let step = || {
             let (key, value) = (within(0..2), run.unique() as i64 * VALUE_SPACING);
             match (group < FIRST_QUEUE || has_documents, within(0..10)) {
-                (true, 0..3) => Step::Get(key),
-                (true, 3..6) => Step::Set(key, value),
-                (true, 6..9) => Step::Incr(key),
-                (true, _) => Step::Del(key),
-                (false, 0..4) => Step::Push(key, value),
-                (false, 4..8) => Step::Pop(key),
-                (false, 8) => Step::Move(key),
-                (false, _) => Step::Range(key),
+                (true, 0..3) => KeyCommand::Get(key),
+                (true, 3..6) => KeyCommand::Set(key, value),
+                (true, 6..9) => KeyCommand::Incr(key),
+                (true, _) => KeyCommand::Del(key),
+                (false, 0..4) => KeyCommand::Push(key, value),
+                (false, 4..8) => KeyCommand::Pop(key),
+                (false, 8) => KeyCommand::Move(key),
+                (false, _) => KeyCommand::Range(key),
             }
         };
-        let or_search = |step| if has_documents && chance(0.4) { Step::Search } else { step };
+        let or_search = |step| if has_documents && chance(0.4) { KeyCommand::Search } else { step };
         let (form, steps) = match within(0..20) {
-            _ if role == Role::Consumer => (Form::Blocking, vec![Step::Pop(0)]),
-            _ if role == Role::Producer => (Form::Multi, vec![Step::Push(0, 1), Step::Push(1, 1)]),
+            _ if role == Role::Consumer => (Form::Blocking, vec![KeyCommand::Pop(0)]),
+            _ if role == Role::Producer => {
+                (Form::Multi, vec![KeyCommand::Push(0, 1), KeyCommand::Push(1, 1)])
+            }
             0..3 => (Form::Multi, (0..within(1..=3)).map(|_| or_search(step())).collect()),
             3 => (Form::Script, (0..within(1..=3)).map(|_| step()).collect()),
             _ => match or_search(step()) {
-                step @ (Step::Pop(_) | Step::Move(_)) if chance(0.7) => (Form::Blocking, vec![step]),
+                step @ (KeyCommand::Pop(_) | KeyCommand::Move(_)) if chance(0.7) => {
+                    (Form::Blocking, vec![step])
+                }
                 step => (Form::Plain, vec![step]),
             },
         };
@@ -108,25 +116,25 @@ impl Request {
         key_name(self.group, key)
     }
 
-    fn command(&self, step: &Step) -> String {
+    fn command(&self, step: &KeyCommand) -> String {
         let is_document = DOCUMENTS.contains(&self.group);
         match *step {
-            Step::Search => {
+            KeyCommand::Search => {
                 // The first reads the documents, and the second only the index.
                 let fields = pick(&["LIMIT 0 2", "RETURN 1 n"]);
                 format!("FT.SEARCH {} * SORTBY n {fields}", TAGS[self.group])
             }
-            Step::Get(key) if is_document => format!("HGET {} n", self.key(key)),
-            Step::Set(key, value) if is_document => format!("HMSET {} n {value}", self.key(key)),
-            Step::Incr(key) if is_document => format!("HINCRBY {} n 1", self.key(key)),
-            Step::Get(key) => format!("GET {}", self.key(key)),
-            Step::Set(key, value) => format!("SET {} {value}", self.key(key)),
-            Step::Incr(key) => format!("INCR {}", self.key(key)),
-            Step::Del(key) => format!("DEL {}", self.key(key)),
-            Step::Range(key) => format!("LRANGE {} 0 -1", self.key(key)),
-            Step::Push(key, job) => format!("RPUSH {} {job}", self.key(key)),
-            Step::Pop(key) => format!("LPOP {}", self.key(key)),
-            Step::Move(key) => format!("LMOVE {} {} LEFT RIGHT", self.key(key), self.key(1 - key)),
+            KeyCommand::Get(key) if is_document => format!("HGET {} n", self.key(key)),
+            KeyCommand::Set(key, value) if is_document => format!("HMSET {} n {value}", self.key(key)),
+            KeyCommand::Incr(key) if is_document => format!("HINCRBY {} n 1", self.key(key)),
+            KeyCommand::Get(key) => format!("GET {}", self.key(key)),
+            KeyCommand::Set(key, value) => format!("SET {} {value}", self.key(key)),
+            KeyCommand::Incr(key) => format!("INCR {}", self.key(key)),
+            KeyCommand::Del(key) => format!("DEL {}", self.key(key)),
+            KeyCommand::Range(key) => format!("LRANGE {} 0 -1", self.key(key)),
+            KeyCommand::Push(key, job) => format!("RPUSH {} {job}", self.key(key)),
+            KeyCommand::Pop(key) => format!("LPOP {}", self.key(key)),
+            KeyCommand::Move(key) => format!("LMOVE {} {} LEFT RIGHT", self.key(key), self.key(1 - key)),
         }
     }
 
@@ -177,7 +185,7 @@ impl Session {
         replies
     }
 
-    fn record(&self, steps: &[Step]) -> Command {
+    fn record(&self, steps: &[KeyCommand]) -> Command {
         Command::Steps { database: self.database, steps: steps.to_vec(), connection: None }
     }
 
@@ -201,7 +209,7 @@ impl Session {
     /// MULTI was refused, so the commands behind it ran one by one.
     async fn receive_without_multi(&mut self, run: &Run, request: &Request, entry: Entry) -> Reply {
         run.histories.refuse(entry);
-        let call = |step: &Step| run.histories.call_with(entry, self.record(&[*step]));
+        let call = |step: &KeyCommand| run.histories.call_with(entry, self.record(&[*step]));
         for entry in request.steps.iter().map(call).collect::<Vec<_>>() {
             let reply = self.connection.reply().await;
             self.settle(run, entry, Form::Plain, &reply);
@@ -253,7 +261,7 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
             Request::draw_pipeline(&run, || if chance(0.8) { group } else { within(groups.clone()) }, role);
         for (nth, request) in requests.iter_mut().enumerate() {
             if nth >= run.histories.room(request.group) {
-                (request.form, request.steps) = (Form::Plain, vec![Step::Range(0)]);
+                (request.form, request.steps) = (Form::Plain, vec![KeyCommand::Range(0)]);
             }
         }
         let patience = if requests.iter().any(|request| request.form == Form::Blocking) {

@@ -12,7 +12,7 @@ use super::{databases, follower, http, indexes};
 use crate::damage;
 use crate::disk::Disk;
 use crate::history::{DOCUMENTS, FIRST_QUEUE, TAGS};
-use crate::model::Step;
+use crate::model::KeyCommand;
 use crate::os::random::within;
 use crate::run::{Run, Violation, eventually};
 use crate::scenario::frontend_name;
@@ -86,7 +86,7 @@ async fn read_everything(run: &Arc<Run>, deadline: Instant) -> Result<(), String
         }
     }
     for group in DOCUMENTS.filter(|_| run.scenario.clients.of_documents > 0) {
-        let request = Request { group, form: Form::Plain, steps: vec![Step::Search] };
+        let request = Request { group, form: Form::Plain, steps: vec![KeyCommand::Search] };
         retry(deadline, || async {
             indexes::create(run.clone(), group).await?;
             send(run, within(frontends.clone()), 0, &request).await
@@ -103,7 +103,7 @@ async fn change_everything(
 ) -> Result<(), String> {
     for frontend in 0..run.scenario.frontends {
         for group in 0..FIRST_QUEUE {
-            let request = Request { group, form: Form::Plain, steps: vec![Step::Incr(0)] };
+            let request = Request { group, form: Form::Plain, steps: vec![KeyCommand::Incr(0)] };
             retry(deadline, || send(run, frontend, 0, &request)).await?;
         }
         retry(deadline, || flush(run, frontend)).await?;

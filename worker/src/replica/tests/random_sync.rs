@@ -98,7 +98,7 @@ struct Sources {
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Step {
+enum CopyPhase {
     Begin,
     /// Install the sources' rows for up to this many of the hashes.
     Install(usize),
@@ -139,7 +139,7 @@ struct World {
     calls: Vec<Call>,
     ended: Vec<Ended>,
     acknowledged: BTreeMap<KeyHash, Ballot>,
-    copy: Step,
+    copy: CopyPhase,
     copying: bool,
     epoch: u64,
     seq: u64,
@@ -182,7 +182,7 @@ impl World {
             calls: Vec::new(),
             ended: Vec::new(),
             acknowledged: BTreeMap::new(),
-            copy: Step::Begin,
+            copy: CopyPhase::Begin,
             copying: false,
             epoch: JOINT,
             seq: 0,
@@ -215,7 +215,7 @@ impl World {
             46..70 => self.call(),
             70..83 if !self.calls.is_empty() => self.land(),
             83..97 if !self.ended.is_empty() => self.tell(),
-            97 if self.copy == Step::Finished && self.epoch == JOINT => {
+            97 if self.copy == CopyPhase::Finished && self.epoch == JOINT => {
                 self.epoch = STABLE;
                 self.rig.hold(STABLE, &ConfiguredRole::Replica);
             }
@@ -249,7 +249,7 @@ impl World {
         let key = key(&name(&mut self.rng));
         let hash = key.hash();
         let mut at_least = self.acknowledged.get(&hash).copied().unwrap_or_default();
-        if self.copy == Step::Finished {
+        if self.copy == CopyPhase::Finished {
             let copied = self.sources.rows.get(&hash).map_or(Ballot::ZERO, |row| row.ballot);
             at_least = at_least.max(copied).max(self.sources.flush);
         }
@@ -268,11 +268,11 @@ impl World {
         }
         let (partition, epoch) = (partition(), Epoch(JOINT));
         let request = match self.copy {
-            Step::Begin => {
+            CopyPhase::Begin => {
                 let flush_clock = VectorClock::new();
                 SyncRequest::Begin { partition, epoch, copy: 1, flush: self.sources.flush, flush_clock }
             }
-            Step::Install(n) => {
+            CopyPhase::Install(n) => {
                 let stretch = &self.hashes[n - 1..n];
                 let theirs = |hash: &KeyHash| self.sources.rows.get(hash);
                 let mut evict = Vec::new();
@@ -286,11 +286,11 @@ impl World {
                 let copied_to = self.hashes.get(n).copied();
                 SyncRequest::Install { partition, epoch, copy: 1, rows, evict, copied_to }
             }
-            Step::Finish => {
+            CopyPhase::Finish => {
                 let (gc_threshold, vector) = (Ballot::ZERO, VectorClock::new());
                 SyncRequest::Finish { partition, epoch, copy: 1, gc_threshold, vector, highest: Ballot::ZERO }
             }
-            Step::Finished => return,
+            CopyPhase::Finished => return,
         };
         self.copying = true;
         self.submit(sync(request), Asked::Copy);
@@ -300,13 +300,13 @@ impl World {
         self.copying = false;
         self.copy = match (self.copy, reply) {
             (step, reply) if *reply != done() => {
-                assert!(step != Step::Finished, "it was finished already");
-                Step::Begin
+                assert!(step != CopyPhase::Finished, "it was finished already");
+                CopyPhase::Begin
             }
-            (Step::Begin, _) => Step::Install(1),
-            (Step::Install(n), _) if n < KEYS => Step::Install(n + 1),
-            (Step::Install(_), _) => Step::Finish,
-            _ => Step::Finished,
+            (CopyPhase::Begin, _) => CopyPhase::Install(1),
+            (CopyPhase::Install(n), _) if n < KEYS => CopyPhase::Install(n + 1),
+            (CopyPhase::Install(_), _) => CopyPhase::Finish,
+            _ => CopyPhase::Finished,
         };
     }
 
@@ -387,7 +387,7 @@ impl World {
         assert!(self.asked.is_empty(), "a lost store leaves nobody without an answer");
         // Finished ranges are hidden again, unless the change is over.
         if self.epoch == JOINT {
-            self.copy = Step::Begin;
+            self.copy = CopyPhase::Begin;
         }
         self.rig.open(self.disk.record.clone());
     }

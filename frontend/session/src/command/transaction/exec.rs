@@ -7,7 +7,7 @@ use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
 use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
 use tercet_runner::atomic::Keys;
-use tercet_runner::batch::{self, Step, When};
+use tercet_runner::batch::{self, QueuedCommand, When};
 use tercet_runner::program::{Program, Scope};
 use tercet_runner::watch::Watched;
 
@@ -87,35 +87,41 @@ struct Place {
     precedes_script: bool,
 }
 
-fn step(context: &mut SessionContext<'_>, Queued { entry, mut words }: Queued, place: Place) -> Step {
+fn step(
+    context: &mut SessionContext<'_>,
+    Queued { entry, mut words }: Queued,
+    place: Place,
+) -> QueuedCommand {
     if let Err(denial) = context.session.permit(context.gateway, entry, &words, log::Context::Multi) {
-        return Step::Started(Err(denial.error_in_exec()));
+        return QueuedCommand::Started(Err(denial.error_in_exec()));
     }
     words.drain(..entry.words);
     let args = Args::new(entry.name, context.session.database(), words)
         .within(tercet_runner::limits(context.coordinator))
         .in_resp3(context.session.is_resp3());
     if let Some(form) = Form::of(entry.name) {
-        return Step::Program(Box::pin(Invocation::new(context, form, args).into_program()));
+        return QueuedCommand::Program(Box::pin(Invocation::new(context, form, args).into_program()));
     }
     match entry.spec.run {
-        Some(Handler::Call(parse)) => parse(args).map_or_else(|error| Step::Started(Err(error)), Step::Call),
+        Some(Handler::Call(parse)) => {
+            parse(args).map_or_else(|error| QueuedCommand::Started(Err(error)), QueuedCommand::Call)
+        }
         Some(Handler::Data(_)) if Keyspace::serves(entry.name) => on_keyspace(context, entry.name, args),
         Some(Handler::Data(run)) => {
             let when = if entry.has(Flag::Write) { When::Between } else { When::After };
-            Step::Outside(when, Box::new(move |coordinator| run(coordinator, args)))
+            QueuedCommand::Outside(when, Box::new(move |coordinator| run(coordinator, args)))
         }
         Some(Handler::Session(_)) if search::is_query(entry) => search::step(context, entry, args),
         Some(Handler::Session(run)) => {
-            let Some(when) = when(entry, place) else { return Step::Started(run(context, args)) };
+            let Some(when) = when(entry, place) else { return QueuedCommand::Started(run(context, args)) };
             let (gateway, mut session) = (context.gateway.clone(), context.session.fork());
             let start = move |coordinator: &Coordinator| {
                 let (gateway, session) = (&gateway, &mut session);
                 run(&mut SessionContext { gateway, session, may_wait: false, coordinator }, args)
             };
-            Step::Outside(when, Box::new(start))
+            QueuedCommand::Outside(when, Box::new(start))
         }
-        None => Step::Started(Err(wrong_arity(entry.name))),
+        None => QueuedCommand::Started(Err(wrong_arity(entry.name))),
     }
 }
 
@@ -136,14 +142,14 @@ fn when(entry: &Entry, place: Place) -> Option<When> {
     }
 }
 
-fn on_keyspace(context: &SessionContext<'_>, name: &'static str, mut args: Args) -> Step {
+fn on_keyspace(context: &SessionContext<'_>, name: &'static str, mut args: Args) -> QueuedCommand {
     let (gateway, coordinator) = (context.gateway.clone(), context.coordinator.clone());
     let (database, args) = (args.database(), args.rest());
     let run = move |scope: &Arc<Scope>| {
         Keyspace { gateway: &gateway, coordinator: &coordinator, scope, database }.call(name, args.clone())
     };
     let program = Program { keys: Keys::default(), run: Box::new(run) };
-    Step::Program(Box::pin(std::future::ready(Ok(program))))
+    QueuedCommand::Program(Box::pin(std::future::ready(Ok(program))))
 }
 
 /// Records each command of a transaction in the statistics, with its own outcome and an equal share
