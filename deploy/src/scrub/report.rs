@@ -22,7 +22,7 @@ pub(super) struct Report {
 
 #[derive(Serialize)]
 pub(super) struct Summary {
-    outcome: Outcome,
+    outcome: ScrubResult,
     partitions: usize,
     rows: u64,
     left: u64,
@@ -31,7 +31,7 @@ pub(super) struct Summary {
 
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Outcome {
+enum ScrubResult {
     Intact,
     Repaired,
     Damaged,
@@ -89,10 +89,10 @@ impl Report {
             worker.found = worker.found.max(count);
         }
         let outcome = match left {
-            _ if !is_finished => Outcome::Unfinished,
-            1.. => Outcome::Damaged,
-            0 if workers.values().all(|worker| *worker == WorkerSummary::default()) => Outcome::Intact,
-            0 => Outcome::Repaired,
+            _ if !is_finished => ScrubResult::Unfinished,
+            1.. => ScrubResult::Damaged,
+            0 if workers.values().all(|worker| *worker == WorkerSummary::default()) => ScrubResult::Intact,
+            0 => ScrubResult::Repaired,
         };
         Summary { outcome, partitions, rows, left, workers }
     }
@@ -101,9 +101,9 @@ impl Report {
 impl Summary {
     pub(super) fn exit_code(&self) -> u8 {
         match self.outcome {
-            Outcome::Intact => 0,
-            Outcome::Repaired => exit::REPAIRED,
-            Outcome::Damaged | Outcome::Unfinished => exit::FAILED,
+            ScrubResult::Intact => 0,
+            ScrubResult::Repaired => exit::REPAIRED,
+            ScrubResult::Damaged | ScrubResult::Unfinished => exit::FAILED,
         }
     }
 }
@@ -118,10 +118,10 @@ impl fmt::Display for Summary {
         }
         write!(f, "{} rows in {} of {PARTITIONS} partitions checked: ", self.rows, self.partitions)?;
         f.write_str(match self.outcome {
-            Outcome::Intact => "every copy is intact",
-            Outcome::Repaired => "all damage is repaired; check those workers' disks and memory",
-            Outcome::Damaged => "DAMAGE IS LEFT; see the runbook under DamageUnrepaired",
-            Outcome::Unfinished => "NOT FINISHED",
+            ScrubResult::Intact => "every copy is intact",
+            ScrubResult::Repaired => "all damage is repaired; check those workers' disks and memory",
+            ScrubResult::Damaged => "DAMAGE IS LEFT; see the runbook under DamageUnrepaired",
+            ScrubResult::Unfinished => "NOT FINISHED",
         })
     }
 }

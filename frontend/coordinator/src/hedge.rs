@@ -31,11 +31,11 @@ mod tests {
     /// How many milliseconds a call takes, and whether it succeeds.
     type Call = (u64, bool);
     /// The index of the call that won, or those of the calls that failed.
-    type Outcome = Result<usize, Vec<usize>>;
+    type Winner = Result<usize, Vec<usize>>;
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_call_costs_the_delay_at_most() {
-        let cases: [(&[Call], Outcome, u128); 6] = [
+        let cases: [(&[Call], Winner, u128); 6] = [
             (&[], Err(vec![]), 0),
             (&[(90, true), (1, true)], Ok(0), 90),
             (&[(2_000, true), (1, true)], Ok(1), 101),

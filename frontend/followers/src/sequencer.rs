@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Key};
-use tercet_hub::changes::{ChangeStep, Cut, Event, Outcome};
+use tercet_hub::changes::{ChangeStep, Cut, Event, WriteOutcome};
 
 #[derive(Default)]
 pub(crate) struct Sequencer {
@@ -30,21 +30,25 @@ impl Sequencer {
 
     /// Takes the next event of the change queue, and returns the transaction or cut that is ready for the stream, if
     /// any. An error says why the stream cannot go on.
-    pub(crate) fn take(&mut self, event: Event, outcome: Outcome) -> Result<Option<Ready>, &'static str> {
+    pub(crate) fn take(
+        &mut self,
+        event: Event,
+        outcome: WriteOutcome,
+    ) -> Result<Option<Ready>, &'static str> {
         match (event, outcome) {
             // The stream has no offset in the middle of a transaction, so that snapshot fails.
             (Event::Cut(cut), _) => return Ok(self.unknown.is_empty().then(|| Ready::Cut(cut))),
             (Event::Doubt(key), _) => _ = self.unknown.insert(key),
-            (Event::Write(steps), Outcome::Durable) => {
+            (Event::Write(steps), WriteOutcome::Durable) => {
                 steps.into_iter().try_for_each(|step| self.add(step))?
             }
-            (Event::Write(steps), Outcome::Uncertain) if !mutants::on(Mutant::StreamSkipsUncertain) => {
+            (Event::Write(steps), WriteOutcome::Uncertain) if !mutants::on(Mutant::StreamSkipsUncertain) => {
                 for step in steps {
                     self.unknown.insert(step.key().ok_or("a flush or a swap was uncertain")?.clone());
                 }
             }
             // Finding a key absent supersedes no in-doubt write, so an unknown key stays unknown.
-            (Event::Absent(keys), Outcome::Durable) => {
+            (Event::Absent(keys), WriteOutcome::Durable) => {
                 self.held
                     .extend(keys.into_iter().map(|key| ChangeStep::Put { key, content: Content::Tombstone }));
             }
@@ -93,7 +97,7 @@ mod tests {
         ChangeStep::Put { key: key(name), content: Content::string(value, None) }
     }
 
-    fn write(sequencer: &mut Sequencer, step: ChangeStep, outcome: Outcome) -> Option<Vec<ChangeStep>> {
+    fn write(sequencer: &mut Sequencer, step: ChangeStep, outcome: WriteOutcome) -> Option<Vec<ChangeStep>> {
         match sequencer.take(Event::Write(vec![step]), outcome).unwrap()? {
             Ready::Transaction(steps) => Some(steps),
             Ready::Cut(_) => None,
@@ -103,16 +107,16 @@ mod tests {
     #[test]
     fn writes_after_an_uncertain_one_are_held_until_its_key_is_rewritten() {
         let sequencer = &mut Sequencer::default();
-        assert_eq!(write(sequencer, put("a", "refused"), Outcome::NotApplied), None);
-        assert_eq!(write(sequencer, put("a", "1"), Outcome::Durable), Some(vec![put("a", "1")]));
-        assert_eq!(write(sequencer, put("a", "2"), Outcome::Uncertain), None);
-        assert_eq!(write(sequencer, put("copy of a", "2"), Outcome::Durable), None);
-        assert!(sequencer.take(Event::Cut(Arc::new(|| ())), Outcome::Durable).unwrap().is_none());
+        assert_eq!(write(sequencer, put("a", "refused"), WriteOutcome::NotApplied), None);
+        assert_eq!(write(sequencer, put("a", "1"), WriteOutcome::Durable), Some(vec![put("a", "1")]));
+        assert_eq!(write(sequencer, put("a", "2"), WriteOutcome::Uncertain), None);
+        assert_eq!(write(sequencer, put("copy of a", "2"), WriteOutcome::Durable), None);
+        assert!(sequencer.take(Event::Cut(Arc::new(|| ())), WriteOutcome::Durable).unwrap().is_none());
         let value = Content::string("2", None);
         let renewal =
             ChangeStep::Edit { key: key("a"), before: value.clone(), after: value, edits: Vec::new() };
         assert_eq!(
-            write(sequencer, renewal, Outcome::Durable),
+            write(sequencer, renewal, WriteOutcome::Durable),
             Some(vec![put("copy of a", "2"), put("a", "2")])
         );
     }
@@ -132,11 +136,11 @@ mod tests {
         let mut sequencer = Sequencer::default();
         assert!(
             sequencer
-                .take(Event::Write(vec![ChangeStep::Flush(Databases::CLIENTS)]), Outcome::Uncertain)
+                .take(Event::Write(vec![ChangeStep::Flush(Databases::CLIENTS)]), WriteOutcome::Uncertain)
                 .is_err()
         );
-        assert!(sequencer.take(Event::Doubt(key("a")), Outcome::Uncertain).is_ok());
+        assert!(sequencer.take(Event::Doubt(key("a")), WriteOutcome::Uncertain).is_ok());
         let swap = ChangeStep::Swap(Database::ZERO, Databases::OTHERS.first);
-        assert!(sequencer.take(Event::Write(vec![swap]), Outcome::Durable).is_err());
+        assert!(sequencer.take(Event::Write(vec![swap]), WriteOutcome::Durable).is_err());
     }
 }

@@ -100,7 +100,7 @@ pub enum Verdict {
 
 /// How a round of counting and eviction has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum EvictionResult {
     /// This frontend has evicted its share of the excess, or there was none.
     Done,
     /// This frontend has nothing to evict, but another one may have.
@@ -276,10 +276,10 @@ impl SizeLimit {
         });
     }
 
-    pub fn conclude(&self, settings: Settings, outcome: Outcome) {
+    pub fn conclude(&self, settings: Settings, outcome: EvictionResult) {
         self.if_current(settings, |state| {
-            self.is_stuck.store(outcome == Outcome::Stuck, Relaxed);
-            state.is_exhausted = outcome != Outcome::Done;
+            self.is_stuck.store(outcome == EvictionResult::Stuck, Relaxed);
+            state.is_exhausted = outcome != EvictionResult::Done;
             state.enforced = settings.version;
         });
     }
@@ -322,7 +322,7 @@ mod tests {
         let (limit, settings) = counted(16 * MIB, 15 * MIB);
         assert_eq!(after(&limit, 2 * MIB - 1), Verdict::Proceed);
         assert_eq!(after(&limit, 1), Verdict::Wait);
-        limit.conclude(settings, Outcome::Stuck);
+        limit.conclude(settings, EvictionResult::Stuck);
         assert_eq!(limit.verdict(), Verdict::Refuse);
         assert_eq!(after(&limit, -MIB), Verdict::Proceed, "a deletion helps at once");
         assert_eq!(after(&limit, 1), Verdict::Refuse);
@@ -358,7 +358,7 @@ mod tests {
         after(&limit, 30);
         limit.flushed();
         end_count(9 * MIB);
-        limit.conclude(settings, Outcome::Stuck);
+        limit.conclude(settings, EvictionResult::Stuck);
         assert_eq!((limit.size(), limit.verdict()), (Some(9 * MIB + 30), Verdict::Proceed));
     }
 

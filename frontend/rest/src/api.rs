@@ -13,7 +13,7 @@ use tercet_session::gateway::Gateway;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::observe::Outcome;
+use super::observe::RequestOutcome;
 use super::problem::{Kind, Problem};
 use super::routes::commands_router;
 use super::subrequest::{Arrival, MISDIRECTED};
@@ -59,8 +59,8 @@ impl Api {
         let Ok(response) = router.clone().oneshot(request).await;
         let is_leaving =
             leaving.map_or_else(|| self.app.gateway.failover.is_leaving(), |leaving| leaving.is_cancelled());
-        match response.extensions().get::<Outcome>() {
-            Some(Outcome::Loading | Outcome::NoQuorum | Outcome::Unavailable)
+        match response.extensions().get::<RequestOutcome>() {
+            Some(RequestOutcome::Loading | RequestOutcome::NoQuorum | RequestOutcome::Unavailable)
                 if is_leaving && !arrival.has_run.load(Ordering::Relaxed) =>
             {
                 MISDIRECTED.into_response()

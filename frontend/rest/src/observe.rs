@@ -83,9 +83,9 @@ impl Endpoint {
 }
 
 /// How a request ended, as the label `outcome` names it. A response carries it among its
-/// extensions; one without is [`Outcome::Ok`].
+/// extensions; one without is [`RequestOutcome::Ok`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum RequestOutcome {
     Ok,
     NotFound,
     /// The request was refused because of the client's mistake, or because its precondition did not hold.
@@ -100,7 +100,7 @@ pub(super) enum Outcome {
     Cancelled,
 }
 
-impl Outcome {
+impl RequestOutcome {
     const ALL: [(Self, &'static str); 10] = [
         (Self::Ok, "ok"),
         (Self::NotFound, "not_found"),
@@ -128,14 +128,14 @@ pub(super) struct RequestMetrics {
 
 struct EndpointMetrics {
     seconds: Histogram,
-    outcomes: [Counter; Outcome::ALL.len()],
+    outcomes: [Counter; RequestOutcome::ALL.len()],
 }
 
 impl RequestMetrics {
     pub(super) fn new() -> Self {
         let endpoints = Endpoint::ALL.map(|(_, command)| EndpointMetrics {
             seconds: COMMAND_SECONDS.histogram(&[PROTOCOL, command]),
-            outcomes: Outcome::ALL.map(|(_, outcome)| COMMANDS.counter(&[PROTOCOL, command, outcome])),
+            outcomes: RequestOutcome::ALL.map(|(_, outcome)| COMMANDS.counter(&[PROTOCOL, command, outcome])),
         });
         Self {
             endpoints,
@@ -151,7 +151,7 @@ impl RequestMetrics {
             all: self,
             endpoint,
             started: Instant::now(),
-            outcome: Outcome::Cancelled,
+            outcome: RequestOutcome::Cancelled,
             is_counted: true,
         }
     }
@@ -163,19 +163,19 @@ pub(super) struct Observation<'a> {
     all: &'a RequestMetrics,
     endpoint: Endpoint,
     started: Instant,
-    outcome: Outcome,
+    outcome: RequestOutcome,
     pub(super) is_counted: bool,
 }
 
 impl Observation<'_> {
-    pub(super) fn finish(mut self, outcome: Outcome) {
+    pub(super) fn finish(mut self, outcome: RequestOutcome) {
         self.outcome = outcome;
     }
 }
 
 impl Drop for Observation<'_> {
     fn drop(&mut self) {
-        use Outcome as O;
+        use RequestOutcome as O;
         if !self.is_counted {
             return;
         }
@@ -203,7 +203,7 @@ mod tests {
         for (i, (endpoint, _)) in Endpoint::ALL.into_iter().enumerate() {
             assert_eq!(endpoint as usize, i, "{endpoint:?}");
         }
-        for (i, (outcome, _)) in Outcome::ALL.into_iter().enumerate() {
+        for (i, (outcome, _)) in RequestOutcome::ALL.into_iter().enumerate() {
             assert_eq!(outcome as usize, i, "{outcome:?}");
         }
     }

@@ -11,7 +11,7 @@ use tercet_coordinator::{DrainError, OpError, WorkerReadError};
 use tercet_runner::Failure;
 use utoipa::ToSchema;
 
-use super::observe::Outcome;
+use super::observe::RequestOutcome;
 
 /// How long a client should wait after a refusal for load.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
@@ -61,7 +61,7 @@ pub(super) struct Facts {
     pub(super) title: &'static str,
     /// An explanation for people of what this kind of problem means, and what to do about it.
     pub(super) meaning: &'static str,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: RequestOutcome,
 }
 
 impl Kind {
@@ -106,21 +106,21 @@ impl Kind {
                 S::BAD_REQUEST,
                 "bad-request",
                 "The request is malformed",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "The detail names what could not be understood. Nothing was done.",
             ),
             Self::Unauthorized => (
                 S::UNAUTHORIZED,
                 "unauthorized",
                 "A password is needed",
-                Outcome::Unauthorized,
+                RequestOutcome::Unauthorized,
                 "Send `Authorization: Bearer <password>` with the cluster's password.",
             ),
             Self::ProtectedMode => (
                 S::FORBIDDEN,
                 "protected-mode",
                 "Protected mode refuses clients",
-                Outcome::Unauthorized,
+                RequestOutcome::Unauthorized,
                 "This server listens on an address that is not loopback, and has no password. Set a password \
                  (TERCET_PASSWORD or `password` in the configuration file), listen on 127.0.0.1, or, on a \
                  network that is private beyond doubt, turn `protected_mode` off.",
@@ -129,7 +129,7 @@ impl Kind {
                 S::FORBIDDEN,
                 "cross-site",
                 "A browser sent this on behalf of another site",
-                Outcome::Unauthorized,
+                RequestOutcome::Unauthorized,
                 "Without a password, writes that a web page of another site makes a browser send are refused, \
                  and so is every request for a foreign host name (DNS rebinding). Set a \
                  password to serve browsers, name the server by its address, or add its name to `allowed-hosts`.",
@@ -138,42 +138,42 @@ impl Kind {
                 S::NOT_FOUND,
                 "key-not-found",
                 "There is no such key",
-                Outcome::NotFound,
+                RequestOutcome::NotFound,
                 "A quorum of the key's replicas agrees that it has no value. Never sent for a failed read.",
             ),
             Self::WorkerNotFound => (
                 S::NOT_FOUND,
                 "worker-not-found",
                 "There is no such worker, or it is offline",
-                Outcome::NotFound,
+                RequestOutcome::NotFound,
                 "`GET /api/kv/workers` lists the active workers.",
             ),
             Self::UnknownPath => (
                 S::NOT_FOUND,
                 "unknown-path",
                 "There is nothing at this path",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "`GET /` lists what there is.",
             ),
             Self::MethodNotAllowed => (
                 S::METHOD_NOT_ALLOWED,
                 "method-not-allowed",
                 "This resource does not know the method",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "The `Allow` header lists the methods that it knows.",
             ),
             Self::BodyTimeout => (
                 S::REQUEST_TIMEOUT,
                 "body-timeout",
                 "The body arrived too slowly",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "The value was not received in time. Nothing was stored.",
             ),
             Self::IdempotencyKeyReused => (
                 S::UNPROCESSABLE_ENTITY,
                 "idempotency-key-reused",
                 "The key belongs to another request",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "This `Idempotency-Key` came with a different request in the last 24 hours. Nothing was \
                  done. Use a new key for each new request.",
             ),
@@ -181,7 +181,7 @@ impl Kind {
                 S::GONE,
                 "answer-not-kept",
                 "The request was applied earlier",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "The first request with this `Idempotency-Key` was applied. Its answer was larger than \
                  1 MiB, and was not kept. Do not send it again.",
             ),
@@ -189,7 +189,7 @@ impl Kind {
                 S::PRECONDITION_FAILED,
                 "precondition-failed",
                 "The key's version is not the one named",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "`If-Match` or `If-None-Match` did not hold when the change was to be applied. Nothing was \
                  done. Read the key again, and decide anew.",
             ),
@@ -197,112 +197,112 @@ impl Kind {
                 S::PAYLOAD_TOO_LARGE,
                 "value-too-large",
                 "The value is too large",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "The value is larger than the setting `value_bytes_max`. Nothing was stored.",
             ),
             Self::ContentEncoding => (
                 S::UNSUPPORTED_MEDIA_TYPE,
                 "content-encoding",
                 "The body is compressed",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "Send the value as it is, without `Content-Encoding`. Nothing was stored.",
             ),
             Self::KeyTooLong => (
                 S::URI_TOO_LONG,
                 "key-too-long",
                 "The key is too long",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "Keys are at most 64 KiB long.",
             ),
             Self::TooManyListings => (
                 S::TOO_MANY_REQUESTS,
                 "too-many-listings",
                 "Too many listings run at once",
-                Outcome::Busy,
+                RequestOutcome::Busy,
                 "Listing a worker is heavy, so only a few run at once. Try again when one has ended.",
             ),
             Self::Forbidden => (
                 S::FORBIDDEN,
                 "forbidden",
                 "The user may not do this",
-                Outcome::Unauthorized,
+                RequestOutcome::Unauthorized,
                 "The user has no right to this command or key. Nothing was done.",
             ),
             Self::ElementNotFound => (
                 S::NOT_FOUND,
                 "element-not-found",
                 "There is no such element",
-                Outcome::NotFound,
+                RequestOutcome::NotFound,
                 "The collection does not exist, or has no such field, item, member or entry.",
             ),
             Self::WrongType => (
                 S::CONFLICT,
                 "wrong-type",
                 "The key holds another type",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "The route is for another type of value than the key holds. Nothing was done.",
             ),
             Self::TooManyFeeds => (
                 S::TOO_MANY_REQUESTS,
                 "too-many-feeds",
                 "Too many change feeds are open",
-                Outcome::Busy,
+                RequestOutcome::Busy,
                 "Try again when one has ended, or share one feed with a shorter prefix.",
             ),
             Self::NoStandby => (
                 S::CONFLICT,
                 "no-standby",
                 "No standby can take over",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "A hand-over needs a second frontend that is in touch with the workers. Nothing was done.",
             ),
             Self::ReshardingRefused => (
                 S::CONFLICT,
                 "resharding-refused",
                 "The number of shards cannot be changed",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "The detail says what stands in the way. Nothing was done.",
             ),
             Self::NoQuorum => (
                 S::SERVICE_UNAVAILABLE,
                 "no-quorum",
                 "Too few replicas took the write",
-                Outcome::NoQuorum,
+                RequestOutcome::NoQuorum,
                 "The write was not applied and never will be. Safe to try again.",
             ),
             Self::ReadUnavailable => (
                 S::SERVICE_UNAVAILABLE,
                 "read-unavailable",
                 "Too few replicas answered the read",
-                Outcome::Unavailable,
+                RequestOutcome::Unavailable,
                 "Whether the key has a value is unknown. Safe to try again.",
             ),
             Self::Loading => (
                 S::SERVICE_UNAVAILABLE,
                 "loading",
                 "The cluster is starting",
-                Outcome::Loading,
+                RequestOutcome::Loading,
                 "Not enough workers have registered yet. Nothing was done. Safe to try again.",
             ),
             Self::Busy => (
                 S::SERVICE_UNAVAILABLE,
                 "busy",
                 "Too much is in flight",
-                Outcome::Busy,
+                RequestOutcome::Busy,
                 "The request was shed before any effect. Safe to try again after a moment.",
             ),
             Self::WorkerFailed => (
                 S::SERVICE_UNAVAILABLE,
                 "worker-failed",
                 "The worker did not answer",
-                Outcome::Unavailable,
+                RequestOutcome::Unavailable,
                 "The worker is known, and did not send its keys. Safe to try again.",
             ),
             Self::Uncertain => (
                 S::GATEWAY_TIMEOUT,
                 "uncertain",
                 "The outcome is unknown",
-                Outcome::Uncertain,
+                RequestOutcome::Uncertain,
                 "The write may have been applied, or may be applied later. Read the key, or repeat the write \
                  if repeating does no harm.",
             ),
@@ -310,7 +310,7 @@ impl Kind {
                 S::INSUFFICIENT_STORAGE,
                 "full",
                 "The data has reached its limit",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "The data is larger than `maxmemory` and the policy allows no further eviction, or the workers' \
                  disks are nearly full. Nothing was done. Delete keys, or make room.",
             ),
@@ -318,14 +318,14 @@ impl Kind {
                 S::CONFLICT,
                 "read-only",
                 "The cluster takes no writes",
-                Outcome::Refused,
+                RequestOutcome::Refused,
                 "It follows another cluster, or was demoted. Nothing was done. Write to the other site.",
             ),
             Self::Damaged => (
                 S::INTERNAL_SERVER_ERROR,
                 "damaged",
                 "The stored value is damaged",
-                Outcome::Unavailable,
+                RequestOutcome::Unavailable,
                 "The key's value cannot be decoded. Nothing was done, and trying again does not help. Delete \
                  the key, or store a new value.",
             ),
@@ -509,7 +509,7 @@ mod tests {
         for kind in Kind::ALL {
             let facts = kind.facts();
             assert!(facts.status.is_client_error() || facts.status.is_server_error(), "{kind:?}");
-            assert_ne!(facts.outcome, Outcome::Ok, "{kind:?}");
+            assert_ne!(facts.outcome, RequestOutcome::Ok, "{kind:?}");
             assert!(Uri::try_from(format!("/problems/{}", facts.name)).is_ok(), "{kind:?}");
         }
     }

@@ -18,7 +18,7 @@ use tercet_session::freshness::{Cached, LEASE};
 use tercet_session::gateway::Gateway;
 
 use super::access::is_diagnostic;
-use super::observe::{Endpoint, Outcome};
+use super::observe::{Endpoint, RequestOutcome};
 use super::problem::{Kind, Problem};
 use super::subrequest::{Arrival, Forwarder};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
@@ -149,7 +149,7 @@ async fn gate(
             None => app.gateway.stats.replies.served(),
         }
     }
-    observation.finish(response.extensions().get::<Outcome>().copied().unwrap_or(Outcome::Ok));
+    observation.finish(response.extensions().get::<RequestOutcome>().copied().unwrap_or(RequestOutcome::Ok));
     response
 }
 

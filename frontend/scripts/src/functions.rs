@@ -12,7 +12,7 @@ use crate::host::{Host, Stop};
 use crate::library::redis;
 use crate::raise::{Args, Raise, function};
 use crate::run::with_run;
-use crate::sandbox::{Outcome, Sandbox};
+use crate::sandbox::{Sandbox, ScriptOutcome};
 use crate::script::Flags;
 
 /// The maximum number of functions in one library.
@@ -121,10 +121,10 @@ impl Sandbox {
             Ok((true, Value::Nil))
         });
         match (outcome, failure) {
-            (Outcome::Stopped(_), _) => {
+            (ScriptOutcome::Stopped(_), _) => {
                 Err("ERR Error registering functions: ERR FUNCTION LOAD timeout".to_owned())
             }
-            (Outcome::Replied(Reply::Error(error)), _) => Err(error.into_owned()),
+            (ScriptOutcome::Replied(Reply::Error(error)), _) => Err(error.into_owned()),
             (_, Some(error)) => Err(format!("ERR Error registering functions: {error}")),
             _ if functions.is_empty() => Err("ERR No functions registered".to_owned()),
             _ => {
@@ -144,11 +144,11 @@ impl Sandbox {
         args: &[Bytes],
         seed: u64,
         host: Arc<Mutex<dyn Host>>,
-    ) -> Outcome {
+    ) -> ScriptOutcome {
         let chunk = match self.chunk(&library.source()) {
             Ok(chunk) => chunk,
-            Err(CompileError::TooLongForTrial) => return Outcome::Stopped(Stop::Outgrown),
-            Err(error) => return Outcome::Replied(Reply::Error(format!("ERR {error}").into())),
+            Err(CompileError::TooLongForTrial) => return ScriptOutcome::Stopped(Stop::Outgrown),
+            Err(error) => return ScriptOutcome::Replied(Reply::Error(format!("ERR {error}").into())),
         };
         self.run(function, seed, host, |this| {
             let (is_fine, error): (bool, Value) = this.load_library.call(chunk)?;

@@ -5,7 +5,7 @@
 //! does the same, so that a script can be begun again.
 //!
 //! ```text
-//! text ─▶ Script ──▶ Sandbox::eval ──▶ Outcome
+//! text ─▶ Script ──▶ Sandbox::eval ──▶ ScriptOutcome
 //!                      │    ▲
 //!          words of a  ▼    │ replies
 //!          command     Host
@@ -31,5 +31,5 @@ pub use self::functions::{FunctionInfo, Library};
 pub use self::host::{Host, LogLevel, Stop};
 pub use self::libraries::{Libraries, RestorePolicy};
 pub use self::pool::Pool;
-pub use self::sandbox::{Limits, Outcome, Sandbox};
+pub use self::sandbox::{Limits, Sandbox, ScriptOutcome};
 pub use self::script::{Flags, Script};

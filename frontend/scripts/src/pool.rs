@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use tercet_commands::Reply;
 
-use crate::sandbox::{Limits, Outcome, Sandbox};
+use crate::sandbox::{Limits, Sandbox, ScriptOutcome};
 
 /// The maximum number of idle sandboxes that are kept. Making one costs about as much as ten short scripts.
 const IDLE_MAX: usize = 16;
@@ -22,12 +22,12 @@ impl Pool {
 
     /// Calls `run` with an idle or new sandbox. If there is no memory to make one, it returns that error as a
     /// reply.
-    pub fn lend<T>(&self, run: impl FnOnce(&mut Sandbox) -> T) -> Result<T, Outcome> {
+    pub fn lend<T>(&self, run: impl FnOnce(&mut Sandbox) -> T) -> Result<T, ScriptOutcome> {
         let idle = self.idle.lock().pop();
         let mut sandbox = match idle {
             Some(sandbox) => sandbox,
             None => Sandbox::new(self.limits)
-                .map_err(|error| Outcome::Replied(Reply::Error(format!("ERR {error}").into())))?,
+                .map_err(|error| ScriptOutcome::Replied(Reply::Error(format!("ERR {error}").into())))?,
         };
         let result = run(&mut sandbox);
         let mut idle = self.idle.lock();

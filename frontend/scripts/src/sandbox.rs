@@ -45,7 +45,7 @@ impl Default for Limits {
 
 /// How a run ended.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum ScriptOutcome {
     Replied(Reply),
     Stopped(Stop),
 }
@@ -130,13 +130,13 @@ impl Sandbox {
         args: &[Bytes],
         seed: u64,
         host: Arc<Mutex<dyn Host>>,
-    ) -> Outcome {
+    ) -> ScriptOutcome {
         match self.chunk(&script.source()) {
             Ok(chunk) => self.run(&script.sha, seed, host, |this| {
                 this.eval.call((chunk, this.strings(keys)?, this.strings(args)?))
             }),
-            Err(CompileError::TooLongForTrial) => Outcome::Stopped(Stop::Outgrown),
-            Err(error) => Outcome::Replied(Reply::Error(not_compiled(error).into())),
+            Err(CompileError::TooLongForTrial) => ScriptOutcome::Stopped(Stop::Outgrown),
+            Err(error) => ScriptOutcome::Replied(Reply::Error(not_compiled(error).into())),
         }
     }
 
@@ -152,7 +152,7 @@ impl Sandbox {
         seed: u64,
         host: Arc<Mutex<dyn Host>>,
         start: impl FnOnce(&Self) -> mlua::Result<(bool, Value)>,
-    ) -> Outcome {
+    ) -> ScriptOutcome {
         let memory_max = self.lua.used_memory().saturating_add(self.limits.memory_bytes_max);
         self.lua.set_app_data(Run::new(host, seed, self.limits));
         let result = self.lua.set_memory_limit(memory_max).and_then(|_| start(self));
@@ -173,9 +173,9 @@ impl Sandbox {
         self.settle();
         if let Some(why) = stopped {
             self.is_spent |= watch(&self.lua, self.limits).is_err();
-            return Outcome::Stopped(why);
+            return ScriptOutcome::Stopped(why);
         }
-        Outcome::Replied(reply.unwrap_or_else(|error| {
+        ScriptOutcome::Replied(reply.unwrap_or_else(|error| {
             Reply::Error(format!("ERR {}", error.to_string().lines().next().unwrap_or_default()).into())
         }))
     }

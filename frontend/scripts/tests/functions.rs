@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use support::{Data, sandbox};
 use tercet_commands::testing::show;
-use tercet_scripts::{Library, Outcome};
+use tercet_scripts::{Library, ScriptOutcome};
 
 fn load(text: &str) -> Result<Arc<Library>, String> {
     sandbox().load(Bytes::copy_from_slice(text.as_bytes()), Data::new()).map(Arc::new)
@@ -16,8 +16,8 @@ fn load(text: &str) -> Result<Arc<Library>, String> {
 fn call(library: &Library, function: &str) -> String {
     let args = [Bytes::from("first")];
     match sandbox().call(library, function, &[Bytes::from("text")], &args, 0, Data::new()) {
-        Outcome::Replied(reply) => show(&reply),
-        Outcome::Stopped(why) => format!("{why:?}"),
+        ScriptOutcome::Replied(reply) => show(&reply),
+        ScriptOutcome::Stopped(why) => format!("{why:?}"),
     }
 }
 
@@ -44,7 +44,7 @@ fn functions_get_keys_and_arguments() {
     let mut sandbox = sandbox();
     for _ in 0..2 {
         let outcome = sandbox.call(&library, "count", &[], &[], 0, Data::new());
-        assert!(matches!(outcome, Outcome::Replied(tercet_commands::Reply::Integer(1))), "{outcome:?}");
+        assert!(matches!(outcome, ScriptOutcome::Replied(tercet_commands::Reply::Integer(1))), "{outcome:?}");
     }
     assert!(call(&library, "late").contains("attempt to call field 'register_function' (a nil value)"));
     assert!(call(&library, "b").contains("nonexistent global variable 'count'"));

@@ -4,7 +4,7 @@ mod support;
 
 use bytes::Bytes;
 use support::{eval, sandbox};
-use tercet_scripts::{Outcome, Script, Stop};
+use tercet_scripts::{Script, ScriptOutcome, Stop};
 
 /// A script is stopped whichever errors it catches, and wherever it spends its time.
 #[test]
@@ -108,7 +108,7 @@ fn a_host_can_end_a_script() {
     let host = std::sync::Arc::new(parking_lot::Mutex::new(Busy));
     let script = Script::new("while true do pcall(redis.call, 'get', 'x') end".into()).unwrap();
     let outcome = sandbox.eval(&script, &[], &[], 0, host);
-    assert!(matches!(outcome, Outcome::Stopped(Stop::Host)), "{outcome:?}");
+    assert!(matches!(outcome, ScriptOutcome::Stopped(Stop::Host)), "{outcome:?}");
     assert_eq!(eval(&mut sandbox, "return redis.call('get', KEYS[1])"), "\"abc\"");
 }
 

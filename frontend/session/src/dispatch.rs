@@ -33,7 +33,7 @@ use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
 use super::routing::following::Restart;
 use super::routing::{Routing, Search, Stay};
 use super::slowlog::Words;
-use super::stats::Outcome;
+use super::stats::CommandResult;
 use super::{Session, monitor};
 
 /// Memory is reserved in steps of this size, so most commands of a pipeline need no atomic for it.
@@ -498,9 +498,9 @@ impl Dispatcher {
 
     fn count(&self, call: &Call, reply: &Reply, took: Duration) {
         let outcome = match reply {
-            Reply::Error(line) if call.disposition == Disposition::Rejected => Outcome::Rejected(line),
-            Reply::Error(line) => Outcome::Failed(line),
-            _ => Outcome::Ok,
+            Reply::Error(line) if call.disposition == Disposition::Rejected => CommandResult::Rejected(line),
+            Reply::Error(line) => CommandResult::Failed(line),
+            _ => CommandResult::Ok,
         };
         let decisive = match reply {
             Reply::Array(each) if call.entry.is_some_and(|entry| entry.name == "exec") => {
@@ -513,7 +513,7 @@ impl Dispatcher {
             _ => self.gateway.stats.replies.served(),
         }
         self.gateway.stats.record(call.entry.map(|e| (e.id, e.name)), took, outcome);
-        if let (Some(entry), Outcome::Ok) = (call.entry, outcome) {
+        if let (Some(entry), CommandResult::Ok) = (call.entry, outcome) {
             self.gateway.stats.count_lookups(entry, reply, call.keys);
         }
         if call.disposition != Disposition::Rejected {

@@ -40,7 +40,7 @@ const ERROR_PREFIXES_MAX: usize = 128;
 
 /// How a command ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome<'a> {
+pub enum CommandResult<'a> {
     Ok,
     /// The command's handler ran and failed with this error line.
     Failed(&'a str),
@@ -48,7 +48,7 @@ pub enum Outcome<'a> {
     Rejected(&'a str),
 }
 
-impl Outcome<'_> {
+impl CommandResult<'_> {
     fn label(self) -> usize {
         match self {
             Self::Ok => OK,
@@ -81,18 +81,18 @@ impl CommandStats {
         self.histogram.get().map(|h| &**h)
     }
 
-    fn record(&self, name: &str, took: Duration, outcome: Outcome<'_>) {
+    fn record(&self, name: &str, took: Duration, outcome: CommandResult<'_>) {
         let counter = || metrics::COMMANDS.counter(&["resp", name, OUTCOMES[outcome.label()]]);
         self.counters[outcome.label()].get_or_init(counter).increment(1);
         match outcome {
-            Outcome::Rejected(_) => {
+            CommandResult::Rejected(_) => {
                 self.rejected.fetch_add(1, Ordering::Relaxed);
                 return;
             }
-            Outcome::Failed(_) => {
+            CommandResult::Failed(_) => {
                 self.failed.fetch_add(1, Ordering::Relaxed);
             }
-            Outcome::Ok => {}
+            CommandResult::Ok => {}
         }
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.calls.fetch_add(1, Ordering::Relaxed);
@@ -182,14 +182,14 @@ impl Stats {
     }
 
     /// Counts a command that has been answered; `entry`: id and name, none for an unknown one.
-    pub fn record(&self, entry: Option<(usize, &str)>, took: Duration, outcome: Outcome<'_>) {
+    pub fn record(&self, entry: Option<(usize, &str)>, took: Duration, outcome: CommandResult<'_>) {
         let (stats, name) = entry.map_or((&self.unknown, UNKNOWN), |(id, name)| (&self.commands[id], name));
         stats.record(name, took, outcome);
         match outcome {
-            Outcome::Ok => {}
-            Outcome::Failed(line) | Outcome::Rejected(line) => self.count_error(line),
+            CommandResult::Ok => {}
+            CommandResult::Failed(line) | CommandResult::Rejected(line) => self.count_error(line),
         }
-        if !matches!(outcome, Outcome::Rejected(_)) {
+        if !matches!(outcome, CommandResult::Rejected(_)) {
             self.processed.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -292,9 +292,9 @@ mod tests {
         for (line, label) in
             [("WRONGTYPE x", "wrongtype"), ("ERR x", "err"), ("NEWKIND x", "err"), ("", "err")]
         {
-            assert_eq!(OUTCOMES[Outcome::Failed(line).label()], label);
+            assert_eq!(OUTCOMES[CommandResult::Failed(line).label()], label);
         }
-        assert_eq!(OUTCOMES[Outcome::Ok.label()], "ok");
+        assert_eq!(OUTCOMES[CommandResult::Ok.label()], "ok");
     }
 
     #[test]
@@ -302,10 +302,10 @@ mod tests {
         let stats = Stats::new(&TABLE);
         let ping = TABLE.find(b"ping").unwrap();
         let entry = Some((ping.id, ping.name));
-        stats.record(entry, Duration::from_micros(5), Outcome::Ok);
-        stats.record(entry, Duration::from_micros(7), Outcome::Failed("ERR x"));
-        stats.record(entry, Duration::ZERO, Outcome::Rejected("NOAUTH x"));
-        stats.record(None, Duration::ZERO, Outcome::Rejected("ERR x"));
+        stats.record(entry, Duration::from_micros(5), CommandResult::Ok);
+        stats.record(entry, Duration::from_micros(7), CommandResult::Failed("ERR x"));
+        stats.record(entry, Duration::ZERO, CommandResult::Rejected("NOAUTH x"));
+        stats.record(None, Duration::ZERO, CommandResult::Rejected("ERR x"));
         let command = stats.command(ping.id);
         let load = |n: &AtomicU64| n.load(Ordering::Relaxed);
         assert_eq!((load(&command.calls), load(&command.micros)), (2, 12));

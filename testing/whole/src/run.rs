@@ -285,7 +285,7 @@ pub(crate) async fn eventually(time: Duration, condition: impl Fn() -> bool) -> 
     recovery::retry(Instant::now() + time, attempt).await.is_ok()
 }
 
-pub(crate) struct Outcome {
+pub(crate) struct RunOutcome {
     pub(crate) violations: BTreeMap<Violation, String>,
     /// Of all traffic: equal for two runs that went the same way.
     pub(crate) digest: u64,
@@ -294,7 +294,7 @@ pub(crate) struct Outcome {
 }
 
 /// Only once in a process, since the product's statics and threads stay behind.
-pub(crate) fn simulate(seed: u64, choices: Choices) -> Outcome {
+pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     os::simulate(seed);
     let scenario = Scenario::draw(choices);
     note!("{scenario:?}");
@@ -326,7 +326,7 @@ pub(crate) fn simulate(seed: u64, choices: Choices) -> Outcome {
     // The process ends soon, and is quicker without taking everything apart.
     std::mem::forget(world);
     run.histories.judge(|violation, text| run.report(violation, text));
-    Outcome {
+    RunOutcome {
         violations: std::mem::take(&mut run.violations.lock()),
         digest,
         operations: run.histories.answered(),

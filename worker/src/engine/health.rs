@@ -16,17 +16,17 @@ pub(super) struct Health {
     pub(super) reopening: Mutex<Option<StoreError>>,
 }
 
-pub(super) trait Outcome {
+pub(super) trait StoreCallResult {
     fn error(&self) -> Option<&StoreError>;
 }
 
-impl Outcome for CommitOutcome {
+impl StoreCallResult for CommitOutcome {
     fn error(&self) -> Option<&StoreError> {
         if let Self::Aborted(error) | Self::Unknown(error) = self { Some(error) } else { None }
     }
 }
 
-impl<T> Outcome for Result<T, StoreError> {
+impl<T> StoreCallResult for Result<T, StoreError> {
     fn error(&self) -> Option<&StoreError> {
         self.as_ref().err()
     }
@@ -35,7 +35,11 @@ impl<T> Outcome for Result<T, StoreError> {
 impl Engine {
     /// Awaits a call to the store, and records its start, end and any error in `work`, so that failing or hanging calls
     /// are reported. Not cancel-safe.
-    pub(super) async fn watched<T: Outcome>(&self, work: &Mutex<Work>, call: impl Future<Output = T>) -> T {
+    pub(super) async fn watched<T: StoreCallResult>(
+        &self,
+        work: &Mutex<Work>,
+        call: impl Future<Output = T>,
+    ) -> T {
         let began = self.started.elapsed();
         work.lock().begin(began);
         let outcome = call.await;

@@ -7,13 +7,13 @@ use tercet_common::metrics as all;
 use crate::replica::{Answer, Op, Stats};
 
 #[derive(Clone, Copy)]
-enum Outcome {
+enum ReplyLabel {
     Ok,
     Refused,
     Unknown,
 }
 
-impl Outcome {
+impl ReplyLabel {
     const ALL: [Self; 3] = [Self::Ok, Self::Refused, Self::Unknown];
 
     const fn label(self) -> &'static str {
@@ -38,7 +38,7 @@ impl Outcome {
 }
 
 pub(super) struct EngineMetrics {
-    /// The counters of answered requests, indexed by [`Op`] and then by [`Outcome`].
+    /// The counters of answered requests, indexed by [`Op`] and then by [`ReplyLabel`].
     requests: [[Counter; 3]; Op::ALL.len()],
     request_seconds: [Histogram; Op::ALL.len()],
     queued_writes: Gauge,
@@ -57,7 +57,7 @@ impl EngineMetrics {
     pub(super) fn new() -> Self {
         Self {
             requests: Op::ALL.map(|op| {
-                Outcome::ALL.map(|outcome| all::WORKER_REQUESTS.counter(&[op.label(), outcome.label()]))
+                ReplyLabel::ALL.map(|outcome| all::WORKER_REQUESTS.counter(&[op.label(), outcome.label()]))
             }),
             request_seconds: Op::ALL.map(|op| all::WORKER_REQUEST_SECONDS.histogram(&[op.label()])),
             queued_writes: all::WORKER_QUEUE.gauge(&["commit"]),
@@ -79,7 +79,7 @@ impl EngineMetrics {
         for run in answers.chunk_by(alike) {
             let op = run[0].ticket.op as usize;
             for answer in run {
-                counts[op][Outcome::of(&answer.reply) as usize] += 1;
+                counts[op][ReplyLabel::of(&answer.reply) as usize] += 1;
             }
             let micros = now_us.saturating_sub(run[0].ticket.arrived_us);
             self.request_seconds[op].record_many(micros as f64 / 1e6, run.len());

@@ -4,7 +4,7 @@ use tercet_common::value::Score;
 
 use super::cell;
 use super::globe::Point;
-use crate::sorted_set::{Outcome, Rules, take_flags};
+use crate::sorted_set::{AddResult, Rules, take_flags};
 use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
 
 pub(super) const GEOADD: Command = Command {
@@ -44,9 +44,9 @@ fn geoadd(mut args: Args) -> Result<Call, CommandError> {
         let (mut added, mut changed) = (0, 0);
         for (name, score) in &members {
             match rules.insert(set, name.clone(), *score) {
-                Outcome::Added => added += 1,
-                Outcome::Changed => changed += 1,
-                Outcome::Refused | Outcome::Same => {}
+                AddResult::Added => added += 1,
+                AddResult::Changed => changed += 1,
+                AddResult::Refused | AddResult::Same => {}
             }
         }
         view.notify_if(added + changed > 0, 0, Event::sorted_set("zadd"));

@@ -46,7 +46,7 @@ pub(crate) struct Rules {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum AddResult {
     /// The options NX, XX, GT or LT kept the member from getting the score.
     Refused,
     /// The member has this score already.
@@ -56,20 +56,20 @@ pub(crate) enum Outcome {
 }
 
 impl Rules {
-    pub(crate) fn insert(self, set: &mut SortedSet, name: Bytes, score: Score) -> Outcome {
+    pub(crate) fn insert(self, set: &mut SortedSet, name: Bytes, score: Score) -> AddResult {
         let old = set.score(&name);
         let is_refused = match old {
             None => self.only_known,
             Some(old) => self.only_new || self.only_up && score <= old || self.only_down && score >= old,
         };
         if is_refused {
-            return Outcome::Refused;
+            return AddResult::Refused;
         }
         match old {
-            Some(old) if old == score => return Outcome::Same,
+            Some(old) if old == score => return AddResult::Same,
             _ => set.insert(name, score),
         };
-        if old.is_some() { Outcome::Changed } else { Outcome::Added }
+        if old.is_some() { AddResult::Changed } else { AddResult::Added }
     }
 
     /// Adds `increment` to a member's score, and returns the new score, or `None` if the rules refuse it.
@@ -85,7 +85,7 @@ impl Rules {
         }
         let sum = Score::new(old.unwrap_or_default().get() + increment.get());
         let sum = sum.ok_or(CommandError::text("ERR resulting score is not a number (NaN)"))?;
-        Ok((self.insert(set, name.clone(), sum) != Outcome::Refused).then_some(sum))
+        Ok((self.insert(set, name.clone(), sum) != AddResult::Refused).then_some(sum))
     }
 }
 
@@ -129,9 +129,9 @@ fn zadd(mut args: Args) -> Result<Call, CommandError> {
         let (mut added, mut changed) = (0, 0);
         for (name, score) in &members {
             match rules.insert(set, name.clone(), *score) {
-                Outcome::Added => added += 1,
-                Outcome::Changed => changed += 1,
-                Outcome::Refused | Outcome::Same => {}
+                AddResult::Added => added += 1,
+                AddResult::Changed => changed += 1,
+                AddResult::Refused | AddResult::Same => {}
             }
         }
         view.notify_if(added + changed > 0, 0, Event::sorted_set("zadd"));

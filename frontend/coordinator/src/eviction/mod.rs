@@ -23,7 +23,7 @@ use tercet_commands::{Event, Notice, Server};
 use tercet_common::{Content, Row};
 use tercet_hub::Announcement;
 use tercet_hub::activity::ACTIVITY;
-use tercet_hub::size_limit::{Outcome, Settings, SizeLimit, Verdict, size_of_key};
+use tercet_hub::size_limit::{EvictionResult, Settings, SizeLimit, Verdict, size_of_key};
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
@@ -124,7 +124,7 @@ async fn round(
     }
     match size + others.bytes > settings.bytes_max {
         true => evict_to_limit(coordinator, settings, &others, &counts, candidates, pace).await?,
-        false => limit.conclude(settings, Outcome::Done),
+        false => limit.conclude(settings, EvictionResult::Done),
     }
     // This frontend has freed nothing, so only the other frontends can bring the size down.
     if others.bytes > 0 && limit.own_size() == size && limit.limited_size() > settings.bytes_max {
@@ -151,7 +151,7 @@ async fn evict_to_limit(
     let own = Part { bytes: bytes.cast_signed(), share: own_share(coordinator, settings) };
     let mut excess = own.due(own.bytes + others.bytes - settings.bytes_max, &others.evicting);
     if excess == 0 && others.evicting.is_empty() {
-        limit.conclude(settings, Outcome::Stuck);
+        limit.conclude(settings, EvictionResult::Stuck);
         return Ok(());
     }
     // Quicker frontends may free this one's part too.
@@ -166,7 +166,7 @@ async fn evict_to_limit(
         if victims.is_empty() {
             limit.conclude(
                 settings,
-                if others.evicting.is_empty() { Outcome::Stuck } else { Outcome::Exhausted },
+                if others.evicting.is_empty() { EvictionResult::Stuck } else { EvictionResult::Exhausted },
             );
             return Ok(());
         }
@@ -182,7 +182,7 @@ async fn evict_to_limit(
         }
         excess -= freed;
     }
-    limit.conclude(settings, Outcome::Done);
+    limit.conclude(settings, EvictionResult::Done);
     Ok(())
 }
 

@@ -52,7 +52,7 @@ pub use self::expiry::ExpiryTimes;
 use self::expiry::SeenExpiries;
 use self::log::Log;
 use self::names::Names;
-pub use self::operations::Outcome;
+pub use self::operations::OperationResult;
 use self::recovery::Recovery;
 use self::tap::Tap;
 use self::unapplied::Walk;
@@ -144,7 +144,7 @@ pub enum Event {
     Pause(FlushDone),
     Resume,
     /// A register operation has ended.
-    Ended(Outcome),
+    Ended(OperationResult),
 }
 
 /// Where a commit stands among others: `docs/protocol/transactions.md#the-order-of-a-connection`.

@@ -1,6 +1,6 @@
 //! The reads and puts of single keys ("register operations") that transactions start in the cores.
 //!
-//! Each operation carries a [`Purpose`]. When it ends, its [`Outcome`] comes back as an event through the
+//! Each operation carries a [`Purpose`]. When it ends, its [`OperationResult`] comes back as an event through the
 //! transactions' inbox, and the purpose selects the code that handles it.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::op::{Change, CommitError, Op, OpError, ReadLevel, ReadOp, Update, Wri
 use crate::{Packing, Waiter};
 
 /// The result of a read or put that the transactions have started in a core, together with its purpose.
-pub struct Outcome {
+pub struct OperationResult {
     purpose: Purpose,
     result: Result<Box<Written>, CommitError>,
     /// The version that a read found.
@@ -151,7 +151,7 @@ impl Update for Operation {
                 (Ok(Box::new(written)), row)
             }
         };
-        (self.inbox)(Event::Ended(Outcome { purpose: self.purpose, result, row }));
+        (self.inbox)(Event::Ended(OperationResult { purpose: self.purpose, result, row }));
     }
 }
 
@@ -175,7 +175,7 @@ impl Transactions {
         let waiter = Waiter::Commit(Box::new(move |packed| {
             let content = packed.map(|content| content.expiring(row.content.expires_at()));
             let row = content.map(|content| Arc::new(Row { content, ..Row::clone(&row) }));
-            inbox(Event::Ended(Outcome { purpose, result: Ok(Box::default()), row }));
+            inbox(Event::Ended(OperationResult { purpose, result: Ok(Box::default()), row }));
         }));
         cores.with(key.partition(), |core| core.out.packings.push(Packing { key, open, waiter }));
     }
@@ -191,7 +191,7 @@ impl Transactions {
         let inbox = self.inbox.clone();
         let done = Box::new(move |result: Result<_, OpError>| {
             let result = result.map(|_| Box::default()).map_err(Into::into);
-            inbox(Event::Ended(Outcome { purpose: Purpose::Probe(round), result, row: None }));
+            inbox(Event::Ended(OperationResult { purpose: Purpose::Probe(round), result, row: None }));
         });
         cores.with(partition, |core| {
             core.out.internal_operations += 1;
@@ -205,7 +205,7 @@ impl Transactions {
     pub(super) fn operation_ended(
         &mut self,
         cores: &mut impl Cores,
-        Outcome { purpose, result, row }: Outcome,
+        OperationResult { purpose, result, row }: OperationResult,
     ) {
         let result = result.map(|written| *written);
         match purpose {

@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tercet_common::{Content, DataType, Database, Key, Partitions};
 
-use super::event::{Change, ChangeStep, Event, Outcome};
+use super::event::{Change, ChangeStep, Event, WriteOutcome};
 use super::log::{Entry, Excerpt, Position};
 use super::reader::Reader;
 use super::status::IndexStatus;
@@ -94,13 +94,14 @@ impl Excerpt {
     /// that is in doubt. The excerpt must come from the reader of an index.
     pub fn after_images(&self) -> Vec<(Key, Image)> {
         let (mut images, mut places) = (Vec::new(), HashMap::new());
-        for (event, outcome) in self.events().filter(|(_, outcome)| *outcome != Outcome::NotApplied) {
+        for (event, outcome) in self.events().filter(|(_, outcome)| *outcome != WriteOutcome::NotApplied) {
             for (key, content) in documents_of(event) {
                 let at = *places.entry(key).or_insert_with(|| {
                     images.push((key.clone(), None));
                     images.len() - 1
                 });
-                images[at].1 = content.filter(|_| outcome == Outcome::Durable).and_then(image_of_document);
+                images[at].1 =
+                    content.filter(|_| outcome == WriteOutcome::Durable).and_then(image_of_document);
             }
         }
         images

@@ -138,13 +138,13 @@ impl Event {
 
 /// How a write has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum WriteOutcome {
     Durable,
     NotApplied,
     Uncertain,
 }
 
-impl Outcome {
+impl WriteOutcome {
     pub(super) fn of<T, E: PartialEq + From<OpError>>(result: &Result<T, E>) -> Self {
         match result {
             Ok(_) => Self::Durable,

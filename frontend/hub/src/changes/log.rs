@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use super::documents::Image;
-use super::event::{Event, Outcome};
+use super::event::{Event, WriteOutcome};
 
 /// The most bytes of consumed events that are kept for undo logs. An undo log that needs more loses its history.
 const HISTORY_WEIGHT_MAX: usize = 1024 * 1024 * 1024;
@@ -25,7 +25,7 @@ pub(super) struct Entry {
     /// The amount by which the entry counts towards the limits of its log.
     pub(super) weight: usize,
     /// The outcome of the event's write. It is not set while the write is under way.
-    pub(super) outcome: OnceLock<Outcome>,
+    pub(super) outcome: OnceLock<WriteOutcome>,
 }
 
 impl Entry {
@@ -44,10 +44,10 @@ pub struct Excerpt {
 
 impl Excerpt {
     /// The events with their outcomes. A write that is still under way counts as uncertain.
-    pub fn events(&self) -> impl Iterator<Item = (&Event, Outcome)> {
+    pub fn events(&self) -> impl Iterator<Item = (&Event, WriteOutcome)> {
         self.entries
             .iter()
-            .map(|entry| (&entry.event, entry.outcome.get().copied().unwrap_or(Outcome::Uncertain)))
+            .map(|entry| (&entry.event, entry.outcome.get().copied().unwrap_or(WriteOutcome::Uncertain)))
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
     fn history_is_kept_while_an_undo_log_needs_it_and_it_fits() {
         let mut log = Log::default();
         let write = |log: &mut Log| {
-            let (weight, outcome) = (HISTORY_WEIGHT_MAX / 2 + 1, Outcome::Durable.into());
+            let (weight, outcome) = (HISTORY_WEIGHT_MAX / 2 + 1, WriteOutcome::Durable.into());
             log.push(Arc::new(Entry { weight, outcome, ..Entry::new(Event::Write(Vec::new())) }));
             log.consume(log.end());
         };

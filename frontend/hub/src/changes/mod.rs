@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 use tercet_common::{Databases, Key, Partitions, UnixMillis};
 
 pub use self::documents::{Documents, Image, UndoLog};
-pub use self::event::{Change, ChangeStep, Cut, Event, Outcome, is_followed};
+pub use self::event::{Change, ChangeStep, Cut, Event, WriteOutcome, is_followed};
 use self::log::Entry;
 pub use self::log::{Excerpt, Position};
 pub use self::reader::{Filter, Reader, Recorded};
@@ -220,7 +220,7 @@ mod tests {
         assert!(ended(&followers).is_none());
         drop(other);
         let outcomes = Vec::from_iter(ended(&followers).unwrap().events().map(|(_, outcome)| outcome));
-        assert!(outcomes == [Outcome::Uncertain, Outcome::Durable]);
+        assert!(outcomes == [WriteOutcome::Uncertain, WriteOutcome::Durable]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::documents::Documents;
-use super::event::{Event, Outcome, is_followed};
+use super::event::{Event, WriteOutcome, is_followed};
 use super::log::{Entry, Excerpt, Log, Position};
 
 /// The weight of unconsumed changes, in bytes, above which the writers of an index's keys wait. It equals about
@@ -160,10 +160,10 @@ impl Recorded {
     }
 
     pub fn end<T, E: PartialEq + From<OpError>>(mut self, result: &Result<T, E>) {
-        self.resolve(Outcome::of(result));
+        self.resolve(WriteOutcome::of(result));
     }
 
-    fn resolve(&mut self, outcome: Outcome) {
+    fn resolve(&mut self, outcome: WriteOutcome) {
         while let Some((reader, entry)) = self.0.pop() {
             entry.outcome.get_or_init(|| outcome);
             reader.has_ended.notify_one();
@@ -173,6 +173,6 @@ impl Recorded {
 
 impl Drop for Recorded {
     fn drop(&mut self) {
-        self.resolve(Outcome::Uncertain);
+        self.resolve(WriteOutcome::Uncertain);
     }
 }

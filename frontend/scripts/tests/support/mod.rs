@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::testing::{Store, show, words};
 use tercet_commands::{GROUPS, Reply, double};
-use tercet_scripts::{Host, Limits, LogLevel, Outcome, Sandbox, Script, Stop};
+use tercet_scripts::{Host, Limits, LogLevel, Sandbox, Script, ScriptOutcome, Stop};
 
 /// A host for tests that runs data commands on a store, and stops a script after a fixed number of
 /// cancellation checks.
@@ -66,7 +66,7 @@ pub(crate) fn eval(sandbox: &mut Sandbox, text: &str) -> String {
     };
     let args = [Bytes::from("first"), Bytes::from("2")];
     match sandbox.eval(&script, &[Bytes::from("text")], &args, 7, Data::new()) {
-        Outcome::Replied(reply) => {
+        ScriptOutcome::Replied(reply) => {
             let reply = narrow(reply);
             let place = format!(" script: {}, on @user_script:", script.sha);
             match show(&reply).split_once(&place) {
@@ -74,7 +74,7 @@ pub(crate) fn eval(sandbox: &mut Sandbox, text: &str) -> String {
                 None => show(&reply),
             }
         }
-        Outcome::Stopped(why) => format!("{why:?}"),
+        ScriptOutcome::Stopped(why) => format!("{why:?}"),
     }
 }
 

@@ -11,7 +11,7 @@ use tercet_hub::activity::ACTIVITY;
 use tercet_runner::atomic::Keys;
 use tercet_runner::program::{Halt, Program, Scope};
 use tercet_runner::{Failure, Pending, atomic};
-use tercet_scripts::{Flags, Outcome, Sandbox};
+use tercet_scripts::{Flags, Sandbox, ScriptOutcome};
 
 use super::NO_SANDBOX;
 use super::confinement::Confinement;
@@ -208,9 +208,9 @@ impl Invocation {
             *kept = host.registration.take().inspect(Registration::forget_keys);
         }
         match outcome {
-            Outcome::Replied(reply) => Ok(reply),
+            ScriptOutcome::Replied(reply) => Ok(reply),
             // If the host did not stop it, it has outgrown its trial.
-            Outcome::Stopped(_) => Err(host.halt.take().unwrap_or(Halt::NeedsThread)),
+            ScriptOutcome::Stopped(_) => Err(host.halt.take().unwrap_or(Halt::NeedsThread)),
         }
     }
 }

@@ -10,7 +10,7 @@ use tercet_harness::resp::Reply;
 use tokio::task::spawn_blocking;
 
 use super::TIMEOUT;
-use super::outcome::{Outcome, Tally};
+use super::outcome::{PressureOutcome, Tally};
 
 /// The bystander's pause between two commands. It keeps the many quick replies of a calm moment from hiding the slow
 /// ones in the percentile.
@@ -23,7 +23,7 @@ pub(super) async fn beside<T>(
     load: impl Future<Output = T>,
     address: SocketAddr,
     database: u16,
-    outcome: &mut Outcome,
+    outcome: &mut PressureOutcome,
 ) -> anyhow::Result<T> {
     let mut peer = Peer::with_timeout(address, TIMEOUT)?;
     let selected = peer.call(&["SELECT", &database.to_string()])?;

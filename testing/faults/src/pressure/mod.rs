@@ -18,7 +18,7 @@ use anyhow::Context;
 use clap::ValueEnum;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use self::outcome::Outcome;
+use self::outcome::PressureOutcome;
 use self::rows::{Row, Trial};
 use crate::VIOLATED;
 use crate::cluster::Cluster;
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
             println!("{name:<12} skipped: it needs one shard");
             continue;
         }
-        let mut outcome = Outcome::default();
+        let mut outcome = PressureOutcome::default();
         outcome.broken = Box::pin(try_row(row, args, binary, &mut outcome)).await.err();
         println!("{name:<12} {outcome}");
         if !outcome.passes() {
@@ -81,7 +81,12 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
     Ok(code)
 }
 
-async fn try_row(row: Row, args: &Args, binary: &Binary, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn try_row(
+    row: Row,
+    args: &Args,
+    binary: &Binary,
+    outcome: &mut PressureOutcome,
+) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(binary, WORKERS, 1, args.shards == 1).await?;
     let result = async {
         cluster.wait_until_whole(TIMEOUT).await?;

@@ -43,7 +43,7 @@ impl Tally {
 }
 
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(super) struct PressureOutcome {
     /// The observations of the load's clients. They include the bystander's failures, but not its commands and waits.
     pub(super) tally: Tally,
     /// The time under load, up to the last reply.
@@ -60,7 +60,7 @@ pub(super) struct Outcome {
     pub(super) broken: Option<anyhow::Error>,
 }
 
-impl Outcome {
+impl PressureOutcome {
     pub(super) fn passes(&self) -> bool {
         self.tally.is_clean()
             && self.failovers == self.kills
@@ -69,7 +69,7 @@ impl Outcome {
     }
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for PressureOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { tally, failovers, ring_changes, .. } = self;
         let errors: Vec<_> = tally.errors.iter().map(|(word, count)| format!("{count} {word}")).collect();
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn everything_but_slowness_fails_a_row() {
-        let flaws: [fn(&mut Outcome); 6] = [
+        let flaws: [fn(&mut PressureOutcome); 6] = [
             |outcome| outcome.tally.error("UNCERTAIN perhaps"),
             |outcome| outcome.tally.lost_connections += 1,
             |outcome| outcome.tally.wrong.push("2 for 1".to_owned()),
@@ -118,7 +118,7 @@ mod tests {
             |outcome| outcome.broken = Some(anyhow::anyhow!("no standby")),
         ];
         for flaw in flaws {
-            let mut outcome = Outcome { kills: 3, failovers: 3, ..Outcome::default() };
+            let mut outcome = PressureOutcome { kills: 3, failovers: 3, ..PressureOutcome::default() };
             outcome.tally.waited(Duration::from_secs(100));
             assert!(outcome.passes());
             flaw(&mut outcome);

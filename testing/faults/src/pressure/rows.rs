@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::burst::{Burst, Pipeline, STAMP, Until};
 use super::counting::Counter;
-use super::outcome::{Outcome, Tally};
+use super::outcome::{PressureOutcome, Tally};
 use super::slow_disk;
 use super::{Args, bystander};
 use crate::cluster::{Cluster, processes};
@@ -85,7 +85,7 @@ impl Row {
 pub(super) struct Trial<'a> {
     pub(super) args: &'a Args,
     pub(super) cluster: &'a mut Cluster,
-    pub(super) outcome: &'a mut Outcome,
+    pub(super) outcome: &'a mut PressureOutcome,
 }
 
 impl Trial<'_> {
@@ -273,7 +273,7 @@ async fn record(
     load: impl Future<Output = anyhow::Result<Tally>>,
     address: SocketAddr,
     args: &Args,
-    outcome: &mut Outcome,
+    outcome: &mut PressureOutcome,
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
     let tally = bystander::beside(Box::pin(load), address, args.bystander_database, outcome).await??;

@@ -11,7 +11,7 @@ use tercet_resp::scanner::{
     Limits, ProtocolError, Scanner, UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX,
 };
 
-type Outcome = (Vec<Vec<Bytes>>, Result<(), ProtocolError>);
+type ScannedCommands = (Vec<Vec<Bytes>>, Result<(), ProtocolError>);
 
 pub(super) fn fuzz(input: &[u8]) {
     let [switches, seed, stream @ ..] = input else { return };
@@ -28,7 +28,7 @@ pub(super) fn fuzz(input: &[u8]) {
     check_against_oracle(stream, &whole, &limits);
 }
 
-fn scan<'a>(chunks: impl IntoIterator<Item = &'a [u8]>, limits: &Limits) -> Outcome {
+fn scan<'a>(chunks: impl IntoIterator<Item = &'a [u8]>, limits: &Limits) -> ScannedCommands {
     let (mut scanner, mut buf, mut commands) = (Scanner::default(), BytesMut::new(), Vec::new());
     for chunk in chunks {
         buf.extend_from_slice(chunk);
@@ -60,7 +60,7 @@ fn cut(mut stream: &[u8], seed: u8) -> Vec<&[u8]> {
 
 /// Reads whole flat arrays off the stream with the oracle, for as long as both should agree. Where
 /// one is over a limit, the scanner must have stopped.
-fn check_against_oracle(mut stream: &[u8], whole: &Outcome, limits: &Limits) {
+fn check_against_oracle(mut stream: &[u8], whole: &ScannedCommands, limits: &Limits) {
     let mut commands = whole.0.iter();
     while let Some(len) = flat_array(stream) {
         let (frame, used) = decode(&stream[..len]).expect("a flat array").expect("a whole one");

@@ -26,7 +26,7 @@ struct Results {
 }
 
 #[derive(Deserialize)]
-struct Outcome {
+struct OperationStatus {
     status: u16,
 }
 
@@ -84,8 +84,8 @@ async fn run(
         };
         for (operation, result) in std::mem::take(&mut left).into_iter().zip(results) {
             match json::parse(result.get().as_bytes()) {
-                Ok(Outcome { status }) if status == MISDIRECTED => left.push(operation),
-                Ok(Outcome { status }) if envelope.would_mislead(status) => {
+                Ok(OperationStatus { status }) if status == MISDIRECTED => left.push(operation),
+                Ok(OperationStatus { status }) if envelope.would_mislead(status) => {
                     answered.push((operation.place, failure(lost(&envelope))))
                 }
                 _ => answered.push((operation.place, result)),

@@ -19,7 +19,7 @@ use crate::gateway::Gateway;
 use crate::keyspace::Keyspace;
 use crate::multi::{Queue, Queued};
 use crate::scripting::invocation::{Form, Invocation};
-use crate::stats::Outcome;
+use crate::stats::CommandResult;
 
 pub(super) const EXEC: Spec = Spec {
     name: "exec",
@@ -158,8 +158,8 @@ fn count(gateway: &Gateway, entries: &[&'static Entry], replies: &[Reply], took:
     let share = took / u32::try_from(entries.len().max(1)).unwrap_or(u32::MAX);
     for (entry, reply) in entries.iter().zip(replies) {
         let outcome = match reply {
-            Reply::Error(line) => Outcome::Failed(line),
-            _ => Outcome::Ok,
+            Reply::Error(line) => CommandResult::Failed(line),
+            _ => CommandResult::Ok,
         };
         gateway.stats.record(Some((entry.id, entry.name)), share, outcome);
     }
