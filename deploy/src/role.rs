@@ -152,7 +152,7 @@ fn runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     use tokio::runtime::Builder;
     let mut builder = if threads > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
     if threads > 1 {
-        tercet_os::lull::watch(&mut builder, threads);
+        tercet_os::idle::watch(&mut builder, threads);
     }
     // The current-thread runtime ignores `worker_threads`.
     builder.worker_threads(threads).enable_all().build()

@@ -13,7 +13,7 @@ use crate::client::{Client, ClusterAt, Refusal};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A follower may take this long to hear that its source is demoted.
-const HEARTBEAT_PATIENCE: Duration = Duration::from_secs(3);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Stop taking writes, and wait until the followers have the last one
 ///
@@ -153,7 +153,7 @@ pub(crate) fn run_promotion(cluster: &mut Client, force: bool) -> anyhow::Result
     let began = Instant::now();
     let moment = loop {
         match promote() {
-            Err(_) if began.elapsed() < HEARTBEAT_PATIENCE => sleep(POLL_INTERVAL),
+            Err(_) if began.elapsed() < HEARTBEAT_TIMEOUT => sleep(POLL_INTERVAL),
             promoted => break promoted?,
         }
     };

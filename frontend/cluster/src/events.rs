@@ -12,7 +12,7 @@ use tercet_common::{Refusal, ReplicaReply};
 use tercet_core::{CallId, Core, WorkerIx};
 use tercet_links::link::Events;
 
-use super::asks::Asks;
+use super::pending_requests::PendingRequests;
 use super::{Cluster, TICK};
 
 /// If a timer tick is late by more than this, the process is taken to have been stalled.
@@ -63,7 +63,9 @@ impl Events for Cluster {
         if replies.iter().any(|(_, reply)| matches!(reply, ReplicaReply::Refused(Refusal::Epoch { .. }))) {
             self.is_epoch_refused.store(true, Ordering::Relaxed);
         }
-        replies.extract_if(.., |(id, _)| Asks::owns(*id)).for_each(|(id, reply)| self.asks.reply(id, reply));
+        replies
+            .extract_if(.., |(id, _)| PendingRequests::owns(*id))
+            .for_each(|(id, reply)| self.asks.reply(id, reply));
         let cell_of = |(id, _): &(u64, ReplicaReply)| (id >> CallId::BITS) as usize;
         let call_of = |id: u64| CallId::from_raw(id & ((1 << CallId::BITS) - 1));
         // The sort is stable, so each core gets its replies in their order.

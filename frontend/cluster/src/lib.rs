@@ -7,7 +7,6 @@
 //! `healing` plans new configurations and hands them to [`Cluster::apply`].
 
 mod archive;
-mod asks;
 pub mod background;
 mod bodies;
 mod census;
@@ -24,6 +23,7 @@ mod instruments;
 mod lease;
 mod pace;
 mod pages;
+mod pending_requests;
 mod reach;
 pub mod repair;
 mod requests;
@@ -50,12 +50,12 @@ use tercet_hub::Hub;
 use tercet_membership::MembershipHandle;
 use tokio::sync::Notify;
 
-use self::asks::Asks;
 use self::bodies::Bodies;
 use self::census::Census;
 pub use self::engine::ClusterEngine;
 use self::healing::Healing;
 use self::instruments::Instruments;
+use self::pending_requests::PendingRequests;
 use self::repair::RepairQueue;
 use self::roster::{RingState, Roster};
 use self::transactor::Transactor;
@@ -134,7 +134,7 @@ pub struct Cluster {
     /// By their stored names: see [`damage`].
     damaged: Mutex<BTreeSet<Key>>,
     instruments: Instruments,
-    asks: Asks,
+    asks: PendingRequests,
     key_names: tercet_coordinator::inspect::KeyNames,
     bodies: Bodies,
     pages: pages::Pages,
@@ -182,7 +182,7 @@ impl Cluster {
             traffic: upkeep::Traffic::default(),
             damaged: Mutex::default(),
             instruments: Instruments::new(),
-            asks: Asks::default(),
+            asks: PendingRequests::default(),
             key_names: tercet_coordinator::inspect::KeyNames::default(),
             bodies: Bodies::new(this.clone()),
             transactor: Transactor::new(),

@@ -13,7 +13,7 @@ use tercet_proto::v1::replica_client::ReplicaClient;
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
 
-use super::asks::Asks;
+use super::pending_requests::PendingRequests;
 use super::{Cluster, Formed};
 
 impl Cluster {
@@ -98,7 +98,7 @@ impl Cluster {
     /// come back together, so a lone client skips the wait only if it `was_alone` in the caller's previous batch too.
     pub(super) async fn await_other_clients(&self, was_alone: &mut bool) {
         if !*was_alone || self.load() > 1 {
-            tercet_os::lull::lull().await;
+            tercet_os::idle::wait_for_idle_threads().await;
         }
         *was_alone = self.load() <= 1;
     }
@@ -120,7 +120,7 @@ impl Cluster {
 
 /// Forgets a pending request when its caller stops waiting.
 struct GiveUp<'a> {
-    asks: &'a Asks,
+    asks: &'a PendingRequests,
     id: u64,
 }
 

@@ -22,10 +22,10 @@ pub use tercet_core::op::{
 };
 use tercet_hub::{Caller, Hub};
 
-use super::ahead::ReadAhead;
 use super::announced::ValueDetail;
 use super::engine::{Engine, ExpiryTimes, Fence};
 use super::memory_budget::{MemoryBudget, Reservation};
+use super::read_ahead::ReadAhead;
 use super::responder::Answer;
 use super::shards::{Router, Shards};
 use super::status::ClusterStatus;

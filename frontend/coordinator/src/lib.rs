@@ -5,7 +5,6 @@
 //! features that are built on these: numbered databases, shards, snapshots, eviction, blocked clients, and the
 //! cluster's status and health.
 
-pub mod ahead;
 pub mod announced;
 pub mod api;
 mod commit_hook;
@@ -26,6 +25,7 @@ pub mod overview;
 mod pages;
 pub mod pools;
 pub(crate) mod progress;
+pub mod read_ahead;
 pub mod receipts;
 pub mod replication;
 mod responder;

@@ -38,8 +38,10 @@
 mod arena;
 mod base;
 mod cache;
+mod collection_cache;
 mod damage;
 mod deadlines;
+mod empty_flush;
 mod expired;
 mod filter;
 mod group;
@@ -48,7 +50,6 @@ mod invariants;
 mod key_queue;
 mod lease;
 pub mod op;
-mod opened;
 mod paging;
 mod partition;
 mod pins;
@@ -57,7 +58,6 @@ pub mod rare;
 mod read;
 mod read_index;
 mod reconfigure;
-mod spared;
 mod straggler;
 #[cfg(test)]
 mod tests;
@@ -80,6 +80,7 @@ use tercet_common::{
 
 use self::arena::{Arena, Id};
 use self::cache::OwnerCache;
+use self::collection_cache::CollectionCache;
 use self::deadlines::Signs;
 pub use self::deadlines::put_life;
 use self::expired::ExpiredKeys;
@@ -89,7 +90,6 @@ pub use self::group::{Group, Replicas};
 use self::key_queue::{KeyQueue, Queued};
 use self::lease::Lease;
 pub use self::lease::LeaseClock;
-use self::opened::Opened;
 pub use self::paging::{Packing, Waiter};
 use self::partition::Partition;
 use self::read::Read;
@@ -459,7 +459,7 @@ pub struct Core {
     read_index: ReadIndex,
     /// The state of read leases, or `None` if they are off. Then no read depends on a clock.
     lease: Option<Lease>,
-    opened: Opened,
+    opened: CollectionCache,
 
     straggler: Straggler,
     calls: Arena<Call>,
@@ -491,7 +491,7 @@ impl Core {
         let (bytes_in_flight, repairs) = (vec![0; names.len()], vec![0; names.len()]);
         let left_at = vec![None; names.len()];
         let cache = OwnerCache::new(tuning.cache_bytes);
-        let opened = Opened::new(tuning.opened_bytes, pager);
+        let opened = CollectionCache::new(tuning.opened_bytes, pager);
         // An arbitrary choice, until some worker turns out to be slow.
         let straggler = Straggler::new(names.len().saturating_sub(1) as WorkerIx);
         Self {

@@ -18,10 +18,10 @@ use tercet_common::{
 
 use self::flush::Flush;
 use super::arena::Id;
+use super::empty_flush::Emptied;
 use super::filter::Filter;
 use super::group::Group;
 use super::in_doubt::InDoubtWrites;
-use super::spared::Emptied;
 use super::timer::Timer;
 use super::{Answer, Core, Replicas, Target, WorkerIx};
 

@@ -15,8 +15,8 @@ use tercet_common::{
 };
 
 use super::arena::Id;
+use super::collection_cache::is_collection;
 use super::key_queue::{Batch, Item, LastPut, Origin, Phase, Queued};
-use super::opened::is_collection;
 use super::partition::Partition;
 use super::{Answer, COMBINE_BYTES_MAX, Core, Replicas, Target, WorkerIx};
 use crate::op::{Busy, Change, OpError, Written};

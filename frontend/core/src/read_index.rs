@@ -15,8 +15,8 @@ use tercet_common::{PARTITIONS, PartitionId, Promise, ReplicaReply, ReplicaReque
 
 use super::arena::{Arena, Id};
 use super::cache::CachedRead;
+use super::empty_flush::EmptyFlush;
 use super::lease::Lease;
-use super::spared::Spared;
 use super::timer::Timer;
 use super::{Answer, CallId, Core, Group, Replicas, Target, WorkerIx};
 
@@ -28,7 +28,7 @@ pub(super) struct ReadIndex {
     /// The cached reads that wait for the next round of read-index checks to begin.
     waiting: Vec<CachedRead>,
     /// The flushes of empty partitions that wait for the next round of read-index checks to begin.
-    spared: Vec<Spared>,
+    spared: Vec<EmptyFlush>,
     rounds: Arena<Round>,
     /// The number of the last round, which rotates the workers asked.
     turn: usize,
@@ -71,7 +71,7 @@ impl Reported {
 struct Round {
     /// The round's cached reads whose partitions have not been proven yet.
     reads: Vec<CachedRead>,
-    flushes: Vec<Spared>,
+    flushes: Vec<EmptyFlush>,
     answered: Replicas,
     asked: usize,
     ended: usize,
@@ -102,7 +102,7 @@ impl ReadIndex {
     }
 
     /// Queues the flush of an empty partition for the next round of read-index checks.
-    pub(super) fn spare(&mut self, flush: Spared) {
+    pub(super) fn spare(&mut self, flush: EmptyFlush) {
         self.spared.push(flush);
     }
 
@@ -200,7 +200,7 @@ impl Core {
 
     /// A minimal set of reachable workers that gives each provable partition a quorum. The choice
     /// rotates between rounds.
-    fn provers(&self, reads: &[CachedRead], flushes: &[Spared]) -> Replicas {
+    fn provers(&self, reads: &[CachedRead], flushes: &[EmptyFlush]) -> Replicas {
         let mut workers: Replicas =
             (0..self.names.len() as WorkerIx).filter(|w| self.is_available(*w)).collect();
         let first = self.read_index.turn % workers.len().max(1);

@@ -18,8 +18,8 @@ use tercet_common::value::Open;
 use tercet_common::{Body, BodyId, Content, DataType, Key, Promise, Row};
 
 use super::arena::Id;
+use super::collection_cache::is_collection;
 use super::key_queue::{Batch, Item, Origin, Phase};
-use super::opened::is_collection;
 use super::{Core, Group, Packing, Waiter, WorkerIx};
 use crate::op::OpError;
 

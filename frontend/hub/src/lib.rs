@@ -20,7 +20,7 @@ pub mod activity;
 mod announcement;
 pub mod changes;
 pub mod channels;
-pub mod ending;
+pub mod field_expiry;
 pub mod inbox;
 pub mod monitors;
 pub mod offset;
@@ -46,7 +46,7 @@ use tercet_common::{Key, UnixMillis};
 pub use self::announcement::{Announcement, Unblocked};
 use self::changes::Changes;
 use self::channels::Channels;
-use self::ending::EndingHashes;
+use self::field_expiry::FieldExpirySchedule;
 use self::inbox::{Inbox, InboxLimits};
 use self::monitors::Monitors;
 use self::offset::ReplicationOffset;
@@ -77,7 +77,7 @@ struct Shared {
     usage: UsageTable,
     size_limit: SizeLimit,
     raw_strings: RawStrings,
-    ending_hashes: EndingHashes,
+    field_expiry_schedule: FieldExpirySchedule,
     watches: Watches,
     inbox_limits: Arc<InboxLimits>,
     event_classes: AtomicU16,
@@ -172,8 +172,8 @@ impl Hub {
             && !self.shared.usage.ignores_reads.load(Ordering::Relaxed)
     }
 
-    pub fn ending_hashes(&self) -> &EndingHashes {
-        &self.shared.ending_hashes
+    pub fn field_expiry_schedule(&self) -> &FieldExpirySchedule {
+        &self.shared.field_expiry_schedule
     }
 
     pub fn inbox_limits(&self) -> &Arc<InboxLimits> {
@@ -292,7 +292,7 @@ impl Server for Hub {
             || self.changes().has_followers()
             || self.event_classes().selects(Event::FIELDS_EXPIRED);
         let due = if is_awaited { Some(next) } else { last };
-        if due.is_some_and(|due| !self.ending_hashes().note(key, due)) {
+        if due.is_some_and(|due| !self.field_expiry_schedule().note(key, due)) {
             // The expiry will go unnoticed, so nobody may cache the hash.
             self.tracking().invalidate(std::slice::from_ref(key), None);
         }

@@ -119,7 +119,7 @@ impl Stream for Batches {
             }
             let waits = std::mem::take(&mut state.expects_company) && !has_waited;
             match due {
-                Due::Now if waits => *lull = Some(Box::pin(tercet_os::lull::lull())),
+                Due::Now if waits => *lull = Some(Box::pin(tercet_os::idle::wait_for_idle_threads())),
                 Due::Now => return Poll::Ready(Some(state.waiting.take(now))),
                 Due::Never => return Poll::Pending,
                 Due::At(at) => {

@@ -25,7 +25,7 @@ use super::v1::{batch, keys, resume};
 use super::{App, listing, path, scrub, upstash};
 
 /// How long a status request waits for a leader. After that, the frontend shows the cluster as it sees it.
-const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A partition that always belongs to the leader's shard, so that a subrequest for it reaches the leader.
 const LEADER: PartitionId = PartitionId::MIN;
 
@@ -60,7 +60,7 @@ pub(super) async fn serve(
     let (head, body) = request.into_parts();
     let mut spread = Spread::new(app, forwarder, head.clone()).await?;
     if matches!(endpoint, E::AdminStatus | E::Workers | E::Help) {
-        spread.whole.patience = STATUS_PATIENCE;
+        spread.whole.patience = STATUS_TIMEOUT;
         return Ok(match spread.pass_to(Some(LEADER)).await {
             Ok(response) => response,
             Err(_) => next.run(Request::from_parts(head, body)).await,

@@ -1,6 +1,6 @@
 //! Removes expired hash fields, and hashes that have no others.
 //!
-//! The schedule ([`tercet_hub::ending`]) is in memory, so a new frontend rebuilds it by reading every
+//! The schedule ([`tercet_hub::field_expiry`]) is in memory, so a new frontend rebuilds it by reading every
 //! hash. A hidden key says that field expiry has been used; without it there is no such search.
 
 use std::time::{Duration, Instant};
@@ -32,7 +32,8 @@ async fn keep_reaping(coordinator: &Coordinator) {
     let mut is_marked = false;
     loop {
         sleep(REAP_INTERVAL).await;
-        if !is_marked && !coordinator.is_read_only() && !coordinator.hub().ending_hashes().is_empty() {
+        if !is_marked && !coordinator.is_read_only() && !coordinator.hub().field_expiry_schedule().is_empty()
+        {
             is_marked = coordinator.set(names::field_expiry(), Content::string("", None)).await.is_ok();
         }
         if !tercet_common::time::is_disputed() && !coordinator.is_read_only() {
@@ -42,7 +43,7 @@ async fn keep_reaping(coordinator: &Coordinator) {
 }
 
 pub async fn reap(coordinator: &Coordinator, now: UnixMillis) {
-    let ending = coordinator.hub().ending_hashes();
+    let ending = coordinator.hub().field_expiry_schedule();
     let due = stream::iter(std::iter::from_fn(|| ending.pop_due(now)));
     let deletions = due.for_each_concurrent(REAPED_AT_ONCE, |key| async move {
         // If the hash lives on, this call reports its new end, as every call does.
@@ -159,7 +160,7 @@ mod tests {
         work(second.clone()).await.unwrap_err();
         assert_eq!(content(&second, "over").await, None);
         assert_eq!(
-            second.hub().ending_hashes().pop_due(UnixMillis(end + 1)),
+            second.hub().field_expiry_schedule().pop_due(UnixMillis(end + 1)),
             Key::new(Database::ZERO, "later").ok()
         );
     }

@@ -110,7 +110,7 @@ impl Session {
             let error = CommandError::text("NOAUTH Authentication required.");
             return Poll::Ready(Err(self.refuse(&words[0], error).into()));
         }
-        self.habits.was_denied_config |= entry.name == "config|get";
+        self.client_hints.was_denied_config |= entry.name == "config|get";
         let context = if self.multi.is_some() { log::Context::Multi } else { log::Context::TopLevel };
         Poll::Ready(self.permit(gateway, entry, words, context).map_err(|denial| {
             let error = denial.error(&self.account.name);

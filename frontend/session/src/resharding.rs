@@ -13,7 +13,7 @@ use super::gateway::Gateway;
 /// Twice the time between two uploads.
 const ARCHIVE_LAG_MAX_MS: u64 = 4_000;
 /// A frontend that has just begun is behind until its first upload.
-const ARCHIVE_PATIENCE: Duration = Duration::from_secs(2);
+const ARCHIVE_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Order {
     /// The requested number of shards, from 1 to [`SHARDS_MAX`].
@@ -78,10 +78,10 @@ impl Gateway {
 async fn check_archive(coordinator: &Coordinator) -> Result<(), String> {
     let began = Instant::now();
     while let Some(archive) = coordinator.status().archive.filter(|it| it.lag_ms > ARCHIVE_LAG_MAX_MS) {
-        if began.elapsed() >= ARCHIVE_PATIENCE {
+        if began.elapsed() >= ARCHIVE_CATCH_UP_TIMEOUT {
             return Err(format!("the archive has to catch up first: {archive}"));
         }
-        tokio::time::sleep(ARCHIVE_PATIENCE / 20).await;
+        tokio::time::sleep(ARCHIVE_CATCH_UP_TIMEOUT / 20).await;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use super::command::server::commands::keys_of;
 use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::multi::{Queue, Queued, Watching};
-use super::routing::habits::Habits;
+use super::routing::client_hints::ClientHints;
 use crate::acl::Account;
 
 /// The protocol version that HELLO chose.
@@ -99,7 +99,7 @@ pub struct Session {
     /// Since MULTI.
     pub multi: Option<Queue>,
     pub watching: Watching,
-    pub habits: Habits,
+    pub client_hints: ClientHints,
     pub(crate) sequence: Sequence,
     /// Whether it has any subscription.
     pub is_subscribed: bool,
@@ -139,7 +139,7 @@ impl Session {
             close: false,
             multi: None,
             watching: Watching::default(),
-            habits: Habits::default(),
+            client_hints: ClientHints::default(),
             sequence: Sequence::default(),
             is_subscribed: false,
             has_pushed_reply: false,
@@ -317,7 +317,7 @@ impl Session {
     pub fn reset(&mut self, gateway: &Gateway) {
         self.log_out(gateway);
         self.reply_mode = ReplyMode::On;
-        self.habits = Habits::default();
+        self.client_hints = ClientHints::default();
         self.sequence.is_unordered = false;
         self.multi = None;
         self.watching.take();

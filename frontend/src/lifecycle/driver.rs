@@ -27,9 +27,9 @@ use super::contacts::{self, ANYBODY};
 use super::election::{PeerStatus, SILENCE, Workers};
 use super::gateways::Instance;
 use super::health::{self, Health};
-use super::hearsay::Hearsay;
-use super::keeping::OthersKeeping;
 use super::peers::{Peers, Upstream, polls};
+use super::reported_claims::ReportedClaims;
+use super::retention::PeerRetention;
 use super::tenure::Held;
 use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, mirrors, or_never, settings, wire};
 
@@ -53,8 +53,8 @@ pub(crate) struct Driver {
     pub(super) ring: Option<Arc<RingConfig>>,
     /// The newest claim to leadership that the workers or another frontend have reported.
     pub(super) claim: Option<Claim>,
-    pub(super) hearsay: Hearsay,
-    pub(super) others_keeping: OthersKeeping,
+    pub(super) reported_claims: ReportedClaims,
+    pub(super) peer_retention: PeerRetention,
     pub(super) workers: Workers,
     pub(super) peers: Peers,
     pub(super) upstream: Option<Upstream>,
@@ -99,8 +99,8 @@ impl Driver {
             is_stopping: false,
             ring: None,
             claim: None,
-            hearsay: Hearsay::default(),
-            others_keeping: OthersKeeping::default(),
+            reported_claims: ReportedClaims::default(),
+            peer_retention: PeerRetention::default(),
             workers: Workers::default(),
             peers: Peers::default(),
             upstream: None,

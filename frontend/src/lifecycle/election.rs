@@ -22,7 +22,7 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(1_500);
 const FAILURES: u32 = 2;
 /// How long the workers may take to report a frontend that has just become active, which is two heartbeats. For this
 /// long, a deposed frontend does not trust their report that none is active.
-const HEARSAY_DELAY: Duration = Duration::from_secs(5);
+const WORKER_REPORT_DELAY: Duration = Duration::from_secs(5);
 
 /// The outcome of polling the active frontend's address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,7 +118,7 @@ impl Election {
         };
         // Two frontends that reach the workers but not each other must not take turns forever. So
         // one that has never reached the active frontend goes by what the workers hear.
-        let is_missed = !workers.hear_active && deposed_at.is_none_or(|at| now - at >= HEARSAY_DELAY);
+        let is_missed = !workers.hear_active && deposed_at.is_none_or(|at| now - at >= WORKER_REPORT_DELAY);
         (self.has_met || is_missed).then_some(suspicion)
     }
 }

@@ -16,7 +16,7 @@ use tercet_proto::frontends::{HandoverState, Phase, Placement, Release, Report};
 
 use super::election::Workers;
 use super::tenure::Held;
-use super::{Driver, keeping, wire};
+use super::{Driver, retention, wire};
 
 /// A worker's test commit counts as slow once it has run for this long. While most workers have a slow commit, no
 /// frontend can claim the cluster or recover its log.
@@ -60,7 +60,7 @@ impl Driver {
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),
             knows_identity: true,
-            keeping: Some(keeping::of(config)),
+            keeping: Some(retention::of(config)),
             settings: Some(self.settings.clone()),
             clock_skew_seconds: self.membership.clock_skew(),
             cluster_identity: self.ring.as_ref().and_then(|ring| Some(ring.identity?.0)),

@@ -14,7 +14,7 @@ const IDLE_MIN: Duration = Duration::from_secs(2);
 /// How long a shard may be stalled without a known cause before it counts as stuck. It is longer than the 30 s for
 /// which a flush may wait.
 const UNEXPLAINED_MAX: Duration = Duration::from_secs(35);
-const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
+const TYPICAL_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Measures for how long commands on one shard have waited without any success.
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl Watchdog {
 
     /// Whether commands have waited for longer than most clients do, and none has succeeded.
     pub(super) fn is_slow(&self) -> bool {
-        self.waited >= CLIENT_PATIENCE
+        self.waited >= TYPICAL_CLIENT_TIMEOUT
     }
 
     pub(super) fn is_stuck(&self) -> bool {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long a connection waits for a DNS lookup before it uses the remembered address. It is short, because a failover
 /// may have to wait for several lookups.
-const PATIENCE: Duration = Duration::from_millis(100);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 const SLOW: Duration = Duration::from_secs(2);
 /// How often a slow or failed DNS lookup is repeated, to see whether the problem is over.
 const RETRY: Duration = Duration::from_secs(5);
@@ -100,7 +100,7 @@ impl Resolver {
         let parts = address.rsplit_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
         let (name, port) = parts.ok_or(io::ErrorKind::InvalidInput)?;
         let mut host = self.look_up(name);
-        let deadline = host.borrow().asked_at + PATIENCE;
+        let deadline = host.borrow().asked_at + LOOKUP_TIMEOUT;
         _ = timeout_at(deadline, host.wait_for(|host| !host.is_asking)).await;
         let usable = host.wait_for(|host| !host.is_asking || !host.addresses.is_empty());
         let host = usable.await.map_err(io::Error::other)?;

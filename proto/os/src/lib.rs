@@ -6,7 +6,7 @@
 pub mod blocking;
 pub mod dns;
 pub mod fail_stop;
-pub mod lull;
+pub mod idle;
 pub mod net;
 #[cfg(feature = "simulation")]
 pub mod simulation;

@@ -16,7 +16,7 @@ use super::transport::Transport;
 
 /// How long an S3 server may stay silent before a request fails, unless `AWS_READ_TIMEOUT` says
 /// otherwise.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Bucket {
     pub(super) client: AmazonS3,
@@ -36,7 +36,7 @@ impl Bucket {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: 12, retry_timeout: Duration::from_secs(40) };
-        let (mut builder, mut patience) = (AmazonS3Builder::new().with_retry(retry), PATIENCE);
+        let (mut builder, mut patience) = (AmazonS3Builder::new().with_retry(retry), DEFAULT_READ_TIMEOUT);
         let mut options = ClientOptions::new().with_allow_http(true).with_timeout_disabled();
         for (name, value) in variables {
             let (name, value) = (name.to_string_lossy(), value.to_string_lossy());

@@ -18,7 +18,7 @@ use super::{OBJECT_BYTES_MAX, listing};
 
 /// Socket buffers hide an upload's progress, so the wait for its answer grows by the patience for each such
 /// piece. The kernel does see it: reqwest sets `TCP_USER_TIMEOUT`, which ends an upload that stands still.
-const BYTES_PER_PATIENCE: usize = 512 * 1024;
+const BYTES_PER_TIMEOUT: usize = 512 * 1024;
 
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
@@ -39,7 +39,7 @@ impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
         let is_upload = request.method() == Method::PUT;
-        let pieces = request.body().content_length().div_ceil(BYTES_PER_PATIENCE).max(1);
+        let pieces = request.body().content_length().div_ceil(BYTES_PER_TIMEOUT).max(1);
         let answer = within(self.patience.saturating_mul(pieces as u32), self.client.execute(request));
         let (mut head, body) = answer.await??.into_parts();
         let mut body = watched(body, self.patience);

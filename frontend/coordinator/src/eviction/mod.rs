@@ -11,8 +11,8 @@
 
 mod candidates;
 mod division;
-mod elsewhere;
 mod pace;
+mod remote_sizes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -28,8 +28,8 @@ use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};
 use self::division::{MARGIN_SHARE, Part};
-use self::elsewhere::{BUSY_INTERVAL, Elsewhere, Others, own_share};
 use self::pace::Pace;
+use self::remote_sizes::{BUSY_INTERVAL, Others, RemoteSizes, own_share};
 use super::announced::ValueDetail;
 use super::api::{Accuracy, Change, Coordinator, KeyCounts, OpError};
 
@@ -53,7 +53,7 @@ pub async fn run(coordinator: Coordinator) {
         limit.until_set().await;
         let settings = limit.settings();
         candidates.clear();
-        let elsewhere = Elsewhere::new(&coordinator, settings);
+        let elsewhere = RemoteSizes::new(&coordinator, settings);
         let enforce = async {
             while limit.settings() == settings {
                 if coordinator.is_read_only() {
@@ -106,7 +106,7 @@ async fn until_due(limit: &SizeLimit, settings: Settings, counted: i64, pause_mi
 async fn round(
     coordinator: &Coordinator,
     settings: Settings,
-    elsewhere: &Elsewhere<'_>,
+    elsewhere: &RemoteSizes<'_>,
     candidates: &mut Candidates,
 ) -> Result<(i64, Duration), OpError> {
     let others = elsewhere.ask().await;

@@ -16,7 +16,7 @@ use tercet_session::access::may_stay_subscribed;
 use tercet_session::blocked::Interrupted;
 use tercet_session::gateway::Gateway;
 use tercet_session::multi::Queue;
-use tercet_session::routing::habits::Habits;
+use tercet_session::routing::client_hints::ClientHints;
 use tercet_session::{ReplyMode, Session, Version};
 
 use super::Subscriptions;
@@ -78,7 +78,7 @@ pub(crate) struct SavedSession {
     #[prost(message, optional, tag = "17")]
     interrupted: Option<Interrupted>,
     #[prost(message, optional, tag = "18")]
-    habits: Option<Habits>,
+    client_hints: Option<ClientHints>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -117,7 +117,8 @@ impl SavedSession {
             is_watching: session.watching.is_active(),
             is_multi_broken: session.multi.as_ref().map(|queue| queue.is_broken),
             interrupted: session.interrupted.clone(),
-            habits: Some(session.habits).filter(|habits| *habits != Habits::default()),
+            client_hints: Some(session.client_hints)
+                .filter(|client_hints| *client_hints != ClientHints::default()),
             tracking: tracker.map(|tracker| SavedTracking {
                 mode: index(&TRACKING_MODES, tracker.mode),
                 redirect: tracker.redirect.as_ref().map(|target| target.id),
@@ -164,7 +165,7 @@ impl SavedSession {
             session.multi.insert(Queue::default()).is_broken = is_broken;
         }
         session.interrupted = self.interrupted;
-        session.habits = self.habits.unwrap_or_default();
+        session.client_hints = self.client_hints.unwrap_or_default();
         if self.is_watching {
             session.watching.assume_changed();
         }

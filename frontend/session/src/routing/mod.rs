@@ -1,7 +1,7 @@
 //! Sends each command of a sharded cluster to its shard, or its client to that shard's frontend.
 
+pub mod client_hints;
 pub(super) mod following;
-pub mod habits;
 mod slots;
 
 use std::sync::{Arc, Weak};

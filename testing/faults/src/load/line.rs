@@ -21,7 +21,7 @@ use super::wire::{Ended, decode, encode};
 const ANSWER_DEADLINE: Duration = Duration::from_secs(8);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// How long an impatient client waits for a frontend that a fault has hit.
-const PATIENCE: Duration = Duration::from_millis(100);
+const IMPATIENT_CLIENT_TIMEOUT: Duration = Duration::from_millis(100);
 /// The most redirections that one request follows. Cluster clients give up too, so frontends that point at each other
 /// cause an error.
 const REDIRECTS_MAX: usize = 16;
@@ -91,7 +91,7 @@ impl<'a> Line<'a> {
             tokio::select! {
                 biased;
                 answer = &mut answer => return Some(answer),
-                () = tokio::time::sleep(PATIENCE), if self.is_impatient => {
+                () = tokio::time::sleep(IMPATIENT_CLIENT_TIMEOUT), if self.is_impatient => {
                     if self.shared.frontends[frontend].hit.is_after(self.shared.time()) {
                         return None;
                     }

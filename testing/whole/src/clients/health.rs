@@ -13,7 +13,7 @@ use crate::run::{Run, Violation};
 use crate::scenario::frontend_name;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILING_MAX: Duration = Duration::from_secs(10);
 /// Writes may fail for so long after their cause has gone, until links and take-overs are tried again.
 const AFTERMATH: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ const FADING_TIME: Duration = Duration::from_secs(150);
 
 /// `None` if the frontend does not answer, which monitoring notices by itself.
 pub(crate) async fn status(frontend: usize) -> Option<Status> {
-    let (_, body) = timeout(PATIENCE, http::request(frontend, "GET", "/admin/status")).await.ok()??;
+    let (_, body) = timeout(PROBE_TIMEOUT, http::request(frontend, "GET", "/admin/status")).await.ok()??;
     serde_json::from_str(&body).ok()
 }
 
@@ -46,7 +46,10 @@ async fn write(run: Arc<Run>, mut frontend: usize) -> Option<bool> {
 pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
     let (mut served_at, mut silent_since) = (Instant::now(), None);
     while run.calm.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
-        if with_patience(PATIENCE, write(run.clone(), frontend)).await.is_some_and(|it| it != Some(false)) {
+        if with_patience(PROBE_TIMEOUT, write(run.clone(), frontend))
+            .await
+            .is_some_and(|it| it != Some(false))
+        {
             (served_at, silent_since) = (Instant::now(), None);
         } else if served_at.elapsed() >= FAILING_MAX {
             let told =

@@ -26,7 +26,7 @@ use crate::world::{Action, Program};
 /// So many keys make the first copy last long enough for faults to meet it.
 const FILL_KEYS: usize = 40;
 /// How long a client waits for a site before it tries another connection.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `tercet demote` waits for the followers.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -141,12 +141,12 @@ impl Site {
             };
             answers.ok_or_else(|| format!("{self} answered EXEC with {reply:?}"))
         };
-        timeout(PATIENCE, exchange).await.unwrap_or_else(|_| Err(format!("{self} is silent")))
+        timeout(REPLY_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(format!("{self} is silent")))
     }
 
     /// The fields of `INFO replication`.
     pub(super) async fn info(&self) -> Result<BTreeMap<String, String>, String> {
-        let asked = timeout(PATIENCE, self.call("INFO replication")).await;
+        let asked = timeout(REPLY_TIMEOUT, self.call("INFO replication")).await;
         let Reply::Text(text) = asked.map_err(|_| format!("{self} is silent"))?? else {
             return Err(format!("the INFO of {self} is no text"));
         };

@@ -3,7 +3,7 @@
 //! A cursor is a place in the order of the engine's listings, so nothing that a server keeps is
 //! needed between two calls, and a cursor stays good through restarts and ring changes. It also
 //! holds the number of the scan, under which keys may have been read ahead: see
-//! `frontend/coordinator/src/ahead.rs`.
+//! `frontend/coordinator/src/read_ahead.rs`.
 //!
 //! ```text
 //!  51      42 41                     12 11         0
@@ -23,7 +23,7 @@ use bytes::Bytes;
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
 use tercet_common::{DataType, Database, KeyFilter, KeyHash, ListedKey, PARTITIONS, PartitionId};
-use tercet_coordinator::ahead::{self, Ahead, NUMBER_BITS, ScanNumber};
+use tercet_coordinator::read_ahead::{self, Ahead, NUMBER_BITS, ScanNumber};
 use tercet_coordinator::{Coordinator, OpError, RowId};
 use tercet_runner::Pending;
 
@@ -217,7 +217,7 @@ impl Scan {
     async fn read(&mut self, coordinator: &Coordinator, now: Instant) -> Result<(), OpError> {
         let from = self.ahead.as_ref().map_or(self.cursor.place.position(), |ahead| ahead.next);
         let Some(from) = from else { return Ok(()) };
-        let limit = ahead::keys_to_read(self.options.count, self.ahead.as_ref(), now);
+        let limit = read_ahead::keys_to_read(self.options.count, self.ahead.as_ref(), now);
         let page = coordinator.keys(from, limit, self.filter.clone()).await?;
         self.ahead = Some(Ahead::new(page, self.filter.clone(), now));
         Ok(())

@@ -80,7 +80,7 @@ fn read_replicas<const DOES: bool>(
     context: &mut SessionContext<'_>,
     args: Args,
 ) -> Result<Pending, CommandError> {
-    context.session.habits.reads_replicas = DOES;
+    context.session.client_hints.reads_replicas = DOES;
     accept(context, args)
 }
 

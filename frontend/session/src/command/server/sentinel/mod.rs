@@ -201,7 +201,7 @@ fn is_probe(context: &SessionContext<'_>) -> bool {
     };
     let has_its_name = session.client.labels.lock().lib_name.starts_with("SE.Redis");
     session.client.peer.port == Port::Combined
-        && (has_its_name || session.habits.was_denied_config && !may_ask_info())
+        && (has_its_name || session.client_hints.was_denied_config && !may_ask_info())
 }
 
 fn masters(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {

@@ -18,7 +18,7 @@ const DOUBT: Duration = Duration::from_millis(200);
 
 /// The claims to leadership that this frontend knows only from other frontends' reports.
 #[derive(Default)]
-pub(super) struct Hearsay {
+pub(super) struct ReportedClaims {
     /// The newest reported claim that the workers have neither confirmed nor refuted, with the time at which they were
     /// asked and the marker of that read.
     open: Option<(Claim, Duration, Reread)>,
@@ -37,16 +37,16 @@ impl Driver {
 
     /// Whether `report` comes from a frontend that follows a leader which these workers never chose.
     pub(super) fn is_refuted(&self, report: &Report) -> bool {
-        report.claim.is_some() && report.claim == self.hearsay.refuted
+        report.claim.is_some() && report.claim == self.reported_claims.refuted
     }
 
     /// Asks the workers to confirm the claim in `report`, if that is newer than any known claim and belongs to this
     /// cluster.
     pub(super) fn hear_claim(&mut self, report: &Report) {
-        let known = self.hearsay.open.as_ref().map(|(claim, ..)| claim).or(self.claim.as_ref());
+        let known = self.reported_claims.open.as_ref().map(|(claim, ..)| claim).or(self.claim.as_ref());
         let news = report.claim.as_ref().filter(|claim| known.is_none_or(|known| known.epoch < claim.epoch));
         if let Some(claim) = news.filter(|_| self.is_of_cluster(report) && !self.is_refuted(report)) {
-            self.hearsay.open =
+            self.reported_claims.open =
                 Some((claim.clone(), self.origin.elapsed(), self.membership.membership().reread()));
         }
     }
@@ -55,7 +55,7 @@ impl Driver {
     /// refuted that in time.
     pub(super) fn learn_leader(&mut self, ring: &RingConfig, now: Duration) {
         let register = self.membership.membership();
-        let settled = self.hearsay.open.take_if(|(claim, _, reread)| {
+        let settled = self.reported_claims.open.take_if(|(claim, _, reread)| {
             claim.epoch <= ring.epoch.0 || register.refutes(Epoch(claim.epoch), *reread)
         });
         let decided = ring.leader().map(|leader| Claim {
@@ -68,13 +68,13 @@ impl Driver {
                 address = claim.address,
                 "a frontend tells of a leader that the workers never chose; it may run in a copy of this cluster"
             );
-            self.hearsay.refuted = Some(claim);
+            self.reported_claims.refuted = Some(claim);
         }
-        if self.hearsay.open.is_none() {
+        if self.reported_claims.open.is_none() {
             self.claim.take_if(|claim| claim.epoch >= ring.epoch.0 && Some(&*claim) != decided.as_ref());
         }
         self.learn(decided);
-        match &self.hearsay.open {
+        match &self.reported_claims.open {
             Some((claim, since, _)) if now >= *since + DOUBT => self.learn(Some(claim.clone())),
             // Ask again, because the answer to a read that was already in flight does not count.
             Some(_) => _ = register.reread(),

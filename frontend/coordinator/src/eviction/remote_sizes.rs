@@ -24,7 +24,7 @@ pub(super) const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This frontend's knowledge of the size of other frontends' shards. It becomes invalid once this frontend's
 /// shards or the settings change.
-pub(super) struct Elsewhere<'a> {
+pub(super) struct RemoteSizes<'a> {
     coordinator: &'a Coordinator,
     settings: Settings,
     /// The last known size of each shard in bytes, by its first slot. The lock is held while the other
@@ -40,7 +40,7 @@ pub(super) struct Others {
     pub(super) evicting: Vec<Part>,
 }
 
-impl<'a> Elsewhere<'a> {
+impl<'a> RemoteSizes<'a> {
     pub(super) fn new(coordinator: &'a Coordinator, settings: Settings) -> Self {
         Self { coordinator, settings, sizes: Mutex::default() }
     }

@@ -18,7 +18,7 @@ use super::Core;
 const OVERHEAD_BYTES: usize = 160;
 
 /// The cache of open collections.
-pub(super) struct Opened {
+pub(super) struct CollectionCache {
     keys: Cache<Key, Kept>,
     /// The one collection that is kept although it is too large for the cache. It was decoded from a body,
     /// and is needed until it has been moved into pages.
@@ -49,7 +49,7 @@ impl Kept {
     }
 }
 
-impl Opened {
+impl CollectionCache {
     pub(super) fn new(bytes_max: usize, pager: Arc<Pager>) -> Self {
         Self { keys: Cache::unshared(bytes_max), huge: None, pager }
     }
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_collection_is_decoded_once_for_each_version() {
-        let mut opened = Opened::new(100_000, pager(1));
+        let mut opened = CollectionCache::new(100_000, pager(1));
         let first = opened.open(&row("k", 1, &["a"])).unwrap();
         assert!(Arc::ptr_eq(&first, &opened.open(&row("k", 1, &["a"])).unwrap()));
         assert_eq!(members(&opened.open(&row("k", 2, &["a", "b"])).unwrap()), 2);
@@ -177,7 +177,7 @@ mod tests {
     /// Changing a key's expiry makes a new version with the same body, so the decoded collection is reused.
     #[test]
     fn versions_with_the_same_body_share_the_decoded_collection() {
-        let mut opened = Opened::new(100_000, pager(1));
+        let mut opened = CollectionCache::new(100_000, pager(1));
         let open = opened.open(&row("k", 1, &["a"])).unwrap();
         let Content::Open { open, .. } = &open.content else { panic!() };
         let body = |seq| Body::new(BodyId::new(Incarnation(1), seq), 9);
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn the_latest_oversized_collection_is_kept() {
-        let mut opened = Opened::new(10, pager(1));
+        let mut opened = CollectionCache::new(10, pager(1));
         for key in ["a", "b"] {
             let first = opened.open(&row(key, 1, &["m"])).unwrap();
             assert!(Arc::ptr_eq(&first, &opened.open(&row(key, 1, &["m"])).unwrap()));

@@ -19,7 +19,7 @@ const MERGED: &str = "CLUSTERDOWN the shards have been merged; read CLUSTER SLOT
 /// Observations of a client's behaviour, from which the frontend guesses whether it is a Redis
 /// Cluster client. They are part of a saved session.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Habits {
+pub struct ClientHints {
     /// A bit for each slot, modulo 64, that was served since the last MOVED among several shards.
     #[prost(uint64, tag = "1")]
     hits: u64,
@@ -46,13 +46,13 @@ impl Session {
 
     /// Notes a command that has come while other frontends have shards too.
     pub(crate) fn note_habit(&mut self, entry: &Entry, slot: Option<u16>, is_here: bool) {
-        self.habits.knows_of_merge = false;
+        self.client_hints.knows_of_merge = false;
         match slot {
-            Some(slot) if is_here => self.habits.hits |= 1 << (slot % 64),
-            Some(_) => self.habits.hits = 0,
+            Some(slot) if is_here => self.client_hints.hits |= 1 << (slot % 64),
+            Some(_) => self.client_hints.hits = 0,
             // Only that library's cluster client begins so.
-            None if entry.name == "command" && self.is_redis_py() => self.habits.hits = u64::MAX,
-            None => self.habits.has_listed |= matches!(entry.name, "dbsize" | "keys" | "scan"),
+            None if entry.name == "command" && self.is_redis_py() => self.client_hints.hits = u64::MAX,
+            None => self.client_hints.has_listed |= matches!(entry.name, "dbsize" | "keys" | "scan"),
         }
     }
 
@@ -64,9 +64,11 @@ impl Session {
         (entry, words): (&Entry, &[Bytes]),
         is_relayed: bool,
     ) -> Result<(), CommandError> {
-        let knows_slots = self.habits.hits.count_ones() >= HITS_MIN;
+        let knows_slots = self.client_hints.hits.count_ones() >= HITS_MIN;
         // A client that followed MOVED would lose its WATCH, or its place in a stream.
-        if !(knows_slots || self.habits.has_listed) || self.watching.is_active() || self.interrupted.is_some()
+        if !(knows_slots || self.client_hints.has_listed)
+            || self.watching.is_active()
+            || self.interrupted.is_some()
         {
             return Ok(());
         }
@@ -76,14 +78,14 @@ impl Session {
         }
         // These have no slot for a MOVED. After CLUSTERDOWN, redis-py reads the slots and repeats them.
         let lists = matches!(entry.name, "dbsize" | "keys") || entry.name == "scan" && words[1] == "0";
-        if lists && self.multi.is_none() && self.is_redis_py() && !self.habits.knows_of_merge {
-            self.habits.knows_of_merge = true;
+        if lists && self.multi.is_none() && self.is_redis_py() && !self.client_hints.knows_of_merge {
+            self.client_hints.knows_of_merge = true;
             return Err(CommandError::text(MERGED));
         }
         if is_relayed
             && knows_slots
             && entry.spec.group != "pubsub"
-            && (entry.may_write() || entry.name == "watch" || !self.habits.reads_replicas)
+            && (entry.may_write() || entry.name == "watch" || !self.client_hints.reads_replicas)
             && let Ok(Some(slot)) = slot_of(entry, words)
             && let frontends = gateway.failover.frontends()
             && let Some(active) =

@@ -34,9 +34,9 @@ pub(super) fn of(config: &Config) -> Keeping {
 
 /// The retention settings of the other frontends by name, each with the time at which it was last reported. Pure.
 #[derive(Default)]
-pub(super) struct OthersKeeping(BTreeMap<String, (Keeping, Duration)>);
+pub(super) struct PeerRetention(BTreeMap<String, (Keeping, Duration)>);
 
-impl OthersKeeping {
+impl PeerRetention {
     fn hear(&mut self, name: &str, keeping: Keeping, now: Duration) {
         if self.0.len() < REPORTS_MAX || self.0.contains_key(name) {
             self.0.insert(name.to_owned(), (keeping, now));
@@ -64,15 +64,15 @@ impl Driver {
         let listed = self.placement.frontends.iter().filter(|it| it.incarnation != self.me.0);
         for report in listed.chain(self.peers.alive()) {
             if let Some(theirs) = report.keeping {
-                self.others_keeping.hear(&report.name, theirs, now);
+                self.peer_retention.hear(&report.name, theirs, now);
             }
         }
         // After a start of all frontends, the others report only once one leads. Delete nothing until they have had the
         // time.
         let is_early = self.workers.know_another
-            && self.others_keeping.0.is_empty()
+            && self.peer_retention.0.is_empty()
             && self.held.values().all(|held| held.is_linking());
-        let most = if is_early { EVERYTHING } else { self.others_keeping.most(own, now) };
+        let most = if is_early { EVERYTHING } else { self.peer_retention.most(own, now) };
         self.held
             .values()
             .for_each(|held| held.cluster.keep_archive_for(Duration::from_secs(most.archive_seconds)));
@@ -111,7 +111,7 @@ mod tests {
             archive_seconds,
             evictable: if dataset_bytes < u64::MAX { Evictable::All } else { Evictable::Volatile }.into(),
         };
-        let (mut others, own, now) = (OthersKeeping::default(), keeping(10, 10), Duration::ZERO);
+        let (mut others, own, now) = (PeerRetention::default(), keeping(10, 10), Duration::ZERO);
         others.hear("a", keeping(u64::MAX, 0), now);
         others.hear("b", keeping(20, 30), now);
         assert_eq!(others.most(own, now), keeping(u64::MAX, 30));

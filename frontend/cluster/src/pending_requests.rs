@@ -10,11 +10,11 @@ use tercet_common::ReplicaReply;
 use tercet_core::{CallId, WorkerIx};
 use tokio::sync::oneshot;
 
-/// The top byte of the id of every request in [`Asks`]. In the id of a core's call, that byte is
+/// The top byte of the id of every request in [`PendingRequests`]. In the id of a core's call, that byte is
 /// the core's index, counted from 0.
 const MARK: u64 = 0xfe << CallId::BITS;
 
-struct Ask {
+struct PendingRequest {
     worker: WorkerIx,
     reply: oneshot::Sender<ReplicaReply>,
 }
@@ -23,9 +23,9 @@ struct Ask {
 /// requests by id. A request is removed when its reply arrives, its link breaks, or its caller
 /// gives up.
 #[derive(Default)]
-pub(super) struct Asks(Mutex<(u64, HashMap<u64, Ask>)>);
+pub(super) struct PendingRequests(Mutex<(u64, HashMap<u64, PendingRequest>)>);
 
-impl Asks {
+impl PendingRequests {
     /// Allocates a request id and a receiver for the reply. The receiver fails if the request is
     /// lost.
     pub(super) fn register(&self, worker: WorkerIx) -> (u64, oneshot::Receiver<ReplicaReply>) {
@@ -33,7 +33,7 @@ impl Asks {
         let (last, asks) = &mut *self.0.lock();
         *last += 1;
         let id = MARK | *last;
-        asks.insert(id, Ask { worker, reply });
+        asks.insert(id, PendingRequest { worker, reply });
         (id, receiver)
     }
 
@@ -49,7 +49,7 @@ impl Asks {
         }
     }
 
-    fn forget(&self, id: u64) -> Option<Ask> {
+    fn forget(&self, id: u64) -> Option<PendingRequest> {
         self.0.lock().1.remove(&id)
     }
 
@@ -70,10 +70,10 @@ mod tests {
 
     #[test]
     fn replies_reach_their_callers_and_a_broken_link_fails_its_requests() {
-        let asks = Asks::default();
+        let asks = PendingRequests::default();
         let (first, mut a) = asks.register(1);
         let (second, mut b) = asks.register(2);
-        assert!(first != second && Asks::owns(first) && !Asks::owns(7));
+        assert!(first != second && PendingRequests::owns(first) && !PendingRequests::owns(7));
         asks.reply(first, ReplicaReply::Stored);
         asks.reply(first, ReplicaReply::Unknown);
         assert_eq!(a.try_recv(), Ok(ReplicaReply::Stored));

@@ -22,7 +22,7 @@ pub(super) struct Emptied {
 
 /// A flush of an empty partition that waits for a read-index check. It has nothing to delete, unless the
 /// owner was deposed.
-pub(super) struct Spared {
+pub(super) struct EmptyFlush {
     pub(super) partition: PartitionId,
     pub(super) promise: Promise,
     generation: u64,
@@ -55,7 +55,7 @@ impl Core {
         let Some(partition) = self.partition(id) else { return Some(done) };
         let Some(promise) = partition.empty_under() else { return Some(done) };
         let spared =
-            Spared { partition: id, promise, generation: partition.generation(), since: self.now, done };
+            EmptyFlush { partition: id, promise, generation: partition.generation(), since: self.now, done };
         if mutants::on(Mutant::FlushSparedUnproven) {
             self.answer_spared(spared);
         } else {
@@ -67,8 +67,12 @@ impl Core {
 
     /// Completes the flushes of empty partitions for which the workers that have `answered` prove that the
     /// owner is not deposed. Returns the other flushes.
-    pub(super) fn judge_spared(&mut self, flushes: Vec<Spared>, answered: &[WorkerIx]) -> Vec<Spared> {
-        let is_proven = |flush: &Spared| {
+    pub(super) fn judge_spared(
+        &mut self,
+        flushes: Vec<EmptyFlush>,
+        answered: &[WorkerIx],
+    ) -> Vec<EmptyFlush> {
+        let is_proven = |flush: &EmptyFlush| {
             let same = self.partition(flush.partition).is_some_and(|p| p.generation() == flush.generation);
             same && self.is_proven(flush.partition, flush.promise, answered)
         };
@@ -77,13 +81,13 @@ impl Core {
         left
     }
 
-    fn answer_spared(&mut self, Spared { done, since, .. }: Spared) {
+    fn answer_spared(&mut self, EmptyFlush { done, since, .. }: EmptyFlush) {
         self.out.completions.push(Completion::Flush { done, result: Ok(()), since });
     }
 
     /// Starts ordinary flushes, with flush ballots, in place of skipped ones whose read-index check has
     /// failed.
-    pub(super) fn spare_no_more(&mut self, flushes: Vec<Spared>) {
+    pub(super) fn spare_no_more(&mut self, flushes: Vec<EmptyFlush>) {
         flushes.into_iter().for_each(|flush| self.start_flush(flush.partition, flush.done));
     }
 }

@@ -15,7 +15,7 @@ use tercet_common::{Key, UnixMillis};
 const BYTES_MAX: usize = 256 << 20;
 
 #[derive(Default)]
-pub struct EndingHashes(Mutex<Schedule>);
+pub struct FieldExpirySchedule(Mutex<Schedule>);
 
 #[derive(Default)]
 struct Schedule {
@@ -28,7 +28,7 @@ fn weight(key: &Key) -> usize {
     200 + key.as_bytes().len()
 }
 
-impl EndingHashes {
+impl FieldExpirySchedule {
     /// Schedules the removal of a hash's expired fields at `end`, and returns `false` if the schedule is
     /// full. The earliest time for a key counts, because the write that set a later one may yet fail.
     pub fn note(&self, key: &Key, end: UnixMillis) -> bool {
