@@ -42,6 +42,7 @@ pub(super) enum Phase {
 /// A progress callback, which receives the current phase and the number of partitions that it has finished.
 type Tell<'a> = &'a dyn Fn(Phase, usize);
 
+#[expect(clippy::large_enum_variant, reason = "a recovery has only one plan")]
 pub(super) enum Plan {
     Recover(Survivors),
     Finish(Arc<[Disk]>, Arc<RingConfig>),

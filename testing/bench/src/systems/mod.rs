@@ -90,6 +90,7 @@ pub(crate) struct Place {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "only a few systems run at a time")]
 pub(crate) enum System {
     Tercet(Tercet),
     Redis(Redis),
