@@ -119,6 +119,27 @@ async fn a_crashed_cluster_of_format_9_opens_with_every_write_in_its_log() {
     opens_with_every_write_in_its_log("format_9").await;
 }
 
+async fn info(client: &mut Client, section: &str, name: &str) -> String {
+    let text = client.command(&format!("INFO {section}")).await.expect_text();
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).expect(name).to_owned()
+}
+
+#[tokio::test]
+async fn crashed_sites_of_format_12_continue_without_a_copy() {
+    let postgres = [(); 2].map(|()| TestPostgres::start(&[]));
+    let (_source_parts, mut source, _) = Box::pin(open(&postgres[0], "format_12", &[])).await;
+    let (_site_parts, mut site, _) = Box::pin(open(&postgres[1], "format_12_site", &[])).await;
+    assert_eq!(site.command("LRANGE list 0 -1").await, Reply::Array(vec![Reply::bulk("copied")]));
+    let from = format!("redis://127.0.0.1:{}", info(&mut source, "server", "tcp_port").await);
+    let to = format!("127.0.0.1:{}", info(&mut site, "server", "tcp_port").await);
+    let mut import = Command::from(command(&["import", &from, "--follow", "--resp", &to]));
+    let _importer = import.kill_on_drop(true).spawn().expect("tercet can be run");
+    let all = Reply::Array(["copied", "spooled", "logged"].map(Reply::bulk).into());
+    let has_all = async || (site.command("LRANGE list 0 -1").await == all).then_some(());
+    eventually("the site has the source's last writes", has_all).await;
+    assert_eq!(info(&mut source, "stats", "sync_full").await, "0");
+}
+
 #[tokio::test]
 async fn a_crashed_cluster_of_format_10_opens_with_its_bloom_filters() {
     let postgres = TestPostgres::start(&[]);
