@@ -7,15 +7,18 @@ use futures_util::future::{join, join_all};
 use tercet_commands::{Event, Notice};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::time::SKEW_MAX_MS;
-use tercet_common::{Content, Databases, Key, PartitionId, RowId, UnixMillis};
+use tercet_common::{Content, Database, Databases, Key, PartitionId, RowId, UnixMillis};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Need, OpError, ScanFilter};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Site;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// While a copy loads, the workers have to pass over all the expired keys that clients keep. So the pause after a
+/// round lasts at least this many times as long as the round, unless the round has deleted many keys.
+const COPY_PAUSE_FACTOR: u32 = 4;
 const PAGE_KEYS: usize = 2_000;
 /// The keys of one transaction. Those of a page run side by side.
 const DELETED_AT_ONCE: usize = 250;
@@ -31,9 +34,22 @@ struct Horizon {
     is_of_copy: bool,
 }
 
+/// Returns the ranges of stored databases that a round lists. While a copy loads, these hold only the staged databases.
+/// A worker lists only the rows of a partition that expire first, so the keys that clients keep would hide the copy's.
+fn swept_databases(staging: &[Database]) -> Vec<Databases> {
+    if staging.is_empty() {
+        return vec![Databases::CLIENTS];
+    }
+    let mut sorted = staging.to_vec();
+    sorted.sort_unstable();
+    let runs = sorted.chunk_by(|one, next| next.get() - one.get() <= 1);
+    runs.map(|run| Databases { first: run[0], last: run[run.len() - 1] }).collect()
+}
+
 impl Site {
     pub(super) async fn keep_deleting_expired(&self) {
         loop {
+            let began = Instant::now();
             let swept = match self.horizon() {
                 Some(_) => Box::pin(self.delete_expired()).await,
                 None => Ok(0),
@@ -41,7 +57,8 @@ impl Site {
             let deleted =
                 self.coordinator.hub().background().note("deleting the source's expired keys", swept);
             if deleted.is_none_or(|deleted| deleted < PAGE_KEYS) {
-                sleep(SWEEP_INTERVAL).await;
+                let factor = if self.coordinator.role().staging().is_empty() { 0 } else { COPY_PAUSE_FACTOR };
+                sleep(SWEEP_INTERVAL.max(began.elapsed() * factor)).await;
             }
         }
     }
@@ -60,15 +77,25 @@ impl Site {
         (horizon_ms > 0).then(|| Horizon { time: UnixMillis(horizon_ms - CLOCK_SPREAD_MS), is_of_copy })
     }
 
-    /// Goes through all keys once, and returns how many it has deleted. Each page is listed while the keys of the
-    /// previous one are deleted.
+    /// Goes once through all keys that may expire, and returns how many it has deleted.
     async fn delete_expired(&self) -> Result<usize, OpError> {
+        let ranges = swept_databases(self.coordinator.role().staging());
+        let mut deleted = 0;
+        for databases in ranges {
+            deleted += self.delete_expired_in(databases).await?;
+        }
+        Ok(deleted)
+    }
+
+    /// Sweeps a range of stored databases, and returns how many keys it has deleted. Each page is listed while the
+    /// keys of the previous one are deleted.
+    async fn delete_expired_in(&self, databases: Databases) -> Result<usize, OpError> {
         let (mut deleted, (mut keys, mut next)) =
-            (0, self.list_expired(Some(RowId::start_of(PartitionId::MIN))).await?);
+            (0, self.list_expired(databases, Some(RowId::start_of(PartitionId::MIN))).await?);
         while !keys.is_empty() || next.is_some() {
             let deletions =
                 join_all(keys.chunks(DELETED_AT_ONCE).map(|keys| self.delete_unless_damaged(keys)));
-            let (counts, listed) = join(deletions, self.list_expired(next)).await;
+            let (counts, listed) = join(deletions, self.list_expired(databases, next)).await;
             deleted += counts.into_iter().sum::<Result<usize, _>>()?;
             (keys, next) = listed?;
         }
@@ -76,11 +103,14 @@ impl Site {
     }
 
     /// A page of the keys that look expired, and the start of the next one.
-    async fn list_expired(&self, from: Option<RowId>) -> Result<(Vec<Key>, Option<RowId>), OpError> {
+    async fn list_expired(
+        &self,
+        databases: Databases,
+        from: Option<RowId>,
+    ) -> Result<(Vec<Key>, Option<RowId>), OpError> {
         let Some((from, horizon)) = from.zip(self.horizon()) else { return Ok((Vec::new(), None)) };
         let expired_by = Some(UnixMillis::latest_over(horizon.time));
-        let filter =
-            ScanFilter { limit: PAGE_KEYS, with_data: false, expired_by, databases: Databases::CLIENTS };
+        let filter = ScanFilter { limit: PAGE_KEYS, with_data: false, expired_by, databases };
         // The ordinary handle of a follower lists no expired keys of clients.
         let page = self.coordinator.as_stored().scan(from, filter).await?;
         let layout = self.coordinator.engine().numbering.layout();
@@ -122,5 +152,22 @@ impl Site {
         let (count, deletions) =
             (expired.len(), expired.into_iter().map(|key| (key, Change::Write(Content::Tombstone))));
         transaction.commit(deletions.collect()).await.map(|()| count).map_err(CommitError::refusal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_during_a_copy_lists_all_staged_databases_and_no_other() {
+        let database = |number: u16| Database::new(number).unwrap();
+        let range = |(first, last): (u16, u16)| Databases { first: database(first), last: database(last) };
+        assert_eq!(swept_databases(&[]), [Databases::CLIENTS]);
+        assert_eq!(swept_databases(&[16, 17, 18].map(database)), [range((16, 18))]);
+        assert_eq!(
+            swept_databases(&[21, 0, 18, 20, 1].map(database)),
+            [(0, 1), (18, 18), (20, 21)].map(range)
+        );
     }
 }
