@@ -116,14 +116,18 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Returns how long the bulk load has taken, including its last checkpoint, for which DBSIZE waits.
+    /// Returns how long the bulk load has taken, including its last checkpoint, which WAIT forces.
     async fn load(&self, cluster: &Cluster) -> anyhow::Result<Duration> {
         let [active, _] = cluster.up.active_and_standby().await?;
         let (keys, began) = (self.args.keys, Instant::now());
         writers::load(active.address, keys).await.context("the bulk load")?;
+        // WAIT returns at once unless it is asked for more copies than a quorum has.
+        ask::<u64>(active.address, cmd("WAIT").arg(WORKERS - 1).arg(0))
+            .await
+            .context("the last checkpoint")?;
+        let time = began.elapsed();
         let stored: u64 = ask(active.address, &cmd("DBSIZE")).await?;
         ensure!(stored == keys, "the bulk load has left {stored} of {keys} keys");
-        let time = began.elapsed();
         self.say(&format!(
             "bulk load: {keys} keys in {time:.1?}, {:.0} a second",
             keys as f64 / time.as_secs_f64()
