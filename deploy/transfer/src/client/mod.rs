@@ -75,7 +75,8 @@ impl Client {
         Self::new(Server { timeout: Some(timeout), ..self.server.clone() })
     }
 
-    fn timeout(&self) -> Option<Duration> {
+    /// The timeout of the next connection, if this client is [impatient](Self::impatient).
+    pub(crate) fn timeout(&self) -> Option<Duration> {
         self.server
             .timeout
             .map(|first| first.saturating_mul(2u32.saturating_pow(self.losses)).min(SILENCE_MAX))
@@ -89,6 +90,24 @@ impl Client {
     pub(crate) fn dial(&self) -> anyhow::Result<Connection> {
         Connection::open(&self.server, self.timeout())
             .with_context(|| format!("connecting to {}", self.server.address))
+    }
+
+    /// Runs a handshake that makes its own connections with [`Self::dial`]. If it runs out of time, the next one gets
+    /// twice as long. A quick failure leaves the timeout as it is, since it does not show that the server is slow.
+    pub(crate) fn handshake<T>(
+        &mut self,
+        work: impl FnOnce(&Self) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let began = Instant::now();
+        let result = work(self);
+        // The parser of replies hides the kind of an error, so only the duration tells a timeout.
+        let was_slow = self.timeout().is_some_and(|timeout| began.elapsed() >= timeout / 2);
+        self.losses = match &result {
+            Ok(_) => 0,
+            Err(error) if was_slow && error.is::<std::io::Error>() => self.losses.saturating_add(1),
+            Err(_) => self.losses,
+        };
+        result
     }
 
     pub(crate) fn connection(&mut self) -> anyhow::Result<&mut Connection> {
@@ -254,5 +273,20 @@ mod tests {
         });
         let mut client = Client::new(server).impatient(Duration::from_millis(20));
         assert_eq!(client.call::<String>(&cmd("PING")).unwrap(), "PONG");
+    }
+
+    #[test]
+    fn each_handshake_that_runs_out_of_time_doubles_the_timeout_until_one_succeeds() {
+        // The system completes the connections, and nobody answers on them.
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = Server::parse(&listener.local_addr().unwrap().to_string(), None).unwrap();
+        let first = Duration::from_millis(20);
+        let mut client = Client::new(server).impatient(first);
+        for factor in [2, 4] {
+            assert!(client.handshake(|client| client.dial()?.call::<()>(&cmd("PING"))).is_err());
+            assert_eq!(client.timeout(), Some(first * factor));
+        }
+        client.handshake(|_| Ok(())).unwrap();
+        assert_eq!(client.timeout(), Some(first));
     }
 }

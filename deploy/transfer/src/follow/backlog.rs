@@ -12,7 +12,7 @@ use crate::shown;
 
 impl Status {
     /// `None` in the middle of a snapshot.
-    fn position(&self) -> Option<Position> {
+    pub(super) fn position(&self) -> Option<Position> {
         let (history, offset) = self.cursor.as_ref()?.split_once('@')?;
         Some(Position { history: history.to_owned(), offset: offset.parse().ok()?, database: 0 })
     }
@@ -29,8 +29,12 @@ fn cursor_in_snapshot() -> String {
 
 impl Import<'_> {
     /// Follows over one connection. Returns the last line of the import.
-    pub(super) fn follow_backlog(&mut self, status: Status) -> anyhow::Result<String> {
-        let (frames, mut position) = Frames::open(&self.source, status.position().as_ref())?;
+    pub(super) fn follow_backlog(
+        &mut self,
+        status: Status,
+        frames: Frames,
+        mut position: Position,
+    ) -> anyhow::Result<String> {
         let (mut cursor, mut stopped_at) = (status.cursor.unwrap_or_default(), None);
         let mut is_following = false;
         loop {

@@ -13,9 +13,11 @@ use anyhow::Context;
 use redis::cmd;
 use tercet_cli::output;
 use tercet_common::UnixMillis;
+use tercet_formats::replication::Position;
 use tercet_os::blocking::sleep;
 
-use self::spool::Hello;
+use self::frames::Frames;
+use self::spool::{Hello, Spool};
 use self::users::Users;
 use super::live::Options;
 use crate::client::{Client, Refusal};
@@ -201,6 +203,28 @@ pub(super) fn run(
     }
 }
 
+/// The stream that the source has agreed to send.
+enum Stream {
+    Spool(Spool),
+    /// The stream of release 0.5, and the position at which its writes begin.
+    Backlog(Frames, Position),
+}
+
+impl Stream {
+    /// Asks for the spool if both clusters know it, and otherwise for the stream of release 0.5.
+    fn open(source: &Client, hello: Option<Hello>, status: &Status) -> anyhow::Result<Self> {
+        match hello.map(|hello| hello.dial(source)).transpose()?.flatten() {
+            Some(connection) => {
+                Spool::open(connection, source.timeout().unwrap_or(SILENCE_MAX)).map(Self::Spool)
+            }
+            None => {
+                let (frames, position) = Frames::open(source, status.position().as_ref())?;
+                Ok(Self::Backlog(frames, position))
+            }
+        }
+    }
+}
+
 struct Import<'a> {
     source: Client,
     cluster: &'a mut Client,
@@ -227,9 +251,9 @@ impl Import<'_> {
             _ if self.has_followed => return Ok("the cluster was demoted".to_owned()),
             _ => {}
         }
-        match hello.map(|hello| hello.dial(&self.source)).transpose()?.flatten() {
-            Some(connection) => self.follow_spool(connection),
-            None => self.follow_backlog(status),
+        match self.source.handshake(|source| Stream::open(source, hello, &status))? {
+            Stream::Spool(spool) => self.follow_spool(spool),
+            Stream::Backlog(frames, position) => self.follow_backlog(status, frames, position),
         }
     }
 

@@ -1,7 +1,9 @@
 //! Passes the frames of the source's spool on to the cluster. `tercet_followers` describes that stream.
 
+use std::io::BufReader;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
@@ -47,17 +49,32 @@ impl Hello {
     }
 }
 
-impl Import<'_> {
-    /// Follows over one connection. Returns the last line of the import.
-    pub(super) fn follow_spool(&mut self, connection: Connection) -> anyhow::Result<String> {
+/// A connection on which the source has agreed to send its spool.
+pub(super) struct Spool {
+    link: BufReader<Link>,
+    /// The number of frames that the cluster has stored, which the link acknowledges.
+    stored: Arc<AtomicU64>,
+}
+
+impl Spool {
+    /// Sends PSYNC on a connection from [`Hello::dial`], and waits for the reply for at most `timeout`.
+    pub(super) fn open(connection: Connection, timeout: Duration) -> anyhow::Result<Self> {
         let stored = Arc::new(AtomicU64::new(0));
         let count = stored.clone();
         let mut link = Link::open(connection, None, move || Some(count.load(Ordering::Relaxed)))?;
-        link.get_mut().silence_max = SILENCE_MAX;
+        link.get_mut().silence_max = timeout;
         if let Some(line) = replication::refusal(&mut link)? {
             bail!(refusal_in(&line)?);
         }
+        link.get_mut().silence_max = SILENCE_MAX;
         link.get_mut().begin_acknowledging();
+        Ok(Self { link, stored })
+    }
+}
+
+impl Import<'_> {
+    /// Follows over one connection. Returns the last line of the import.
+    pub(super) fn follow_spool(&mut self, Spool { mut link, stored }: Spool) -> anyhow::Result<String> {
         let (mut is_following, mut is_ending) = (false, false);
         loop {
             let (words, _) = replication::words(&mut link, 0)?;
