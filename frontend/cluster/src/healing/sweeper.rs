@@ -35,7 +35,7 @@ const LAG_MAX: Duration = Duration::from_secs(15);
 const BACKLOG_KEYS_MIN: usize = 128;
 
 /// A read-only cluster sweeps only its hidden keys. It does so rarely, because the workers have to pass over all the
-/// expired keys of clients that it keeps.
+/// expired keys of clients that it keeps. Only a round that has succeeded and left no rows starts this interval.
 const READ_ONLY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Two frontends may each be wrong by the tolerated skew, and their reference times are not exactly equal.
@@ -68,7 +68,6 @@ pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
         let began = Instant::now();
         let is_due = !cluster.numbering.keeps_expired() || swept_at.elapsed() >= READ_ONLY_INTERVAL;
         let is_done = is_due && sweeper.may_sweep() && {
-            swept_at = began;
             let outcome = sweeper.round(&mut from).await;
             cluster.hub.background().note("looking for expired keys", outcome).is_some()
         };
@@ -77,7 +76,12 @@ pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
         sweeper.report_lag();
         // After an error, the next round continues where this one has stopped.
         from = if is_done { start } else { from };
-        pause = match (is_done, std::mem::take(&mut sweeper.has_left_rows)) {
+        let has_left_rows = std::mem::take(&mut sweeper.has_left_rows);
+        // A dispute about the time ends a round early, without an error.
+        if is_done && !has_left_rows && !time::is_disputed() {
+            swept_at = began;
+        }
+        pause = match (is_done, has_left_rows) {
             (true, true) => Duration::ZERO,
             (true, false) if sweeper.earlier_lag > Duration::ZERO => interval.saturating_sub(began.elapsed()),
             _ => interval,
