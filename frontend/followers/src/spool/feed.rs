@@ -328,13 +328,7 @@ impl<'a> Feed<'a> {
     /// Adds a page, and sends all but its last steps.
     async fn send_page(&mut self, Page { keys, next, is_last, time, .. }: Page) -> Result<(), End> {
         if is_last {
-            if self.place.lacks_keys && self.has_data {
-                // The next attempt gets the keys that an operator has repaired meanwhile.
-                self.reset().await?;
-                return Err(End::Refused(keeps_data(
-                    "the source has damaged keys, of which this cluster may have the only intact copies",
-                )));
-            }
+            // This is sent even without steps, so no copy that has to be refused gets past it.
             self.send_steps().await?;
             for (key, row) in keys {
                 let content = row.map_or(Content::Tombstone, |row| row.content.clone());
@@ -382,8 +376,16 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// Completes a frame with the steps so far and the place behind them, and sends it.
+    /// Completes a frame with the steps so far and the place behind them, and sends it. A copy that would replace the
+    /// site's data is refused instead, at the first frame after it has left out a damaged key.
     async fn send(&mut self, name: &str, frame: SiteFrame) -> Result<(), End> {
+        if self.place.copy.is_some() && self.place.lacks_keys && self.has_data {
+            // The next attempt gets the keys that an operator has repaired meanwhile.
+            self.reset().await?;
+            return Err(End::Refused(keeps_data(
+                "the source has damaged keys, of which this cluster may have the only intact copies",
+            )));
+        }
         let sent = Sent {
             cursor: cursor_of(&self.place),
             is_copying: self.place.copy.is_some(),

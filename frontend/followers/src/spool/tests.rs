@@ -484,6 +484,20 @@ async fn a_new_copy_does_not_replace_a_key_that_is_damaged_only_at_the_source() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_copy_is_refused_at_its_first_damaged_key() {
+    let (first, second, _) = pair().await;
+    // Only these keys have an expiry, by which the site's count tells them from its own.
+    first.write((0..200).map(|n| (key(0, n), Content::string("", Some(UnixMillis(i64::MAX / 2)))))).await;
+    (0..100).for_each(|n| first.engine.memory.damage(key(0, 2 * n)));
+    first.site.forget("second").await;
+    let refusal = Importer::connect(&first, &second).await.catch_up().await.unwrap_err();
+    assert!(refusal.contains("only intact copies"), "{refusal}");
+    let counts = second.coordinator.as_stored().count(Accuracy::ExactKeys).await.unwrap();
+    let copied = counts.values().map(|count| count.expiring).sum::<u64>();
+    assert!(copied < 50, "{copied} of the 100 intact keys were copied");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_site_follows_a_promoted_sibling_only_if_that_has_read_at_least_as_far() {
     for (frames_of_promoted, frames_of_other) in [(1, 2), (2, 2), (2, 1)] {
         let ((first, second, _), third) = (pair().await, Cluster::new("third").await);
