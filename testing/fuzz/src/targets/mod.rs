@@ -12,6 +12,7 @@ mod payload;
 mod rest;
 mod scanner;
 mod search;
+mod site;
 mod wire;
 
 use crate::{Corpus, Target};
@@ -33,6 +34,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("rest", rest::fuzz),
     ("scanner", |input| keep(scanner::fuzz, input)),
     ("search", search::commands),
+    ("site", |input| keep(site::fuzz, input)),
     ("wire", |input| keep(wire::fuzz, input)),
 ];
 
