@@ -559,7 +559,9 @@ mod tests {
             text.split("\n    ").filter(|l| !l.starts_with([' ', ']', ')', '}'])).map(str::to_owned).collect()
         };
         for (b, a) in fields(&before).iter().zip(&fields(&after)).skip(1) {
-            let is_exempt = ["workers", "version", "pools"].iter().any(|name| b.starts_with(name));
+            // The workers are checked above, and the other three fields have no setting.
+            let is_exempt =
+                ["workers", "version", "pools", "copy_page_keys_max"].iter().any(|name| b.starts_with(name));
             assert!(b != a || is_exempt, "unchanged: {b}");
         }
     }

@@ -675,10 +675,8 @@ pub(crate) mod tests {
 
     #[test]
     fn compose_sets_only_what_exists() {
-        let rows = frontend::FrontendRole::SETTINGS.iter().chain(worker::WorkerRole::SETTINGS);
-        let mut known: Vec<String> = rows
-            .flat_map(|row| [variable(row.key), variable(&format!("{}{FILE_SUFFIX}", row.key))])
-            .collect();
+        let mut known: Vec<String> =
+            keys::<frontend::FrontendRole>().chain(keys::<worker::WorkerRole>()).map(variable).collect();
         known.push("TERCET_HEALTHCHECK_URL".to_owned());
         let files = [include_str!("../../compose.yaml"), include_str!("../../compose.password.yaml")];
         let set: Vec<&str> = files
