@@ -17,7 +17,7 @@ use tercet_session::blocked::Interrupted;
 use tercet_session::gateway::Gateway;
 use tercet_session::multi::Queue;
 use tercet_session::routing::client_hints::ClientHints;
-use tercet_session::{ReplyMode, Session, Version};
+use tercet_session::{ReplyMode, Session, SyncOptions, Version};
 
 use super::Subscriptions;
 
@@ -34,6 +34,9 @@ const OPEN_PATTERN_BIT: u32 = 8;
 /// (REDIRECT), which is moving to this gateway too.
 const REDIRECT_TIMEOUT: Duration = Duration::from_millis(500);
 const REDIRECT_POLL: Duration = Duration::from_millis(2);
+
+/// The longest description of a second site that travels with a session. Real ones are far shorter.
+const SITE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The state of a client's session in the form that travels between frontends. It leaves out the
 /// subscriptions and the queued commands, which can be large.
@@ -79,6 +82,76 @@ pub(crate) struct SavedSession {
     interrupted: Option<Interrupted>,
     #[prost(message, optional, tag = "18")]
     client_hints: Option<ClientHints>,
+    /// What the client has said with REPLCONF, or `None` if that is nothing.
+    #[prost(message, optional, tag = "19")]
+    sync: Option<SavedSyncOptions>,
+}
+
+/// The fields of [`SyncOptions`]. A connection may move between REPLCONF and PSYNC, and without
+/// them its follower would get a stream of another kind than it has asked for.
+#[derive(Clone, PartialEq, Message)]
+struct SavedSyncOptions {
+    #[prost(bool, tag = "1")]
+    accepts_mark: bool,
+    #[prost(bool, tag = "2")]
+    file_only: bool,
+    #[prost(bool, tag = "3")]
+    functions_only: bool,
+    #[prost(bool, tag = "4")]
+    is_tercet: bool,
+    #[prost(bool, tag = "5")]
+    is_redis_8: bool,
+    #[prost(uint32, tag = "6")]
+    listening_port: u32,
+    #[prost(string, optional, tag = "7")]
+    announced_host: Option<String>,
+    /// It is empty if it exceeds [`SITE_BYTES_MAX`], so that PSYNC is refused.
+    #[prost(bytes = "vec", optional, tag = "8")]
+    site: Option<Vec<u8>>,
+}
+
+impl SavedSyncOptions {
+    /// Returns `None` if no option is set.
+    fn of(options: &SyncOptions) -> Option<Self> {
+        // No `..` here, so that a new option cannot be forgotten.
+        let SyncOptions {
+            accepts_mark,
+            file_only,
+            functions_only,
+            is_tercet,
+            is_redis_8,
+            listening_port,
+            announced_host,
+            site,
+        } = options;
+        let saved = Self {
+            accepts_mark: *accepts_mark,
+            file_only: *file_only,
+            functions_only: *functions_only,
+            is_tercet: *is_tercet,
+            is_redis_8: *is_redis_8,
+            listening_port: u32::from(*listening_port),
+            announced_host: announced_host.as_deref().map(String::from),
+            site: site
+                .as_deref()
+                .map(|site| if site.len() <= SITE_BYTES_MAX { site.to_vec() } else { Vec::new() }),
+        };
+        (saved != Self::default()).then_some(saved)
+    }
+
+    /// Returns `None` if the options are malformed.
+    fn into_options(self) -> Option<SyncOptions> {
+        Some(SyncOptions {
+            accepts_mark: self.accepts_mark,
+            file_only: self.file_only,
+            functions_only: self.functions_only,
+            is_tercet: self.is_tercet,
+            is_redis_8: self.is_redis_8,
+            listening_port: u16::try_from(self.listening_port).ok()?,
+            announced_host: self.announced_host.map(String::into_boxed_str),
+            site: self.site.map(Vec::into_boxed_slice),
+        })
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -119,6 +192,7 @@ impl SavedSession {
             interrupted: session.interrupted.clone(),
             client_hints: Some(session.client_hints)
                 .filter(|client_hints| *client_hints != ClientHints::default()),
+            sync: SavedSyncOptions::of(&session.sync),
             tracking: tracker.map(|tracker| SavedTracking {
                 mode: index(&TRACKING_MODES, tracker.mode),
                 redirect: tracker.redirect.as_ref().map(|target| target.id),
@@ -166,6 +240,7 @@ impl SavedSession {
         }
         session.interrupted = self.interrupted;
         session.client_hints = self.client_hints.unwrap_or_default();
+        session.sync = self.sync.unwrap_or_default().into_options()?;
         if self.is_watching {
             session.watching.assume_changed();
         }

@@ -1,6 +1,10 @@
 //! The handshakes of the tools that read the replication stream.
 
+use tercet_session::clients::Peer;
+use tercet_session::{Session, SyncOptions};
+
 use super::support::TestServer;
+use crate::handover::{SavedSession, Subscriptions};
 use crate::testing::TestClient;
 
 /// A server that serves followers, and makes their files in this directory.
@@ -71,4 +75,32 @@ async fn a_follower_is_told_if_its_file_cannot_be_made() {
     let mut follower = server.connect();
     follower.send("PSYNC ? -1\r\n").await;
     assert!(follower.line().await.starts_with("-LOADING its snapshot cannot be stored"));
+}
+
+#[tokio::test]
+async fn the_options_of_replconf_move_with_their_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = source(dir.path()).await;
+    let gateway = &server.gateway;
+    let registrations = [(); 2].map(|()| gateway.clients.enter(Peer::default()));
+    let [mut before, mut after] = registrations.each_ref().map(|it| Session::new(it.client.clone(), gateway));
+    before.sync = SyncOptions {
+        accepts_mark: true,
+        file_only: true,
+        functions_only: true,
+        is_tercet: true,
+        is_redis_8: true,
+        listening_port: 6380,
+        announced_host: Some("replica.internal".into()),
+        site: Some(b"hello".to_vec().into_boxed_slice()),
+    };
+    let saved = SavedSession::from_bytes(&SavedSession::of(&before, gateway).to_bytes()).unwrap();
+    saved.restore(&mut after, Subscriptions::new(), gateway).await.unwrap();
+    let moved = &after.sync;
+    assert!(
+        moved.accepts_mark && moved.file_only && moved.functions_only && moved.is_tercet && moved.is_redis_8
+    );
+    assert_eq!(moved.listening_port, 6380);
+    assert_eq!(moved.announced_host.as_deref(), Some("replica.internal"));
+    assert_eq!(moved.site, before.sync.site);
 }
