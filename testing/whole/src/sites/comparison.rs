@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::importer::Importer;
-use super::site::{Site, filled_keys};
+use super::site::{BUSY_LISTS, Site, filled_keys};
 use super::{Sites, deadline};
 use crate::clients::connection::Reply;
 use crate::clients::data::key_name;
@@ -26,6 +26,7 @@ pub(super) async fn await_equality(sites: &Sites, importer: &Importer) -> Result
 async fn compare(source: &Site, site: &Site, database: usize) -> Result<(), String> {
     // KEYS may need more than the seed's `slow-timeout`, so the keys that are known to be in use do not depend on it.
     let mut names = BTreeSet::from_iter(filled_keys());
+    names.extend(BUSY_LISTS.map(String::from));
     names.extend((0..TAGS.len()).flat_map(|group| [key_name(group, 0), key_name(group, 1)]));
     let (own, others) = tokio::join!(list(site, database), list(source, database));
     names.extend(own.into_iter().chain(others).flatten());

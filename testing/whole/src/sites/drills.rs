@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
 
 use super::comparison::await_equality;
@@ -11,7 +12,7 @@ use super::faults::STRAY_IMPORTERS_MAX;
 use super::importer::Importer;
 use super::ledger::Ledger;
 use super::plan::Story;
-use super::site::Site;
+use super::site::{BUSY_LISTS, Site};
 use super::{Sites, deadline};
 use crate::clients::recovery::retry;
 use crate::os::random::{chance, millis};
@@ -20,6 +21,12 @@ use crate::trace::note;
 
 /// The faults of a step begin within this time.
 const STIR_TIME: Duration = Duration::from_millis(800);
+/// How many clients push to each of the [`BUSY_LISTS`].
+const PUSHERS: usize = 2;
+/// How many elements each of those clients pushes at most.
+const PUSHES_MAX: usize = 150;
+/// A list with an element of this size is sent as edits, so no later write makes up for one that a site has missed.
+const FIRST_ELEMENT_BYTES: usize = 200;
 
 /// Why a drill cannot go on.
 struct Failure(Violation, String);
@@ -78,7 +85,7 @@ impl Drill {
         first: &Arc<Site>,
         second: &Arc<Site>,
     ) -> Result<Importer, Failure> {
-        let importer = self.follow(first, second).await?;
+        let importer = self.follow_busy_source(first, second).await?;
         self.ledger.write_at(&[first, second]);
         if chance(0.4) {
             if chance(0.7) {
@@ -219,6 +226,21 @@ impl Drill {
         Ok(importer)
     }
 
+    /// Like [`Self::follow`], while clients push to a few lists without a pause. So some writes wait for the page of
+    /// the copy that has their key, and commit right behind it.
+    async fn follow_busy_source(&self, source: &Arc<Site>, site: &Arc<Site>) -> Result<Importer, Failure> {
+        // Dropping the set ends the clients.
+        let mut pushers = JoinSet::new();
+        for list in BUSY_LISTS {
+            let command = format!("RPUSH {list} {}", "x".repeat(FIRST_ELEMENT_BYTES));
+            source.insist(&command).await?;
+            for _ in 0..PUSHERS {
+                pushers.spawn(keep_pushing(source.clone(), list));
+            }
+        }
+        self.follow(source, site).await
+    }
+
     /// Waits until the importer's target follows, and has all that the source has now.
     async fn catch_up(&self, importer: &Importer) -> Result<(), Failure> {
         let Importer { source, target, .. } = importer;
@@ -294,4 +316,16 @@ impl Drill {
 async fn promote_soon(site: &Site) -> Result<(), String> {
     sleep(millis(0.5, 100.0)).await;
     site.promote(false).await
+}
+
+/// Ends early if its connection fails.
+async fn keep_pushing(site: Arc<Site>, list: &'static str) {
+    let Ok(mut connection) = site.connect().await else { return };
+    for element in 0..PUSHES_MAX {
+        let command = format!("RPUSH {list} {element}");
+        connection.call(&command).await;
+        if connection.is_closed() {
+            return;
+        }
+    }
 }

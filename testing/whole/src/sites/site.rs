@@ -25,6 +25,8 @@ use crate::world::{Action, Program};
 
 /// So many keys make the first copy last long enough for faults to meet it.
 const FILL_KEYS: usize = 40;
+/// The lists to which a drill may push without a pause during the first copy.
+pub(super) const BUSY_LISTS: [&str; 3] = ["busy0", "busy1", "busy2"];
 /// How long a client waits for a site before it tries another connection.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `tercet demote` waits for the followers.
