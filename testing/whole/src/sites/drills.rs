@@ -120,7 +120,8 @@ impl Drill {
         self.overwrite(second, first).await
     }
 
-    /// Afterwards the loser and the old source follow the winner, without a copy.
+    /// Afterwards the loser and the old source follow the winner. Only the loser may need a copy, and only if it comes
+    /// second, because the winner keeps its first changes no longer than the old source needs them.
     async fn rival_sites(
         &self,
         source: &Arc<Site>,
@@ -131,14 +132,24 @@ impl Drill {
         self.stir();
         self.insist(|| source.demote(false)).await?;
         tokio::try_join!(self.catch_up(&importers.0), self.catch_up(&importers.1))?;
+        // A stray importer could change the order in which the sites turn to the winner.
+        let _no_strays = self.sites.strays.acquire_many(STRAY_IMPORTERS_MAX as u32).await;
         let promote_both = || async {
             let (one, other) = tokio::join!(promote_soon(rivals[0]), promote_soon(rivals[1]));
             one.map(|()| rivals).or(other.map(|()| [rivals[1], rivals[0]]))
         };
         let [winner, loser] = self.insist(promote_both).await?;
-        self.expect_no_promotion(loser, winner).await?;
+        if !self.insist(|| knows_of_its_defeat(loser)).await? {
+            return Err(Failure(Violation::Promotion, format!("{loser} was promoted beside {winner}")));
+        }
         drop(importers);
-        let (one, other) = tokio::try_join!(self.follow(winner, loser), self.follow(winner, source))?;
+        let is_loser_first = chance(0.7);
+        if !is_loser_first {
+            loser.allow_copy();
+        }
+        let (earlier, later) = if is_loser_first { (loser, source) } else { (source, loser) };
+        let one = self.follow(winner, earlier).await?;
+        let other = self.follow(winner, later).await?;
         Ok(vec![one, other])
     }
 
@@ -327,5 +338,15 @@ async fn keep_pushing(site: Arc<Site>, list: &'static str) {
         if connection.is_closed() {
             return;
         }
+    }
+}
+
+/// Tries to promote a site whose rival has won. Returns false if that succeeds, and an error until the site has heard of
+/// the source's choice.
+async fn knows_of_its_defeat(site: &Site) -> Result<bool, String> {
+    match site.promote(false).await {
+        Ok(()) => Ok(false),
+        Err(why) if why.contains("has chosen another") => Ok(true),
+        Err(why) => Err(why),
     }
 }
