@@ -11,6 +11,22 @@ use tercet_common::ring_change::Sighting;
 use super::Health;
 use super::members::{MembersView, Seen, Standing, WorkerView};
 
+/// The uuid under which the ring lists a retired worker that was never vetted. No database has it.
+const UNVETTED_UUID: &str = "unvetted";
+
+/// Returns what the ring may record about a worker outside it that an operator drains, or `None` if it may record
+/// nothing yet. See [`tercet_common::ring_change::retire`].
+///
+/// Such a worker is unreachable until it is vetted, and may belong to another cluster until then. Its uuid must stay out
+/// of the ring, because a shared uuid would make that cluster's configurations without an identity pass for this one's.
+/// A dead worker can never be vetted, so it is recorded by its id alone.
+pub fn retirable(worker: Sighting) -> Option<Sighting> {
+    if worker.unreachable_for.is_zero() {
+        return Some(worker);
+    }
+    (worker.verdict == Verdict::Dead).then(|| Sighting { uuid: UNVETTED_UUID.to_owned(), ..worker })
+}
+
 /// Tracks for how long each worker has been alive or unreachable, which a single view of the registry does not show.
 #[derive(Debug, Default)]
 pub struct Sightings {
@@ -74,5 +90,61 @@ impl Sightings {
             zone: seen.zone.clone(),
             space: seen.report.space,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tercet_common::detector::DetectorConfig;
+    use tercet_common::ring_change::{ChangeKind, Decision, Situation, plan, retire};
+    use tercet_common::{Epoch, Member, REPLICAS, RingConfig, UnixMillis};
+
+    use super::*;
+    use crate::beat::Beat;
+    use crate::members::{Findings, Members};
+
+    const LONG_SILENCE: Duration = Duration::from_secs(60);
+
+    fn ring() -> RingConfig {
+        let members = ["w1", "w2", "w3"].map(|id| Member::named(WorkerId::new(id).unwrap(), 8, ""));
+        RingConfig::new("c", Epoch(1), REPLICAS, members.to_vec()).unwrap()
+    }
+
+    /// Returns the sighting of the spare `w4`, whose uuid is `u4`, when it has been silent for `silence`.
+    fn spare(is_vetted: bool, silence: Duration) -> Sighting {
+        let mut members = Members::new(DetectorConfig::default(), Arc::new(ring()));
+        members.register(Beat::plain("w4", "u4", 1), Duration::ZERO, UnixMillis(0)).unwrap();
+        let mark = members.registered().remove(0).mark;
+        let findings = Findings { holds: is_vetted.then_some(Epoch(1)), ..Findings::default() };
+        members.found(&mark, findings, Duration::ZERO);
+        Sightings::default().look(&members.view(silence), |_, _| None, silence).remove(0)
+    }
+
+    #[test]
+    fn only_the_uuid_of_a_vetted_worker_is_retired_into_the_ring() {
+        let uuid = |is_vetted, silence| retirable(spare(is_vetted, silence)).map(|worker| worker.uuid);
+        assert_eq!(uuid(true, Duration::ZERO).as_deref(), Some("u4"));
+        assert_eq!(uuid(true, LONG_SILENCE).as_deref(), Some("u4"));
+        assert_eq!(uuid(false, Duration::ZERO), None);
+        assert_eq!(uuid(false, LONG_SILENCE).as_deref(), Some(UNVETTED_UUID));
+    }
+
+    #[test]
+    fn a_dead_worker_that_was_never_vetted_is_retired_and_dropped() {
+        let dead = spare(false, LONG_SILENCE);
+        let config = retire(&ring(), &retirable(dead.clone()).unwrap()).unwrap().next;
+        let alive = |id: &str| Sighting { id: WorkerId::new(id).unwrap(), ..spare(true, Duration::ZERO) };
+        let workers = [alive("w1"), alive("w2"), alive("w3"), dead.clone()];
+        let situation = Situation {
+            config: &config,
+            workers: &workers,
+            listening_for: LONG_SILENCE,
+            copied: &|_, _| false,
+        };
+        let Decision::Change(change) = plan(&situation) else { panic!("the worker stays in the ring") };
+        assert_eq!(change.what, ChangeKind::Out(dead.id));
+        assert_eq!(change.next.members, ring().members);
     }
 }

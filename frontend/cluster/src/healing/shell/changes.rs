@@ -17,7 +17,7 @@ use tercet_common::{PartitionId, RingConfig};
 use tercet_coordinator::DrainError;
 use tercet_healing::copy::Copied;
 use tercet_links::link::Target;
-use tercet_membership::sightings::Sightings;
+use tercet_membership::sightings::{Sightings, retirable};
 use tercet_membership::{Embedded, MembersView, MembershipHandle, Seen, Standing, WorkerView};
 use tercet_os::fail_stop::vital;
 use tokio::sync::{oneshot, watch};
@@ -362,7 +362,8 @@ impl Driver {
     /// configuration. A drain is refused if the other workers' disks have no room.
     fn obey(&mut self, order: Order) {
         let Order { worker, leaving, decided } = order;
-        let sighting = self.sightings().into_iter().find(|seen| leaving && seen.id == worker);
+        let sighting =
+            self.sightings().into_iter().find(|seen| leaving && seen.id == worker).and_then(retirable);
         let retire = || ring_change::retire(&self.config, sighting.as_ref()?);
         let outcome = match ring_change::mark(&self.config, &worker, leaving).or_else(retire) {
             Some(change) => match self.ask_planner(|planner, now| planner.drain_shortfall(now, &worker)) {
