@@ -69,6 +69,11 @@ impl Status {
         self.workers.iter().any(|it| it.id == worker)
     }
 
+    /// Whether the heartbeats of a process with this worker id arrive.
+    pub fn hears(&self, worker: &str) -> bool {
+        self.workers.iter().any(|it| it.id == worker && it.health == "alive")
+    }
+
     /// Whether the worker runs, and is being drained or has been.
     pub fn is_leaving(&self, worker: &str) -> bool {
         self.workers.iter().any(|it| it.id == worker && it.role == "leaving")

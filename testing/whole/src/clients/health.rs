@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Reply, call_once, with_patience};
 use super::{http, recovery};
-use crate::faults::{self, Fault};
+use crate::faults::{self, Fault, foreign};
 use crate::run::{Run, Violation};
 use crate::scenario::frontend_name;
 
@@ -93,12 +93,21 @@ pub(crate) async fn check_calm(run: &Run) {
         _ => false,
     };
     let removed: Vec<_> = run.removed.lock().iter().map(|machine| scenario.name(*machine)).collect();
+    // A foreign worker may call under the id of a removed one. If it advertises that one's address, no frontend can
+    // reach it to find that it is foreign, so it is rightly listed for as long as it runs.
+    let is_left = |status: &Status, worker: &str| {
+        status.lists(worker) && !(foreign::has_namesake(run, worker) && status.hears(worker))
+    };
     let none_is_left = || async {
         for frontend in 0..scenario.frontends {
             let status = status(frontend).await;
-            if let Some(worker) = removed.iter().find(|it| status.as_ref().is_some_and(|all| all.lists(it))) {
-                // A frontend that was out of touch throughout the drain takes the worker for lost.
-                if run.struck.lock().iter().any(|machine| *machine < scenario.frontends) {
+            if let Some(worker) =
+                removed.iter().find(|it| status.as_ref().is_some_and(|all| is_left(all, it.as_str())))
+            {
+                // A frontend that was out of touch throughout the drain takes the worker for lost. So does one that
+                // has heard its foreign namesake since.
+                let was_out_of_touch = run.struck.lock().iter().any(|machine| *machine < scenario.frontends);
+                if was_out_of_touch || foreign::has_namesake(run, worker) {
                     faults::order(run, "POST", &format!("/admin/workers/{worker}/drain")).await;
                 }
                 return Err(format!("{worker} was removed, but {} still lists it", frontend_name(frontend)));

@@ -95,6 +95,11 @@ pub(super) async fn switch_worker_on(run: &Run) {
     visit(run, Fault::ForeignWorker, machine, [Action::Start, Action::SwitchOff]).await;
 }
 
+/// Whether the seed switches on a foreign worker that has the id `worker`.
+pub(crate) fn has_namesake(run: &Run, worker: &str) -> bool {
+    run.scenario.has(Fault::ForeignWorker) && run.foreigner.get().is_some_and(|it| it.id.as_str() == worker)
+}
+
 pub(super) async fn resume_frontend(run: &Run) {
     let machine = run.scenario.foreign_frontend_machine();
     visit(run, Fault::ForeignFrontend, machine, [Action::Resume, Action::Pause]).await;
