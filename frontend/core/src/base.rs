@@ -260,8 +260,11 @@ impl Core {
         {
             self.cache.keep(&queue.key, base.generation, highest.row.as_ref(), holders);
         }
-        if let (None, Some(op)) = (&highest.row, base.batch.ops.first()) {
-            self.read_in_vain(partition, &op.key);
+        // Only transactions take their bases from the Bloom filter, so other writes to a deleted key ask for no rebuild.
+        if let Some(op) = base.batch.ops.first()
+            && (highest.row.is_none() || self.pins.contains_key(&op.key))
+        {
+            self.note_read(partition, &op.key, highest.row.as_ref());
         }
         let mut batch = base.batch;
         let sent = || batch.sent.iter().chain(&batch.abandoned);

@@ -118,6 +118,10 @@ impl Core {
             Some((_, Announcer::PendingCollection)) => {
                 self.expired.assign(&row.key, at, Announcer::Collection);
                 self.cache.forget(&row.key);
+                let now = self.now;
+                if let Some(partition) = self.partition_mut(row.key.partition()) {
+                    partition.filter.key_deleted(&row.key, now);
+                }
                 self.out.counts.expired += 1;
                 self.out.side_effects.expired.push(row.key.clone());
                 true

@@ -2,16 +2,19 @@
 //! it. The rules: `docs/protocol/reads.md#bloom-filters`.
 //!
 //! A filter is built from the replicas' digests, in the order of hashes. Each read that finds no
-//! row fetches one more stretch. So filters are built only where they save reads, and at a cost in
+//! value fetches one more stretch. So filters are built only where they save reads, and at a cost in
 //! proportion to those reads.
+//!
+//! A Bloom filter cannot forget a key, so a name that is used again after its deletion costs a read. A filter
+//! is therefore built again, once deletions and such reads have earned enough *credit* to pay for that.
 
 mod bloom;
 
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::sync::{Digest, SyncReply, SyncRequest};
-use tercet_common::{Database, Key, KeyHash, PartitionId, ReplicaReply, ReplicaRequest};
+use tercet_common::sync::{Digest, DigestEntry, SyncReply, SyncRequest};
+use tercet_common::{Content, Database, Key, KeyHash, PartitionId, ReplicaReply, ReplicaRequest, Row};
 
 pub use self::bloom::FilterBudget;
 use self::bloom::{Bloom, OverBudget};
@@ -20,15 +23,16 @@ use super::{Answer, Core, Target};
 const STRETCH_ROWS: u32 = 1_024;
 /// The number of unanswered digest requests at which a core starts to fetch no further stretch of a filter.
 const CALLS_MAX: usize = 8;
-/// The factor by which a Bloom filter may grow before it is built again. Rebuilding removes the deleted keys,
-/// which otherwise stay in a filter.
-const REBUILD_FACTOR: usize = 4;
-const REBUILD_KEYS_MIN: usize = 8_192;
+/// The credit for a deleted key. A filter is due for a rebuild when half of its keys are gone.
+const CREDIT_PER_DELETION: usize = 2;
+/// The credit for a read that found no value although the filter has the key. A build fetches about this many key
+/// hashes for the cost of one read.
+const CREDIT_PER_READ: usize = 16;
 /// How long the build of a filter pauses after the request for a stretch of key hashes has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a partition waits before it builds a filter again, after one did not fit the memory budget.
 const OVER_BUDGET_PAUSE: Duration = Duration::from_secs(300);
-/// When the budget is spent, filters that have answered nothing for this long are dropped.
+/// A filter that has answered nothing for this long is dropped if the budget is spent, or if a rebuild is due.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 const FIRST_HASH: KeyHash = KeyHash([0; 16]);
@@ -48,9 +52,11 @@ pub(super) struct Filters {
 #[derive(Default)]
 pub(super) struct Filter {
     complete: Option<Bloom>,
-    /// The number of keys in the `complete` filter when its build ended. Growth is measured against this
-    /// number.
-    built_len: usize,
+    /// The number of key hashes that a rebuild may fetch, earned since the last build began. It affects only
+    /// costs, and never an answer.
+    credit: usize,
+    /// The number of tombstones that the last build has left out. A rebuild may have to fetch them again.
+    skipped: usize,
     build: Option<Build>,
     /// The number of stretches whose requests have failed. It selects the replica that the next request
     /// avoids, so that each failure leads to another quorum.
@@ -92,10 +98,30 @@ impl Filter {
         bloom.is_some_and(|bloom| !bloom.may_contain(hash))
     }
 
+    fn earn(&mut self, credit: usize) {
+        self.credit = self.credit.saturating_add(credit);
+    }
+
+    /// Records that a key of the partition has been deleted, or collected after its expiry. Only reads start a
+    /// rebuild, so an idle filter is dropped when one is due. It would otherwise grow with every name ever written.
+    pub(super) fn key_deleted(&mut self, key: &Key, now: Duration) {
+        if is_filtered(key) {
+            self.earn(CREDIT_PER_DELETION);
+        }
+        if self.build.is_none() && self.wants_stretch() && now >= self.used_at + IDLE_AFTER {
+            self.complete = None;
+        }
+    }
+
+    /// Records that the partition has been flushed, which makes a rebuild due.
+    pub(super) fn flushed(&mut self) {
+        self.credit = usize::MAX;
+    }
+
     fn wants_stretch(&self) -> bool {
         match (&self.build, &self.complete) {
             (Some(build), _) => build.stretch.is_none(),
-            (None, Some(bloom)) => bloom.len() > REBUILD_KEYS_MIN.max(self.built_len * REBUILD_FACTOR),
+            (None, Some(bloom)) => self.credit > bloom.len() + self.skipped,
             (None, None) => true,
         }
     }
@@ -106,19 +132,25 @@ impl Filter {
         let next = digests.iter().filter_map(|digest| digest.next).min();
         if let (FIRST_HASH, Some(next)) = (build.covered, next) {
             // Hashes are uniform, so the first stretch tells the size of the partition.
-            let rows = digests.iter().map(|digest| digest.entries.len()).max().unwrap_or(0);
+            let values = |digest: &Digest| digest.entries.iter().filter(|entry| !entry.tombstone).count();
+            let rows = digests.iter().map(values).max().unwrap_or(0);
             let share = u128::from_be_bytes(next.0) as f64 / u128::MAX as f64;
             build.bloom.reserve((1.25 * rows as f64 / share) as usize, budget)?;
         }
-        // A tombstone that only a minority holds may hide a value that is still the chosen one.
+        // Some digest ends at `next`, so the entries from there on cannot be compared yet.
         let entries = digests.iter().flat_map(|digest| &digest.entries);
-        for entry in entries.filter(|entry| !(entry.tombstone && mutants::on(Mutant::FilterSkipsTombstones)))
-        {
-            build.bloom.insert(entry.hash, budget)?;
+        let mut skipped = 0;
+        for entry in entries.filter(|entry| next.is_none_or(|next| entry.hash < next)) {
+            if is_chosen_tombstone(entry, digests) {
+                skipped += 1;
+            } else {
+                build.bloom.insert(entry.hash, budget)?;
+            }
         }
+        self.skipped += skipped / digests.len();
         match next {
             Some(covered) => self.build = Some(Build { covered, ..build }),
-            None => (self.built_len, self.complete) = (build.bloom.len(), Some(build.bloom)),
+            None => self.complete = Some(build.bloom),
         }
         Ok(())
     }
@@ -181,12 +213,24 @@ impl Core {
         }
     }
 
-    /// Notes that a read found no row of this key, and requests the next stretch of the partition's Bloom
-    /// filter if one is due.
-    pub(super) fn read_in_vain(&mut self, id: PartitionId, key: &Key) {
+    /// Notes the result of a read from the replicas that a Bloom filter could have saved, had it excluded the key.
+    /// If the key has no value, the filter earns credit, and its build goes on if one is due.
+    pub(super) fn note_read(&mut self, id: PartitionId, key: &Key, found: Option<&Row>) {
+        if !is_filtered(key) || found.is_some_and(|row| !matches!(row.content, Content::Tombstone)) {
+            return;
+        }
+        let Some(filter) = self.partition_mut(id).map(|partition| &mut partition.filter) else { return };
+        if filter.build.is_none() && !filter.excludes(key.hash()) {
+            filter.earn(CREDIT_PER_READ);
+        }
+        self.fetch_stretch(id);
+    }
+
+    /// Requests the next stretch of the partition's Bloom filter, if one is due.
+    fn fetch_stretch(&mut self, id: PartitionId) {
         let Some(partition) = self.partition(id) else { return };
         let (filter, group) = (&partition.filter, &partition.group);
-        let is_due = is_filtered(key) && filter.wants_stretch() && self.now >= filter.paused_until;
+        let is_due = filter.wants_stretch() && self.now >= filter.paused_until;
         let has_capacity = self.filters.budget.is_some() && self.filters.calls < CALLS_MAX;
         if !is_due || !has_capacity || partition.open_promise().is_none() {
             return;
@@ -206,6 +250,9 @@ impl Core {
         let round = self.filters.round;
         let Some(filter) = self.partition_mut(id).map(|partition| &mut partition.filter) else { return };
         filter.used_at = now;
+        if filter.build.is_none() {
+            (filter.credit, filter.skipped) = (0, 0);
+        }
         let begin = || Build { bloom: Bloom::default(), covered: FIRST_HASH, stretch: None };
         let build = filter.build.get_or_insert_with(begin);
         build.stretch = Some(Stretch { round, generation, asked: sources.len(), digests: Vec::new() });
@@ -258,6 +305,16 @@ impl Core {
             partition.filter.paused_until = paused_until;
         }
     }
+}
+
+/// Whether the entry is a tombstone that all digests of a quorum have at the same ballot. Any other tombstone may be
+/// on a minority, and hide a value that is still the chosen one.
+fn is_chosen_tombstone(entry: &DigestEntry, digests: &[Digest]) -> bool {
+    let holds = |digest: &Digest| {
+        let at = digest.entries.binary_search_by_key(&entry.hash, |other| other.hash);
+        at.is_ok_and(|at| digest.entries[at] == *entry)
+    };
+    entry.tombstone && (digests.iter().all(holds) || mutants::on(Mutant::FilterSkipsTombstones))
 }
 
 fn digest_of(answer: Answer) -> Option<Digest> {

@@ -526,8 +526,12 @@ impl Core {
         {
             self.straggler.late(*late, self.now);
         }
+        let now = self.now;
         if let Some(partition) = self.partition_mut(partition) {
             partition.in_doubt.acknowledged(&put.row.key);
+            if matches!(put.row.content, Content::Tombstone) {
+                partition.filter.key_deleted(&put.row.key, now);
+            }
         }
         let written = self.written(partition, &put);
         let generation = self.partition(partition).filter(|p| p.promise() == Some(put.row.ballot.promise()));

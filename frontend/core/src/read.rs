@@ -257,9 +257,11 @@ impl Core {
         }
         let Some(read) = self.take_read(id) else { return };
         self.cache_read(&read, row.as_ref());
-        match &row {
-            Some(row) => self.repair(read.partition, row, stale),
-            None => self.read_in_vain(read.partition, &read.op.key),
+        if let Some(row) = &row {
+            self.repair(read.partition, row, stale);
+        }
+        if read.op.level == ReadLevel::Quorum {
+            self.note_read(read.partition, &read.op.key, row.as_ref());
         }
         let wall = self.wall_of(&read.op.key);
         let live = row.filter(|row| row.content.is_live(wall));

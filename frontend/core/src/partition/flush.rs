@@ -211,6 +211,7 @@ impl Core {
         match (&result, &flush.sent) {
             (Ok(()), Some(sent)) => {
                 partition.flushed(sent.ballot.promise());
+                partition.filter.flushed();
                 // Include replicas that may still answer. Storing a flush twice is harmless.
                 let (ballot, clock) = (sent.ballot, &sent.clock);
                 let missed = || Missed::Flush { partition: id, ballot, clock: clock.clone() };

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tercet_common::{Content, Epoch, ReplicaRequest};
+use tercet_common::{Content, Epoch, ReplicaRequest, UnixMillis};
 
-use super::world::{Packet, World, key, text, to};
+use super::world::{Packet, START, World, key, text, to};
 use crate::op::Change;
 use crate::{FilterBudget, Group, WorkerIx};
 
@@ -78,15 +78,116 @@ pub(super) fn a_large_partition_is_covered_stretch_by_stretch() {
     assert!((0..1_000).filter(|n| is_absent(&mut world, &format!("{{p}}new{n}"))).count() > 990);
 }
 
+fn delete(world: &mut World, frontend: usize, name: &str) {
+    world.write(frontend, name, true, |_, _| Change::Write(Content::Tombstone));
+}
+
+/// Reads these keys, which must have no value, and returns how many of the reads went to the replicas.
+fn reads_in_vain(world: &mut World, names: &[String]) -> usize {
+    let mut reads = 0;
+    for name in names {
+        let get = world.get(0, name);
+        world.run(|packet| {
+            let is_read =
+                matches!(packet, Packet::Request { request: ReplicaRequest::Get { digest: false, .. }, .. });
+            reads += usize::from(is_read);
+            false
+        });
+        assert_eq!(get.take(), Some(Ok(None)));
+    }
+    reads
+}
+
 #[test]
-fn a_filter_outlives_a_flush_and_is_rebuilt_without_the_deleted_keys() {
+fn a_filter_outlives_a_flush_and_forgets_the_flushed_keys_after_one_read() {
+    for keys in [3, 2_000] {
+        let mut world = World::caching(1).filtering();
+        let names = fill(&mut world, 0, keys);
+        world.with(0, |core| core.flush(key(KEY).partition(), Box::new(Result::unwrap)));
+        world.run_all();
+        assert!(is_absent(&mut world, KEY));
+        assert_eq!(reads_in_vain(&mut world, &names), 1);
+    }
+}
+
+/// These worlds have no owner cache, which would hold the tombstones.
+#[test]
+fn a_filter_forgets_deleted_keys_the_sooner_the_more_there_are() {
+    for (deleted, reads) in [(400, 1..=1), (100, 30..=40)] {
+        let mut world = World::new(1).filtering();
+        let names = fill(&mut world, 0, 700);
+        let (gone, kept) = names.split_at(deleted);
+        for name in gone {
+            delete(&mut world, 0, name);
+            world.run_all();
+        }
+        let in_vain = reads_in_vain(&mut world, gone);
+        assert!(reads.contains(&in_vain), "{in_vain} reads of {deleted} deleted keys");
+        assert!(!kept.iter().any(|name| is_absent(&mut world, name)));
+        world.set(0, &gone[0], "again");
+        world.run_all();
+        assert!(!is_absent(&mut world, &gone[0]));
+    }
+}
+
+#[test]
+fn a_filter_forgets_expired_keys_that_were_collected_without_tombstones() {
     let mut world = World::caching(1).filtering();
-    let names = fill(&mut world, 0, 8_400);
-    world.with(0, |core| core.flush(key(KEY).partition(), Box::new(Result::unwrap)));
-    world.run_all();
-    assert!(is_absent(&mut world, KEY) && !is_absent(&mut world, &names[0]));
+    let names: Vec<_> = (0..100).map(|n| format!("{{p}}{n}")).collect();
+    let expires_at = Some(UnixMillis(START.0 + 1));
+    for name in &names {
+        world.write(0, name, true, move |_, _| Change::Write(Content::string("v", expires_at)));
+        world.run_all();
+    }
+    world.wall = UnixMillis(START.0 + 60_000);
+    for name in &names {
+        let rows = world.replicas.iter_mut().filter_map(|replica| replica.rows.remove(&key(name)));
+        let rows: Vec<_> = rows.collect();
+        let (row, promise) = (&rows[0], rows[0].ballot.promise());
+        world.with(0, |core| assert!(core.begin_collecting(row) && core.finish_collecting(row, promise)));
+    }
+    assert_eq!(reads_in_vain(&mut world, &names), 1);
+}
+
+#[test]
+fn a_new_owner_leaves_the_chosen_tombstones_of_every_stretch_out() {
+    let mut world = world();
+    let names = fill(&mut world, 1, 1_500);
+    for name in &names {
+        delete(&mut world, 1, name);
+        world.run_all();
+    }
+    // Replica 0 lacks these keys, so the two digests of a stretch end at different hashes.
+    for n in 0..50 {
+        world.set(1, &format!("{{p}}kept{n}"), "v");
+        world.run(to(0));
+    }
+    take_over(&mut world, |_| false);
+    assert_eq!(reads_in_vain(&mut world, &names), 2);
+
+    // A rebuild would fetch all those tombstones again, which a few deletions do not pay for.
+    let kept = Vec::from_iter((0..50).map(|n| format!("{{p}}kept{n}")));
+    for name in &kept {
+        delete(&mut world, 0, name);
+        world.run_all();
+    }
+    world.cores[0].resize_cache(0);
+    assert_eq!(reads_in_vain(&mut world, &kept), kept.len());
+}
+
+#[test]
+fn an_idle_filter_gives_its_memory_back_when_most_of_its_keys_are_gone() {
+    let mut world = World::caching(1).filtering();
+    let names = fill(&mut world, 0, 10);
+    for (nth, name) in names.iter().take(6).enumerate() {
+        assert!(is_absent(&mut world, KEY), "after {nth} deletions");
+        world.now += Duration::from_secs(60);
+        delete(&mut world, 0, name);
+        world.run_all();
+    }
+    assert!(!is_absent(&mut world, KEY));
     assert_eq!(miss(&mut world), 2);
-    assert!(names.iter().all(|name| is_absent(&mut world, name)));
+    assert!(is_absent(&mut world, KEY) && !is_absent(&mut world, &names[9]));
 }
 
 #[test]
@@ -109,7 +210,8 @@ pub(super) fn a_key_that_a_rival_wrote_is_found() {
         world.run_all();
         assert_eq!(text(&get.take().unwrap().unwrap().unwrap().row), "v");
         world.set(0, "{p}other", "v");
-        world.run_all();
+        // A rebuild would mend a filter that has wrongly outlived the take-over.
+        world.run(is_digest);
     }
 }
 
@@ -153,8 +255,7 @@ pub(super) fn a_replica_that_has_not_promised_is_no_source() {
 
 /// Checks that the Bloom filter keeps a key whose value is chosen at replicas 0 and 2, after a `deletion`
 /// that reaches only replica 0.
-fn survives(deletion: impl FnOnce(&mut World)) {
-    let mut world = world();
+fn assert_filter_keeps_key(mut world: World, deletion: impl FnOnce(&mut World)) {
     world.set(1, KEY, "v");
     world.run(to(1));
     deletion(&mut world);
@@ -167,12 +268,23 @@ fn survives(deletion: impl FnOnce(&mut World)) {
 
 #[test]
 pub(super) fn a_tombstone_of_a_minority_does_not_hide_a_key() {
-    survives(|world| drop(world.write(1, KEY, true, |_, _| Change::Write(Content::Tombstone))));
+    assert_filter_keeps_key(world(), |world| delete(world, 1, KEY));
+}
+
+/// Replica 1 has only an earlier tombstone, and replica 0 a later one that is not chosen.
+#[test]
+pub(super) fn tombstones_with_different_ballots_do_not_hide_a_key() {
+    let mut world = world();
+    delete(&mut world, 1, KEY);
+    world.run_all();
+    assert_filter_keeps_key(world, |world| delete(world, 1, KEY));
 }
 
 #[test]
 pub(super) fn a_flush_of_a_minority_does_not_hide_a_key() {
-    survives(|world| world.with(1, |core| core.flush(key(KEY).partition(), Box::new(drop))));
+    assert_filter_keeps_key(world(), |world| {
+        world.with(1, |core| core.flush(key(KEY).partition(), Box::new(drop)))
+    });
 }
 
 /// Builds a world in a joint epoch: the value has reached only the `holders` among the replicas 0, 1 and 2,

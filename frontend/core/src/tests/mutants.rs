@@ -19,6 +19,7 @@ const NOTICED_BY: &[(Mutant, fn())] = &[
     (Mutant::FilterMissesPuts, filtered::a_put_that_overlaps_the_build_is_in_the_filter),
     (Mutant::FilterUnpromised, filtered::a_replica_that_has_not_promised_is_no_source),
     (Mutant::FilterSkipsTombstones, filtered::a_tombstone_of_a_minority_does_not_hide_a_key),
+    (Mutant::FilterSkipsTombstones, filtered::tombstones_with_different_ballots_do_not_hide_a_key),
     (Mutant::FilterOverMinorityFlush, filtered::a_flush_of_a_minority_does_not_hide_a_key),
     (Mutant::GetUnrewritten, directed::a_version_that_only_a_minority_holds_is_not_passed_on_as_chosen),
     (Mutant::RepairWithoutPromise, directed::a_version_that_only_a_minority_holds_is_not_passed_on_as_chosen),
