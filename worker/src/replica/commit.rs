@@ -215,8 +215,8 @@ impl Replica {
 
     /// Converts a queued write for the store.
     fn write_of(&self, KeyWrite { row_id, row, .. }: &KeyWrite) -> Write {
-        let lower = |stored: &Option<Arc<Row>>| {
-            stored.as_ref().is_none_or(|stored| stored.key == row.key && stored.ballot < row.ballot)
+        let lower = |stored: Option<Arc<Row>>| {
+            stored.is_none_or(|stored| stored.key == row.key && stored.ballot < row.ballot)
         };
         let partition = self.partition(*row_id);
         // A pending change waits for earlier writes, but may run concurrently with later ones.

@@ -46,7 +46,8 @@ impl Replica {
     /// Compares an incoming row with the cached version of its key, if there is one. If their clocks contradict their
     /// ballots, counts a conflict and queues both versions to be saved.
     pub(super) fn meet(&mut self, row_id: &RowId, row: &Row) {
-        let Some(stored) = self.cache.peek(row_id).and_then(Option::as_deref) else { return };
+        let cached = self.cache.peek(row_id).flatten();
+        let Some(stored) = cached.as_deref() else { return };
         if !row.contradicts(stored) {
             return;
         }

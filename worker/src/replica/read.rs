@@ -25,7 +25,7 @@ pub(super) struct Wanted {
 
 impl Replica {
     pub(super) fn look_up(&mut self, ticket: Ticket, row_id: RowId, wanted: Wanted) {
-        let mut cached = self.cache.get(&row_id).cloned();
+        let mut cached = self.cache.get(&row_id);
         if cached.take_if(|row| row.as_deref().is_some_and(Row::is_damaged)).is_some() {
             self.found(row_id, Damage::Header);
         }

@@ -14,6 +14,7 @@ mod memo;
 pub mod memory;
 mod memtable;
 mod merge;
+mod packed;
 mod postgres;
 mod reserve;
 mod size;
@@ -27,6 +28,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryDisk, MemoryStore, Snapshot};
+pub(crate) use packed::PackedRow;
 pub use postgres::PostgresStore;
 pub use postgres::examine::{Examined, examine, rebuild_records};
 pub use postgres::inspect::{Inspection, inspect};
