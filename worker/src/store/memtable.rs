@@ -207,6 +207,11 @@ impl Memtable {
         self.held(place).filter(|held| held.outdated.is_none()).map(|held| &*held.row)
     }
 
+    /// Whether this version of a key, or a newer one, is still waiting to be applied.
+    pub(super) fn holds(&self, place: &Place, ballot: Ballot) -> bool {
+        self.held(place).is_some_and(|held| held.row.ballot >= ballot)
+    }
+
     /// The current point in time. Take it before reading the table.
     pub(super) fn now(&self) -> Since {
         Since(self.outdated)
@@ -336,7 +341,7 @@ impl Memtable {
         sorted(partitions.iter().flat_map(of).collect())
     }
 
-    /// Records that the batch is durably in the table. Rows overwritten meanwhile stay.
+    /// Records that the batch is durably in the table, or evicted. Rows overwritten meanwhile stay.
     pub(super) fn applied(&mut self, batch: &[(Place, Arc<Row>)]) {
         for (place, row) in batch {
             self.in_table(*place, row.ballot);

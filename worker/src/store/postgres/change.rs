@@ -7,12 +7,13 @@
 //! placeholders are deleted, and rows that an evicted row had blocked are written again.
 //!
 //! A change that only evicts, such as a collection, needs no placeholders: its deletion takes the locks in that order.
+//! It can also [leave its partition's other rows in the memtable](super::relog).
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use deadpool_postgres::{Client, Object};
-use tercet_common::{Ballot, Databases, KeyHash};
+use tercet_common::{Ballot, Databases, Key, KeyHash};
 use tokio_postgres::Error as DriverError;
 use tokio_postgres::types::ToSql;
 
@@ -30,25 +31,30 @@ use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
 use super::journal::JournalRow;
 use super::redo;
+use super::relog::Relog;
 
 /// The statement that deletes a partition's rows if they have the given ballots. Its parameters are: `$1` partition,
 /// `$2` hashes, `$3` to `$6` the ballots. One index look-up per hash, whatever the planner believes of the table. It
 /// locks the rows in the order of the hashes, and keeps one that a commit has overwritten meanwhile.
+///
+/// `$7` is [`Relog::logged_keys`], or empty. Where it has a key, the statement also deletes a row that the evicted
+/// version would have replaced if it had been applied.
 pub(super) static EVICT: LazyLock<String> = LazyLock::new(|| {
     format!(
         "DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT e.ctid \
-           FROM unnest($2::bytea[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[]) \
-             AS u (hash, epoch, n, incarnation, seq) \
+           FROM unnest($2::bytea[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bytea[]) \
+             AS u (hash, epoch, n, incarnation, seq, key) \
            CROSS JOIN LATERAL (SELECT ctid, * FROM tercet.entry \
              WHERE partition = $1::smallint AND key_hash = u.hash LIMIT 1 FOR UPDATE) AS e \
            WHERE e.kind = {PLACEHOLDER} \
              OR (e.epoch, e.n, e.incarnation, e.seq) = (u.epoch, u.n, u.incarnation, u.seq) AND NOT {damaged} \
-             OR (u.epoch, u.seq) = (0, 0) AND (e.header_checksum IS NULL OR {damaged})))",
+             OR e.key = u.key AND (e.epoch, e.n, e.incarnation, e.seq) < (u.epoch, u.n, u.incarnation, u.seq) \
+             OR ((u.epoch, u.seq) = (0, 0) OR u.key IS NOT NULL) AND (e.header_checksum IS NULL OR {damaged})))",
         damaged = has_damaged_header()
     )
 });
 
-/// The statement that adds checksums to rows that have none. It takes the parameters of [`EVICT`], and `$7` the
+/// The statement that adds checksums to rows that have none. It takes `$1` to `$6` of [`EVICT`], and `$7` the
 /// checksums. It waits for no lock, so it cannot deadlock.
 static SET_CHECKSUMS: LazyLock<String> = LazyLock::new(|| {
     format!(
@@ -74,7 +80,7 @@ pub(super) static CHANGE_AT_ONCE: LazyLock<String> = LazyLock::new(|| {
 
 /// The statement that updates a partition's record after a change. Its parameters are: `$1` partition, `$2` to `$4`
 /// the promise, `$5` to `$8` the GC threshold, `$9` whether the flush is set, to `$10` to `$13` with the clock
-/// `$14`; `$15` the epoch of a finished copy; `$16` the seq.
+/// `$14`; `$15` the epoch of a finished copy; `$16` the seq up to which the redo log is obsolete.
 const SET_PARTITION: &str = "UPDATE tercet.partition SET \
        promised = GREATEST(promised, ROW($2::bigint, $3::bigint, $4::bigint)::tercet.promise), \
        floor = GREATEST(floor, ROW($5::bigint, $6::bigint, $7::bigint, $8::bigint)::tercet.ballot), \
@@ -85,12 +91,31 @@ const SET_PARTITION: &str = "UPDATE tercet.partition SET \
      WHERE id = $1::smallint";
 
 pub(super) async fn change(session: &Session, change: &PartitionChange) -> CommitOutcome {
-    // Move the partition's rows from the redo log to the table first. No new ones enter the log
-    // during the change, because writes are not marked as known then.
-    if let Err(error) = redo::settle(session, &[change.partition]).await {
-        session.metrics.aborted.increment(1);
-        return CommitOutcome::Aborted(error);
+    let outcome = run_in_turn(session, change).await.unwrap_or_else(CommitOutcome::Aborted);
+    match &outcome {
+        CommitOutcome::Committed { .. } => session.metrics.committed.increment(1),
+        CommitOutcome::Aborted(_) => session.metrics.aborted.increment(1),
+        CommitOutcome::Unknown(_) => session.metrics.unknown.increment(1),
     }
+    outcome
+}
+
+/// Deals with the partition's rows in the redo log, takes the locks that the change needs, and [runs](run) it. No new
+/// rows enter the log during the change, because writes are not marked as known then.
+async fn run_in_turn(session: &Session, change: &PartitionChange) -> Result<CommitOutcome, StoreError> {
+    let only_evicts = !change.evict.is_empty()
+        && change.rows.is_empty()
+        && change.flush.is_none()
+        && change.checksums.is_empty();
+    if only_evicts {
+        // Wait for a batch that is being applied without a permit, which other repairs can use meanwhile.
+        drop(session.apply_turns[change.partition.index()].lock().await);
+        let _repair = session.repairs.acquire().await;
+        if let Some(relog) = Relog::prepare(session, change).await {
+            return run(session, change, Some(&relog)).await;
+        }
+    }
+    redo::settle(session, &[change.partition]).await?;
     let _repair = session.repairs.acquire().await;
     // The flush must not be lowered while a purge runs, or the purge would delete this change's
     // rows. Take the lock before a connection, because the purge needs one while holding it.
@@ -98,31 +123,31 @@ pub(super) async fn change(session: &Session, change: &PartitionChange) -> Commi
         Some(_) => Some(session.purge_turn.lock().await),
         None => None,
     };
-    let outcome = run(session, change).await.unwrap_or_else(CommitOutcome::Aborted);
-    match &outcome {
-        CommitOutcome::Committed { .. } => {
-            session.metrics.committed.increment(1);
-            session.table_changed(change.rows.iter().map(|row| (place_of(row), row)), |purge, memo| {
-                if let Some((ballot, _)) = change.flush {
-                    purge.flushed(change.partition, ballot);
-                    memo.forget_first_expiry(change.partition);
-                }
-                if change.flush.is_some() || !change.evict.is_empty() {
-                    memo.deleted(change.partition, Databases::ALL);
-                }
-            });
+    run(session, change, None).await
+}
+
+/// Tells the memo and the purge of a committed change.
+fn report(session: &Session, change: &PartitionChange) {
+    session.table_changed(change.rows.iter().map(|row| (place_of(row), row)), |purge, memo| {
+        if let Some((ballot, _)) = change.flush {
+            purge.flushed(change.partition, ballot);
+            memo.forget_first_expiry(change.partition);
         }
-        CommitOutcome::Aborted(_) => session.metrics.aborted.increment(1),
-        CommitOutcome::Unknown(_) => session.metrics.unknown.increment(1),
-    }
-    outcome
+        if change.flush.is_some() || !change.evict.is_empty() {
+            memo.deleted(change.partition, Databases::ALL);
+        }
+    });
 }
 
 /// Runs the statements of a change, and returns the outcome of its commit. An error means that nothing was
 /// committed.
-async fn run(session: &Session, change: &PartitionChange) -> Result<CommitOutcome, StoreError> {
+async fn run(
+    session: &Session,
+    change: &PartitionChange,
+    relog: Option<&Relog<'_>>,
+) -> Result<CommitOutcome, StoreError> {
     debug_assert!(change.is_sorted(), "rows and evictions must be sorted by hash, each once");
-    let statements = Statements::new(change)?;
+    let statements = Statements::new(change, relog)?;
     mend(session, change).await?;
     if change.evict.is_empty() {
         return statements.run_at_once(session).await;
@@ -140,7 +165,15 @@ async fn run(session: &Session, change: &PartitionChange) -> Result<CommitOutcom
         }
     };
     let error = match tokio::time::timeout(session.timeout, client.batch_execute("COMMIT")).await {
-        Ok(Ok(())) => return Ok(CommitOutcome::Committed { journal_seq: flight.committed(), rows }),
+        Ok(Ok(())) => {
+            drop(client);
+            report(session, change);
+            let journal_seq = match relog {
+                Some(relog) => relog.committed(session, flight).await,
+                None => flight.committed(),
+            };
+            return Ok(CommitOutcome::Committed { journal_seq, rows });
+        }
         Ok(Err(error)) if is_clean_abort(&error) => {
             flight.aborted();
             return Ok(CommitOutcome::Aborted(statement_error(&error)));
@@ -187,6 +220,9 @@ struct Statements<'a> {
     all: RowColumns<'a>,
     evicted: Vec<HashColumn>,
     evicted_ballots: Ballots,
+    /// [`Relog::logged_keys`] and [`Relog::rows`]. Both are empty if the partition is settled.
+    logged_keys: Vec<Option<&'a [u8]>>,
+    relogged: &'a [u8],
     /// Rows to write again, because a row that is evicted may have blocked them.
     again: RowColumns<'a>,
     partition: i16,
@@ -203,7 +239,7 @@ struct Statements<'a> {
 }
 
 impl<'a> Statements<'a> {
-    fn new(change: &'a PartitionChange) -> Result<Self, StoreError> {
+    fn new(change: &'a PartitionChange, relog: Option<&'a Relog<'_>>) -> Result<Self, StoreError> {
         let evict: HashSet<_> = change.evict.iter().map(|evicted| evicted.0).collect();
         let mut evicted_ballots = Ballots::default();
         change.evict.iter().try_for_each(|evicted| evicted_ballots.push(evicted.1))?;
@@ -214,12 +250,15 @@ impl<'a> Statements<'a> {
         ballot_numbers(change.highest)?;
         let all = RowColumns::with_placeholders(change.partition, &change.rows, &change.evict)?;
         let places = all.hash.iter().map(|hash| (change.partition, KeyHash(hash.0)));
+        let logged_keys = relog.into_iter().flat_map(|relog| &relog.logged_keys);
         Ok(Self {
             change,
             places: encode_places(places),
             all: if change.rows.is_empty() { RowColumns::of_rows(&change.rows)? } else { all },
             evicted: change.evict.iter().map(|evicted| HashColumn(evicted.0.0)).collect(),
             evicted_ballots,
+            logged_keys: logged_keys.map(|key| key.as_ref().map(Key::as_bytes)).collect(),
+            relogged: relog.map(|relog| relog.rows.as_slice()).unwrap_or_default(),
             again: RowColumns::of_rows(change.rows.iter().filter(|row| evict.contains(&row.key.hash())))?,
             partition: smallint(change.partition),
             sets_flush: change.flush.is_some(),
@@ -240,7 +279,8 @@ impl<'a> Statements<'a> {
         let mut params = journal.params();
         params.extend(self.all.params());
         params.extend(self.partition_params(&seq));
-        Ok(execute(session, client, &statement, &params, flight, &self.all, |_| {}).await)
+        Ok(execute(session, client, &statement, &params, flight, &self.all, |_| report(session, self.change))
+            .await)
     }
 
     /// Runs everything except the COMMIT, and returns the rows' outcomes.
@@ -267,7 +307,8 @@ impl<'a> Statements<'a> {
                 outcomes(session, client, &RowColumns::of_rows(&self.change.rows)?, written).await?
             }
         };
-        within(timeout, self.set_partition(client, seq)).await?;
+        let obsolete_seq = within(timeout, self.log_again(client, seq)).await?;
+        within(timeout, self.set_partition(client, obsolete_seq)).await?;
         Ok(rows)
     }
 
@@ -277,7 +318,8 @@ impl<'a> Statements<'a> {
         }
         let Ballots { epoch, n, incarnation, seq } = &self.evicted_ballots;
         let partition = smallint(self.change.partition);
-        let params: [&(dyn ToSql + Sync); 6] = [&partition, &self.evicted, epoch, n, incarnation, seq];
+        let params: [&(dyn ToSql + Sync); 7] =
+            [&partition, &self.evicted, epoch, n, incarnation, seq, &self.logged_keys];
         let statement = client.prepare_cached(&EVICT).await?;
         client.execute(&statement, &params).await.map(drop)
     }
@@ -290,6 +332,17 @@ impl<'a> Statements<'a> {
         let statement = client.prepare_cached(&WRITE_AGAIN).await?;
         let written = client.query(&statement, &self.again.params()).await?;
         Ok(written.iter().map(|row| row.get(0)).collect())
+    }
+
+    /// Appends the rows that stay in the memtable to the redo log, under the change's `seq`. Returns the seq up to which
+    /// the log is then obsolete for the partition.
+    async fn log_again(&self, client: &Client, seq: i64) -> Result<i64, DriverError> {
+        if self.relogged.is_empty() {
+            return Ok(seq);
+        }
+        let statement = client.prepare_cached(redo::APPEND).await?;
+        client.execute(&statement, &[&seq, &self.relogged, &redo::checksum(seq, self.relogged)]).await?;
+        Ok(seq - 1)
     }
 
     async fn set_partition(&self, client: &Client, seq: i64) -> Result<(), DriverError> {

@@ -63,11 +63,10 @@ impl Part {
         Self { name: WRITTEN, sql: upsert_rows(), params: 16 }
     }
 
-    /// Returns the part of a commit that appends to the redo log. `$1` is the seq, `$2` the encoded rows, and `$3`
-    /// their checksum.
+    /// Returns the part of a commit that appends to the redo log, and takes the parameters of
+    /// [`super::redo::APPEND`].
     fn redo() -> Self {
-        let sql = "INSERT INTO tercet.redo (seq, rows, checksum) VALUES ($1::bigint, $2::bytea, $3::bigint)";
-        Self { name: "redo", sql: sql.to_owned(), params: 3 }
+        Self { name: "redo", sql: super::redo::APPEND.to_owned(), params: 3 }
     }
 
     /// Returns the part of a commit that raises promises and flush ballots, and takes [`PartitionColumns::params`].

@@ -51,6 +51,7 @@ mod read;
 mod rebuild;
 mod records;
 mod redo;
+mod relog;
 mod server;
 mod set_aside;
 mod socket;
@@ -200,6 +201,9 @@ struct Session {
     /// changes and leftover deletions wait, so there are few.
     apply_due: Notify,
     settling: Mutex<Vec<Settle>>,
+    /// A lock for each partition, by its index, which keeps the applying of its rows apart from a [`relog::Relog`]. The
+    /// locks are taken in ascending order, after `repairs`, and before a connection and `table`.
+    apply_turns: Vec<tokio::sync::Mutex<()>>,
     /// A lock that is held shared while reading the table and then the memtable, and exclusively while removing rows
     /// from the memtable.
     table: tokio::sync::RwLock<()>,
@@ -362,6 +366,7 @@ impl PostgresStore {
             none_loose_at: Mutex::new(None),
             apply_due: Notify::new(),
             settling: Mutex::new(Vec::new()),
+            apply_turns: PartitionId::all().map(|_| tokio::sync::Mutex::new(())).collect(),
             table: tokio::sync::RwLock::new(()),
             unfolded: AtomicU64::new(0),
             fold_due: Notify::new(),

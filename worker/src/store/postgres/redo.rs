@@ -9,11 +9,11 @@
 //! row leaves meanwhile. Operations that cannot merge call [`settle`] first.
 //!
 //! Applying a row twice or out of order is harmless, because only lower ballots are overwritten.
-//! But an evicted row could come back that way. So a change settles its partition first, and
-//! records the seq up to which the log is obsolete for it. Meanwhile none of its rows enter the log
-//! ([`super::super::Write::known`]).
+//! But an evicted row could come back that way. So a change records the seq up to which the log is
+//! obsolete for its partition. It settles the partition first, or [logs its other rows again](super::relog).
+//! Meanwhile no commit adds rows of that partition to the log ([`super::super::Write::known`]).
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Statement};
 
 use super::super::codec::decode_rows;
-use super::super::memtable::Memtable;
+use super::super::memtable::{Batch, Memtable};
 use super::super::{Place, RowOutcome, StoreError, place_of};
 use super::columns::{HashColumn, RowColumns, checksum_column, signed, unsigned};
 use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes, prepared};
@@ -50,6 +50,10 @@ const TRIM_ROWS_MIN: u64 = 64;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The number of redo rows from which applying them at startup is logged.
 const MANY_ROWS: usize = 10_000;
+
+/// The statement that appends to the redo log. `$1` is the seq, `$2` the encoded rows, and `$3` their [`checksum`].
+pub(super) const APPEND: &str =
+    "INSERT INTO tercet.redo (seq, rows, checksum) VALUES ($1::bigint, $2::bytea, $3::bigint)";
 
 /// The statement that deletes up to `$2` rows of the redo log before the seq `$1`. It uses an array and not `IN`:
 /// planned while the table is empty, a join would run the subquery once for each row.
@@ -135,7 +139,7 @@ async fn step(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
         let rest = memtable.rest();
         (memtable.next_batch(if rest == 0 { APPLY_BYTES } else { APPLY_BYTES_ASIDE }, began), rest)
     };
-    apply(session, &batch).await?;
+    apply(session, batch).await?;
     trim(session, trimmed).await?;
     if rest > 0 {
         // The pause ends early on a settle request or under pressure.
@@ -166,7 +170,7 @@ async fn settle_some(session: &Session) -> Result<bool, StoreError> {
         }
         memtable.all_of(&some)
     };
-    let outcome = apply(session, &batch).await;
+    let outcome = apply(session, batch).await;
     if outcome.is_ok() && !partitions.is_empty() {
         session.settling.lock().push(Settle { partitions, settled });
     } else {
@@ -177,7 +181,17 @@ async fn settle_some(session: &Session) -> Result<bool, StoreError> {
 
 /// Moves rows from the memtable to the table, except flushed ones. After an error they all stay in the memtable.
 /// If a statement may still run, the store is lost, because it must not land after a change.
-async fn apply(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), StoreError> {
+async fn apply(session: &Session, mut batch: Batch) -> Result<(), StoreError> {
+    let partitions = BTreeSet::from_iter(batch.iter().map(|(place, _)| place.0));
+    let mut turns = Vec::with_capacity(partitions.len());
+    for id in partitions {
+        turns.push(session.apply_turns[id.index()].lock().await);
+    }
+    {
+        // Rows may have been evicted since the batch was chosen.
+        let memtable = session.memtable.lock();
+        batch.retain(|(place, row)| memtable.holds(place, row.ballot));
+    }
     for part in batch.chunks(STATEMENT_ROWS_MAX) {
         let mut rows = Vec::from_iter(part.iter().map(|(place, row)| (*place, &**row)));
         {
@@ -191,7 +205,7 @@ async fn apply(session: &Session, batch: &[(Place, Arc<Row>)]) -> Result<(), Sto
         session.metrics.applied_rows.increment(part.len() as u64);
     }
     let _alone = session.table.write().await;
-    session.memtable.lock().applied(batch);
+    session.memtable.lock().applied(&batch);
     Ok(())
 }
 

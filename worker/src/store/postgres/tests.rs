@@ -37,6 +37,7 @@ mod memo;
 mod monitor;
 mod pooler;
 mod prefixes;
+mod relog;
 mod room;
 mod set_aside;
 mod settings;
@@ -798,7 +799,7 @@ async fn every_statement_by_key_goes_through_its_index() {
             ("0::smallint, '', 1023::smallint, 1000, 250, 1000000, true", "'{1}', '{a}', 1000");
         let (digest, look) = ("1::smallint, '', 4096".to_owned(), "1::smallint, '{a}'".to_owned());
         let list = "7, '', 1023, 1000, 0, NULL, NULL, 1".to_owned();
-        let evict = "1::smallint, '{a}', '{1}', '{1}', '{1}', '{1}'".to_owned();
+        let evict = "1::smallint, '{a}', '{1}', '{1}', '{1}', '{1}', '{a}'".to_owned();
         for (client, name, sql, arguments, index) in [
             (&reader, "by_key", read::READ.as_str(), read.to_owned(), "entry_pkey"),
             (&reader, "scan", &read::SCAN, format!("{scan}, true, 0, 1"), "entry_pkey"),
