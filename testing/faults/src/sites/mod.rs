@@ -52,12 +52,29 @@ pub(crate) struct Args {
     /// For how long the writers' highest rate is measured, without the second site and with it
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
+    /// Give each site its own cores, as if it had its own machine: two lists for taskset, such as `0-3 4-7`. The
+    /// writers run beside the first site, and the importers beside the second
+    #[arg(long, value_names = ["FIRST", "SECOND"], num_args = 2)]
+    cores: Vec<String>,
+}
+
+/// Confines the main thread, and the processes and threads that it starts from here on, to a list of cores. Without a
+/// list it does nothing.
+fn confine_to(cores: Option<&String>) -> anyhow::Result<()> {
+    let Some(cores) = cores else { return Ok(()) };
+    let mut taskset = std::process::Command::new("taskset");
+    let output = taskset.args(["-pc", cores, &std::process::id().to_string()]).output().context("taskset")?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
 }
 
 pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode> {
     let evidence = tempfile::Builder::new().prefix("tercet-sites-").tempdir()?;
     let start = || Cluster::start(binary, WORKERS, 1, true);
-    let (mut first, second) = (start().await?, start().await?);
+    confine_to(args.cores.get(1))?;
+    let second = start().await?;
+    confine_to(args.cores.first())?;
+    let mut first = start().await?;
     let trial = Trial { args, binary, evidence: evidence.path(), began: Instant::now() };
     let Err(error) = Box::pin(trial.run(&mut first, &second)).await else {
         trial.say("passed");
@@ -141,7 +158,10 @@ impl Trial<'_> {
             std::fs::File::options().create(true).append(true).open(self.evidence.join(IMPORTERS_LOG))?;
         let (source, site) = (format!("redis://{}", source.up.resp()), site.up.resp().to_string());
         let mut command = self.binary.command(&["import", &source, "--follow", "--resp", &site]);
-        command.stdout(log.try_clone()?).stderr(log).spawn().context("starting the importer")
+        confine_to(self.args.cores.get(1))?;
+        let importer = command.stdout(log.try_clone()?).stderr(log).spawn().context("starting the importer");
+        confine_to(self.args.cores.first())?;
+        importer
     }
 
     async fn await_copy(
