@@ -22,6 +22,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
 /// Each estimate of the key count is followed by a pause of at least this many times its duration.
 const PAUSE_FACTOR: u32 = 10;
+/// While clients write much, the pause is this many times the duration, up to [`BUSY_PAUSE_MAX`]. An estimate occupies
+/// all workers at once, and a load has better uses for them.
+const BUSY_PAUSE_FACTOR: u32 = 50;
+const BUSY_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// The threshold for a small number of keys or writes. With fewer keys than this, and fewer writes
 /// since the last count, an outdated count is not shown: applications' tests expect INFO to include
 /// their writes.
@@ -200,15 +204,31 @@ impl Cluster {
             is_changing = written < FEW_KEYS || now.abs_diff(keys) > FEW_KEYS.max(keys / 50);
             (keys, counted_at) = (now, Some(began));
             if written > 0 {
-                tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
+                tokio::time::sleep(pause_after_estimate(began.elapsed(), written)).await;
             }
         }
     }
 }
 
+/// Returns the pause after an estimate that took `duration`, and came `written` writes after the previous count.
+fn pause_after_estimate(duration: Duration, written: u64) -> Duration {
+    let pause = duration * PAUSE_FACTOR;
+    if written < FEW_KEYS { pause } else { pause.max((duration * BUSY_PAUSE_FACTOR).min(BUSY_PAUSE_MAX)) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn estimates_are_rarer_beside_a_load_but_not_by_more_than_a_few_seconds() {
+        for (duration_ms, written, pause_ms) in
+            [(40, 1, 400), (40, 5_000, 2_000), (200, 5_000, 4_000), (900, 5_000, 9_000)]
+        {
+            let pause = pause_after_estimate(Duration::from_millis(duration_ms), written);
+            assert_eq!(pause, Duration::from_millis(pause_ms));
+        }
+    }
 
     #[test]
     fn an_outdated_count_is_shown_only_where_keys_or_writes_are_many() {
