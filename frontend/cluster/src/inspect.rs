@@ -2,7 +2,7 @@
 //! the names of keys whose tombstones are collected, because journals hold only hashes.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use tercet_common::sync::{Changes, SYNC_ENTRIES_MAX};
@@ -17,7 +17,15 @@ use tercet_core::transactions::{self, LoggedKey, Selection};
 
 use super::Cluster;
 
+/// A change feed counts as open for this long after it has looked at the journals.
+const FEED_OPEN_FOR: Duration = Duration::from_secs(60);
+
 impl Cluster {
+    /// Whether a change feed reads the workers' journals through this shard.
+    pub(crate) fn has_change_feed(&self) -> bool {
+        self.feed_polled_at.lock().is_some_and(|at| at.elapsed() < FEED_OPEN_FOR)
+    }
+
     /// Remembers the names of keys whose rows will be collected, which saves [`Self::keep_names`] from fetching them.
     pub(crate) fn remember_names<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) {
         keys.into_iter().for_each(|key| drop(self.key_names.keep(key)));
@@ -86,6 +94,7 @@ impl Inspect for Cluster {
     }
 
     fn journal_end(&self, worker: &Member) -> Option<u64> {
+        *self.feed_polled_at.lock() = Some(Instant::now());
         let link = self.formed()?.roster.get(self.find_worker(&worker.id, &worker.uuid)?)?.link;
         let members = self.membership.members_now();
         let seen = members.get(&worker.id)?.seen.as_ref().filter(|seen| seen.identity.uuid == worker.uuid)?;

@@ -136,6 +136,8 @@ pub struct Cluster {
     instruments: Instruments,
     asks: PendingRequests,
     key_names: tercet_coordinator::inspect::KeyNames,
+    /// When a change feed last looked at the workers' journals.
+    feed_polled_at: parking_lot::Mutex<Option<std::time::Instant>>,
     bodies: Bodies,
     pages: pages::Pages,
     transactor: Transactor,
@@ -184,6 +186,7 @@ impl Cluster {
             instruments: Instruments::new(),
             asks: PendingRequests::default(),
             key_names: tercet_coordinator::inspect::KeyNames::default(),
+            feed_polled_at: parking_lot::Mutex::default(),
             bodies: Bodies::new(this.clone()),
             transactor: Transactor::new(),
             features: AtomicU32::new(u32::MAX),

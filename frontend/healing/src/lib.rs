@@ -36,6 +36,7 @@ pub mod rotation;
 pub mod schedule;
 pub mod scrub;
 mod stretch;
+pub mod sweeping;
 #[cfg(test)]
 mod tests;
 pub mod throttle;

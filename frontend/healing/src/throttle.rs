@@ -1,14 +1,20 @@
 //! Decides how much to slow the writers down while background work falls behind them, as an LSM store does when
 //! compaction lags. See `docs/protocol/deletion.md#backlogs`.
 //!
-//! The result is a *pause*: the time between two kibibytes that are admitted for writing. It follows the rates at which the
-//! backlog grows and shrinks, and not its size. So writers that add fewer keys than the work removes are not slowed down,
-//! even beside the backlog of a long outage.
+//! The result is a *pause*: the time between two kibibytes that are admitted for writing. The pause is steered so that
+//! writers add about as many keys as the work removes: a few more while the backlog is below its limit, and a few less
+//! above it. So the backlog settles at its limit and the writers at one rate, instead of taking turns. Writers that add
+//! far fewer keys than the work removes are not slowed down, even beside the backlog of a long outage.
 
 use std::time::Duration;
 
-/// While the work is behind, writers may add this many keys for each one that it removes.
-const ADDED_PER_REMOVED: f64 = 0.8;
+/// However large the backlog is, writers may add this many keys for each one that the work removes.
+const ADDED_PER_REMOVED_MIN: f64 = 0.8;
+/// The keys that writers may add for each removed one fall by this much when the backlog grows by its limit.
+const STEEPNESS: f64 = 0.4;
+/// Below this share of its limit a backlog no longer steers the pause: the work then removes all that there is, and its
+/// rate says nothing about what it could do.
+const BACKLOG_MIN: f64 = 0.25;
 /// The shortest pause per kibibyte written. Throttling begins with this pause, and ends when the pause falls below
 /// it.
 const PAUSE_MIN: Duration = Duration::from_micros(10);
@@ -18,7 +24,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 const REMOVED_PER_PAUSE_MAX: f64 = 8.0;
 /// The pause changes by at most this factor in a second, so that the writers' rate stays even.
 const CHANGE_MAX: f64 = 1.25;
-/// The pause shrinks by this factor in each second in which the work is not behind.
+/// The pause shrinks by this factor in each second in which the backlog is below [`BACKLOG_MIN`], or the work stalls.
 const RELEASE: f64 = 0.95;
 /// The weight of the last second in the mean rates. Checkpoints and pages make single seconds uneven.
 const SMOOTHING: f64 = 0.25;
@@ -30,8 +36,9 @@ pub struct Throttle {
     pub added: u64,
     /// The keys that the background work has removed since the last adjustment.
     pub removed: u64,
-    /// Whether the background work is further behind than it should be, and slower writers would help it.
-    pub is_behind: bool,
+    /// The size of the backlog as a multiple of its limit; zero if slower writers would not help. Throttling begins
+    /// above one.
+    pub backlog: f64,
     added_per_second: f64,
     removed_per_second: f64,
     /// The current pause per kibibyte written. It is zero, or between [`PAUSE_MIN`] and [`PAUSE_MAX`].
@@ -49,9 +56,11 @@ impl Throttle {
         let (added, removed) = (std::mem::take(&mut self.added), std::mem::take(&mut self.removed));
         self.added_per_second += SMOOTHING * (added as f64 - self.added_per_second);
         self.removed_per_second += SMOOTHING * (removed as f64 - self.removed_per_second);
+        let is_steered = self.backlog > if self.pause.is_zero() { 1.0 } else { BACKLOG_MIN };
         // Slower writers do not help work that has stalled.
-        let pause = if self.is_behind && removed > 0 {
-            let excess = self.added_per_second / (ADDED_PER_REMOVED * self.removed_per_second);
+        let pause = if is_steered && removed > 0 {
+            let added_per_removed = (1.0 + STEEPNESS * (1.0 - self.backlog)).max(ADDED_PER_REMOVED_MIN);
+            let excess = self.added_per_second / (added_per_removed * self.removed_per_second);
             let change = excess.powf(SMOOTHING).clamp(1.0 / CHANGE_MAX, CHANGE_MAX);
             let longest =
                 Duration::from_secs_f64(REMOVED_PER_PAUSE_MAX / self.removed_per_second).min(PAUSE_MAX);
@@ -76,7 +85,7 @@ mod tests {
             let removed = (capacity - written).min(backlog + written * adding_share);
             backlog += written * adding_share - removed;
             (throttle.added, throttle.removed) = ((written * adding_share) as u64, removed as u64);
-            throttle.is_behind = backlog > 10.0 * capacity;
+            throttle.backlog = backlog / (10.0 * capacity);
             throttle.adjust();
             (written, backlog)
         };
@@ -88,9 +97,8 @@ mod tests {
         for capacity in [1_000.0, 15_000.0, 100_000.0] {
             let seconds = run(capacity, 0.0, 1.0);
             assert!(seconds.iter().all(|(_, backlog)| *backlog < 25.0 * capacity), "{capacity}");
-            for minute in seconds[360..].chunks(60) {
-                let share = minute.iter().map(|(written, _)| written).sum::<f64>() / 60.0 / capacity;
-                assert!((0.45..0.55).contains(&share), "{share} of {capacity}");
+            for (written, _) in &seconds[300..] {
+                assert!((0.48..0.52).contains(&(written / capacity)), "{written} of {capacity}");
             }
         }
     }
@@ -102,7 +110,7 @@ mod tests {
 
     #[test]
     fn writers_are_not_stopped_for_a_backlog_that_grows_without_them_and_are_released_when_the_work_stalls() {
-        let mut throttle = Throttle { is_behind: true, ..Throttle::default() };
+        let mut throttle = Throttle { backlog: 2.0, ..Throttle::default() };
         let mut run = |removed| {
             for _ in 0..200 {
                 (throttle.added, throttle.removed) = (20_000, removed);

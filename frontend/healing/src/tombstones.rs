@@ -77,6 +77,15 @@ impl Tombstones {
         self.partitions[partition.index()].nameless += 1;
     }
 
+    /// Notes that a comparison has found `tombstones` in the partition. Only if the names cannot account for them all is
+    /// the whole partition searched. Names of keys that were written again may hide as many other tombstones,
+    /// for as long as those keys are deleted and written again.
+    pub fn counted(&mut self, partition: PartitionId, tombstones: u64) {
+        if tombstones > self.partitions[partition.index()].names.len() as u64 {
+            self.add_nameless(partition);
+        }
+    }
+
     /// The partitions whose collection has become due. Each call also returns the fullest other one, unless that is
     /// nearly empty, so that tombstones do not stay when deletions end.
     pub fn due(&mut self) -> Vec<PartitionId> {
@@ -180,6 +189,16 @@ mod tests {
             hashes.len()
         });
         assert_eq!(attempts, [1, 1, 0]);
+    }
+
+    #[test]
+    fn a_partition_is_searched_whole_only_if_a_comparison_counts_more_tombstones_than_have_names() {
+        let (mut tombstones, row) = (Tombstones::new(Partitions::ALL), row_id(7, 1));
+        for (counted, expected) in [(1, Selection::Named(vec![row.hash])), (2, Selection::All)] {
+            tombstones.add(row);
+            tombstones.counted(row.partition, counted);
+            assert_eq!(tombstones.take(row.partition), expected);
+        }
     }
 
     #[test]

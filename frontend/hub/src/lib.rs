@@ -231,6 +231,13 @@ impl Hub {
         }
     }
 
+    /// Whether anybody is told of expired keys: subscribers of keyspace events, client-side caches, or followers.
+    pub fn reports_expiries(&self) -> bool {
+        self.event_classes().selects(Event::EXPIRED)
+            || self.tracking().is_active()
+            || self.changes().has_followers()
+    }
+
     /// Reports keys whose expiry a quorum has committed.
     pub fn expired(&self, keys: &[Key]) {
         self.changes().record_expired(keys);

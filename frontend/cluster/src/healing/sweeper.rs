@@ -5,7 +5,7 @@
 //! If that is not enough, its [throttle](tercet_healing::throttle) slows the writers down.
 //!
 //! Where many keys of a partition have expired long ago, their versions are [collected](tercet_healing::expired) without
-//! tombstones. So a key in a backlog costs less than one that is deleted on time.
+//! tombstones. [`tercet_healing::sweeping`] decides which keys go that way, and paces the rounds.
 
 use std::time::{Duration, Instant};
 
@@ -17,22 +17,16 @@ use tercet_coordinator::api::ReadLevel;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_healing::Peers;
 use tercet_healing::expired::{Clocks, collect_expired};
+use tercet_healing::sweeping::{
+    PATIENT_ROUND_MAX, Triage, Urgency, collections_at_once, is_same_partition, puts_at_once,
+};
 use tokio::time::sleep;
 
 use crate::Cluster;
 use crate::scan::expired::{self, ExpiredPage};
 
-/// The number of concurrent deletions while the sweeper keeps up. It is high enough for them to share commits.
-const AT_ONCE_MIN: usize = 128;
-const AT_ONCE_MAX: usize = 1_024;
-/// The number of concurrent deletions doubles each time that the sweeper's lag grows by this much.
-const DOUBLING_LAG: Duration = Duration::from_secs(4);
-/// The lag above which the sweeper counts as behind, so that writers are throttled. It runs [`AT_ONCE_MAX`]
-/// concurrent deletions by then.
+/// The lag at which writers are throttled. The sweeper has its largest share by then.
 const LAG_MAX: Duration = Duration::from_secs(15);
-/// The fewest expired keys that a page must have for its lag to count. A few keys are no backlog, however old they
-/// are.
-const BACKLOG_KEYS_MIN: usize = 128;
 
 /// A read-only cluster sweeps only its hidden keys. It does so rarely, because the workers have to pass over all the
 /// expired keys of clients that it keeps. Only a round that has succeeded and left no rows starts this interval.
@@ -40,28 +34,27 @@ const READ_ONLY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Two frontends may each be wrong by the tolerated skew, and their reference times are not exactly equal.
 const CLOCK_SPREAD: Duration = Duration::from_millis(2 * time::SKEW_MAX_MS + 1_000);
-/// The fewest old versions of one partition that are collected without tombstones. A collection takes a transaction
-/// at each replica, so tombstones are cheaper for fewer keys of a partition than this.
-const COLLECTED_KEYS_MIN: usize = 32;
-const COLLECTIONS_AT_ONCE: usize = 16;
 
 struct Sweeper<'a> {
     cluster: &'a Cluster,
     coordinator: &'a Coordinator,
     /// The highest lag of any page in the previous round.
     earlier_lag: Duration,
-    /// The highest lag of any page in this round. See [`lag_of`].
+    /// The highest lag of any page in this round. See [`Urgency::lag`].
     lag: Duration,
     /// Whether this round has deleted so many keys of one partition that the workers may have left others out of
     /// their listings. The next round then begins at once.
     has_left_rows: bool,
+    /// When a page was last swept with [`Urgency::Patient`].
+    patient_at: Option<Instant>,
 }
 
 /// Deletes the shard's expired keys in repeated rounds, until the future is dropped.
 pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
     let (interval, start) = (cluster.config.sweep_interval, RowId::start_of(cluster.partitions.first));
     let (earlier_lag, lag) = (Duration::ZERO, Duration::ZERO);
-    let mut sweeper = Sweeper { cluster, coordinator, earlier_lag, lag, has_left_rows: false };
+    let mut sweeper =
+        Sweeper { cluster, coordinator, earlier_lag, lag, has_left_rows: false, patient_at: None };
     let (mut from, mut pause, mut swept_at) = (start, interval, Instant::now());
     loop {
         sleep(pause).await;
@@ -99,11 +92,29 @@ impl Sweeper<'_> {
     }
 
     fn report_lag(&self) {
-        self.cluster.healing.expiry.lock().is_behind = self.lag() > LAG_MAX;
+        self.cluster.healing.expiry.lock().backlog = self.lag().div_duration_f64(LAG_MAX);
     }
 
-    /// Sweeps from `from` to the end of the shard, and moves `from` along. Each page is listed while the keys of the
-    /// previous one are deleted.
+    /// Decides whether expired keys may wait. They may not if somebody is told of each deletion, or if `maxmemory` is set,
+    /// whose counts are exact and so read every expired row.
+    fn urgency(&mut self) -> Urgency {
+        let hub = &self.cluster.hub;
+        if hub.reports_expiries() || self.cluster.has_change_feed() || hub.size_limit().is_set() {
+            return Urgency::Timely;
+        }
+        self.patient_at = Some(Instant::now());
+        Urgency::Patient
+    }
+
+    /// Returns the lag of a page. Keys that were left to wait are no backlog, even if that is no longer wanted.
+    fn lag_of(&self, page: &ExpiredPage) -> Duration {
+        let was_patient = self.patient_at.is_some_and(|at| at.elapsed() < PATIENT_ROUND_MAX);
+        let urgency = if was_patient { Urgency::Patient } else { Urgency::Timely };
+        urgency.lag(&page.agreed, UnixMillis::now()).saturating_sub(self.cluster.config.sweep_interval)
+    }
+
+    /// Sweeps from `from` to the end of the shard, and moves `from` along. Each page is listed once the time for the
+    /// previous one is over, even if its keys are still being deleted.
     async fn round(&mut self, from: &mut RowId) -> Result<(), OpError> {
         let cluster = self.cluster;
         // A follower leaves the clients' keys to its source.
@@ -112,58 +123,61 @@ impl Sweeper<'_> {
             |from| expired::list(cluster, from, Databases { first, ..Databases::ALL }, UnixMillis::now());
         let mut listed = Some(list(*from).await);
         while let Some(page) = listed.transpose()?.filter(|_| !time::is_disputed()) {
-            *from = page.next.unwrap_or(*from);
-            listed = join(OptionFuture::from(page.next.map(list)), self.delete(page)).await.0;
+            let (urgency, next) = (self.urgency(), page.next);
+            let lag = self.lag_of(&page);
+            let end = next.map_or(cluster.partitions.last.index() + 1, |next| next.partition.index());
+            let partitions = end.saturating_sub(from.partition.index()).max(1);
+            let time = urgency.page_time(page.agreed.len(), partitions, cluster.partitions.count());
+            // While the throttle still hears of a lag, it takes the sweeper's rate for all that the sweeper can do.
+            let is_paced = self.lag().max(lag).is_zero() && !time.is_zero();
+            let list_next = async {
+                if is_paced {
+                    sleep(time).await;
+                }
+                OptionFuture::from(next.map(list)).await
+            };
+            *from = next.unwrap_or(*from);
+            listed = join(list_next, self.delete(page, urgency, lag)).await.0;
         }
         Ok(())
     }
 
-    /// Deletes the keys of a page that have really expired. Those that fail are found again in the next round.
-    async fn delete(&mut self, ExpiredPage { agreed, disputed, .. }: ExpiredPage) {
-        let listed = agreed.len() + disputed.len();
-        if listed == 0 {
+    /// Deletes the keys of a page that have really expired. Those that fail or are postponed are found again in the next
+    /// round. `lag` is the page's own.
+    async fn delete(
+        &mut self,
+        ExpiredPage { agreed, disputed, .. }: ExpiredPage,
+        urgency: Urgency,
+        lag: Duration,
+    ) {
+        let clocks = Clocks { now: UnixMillis::now(), spread: CLOCK_SPREAD };
+        let Triage { batches, mut singles, postponed } = urgency.triage(&agreed, clocks);
+        let attempted = agreed.len() + disputed.len() - postponed;
+        if attempted == 0 {
             return;
         }
-        let lag = lag_of(&agreed, UnixMillis::now()).saturating_sub(self.cluster.config.sweep_interval);
         let is_crowded = agreed.chunk_by(is_same_partition).any(|rows| rows.len() >= EXPIRED_ROWS_MAX / 2);
-        let deleted_before = self.cluster.expired_keys();
-        let agreed = self.collect_old(agreed).await;
+        let (deleted_before, highest_lag) = (self.cluster.expired_keys(), self.lag().max(lag));
+        if !batches.is_empty() {
+            let clocks = Clocks { now: self.cluster.observe_expiry().now, ..clocks };
+            let collections = stream::iter(batches).map(|rows| self.collect_partition(rows, clocks));
+            singles.extend(collections.buffer_unordered(collections_at_once(highest_lag)).concat().await);
+        }
 
         // A read of all replicas repairs one that has missed the deletion.
         let is_whole = disputed.is_empty() || self.coordinator.status().partitions.under_replicated == 0;
         let repairing = if is_whole { ReadLevel::All } else { ReadLevel::Quorum };
-        let mut keys = Vec::from_iter(agreed.into_iter().map(|row| (row.key, ReadLevel::Quorum)));
+        let mut keys = Vec::from_iter(singles.into_iter().map(|row| (row.key, ReadLevel::Quorum)));
         keys.extend(disputed.into_iter().map(|key| (key, repairing)));
-        let at_once = at_once(self.lag().max(lag));
+        let at_once = puts_at_once(highest_lag);
         stream::iter(keys).for_each_concurrent(at_once, |(key, level)| self.expire(key, level)).await;
 
         // More effort does not help against errors, or where the transaction log has renewed the keys.
-        if self.cluster.expired_keys() - deleted_before >= listed as u64 / 2 {
+        if self.cluster.expired_keys() - deleted_before >= attempted as u64 / 2 {
             self.lag = self.lag.max(lag);
             self.has_left_rows |= is_crowded;
             self.report_lag();
         }
-    }
-
-    /// Collects, without tombstones, the versions that have expired by every frontend's clock, where a partition has
-    /// enough of them. Returns the other rows, which need a tombstone.
-    async fn collect_old(&self, rows: Vec<Row>) -> Vec<Row> {
-        let mut clocks = Clocks { now: UnixMillis::now(), spread: CLOCK_SPREAD };
-        let (old, mut others): (Vec<_>, Vec<_>) =
-            rows.into_iter().partition(|row| clocks.agree_on_expiry(row));
-        let mut batches = Vec::new();
-        for rows in old.chunk_by(is_same_partition) {
-            match rows.len() >= COLLECTED_KEYS_MIN {
-                true => batches.push(rows.to_vec()),
-                false => others.extend_from_slice(rows),
-            }
-        }
-        if !batches.is_empty() {
-            clocks.now = self.cluster.observe_expiry().now;
-            let collections = stream::iter(batches).map(|rows| self.collect_partition(rows, clocks));
-            others.extend(collections.buffer_unordered(COLLECTIONS_AT_ONCE).concat().await);
-        }
-        others
     }
 
     /// Collects old versions of one partition, and returns those that need a tombstone after all.
@@ -188,50 +202,5 @@ impl Sweeper<'_> {
     /// Has the owner delete a key if it has expired.
     async fn expire(&self, key: Key, level: ReadLevel) {
         _ = self.cluster.on_core(key, |core, key, done| core.expire(key, level, done)).await;
-    }
-}
-
-fn is_same_partition(one: &Row, other: &Row) -> bool {
-    one.key.partition() == other.key.partition()
-}
-
-/// Returns how long ago the rows of a page expired, or zero if they are too few to be a backlog. It takes the
-/// median, so that a few keys that cannot be deleted do not count.
-fn lag_of(rows: &[Row], now: UnixMillis) -> Duration {
-    let mut expiries = Vec::from_iter(rows.iter().filter_map(|row| row.content.expires_at()));
-    if expiries.len() < BACKLOG_KEYS_MIN {
-        return Duration::ZERO;
-    }
-    let middle = expiries.len() / 2;
-    let median = *expiries.select_nth_unstable(middle).1;
-    Duration::from_millis(now.0.saturating_sub(median.0).max(0).cast_unsigned())
-}
-
-/// Returns the number of concurrent deletions for a sweeper that is `lag` behind.
-fn at_once(lag: Duration) -> usize {
-    ((AT_ONCE_MIN as f64 * lag.div_duration_f64(DOUBLING_LAG).exp2()) as usize).min(AT_ONCE_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use tercet_common::{Ballot, Content, VectorClock};
-
-    use super::*;
-
-    #[test]
-    fn the_share_grows_with_the_lag_of_most_keys() {
-        let row = |age_seconds: i64| Row {
-            key: Key::new(Database::ZERO, "k").unwrap(),
-            ballot: Ballot::ZERO,
-            clock: VectorClock::new(),
-            content: Content::string("", Some(UnixMillis(-1_000 * age_seconds))),
-            checksum: None,
-        };
-        for (keys, age_seconds, expected) in
-            [(500, 0, 128), (500, 8, 512), (500, 86_400, 1_024), (50, 86_400, 128)]
-        {
-            let rows = [vec![row(age_seconds); keys], vec![row(1_000); 10]].concat();
-            assert_eq!(at_once(lag_of(&rows, UnixMillis(0))), expected, "{keys} keys, {age_seconds} s old");
-        }
     }
 }

@@ -41,7 +41,7 @@ const TUNING: Tuning = Tuning {
     retry_after_max: Duration::from_secs(15),
 };
 
-/// Collection counts as behind once this many tombstones are overdue.
+/// Writers are throttled once this many tombstones are overdue.
 const OVERDUE_TOMBSTONES_MAX: usize = 200_000;
 
 /// The time after which a new frontend can be expected to own all partitions, if each has a quorum. From then on,
@@ -245,8 +245,8 @@ impl Tasks {
         // A partition that lacks a replica or is being copied cannot be collected, however slow the writers are.
         let can_collect = self.called_for.is_empty()
             && self.workers.iter().all(|worker| self.cluster.is_available(*worker));
-        let is_behind = can_collect && healing.tombstones.lock().overdue() > OVERDUE_TOMBSTONES_MAX;
-        healing.collection.lock().is_behind = is_behind;
+        let overdue = if can_collect { healing.tombstones.lock().overdue() } else { 0 };
+        healing.collection.lock().backlog = overdue as f64 / OVERDUE_TOMBSTONES_MAX as f64;
     }
 
     /// Schedules scrubs of the partitions that heartbeats name as damaged, and of those that are due in the regular
@@ -413,7 +413,7 @@ impl Tasks {
             }
             (Found::Compare(compared), Work::Compare { partition }) => {
                 if compared.tombstones > 0 {
-                    self.cluster.healing.tombstones.lock().add_nameless(partition);
+                    self.cluster.healing.tombstones.lock().counted(partition, compared.tombstones);
                     self.schedule.collect(partition, now);
                 }
                 if !compared.unsettled.is_empty() {

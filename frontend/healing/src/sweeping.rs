@@ -1,0 +1,220 @@
+//! The decisions of the sweeper, which deletes expired keys that nobody reads: how each key is deleted, and how fast.
+//! See `docs/protocol/deletion.md#expiry`.
+//!
+//! A tombstone deletes a key on time, but costs a put and a later collection. [Collecting](super::expired) the expired
+//! version itself saves the put, but is possible only some seconds after the expiry, and is cheap only for many keys of
+//! one partition. So the sweeper is *patient* unless somebody depends on timely deletions: the more keys it finds, the
+//! longer it takes for a round, until each partition has a batch for it.
+
+use std::time::Duration;
+
+use tercet_common::{Row, UnixMillis};
+
+use super::expired::Clocks;
+
+/// The fewest versions of one partition that are collected without tombstones. A collection takes a transaction at each
+/// replica, so tombstones are cheaper for fewer keys than this.
+const BATCH_MIN: usize = 32;
+/// A patient sweeper takes this long for as many keys as its shard has partitions. Its rounds stay short while keys
+/// expire more slowly than that, and otherwise grow to [`PATIENT_ROUND_MAX`].
+const PATIENT_PACE: Duration = Duration::from_secs(1);
+/// The longest round of a patient sweeper that keeps up. Keys that expire at [`PATIENT_PACE`] or faster fill a batch in
+/// this time.
+pub const PATIENT_ROUND_MAX: Duration = Duration::from_secs(32);
+/// The fewest expired keys that a page must have for its lag to count. A few keys are no backlog, however old they
+/// are.
+const BACKLOG_KEYS_MIN: usize = 128;
+/// The number of tombstones that are put at once while the sweeper keeps up. It is high enough for them to share
+/// commits.
+const PUTS_AT_ONCE_MIN: usize = 128;
+const PUTS_AT_ONCE_MAX: usize = 1_024;
+/// One collection loads the workers about as much as this many puts that are under way.
+const PUTS_PER_COLLECTION: usize = 64;
+/// The sweeper's concurrency doubles each time that its lag grows by this much.
+const DOUBLING_LAG: Duration = Duration::from_secs(4);
+
+/// Whether expired keys may wait for a cheaper deletion.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Urgency {
+    /// Somebody is told of each expiry, or pays for the rows that wait.
+    Timely,
+    Patient,
+}
+
+/// The way in which each of a page's expired versions is deleted.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub struct Triage {
+    /// The versions that are collected without tombstones. Each batch belongs to one partition.
+    pub batches: Vec<Vec<Row>>,
+    /// The versions that get a tombstone.
+    pub singles: Vec<Row>,
+    /// The number of versions that are left to a later round, which can collect them.
+    pub postponed: usize,
+}
+
+impl Urgency {
+    /// Decides how to delete these expired versions, which must be in the order of their partitions.
+    pub fn triage(self, rows: &[Row], clocks: Clocks) -> Triage {
+        let mut triage = Triage::default();
+        for rows in rows.chunk_by(is_same_partition) {
+            let (old, mut others): (Vec<_>, Vec<_>) =
+                rows.iter().cloned().partition(|row| clocks.agree_on_expiry(row));
+            match old.len() >= BATCH_MIN {
+                true => triage.batches.push(old),
+                false => others.extend(old),
+            }
+            match self == Self::Patient && rows.len() >= BATCH_MIN {
+                true => triage.postponed += others.len(),
+                false => triage.singles.extend(others),
+            }
+        }
+        triage
+    }
+
+    /// Returns for how much longer than intended these expired versions have waited, or zero if they are too few to be
+    /// a backlog. It takes the median, so that a few keys that cannot be deleted do not count.
+    pub fn lag(self, rows: &[Row], now: UnixMillis) -> Duration {
+        let mut expiries = Vec::from_iter(rows.iter().filter_map(|row| row.content.expires_at()));
+        if expiries.len() < BACKLOG_KEYS_MIN {
+            return Duration::ZERO;
+        }
+        let middle = expiries.len() / 2;
+        let median = *expiries.select_nth_unstable(middle).1;
+        let waited = Duration::from_millis(now.0.saturating_sub(median.0).max(0).cast_unsigned());
+        match self {
+            Self::Timely => waited,
+            Self::Patient => waited.saturating_sub(PATIENT_ROUND_MAX),
+        }
+    }
+
+    /// Returns the least time that a sweeper without a lag takes for a page of `keys` keys, which covers `partitions`
+    /// of the shard's `shard_partitions`.
+    pub fn page_time(self, keys: usize, partitions: usize, shard_partitions: usize) -> Duration {
+        let share = |count: usize| count as f64 / shard_partitions as f64;
+        match self {
+            Self::Timely => Duration::ZERO,
+            Self::Patient => {
+                PATIENT_PACE.mul_f64(share(keys)).min(PATIENT_ROUND_MAX.mul_f64(share(partitions)))
+            }
+        }
+    }
+}
+
+pub fn is_same_partition(one: &Row, other: &Row) -> bool {
+    one.key.partition() == other.key.partition()
+}
+
+/// Returns how many tombstones a sweeper that is `lag` behind puts at once.
+pub fn puts_at_once(lag: Duration) -> usize {
+    ((PUTS_AT_ONCE_MIN as f64 * lag.div_duration_f64(DOUBLING_LAG).exp2()) as usize).min(PUTS_AT_ONCE_MAX)
+}
+
+/// Returns how many batches a sweeper that is `lag` behind collects at once.
+pub fn collections_at_once(lag: Duration) -> usize {
+    puts_at_once(lag) / PUTS_PER_COLLECTION
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::{Ballot, Content, Database, Key, VectorClock};
+
+    use super::*;
+
+    const SPREAD: Duration = Duration::from_secs(11);
+
+    fn row(expires_at_ms: i64) -> Row {
+        Row {
+            key: Key::new(Database::ZERO, "k").unwrap(),
+            ballot: Ballot::ZERO,
+            clock: VectorClock::new(),
+            content: Content::string("", Some(UnixMillis(expires_at_ms))),
+            checksum: None,
+        }
+    }
+
+    /// The results of sweeping one partition for the last five of ten minutes.
+    #[derive(Debug, Default)]
+    struct Swept {
+        collected: usize,
+        tombstones: usize,
+        longest_wait: Duration,
+        highest_lag: Duration,
+    }
+
+    /// Sweeps a shard of one partition, in which `per_second` keys expire in each second.
+    fn sweep(urgency: Urgency, per_second: f64) -> Swept {
+        let expiries = (0..(600.0 * per_second) as i64).map(|n| (n as f64 * 1_000.0 / per_second) as i64);
+        let (mut table, mut swept, mut now) = (Vec::from_iter(expiries.map(row)), Swept::default(), 0);
+        while now < 600_000 {
+            let expired = &table[..table.partition_point(|row| row.content.is_expired(UnixMillis(now)))];
+            let triage = urgency.triage(expired, Clocks { now: UnixMillis(now), spread: SPREAD });
+            let (collected, pause) = (triage.batches.concat().len(), urgency.page_time(expired.len(), 1, 1));
+            assert_eq!(collected + triage.singles.len() + triage.postponed, expired.len());
+            if let Some(oldest) = expired.first().and_then(|row| row.content.expires_at())
+                && now > 300_000
+            {
+                swept.collected += collected;
+                swept.tombstones += triage.singles.len();
+                swept.longest_wait = swept.longest_wait.max(Duration::from_millis((now - oldest.0) as u64));
+                swept.highest_lag = swept.highest_lag.max(urgency.lag(expired, UnixMillis(now)));
+            }
+            table.drain(..collected + triage.singles.len());
+            now += 1_000 + pause.as_millis() as i64;
+        }
+        swept
+    }
+
+    #[test]
+    fn many_expiries_need_no_tombstones_and_wait_for_a_bounded_time() {
+        for per_second in [1.5, 2.0, 10.0, 50.0] {
+            let swept = sweep(Urgency::Patient, per_second);
+            assert!(swept.tombstones == 0 && swept.collected > 0, "{per_second}: {swept:?}");
+            assert!(swept.longest_wait <= Duration::from_secs(45), "{per_second}: {swept:?}");
+            assert_eq!(swept.highest_lag, Duration::ZERO, "{per_second}");
+        }
+    }
+
+    /// At such rates the rounds grow slowly, and the first long one may postpone all its keys.
+    #[test]
+    fn keys_wait_for_two_rounds_at_most_while_the_sweeper_changes_over() {
+        for per_second in [0.8, 0.95, 1.0, 1.05, 1.2] {
+            let swept = sweep(Urgency::Patient, per_second);
+            assert!(swept.longest_wait <= 2 * (PATIENT_ROUND_MAX + PATIENT_PACE), "{per_second}: {swept:?}");
+            assert_eq!(swept.highest_lag, Duration::ZERO, "{per_second}");
+        }
+    }
+
+    #[test]
+    fn few_expiries_and_watched_ones_get_their_tombstones_on_time() {
+        for (urgency, per_second) in
+            [(Urgency::Patient, 0.1), (Urgency::Patient, 0.4), (Urgency::Timely, 50.0)]
+        {
+            let swept = sweep(urgency, per_second);
+            assert!(swept.collected == 0 && swept.tombstones > 0, "{per_second}: {swept:?}");
+            assert!(swept.longest_wait <= Duration::from_secs(2), "{per_second}: {swept:?}");
+        }
+    }
+
+    #[test]
+    fn a_timely_sweeper_collects_the_old_versions_of_a_backlog_and_postpones_none() {
+        let rows = [vec![row(-20_000); BATCH_MIN], vec![row(-1_000); 5]].concat();
+        let triage = Urgency::Timely.triage(&rows, Clocks { now: UnixMillis(0), spread: SPREAD });
+        let (old, young) = rows.split_at(BATCH_MIN);
+        assert_eq!(triage, Triage { batches: vec![old.to_vec()], singles: young.to_vec(), postponed: 0 });
+    }
+
+    #[test]
+    fn the_share_grows_with_the_lag_of_most_keys() {
+        for (keys, age_seconds, expected) in
+            [(500, 0, (128, 2)), (500, 8, (512, 8)), (500, 86_400, (1_024, 16)), (50, 86_400, (128, 2))]
+        {
+            let rows = [vec![row(-1_000 * age_seconds); keys], vec![row(-1_000_000); 10]].concat();
+            let lag = Urgency::Timely.lag(&rows, UnixMillis(0));
+            assert_eq!(
+                (puts_at_once(lag), collections_at_once(lag)),
+                expected,
+                "{keys} keys, {age_seconds} s"
+            );
+        }
+    }
+}
