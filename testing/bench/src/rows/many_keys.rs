@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use tercet_harness::status::Status;
 
 use super::{Bench, Report, WORKERS};
@@ -77,12 +77,10 @@ impl Bench<'_> {
             }
             if self.args.wants("expiry") {
                 self.progress.say("setting an expiry");
+                let expired_before = expired_keys(at).await?;
                 expire_together(at, few, 2 * storing_few).await?;
-                // One key is the bystander's.
-                let gone = timed(until_at_most(&tercet, keys - few + 1));
-                // Their rows are removed in the background, so the bystander stays a while longer.
-                let expiry = async { tokio::join!(gone, tokio::time::sleep(span.lasting)).0 };
-                report.time(&label("expiry", keys), at, expiry).await?;
+                let deleted = timed(until_expired(at, expired_before + few / BATCH * BATCH));
+                report.time(&label("expiry", keys), at, deleted).await?;
             }
         }
         for job in ["cold GET", "SET"] {
@@ -122,10 +120,16 @@ async fn fail_over(tercet: &Tercet) -> anyhow::Result<Duration> {
     Ok(begun.elapsed())
 }
 
-async fn until_at_most(tercet: &Tercet, keys: u64) -> anyhow::Result<()> {
-    until(DEADLINE, "the keys have expired", async || {
-        let left: u64 = redis::cmd("DBSIZE").query_async(&mut tercet.client().await?).await?;
-        Ok(if left <= keys { Ok(()) } else { Err(format!("{left} keys are left")) })
+/// The number of expired keys whose rows the frontend has deleted.
+async fn expired_keys(at: SocketAddr) -> anyhow::Result<u64> {
+    let text = load::info(at, "stats", "expired_keys").await?;
+    text.and_then(|text| text.parse().ok()).context("INFO has no expired_keys")
+}
+
+async fn until_expired(at: SocketAddr, keys: u64) -> anyhow::Result<()> {
+    until(DEADLINE, "the expired keys are deleted", async || {
+        let left = keys.saturating_sub(expired_keys(at).await?);
+        Ok(if left == 0 { Ok(()) } else { Err(format!("{left} keys are left")) })
     })
     .await
 }
