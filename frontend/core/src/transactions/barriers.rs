@@ -10,6 +10,7 @@ use std::time::Duration;
 use tercet_common::Key;
 use tercet_common::mutants::{self, Mutant};
 
+use super::checkpoint::Checkpoint;
 use super::{Cores, Lock, Transactions};
 use crate::FlushDone;
 use crate::op::{Busy, OpError};
@@ -58,6 +59,13 @@ impl Barriers {
     }
 }
 
+/// Returns the [debt](Transactions::debt) for an open segment that weighs `segments` times its limit, while the
+/// checkpoint has made this `progress`. Bulk writers get their last half segment only as the checkpoint advances. With a
+/// fixed bound, they would reach it early and then stand still until the checkpoint ends.
+fn debt_of(segments: f64, progress: f64) -> f64 {
+    (2.0 * (segments - 1.0) - progress).clamp(0.0, 1.0)
+}
+
 impl Transactions {
     pub(super) fn pause(&mut self, done: FlushDone) {
         self.barriers.pauses += 1;
@@ -80,7 +88,8 @@ impl Transactions {
     /// room for the others before [`BACKLOG_SEGMENTS_MAX`] stops everybody.
     pub fn debt(&self) -> f64 {
         let segments = self.segment.weight as f64 / self.limits.segment_max as f64;
-        if self.log.has_failed { 0.0 } else { (segments - 1.0).clamp(0.0, 1.0) }
+        let progress = self.checkpoint.as_ref().map_or(1.0, Checkpoint::progress);
+        if self.log.has_failed { 0.0 } else { debt_of(segments, progress) }
     }
 
     /// Whether new transactions may begin: the log is recovered, and its open segment is not too long. A log
@@ -162,5 +171,16 @@ impl Transactions {
         {
             done(Err(OpError::ReadUnavailable));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stopped_writers_go_on_as_the_checkpoint_advances() {
+        assert_eq!([0.0, 0.5, 1.0].map(|progress| debt_of(1.5, progress)), [1.0, 0.5, 0.0]);
+        assert_eq!([debt_of(1.0, 0.0), debt_of(2.0, 1.0)], [0.0, 1.0]);
     }
 }

@@ -85,6 +85,14 @@ enum Stage {
     Unpinning,
 }
 
+impl Checkpoint {
+    /// The share of the segment's keys whose puts have begun, from 0 to 1.
+    pub(super) fn progress(&self) -> f64 {
+        let keys = self.segment.keys.len();
+        if self.begun < keys { self.begun as f64 / keys as f64 } else { 1.0 }
+    }
+}
+
 impl Entry {
     fn needs_segment(&self, number: u64) -> bool {
         self.is_recovered() || self.steps.first().is_some_and(|step| step.segment <= number)
