@@ -80,6 +80,15 @@ pub(crate) fn admit(site: &SiteHello, source: &SiteHello, has_mark: bool) -> Res
     }
 }
 
+/// Whether a promoted cluster has got all that the sibling with this identity and this mark has got from their source.
+fn includes(former: &FormerSource, identity: &str, mark: SpoolMark) -> bool {
+    let Some(own) = former.mark else { return false };
+    // The source may have been resumed from an image of its memory, and have given the two sites different writes.
+    let is_same_history = mark.fingerprint.zip(own.fingerprint).is_none_or(|(one, other)| one == other)
+        || former.siblings.iter().any(|it| it.identity == identity && mark.offset <= it.confirmed);
+    is_same_history && mark.epoch == own.epoch && (mark.offset, mark.record) <= (own.offset, own.record)
+}
+
 /// Admits the cluster from which the source was promoted, and that cluster's other followers, if the source has all
 /// their writes.
 fn inherit(site: &SiteHello, held: &FollowerProgress, former: FormerSource) -> Option<Admission> {
@@ -88,9 +97,7 @@ fn inherit(site: &SiteHello, held: &FollowerProgress, former: FormerSource) -> O
         DEMOTED if site.identity == former.identity => (held.demotion.as_ref().map(|it| it.token), false),
         FOLLOWER if site.source == former.identity => (
             held.moment.map(|moment| moment.demotion),
-            held.mark.zip(former.mark).is_some_and(|(own, other)| {
-                own.epoch == other.epoch && (own.offset, own.record) <= (other.offset, other.record)
-            }),
+            held.mark.is_some_and(|mark| includes(&former, &site.identity, mark)),
         ),
         _ => return None,
     };
@@ -103,4 +110,31 @@ fn inherit(site: &SiteHello, held: &FollowerProgress, former: FormerSource) -> O
             .map(|moment| FollowerMoment { time_ms: moment.time_ms, ..FollowerMoment::default() }),
         ..Admission::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_proto::frontends::{Sibling, SpoolFingerprint};
+
+    use super::*;
+
+    #[test]
+    fn a_sibling_is_behind_only_if_its_mark_is_known_to_be_of_the_same_history() {
+        let mark = |offset, hash: Option<u64>| {
+            let fingerprint = hash.map(|hash| SpoolFingerprint { frame: 0, hash });
+            SpoolMark { epoch: 1, offset, record: 0, fingerprint }
+        };
+        let siblings = vec![Sibling { identity: "third".to_owned(), confirmed: 10, is_dropped: false }];
+        let former = FormerSource { mark: Some(mark(30, Some(3))), siblings, ..FormerSource::default() };
+        for (identity, offset, hash, is_behind) in [
+            ("third", 10, Some(1), true),
+            ("other", 10, Some(1), false),
+            ("third", 20, Some(2), false),
+            ("third", 20, Some(3), true),
+            ("third", 20, None, true),
+            ("third", 40, Some(3), false),
+        ] {
+            assert_eq!(includes(&former, identity, mark(offset, hash)), is_behind, "{offset} {hash:?}");
+        }
+    }
 }

@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use self::gauges::Gauges;
 pub use self::gauges::export_metrics;
 use self::readers::Readers;
-pub use self::readers::{Cursor, Mark, ReaderStatus};
+pub use self::readers::{Cursor, Fingerprint, Mark, ReaderStatus};
 pub use self::reading::{Change, Reading, Unreadable};
 pub use self::sites::{OpenSpool, SpoolEnd};
 use self::spool::Index;

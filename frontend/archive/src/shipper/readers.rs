@@ -7,10 +7,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::frame::Frame;
+
 /// The most second sites that a cluster remembers.
 const READERS_MAX: usize = 16;
 /// The history forgets older epochs. A site that has missed this many needs an operator's consent to go on.
 const EPOCHS_MAX: usize = 256;
+/// The most sites about which evidence is kept, including those that an operator has given up.
+const EVIDENCE_MAX: usize = 2 * READERS_MAX;
 
 /// The end of the spool as second sites see it. It is a part of the index.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -23,6 +27,9 @@ pub(super) struct Tail {
     pub(super) offset: u64,
     /// The frames from the end of the archive's run up to this one are deleted.
     pub(super) deleted: u64,
+    /// The hash of the last frame, from which the next one continues the chain.
+    #[serde(default)]
+    pub(super) hash: u128,
 }
 
 /// A point in the history of a spool. A restored cluster uses its offsets again, but never in the same epoch.
@@ -30,6 +37,22 @@ pub(super) struct Tail {
 pub struct Mark {
     pub epoch: u64,
     pub offset: u64,
+}
+
+/// Identifies a frame by its content and that of all earlier frames. A cluster that is resumed from an image of its
+/// memory uses its offsets again in the same epoch, and may even draw the same random numbers, but its frames differ.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Fingerprint {
+    /// The number of the frame.
+    pub frame: u64,
+    /// It is 0 only in the default value, which stands for no frame.
+    pub hash: u64,
+}
+
+impl Fingerprint {
+    pub(super) fn of(frame: &Frame) -> Self {
+        Self { frame: frame.start.number, hash: (frame.end.hash as u64).max(1) }
+    }
 }
 
 /// The place of a record in the spool.
@@ -54,6 +77,8 @@ pub struct ReaderStatus {
     pub silence: Duration,
     /// Whether the spool has stopped keeping changes for it.
     pub is_dropped: bool,
+    /// The highest offset of a mark that it is known to have got from this cluster.
+    pub confirmed: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,6 +90,18 @@ struct Reader {
     heard_at: Instant,
 }
 
+/// Shows that a site's mark comes from this cluster when the mark's frame has been deleted.
+#[derive(Default, Serialize, Deserialize)]
+struct Evidence {
+    /// See [`ReaderStatus::confirmed`].
+    confirmed: u64,
+    /// The hashes of the first frames that the site had not acknowledged when it was dropped or given up. It may have
+    /// stored some of those frames.
+    hashes: Vec<u64>,
+    /// The first of those frames, until their hashes have been read. No frame may be deleted meanwhile.
+    unhashed_from: Option<u64>,
+}
+
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Readers {
     /// See [`Cursor::stream`]. It is replaced when a site is added while no other is kept.
@@ -73,6 +110,9 @@ pub(super) struct Readers {
     history: Vec<Mark>,
     /// By their identities.
     sites: BTreeMap<String, Reader>,
+    /// By the sites' identities. A frontend that does not know this field drops it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    evidence: BTreeMap<String, Evidence>,
     /// Whether it differs from its stored form.
     #[serde(skip)]
     pub(super) is_changed: bool,
@@ -129,6 +169,50 @@ impl Readers {
         self.history.iter().chain(&present).any(|end| end.epoch == mark.epoch && mark.offset <= end.offset)
     }
 
+    /// See [`ReaderStatus::confirmed`]. Without evidence, it is the offset of the first frame that the site needs.
+    fn confirmed(&self, identity: &str) -> u64 {
+        let stored = self.evidence.get(identity).map(|evidence| evidence.confirmed);
+        stored.or_else(|| Some(self.sites.get(identity)?.from?.1)).unwrap_or(0)
+    }
+
+    /// The evidence about a site, which is created if there is none. That may displace the oldest evidence about a
+    /// site that was given up.
+    fn evidence_mut(&mut self, identity: &str) -> &mut Evidence {
+        if self.evidence.len() >= EVIDENCE_MAX && !self.evidence.contains_key(identity) {
+            let given_up = self.evidence.iter().filter(|(other, _)| !self.sites.contains_key(*other));
+            let oldest = given_up.min_by_key(|(_, it)| it.confirmed).map(|(other, _)| other.clone());
+            self.evidence.retain(|other, _| Some(other) != oldest.as_ref());
+        }
+        let confirmed = self.confirmed(identity);
+        self.evidence.entry(identity.to_owned()).or_insert(Evidence { confirmed, ..Evidence::default() })
+    }
+
+    /// Notes that a site's data comes from this cluster up to this offset.
+    pub(super) fn confirm(&mut self, identity: &str, offset: u64) {
+        if self.confirmed(identity) < offset {
+            self.evidence_mut(identity).confirmed = offset;
+            self.is_changed = true;
+        }
+    }
+
+    /// Whether a site is known to have got this mark from this cluster, although the mark's frame is deleted.
+    pub(super) fn has_sent(&self, identity: &str, mark: Mark, fingerprint: Fingerprint) -> bool {
+        mark.offset <= self.confirmed(identity)
+            || self.evidence.get(identity).is_some_and(|it| it.hashes.contains(&fingerprint.hash))
+    }
+
+    /// The sites that wait for [`Self::set_hashes`], each with the first frame that it has not acknowledged.
+    pub(super) fn unhashed(&self) -> Vec<(String, u64)> {
+        self.evidence.iter().filter_map(|(site, it)| Some((site.clone(), it.unhashed_from?))).collect()
+    }
+
+    /// Records the hashes of the frames from `first` on for a site, if it still waits for them.
+    pub(super) fn set_hashes(&mut self, identity: &str, first: u64, hashes: Vec<u64>) {
+        if let Some(evidence) = self.evidence.get_mut(identity).filter(|it| it.unhashed_from == Some(first)) {
+            (evidence.hashes, evidence.unhashed_from, self.is_changed) = (hashes, None, true);
+        }
+    }
+
     /// The mark of a site that has read up to this cursor. It names the earliest epoch that has all those records.
     pub(super) fn mark_at(&self, cursor: Cursor, present_epoch: u64) -> Mark {
         let offset = cursor.offset.saturating_add(u64::from(cursor.record > 0));
@@ -148,6 +232,8 @@ impl Readers {
 
     /// Keeps the frames from this place on for a site. Its earlier ones stay, since another importer may need them.
     pub(super) fn keep(&mut self, identity: &str, name: &str, from: (u64, u64)) {
+        // The site has not confirmed the frames before this place.
+        self.evidence_mut(identity);
         let earlier = self.sites.get(identity).and_then(|site| site.from);
         let from = Some(earlier.map_or(from, |earlier| earlier.min(from)));
         self.sites
@@ -155,24 +241,34 @@ impl Readers {
         self.is_changed = true;
     }
 
-    /// Notes that a site has stored all records before this cursor.
-    pub(super) fn advance(&mut self, identity: &str, cursor: Cursor) {
+    /// Notes that a site has stored all records before this cursor, and a mark with the offset `confirmed`.
+    pub(super) fn advance(&mut self, identity: &str, cursor: Cursor, confirmed: u64) {
+        self.confirm(identity, confirmed);
         let Some(site) = self.sites.get_mut(identity).filter(|_| cursor.stream == self.stream) else {
             return;
         };
         site.heard_at = Instant::now();
         if site.from.is_some_and(|(frame, _)| frame < cursor.frame) {
             (site.from, self.is_changed) = (Some((cursor.frame, cursor.offset)), true);
+            self.evidence_mut(identity).hashes.clear();
+        }
+    }
+
+    /// Stops keeping changes for a site.
+    fn release(&mut self, identity: &str) {
+        let Some((frame, _)) = self.sites.get(identity).and_then(|site| site.from) else { return };
+        self.evidence_mut(identity).unhashed_from = Some(frame);
+        if let Some(site) = self.sites.get_mut(identity) {
+            (site.from, self.is_changed) = (None, true);
         }
     }
 
     /// Stops keeping changes for the sites that have yet to read the frame at this offset, or an earlier one.
     pub(super) fn drop_before(&mut self, offset: u64, reason: &str) {
-        for (identity, site) in &mut self.sites {
-            if site.from.take_if(|(_, from)| *from < offset).is_some() {
-                tracing::error!(site = identity, reason, "a second site needs a new copy");
-                self.is_changed = true;
-            }
+        let behind = self.sites.iter().filter(|(_, site)| site.from.is_some_and(|(_, from)| from < offset));
+        for identity in Vec::from_iter(behind.map(|(identity, _)| identity.clone())) {
+            tracing::error!(site = identity, reason, "a second site needs a new copy");
+            self.release(&identity);
         }
     }
 
@@ -182,6 +278,7 @@ impl Readers {
 
     /// Returns whether the site was known.
     pub(super) fn forget(&mut self, identity: &str) -> bool {
+        self.release(identity);
         let was_known = self.sites.remove(identity).is_some();
         self.is_changed |= was_known;
         was_known
@@ -198,6 +295,7 @@ impl Readers {
             name: site.name.clone(),
             silence: site.heard_at.elapsed(),
             is_dropped: site.from.is_none(),
+            confirmed: self.confirmed(identity),
         };
         self.sites.iter().map(status).collect()
     }
@@ -209,7 +307,7 @@ mod tests {
     use crate::tests::assert_stored_as;
 
     fn tail(epoch: u64, offset: u64) -> Tail {
-        Tail { epoch, frame: 0, offset, deleted: 0 }
+        Tail { epoch, frame: 0, offset, deleted: 0, hash: 0 }
     }
 
     #[test]
@@ -226,6 +324,25 @@ mod tests {
         assert!(!has(1, 11) && !has(4, 31) && !has(5, 1));
     }
 
+    #[test]
+    fn the_evidence_about_a_site_outlasts_it_until_many_others_have_been_given_up() {
+        let mut readers = Readers::default();
+        let has_sent = |readers: &Readers, offset, hash| {
+            readers.has_sent("site", Mark { epoch: 1, offset }, Fingerprint { frame: 0, hash })
+        };
+        readers.keep("site", "", (4, 50));
+        assert!(!has_sent(&readers, 50, 1));
+        readers.confirm("site", 50);
+        readers.forget("site");
+        assert_eq!(readers.unhashed(), [("site".to_owned(), 4)]);
+        readers.set_hashes("site", 4, vec![7]);
+        // Another trim may find the frames deleted by now.
+        readers.set_hashes("site", 4, Vec::new());
+        assert!(has_sent(&readers, 50, 1) && has_sent(&readers, 60, 7) && !has_sent(&readers, 60, 1));
+        (0..EVIDENCE_MAX).for_each(|other| readers.confirm(&other.to_string(), 100));
+        assert!(readers.evidence.len() == EVIDENCE_MAX && !has_sent(&readers, 50, 1));
+    }
+
     /// A release that cannot read this makes each second site wait for an operator.
     #[test]
     fn the_readers_keep_their_stored_form() {
@@ -235,10 +352,17 @@ mod tests {
         readers.keep("dropped", "a", (4, 5));
         readers.keep("kept", "b", (6, 7));
         readers.drop_before(7, "the test says so");
-        let stored = concat!(
+        readers.confirm("kept", 8);
+        let sites = concat!(
             r#"{"stream":1,"history":[{"epoch":2,"offset":3}],"#,
-            r#""sites":{"dropped":{"name":"a","from":null},"kept":{"name":"b","from":[6,7]}}}"#,
+            r#""sites":{"dropped":{"name":"a","from":null},"kept":{"name":"b","from":[6,7]}}"#,
         );
-        assert_stored_as(&readers, stored);
+        let evidence = concat!(
+            r#""evidence":{"dropped":{"confirmed":0,"hashes":[],"unhashed_from":4},"#,
+            r#""kept":{"confirmed":8,"hashes":[],"unhashed_from":null}}"#,
+        );
+        assert_stored_as(&readers, &format!("{sites},{evidence}}}"));
+        let without_evidence: Readers = serde_json::from_str(&format!("{sites}}}")).unwrap();
+        assert_eq!(["dropped", "kept"].map(|site| without_evidence.confirmed(site)), [0, 7]);
     }
 }

@@ -7,8 +7,7 @@ use tercet_core::transactions::names;
 use tercet_core::transactions::record::Redo;
 
 use super::Shipper;
-use super::readers::Cursor;
-use crate::frame::Frame;
+use super::readers::{Cursor, Fingerprint};
 use crate::record::{Kind, Record};
 
 /// A change of a key, by its stored name. It has no step if the cluster could not read the value.
@@ -27,11 +26,21 @@ pub struct Reading {
     records: VecDeque<Record>,
     /// The stored size of that frame, in bytes.
     frame_bytes: u64,
+    /// The fingerprint of that frame.
+    loaded: Fingerprint,
+    /// See [`Self::fingerprint`].
+    read: Fingerprint,
 }
 
 impl Reading {
     pub fn new(cursor: Cursor) -> Self {
-        Self { cursor, records: VecDeque::new(), frame_bytes: 0 }
+        let (loaded, read) = Default::default();
+        Self { cursor, records: VecDeque::new(), frame_bytes: 0, loaded, read }
+    }
+
+    /// The fingerprint of the frame from which [`Self::next`] has last returned a change.
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.read
     }
 
     /// The place of the next record.
@@ -56,6 +65,7 @@ impl Reading {
                 |record: &mut Record| group.is_empty() || !(record.begins_batch || record.is_of(&watermark));
             let Some(mut record) = self.records.pop_front_if(belongs) else { break };
             self.cursor.record += 1;
+            self.read = self.loaded;
             if self.records.is_empty() {
                 let Cursor { stream, frame, offset, .. } = self.cursor;
                 self.cursor = Cursor {
@@ -79,12 +89,10 @@ impl Reading {
     }
 
     async fn load(&mut self, shipper: &Shipper) -> Result<(), Unreadable> {
-        let mut bytes = shipper.get(shipper.names.spool(self.cursor.frame)).await.ok_or(DAMAGED)?;
-        let frame = Frame::split(&mut bytes).ok().filter(|frame| frame.start.number == self.cursor.frame);
-        let frame = frame.ok_or(DAMAGED)?;
+        let frame = shipper.stored_frame(self.cursor.frame).await.ok_or(DAMAGED)?;
         let records = frame.records().map_err(|_| DAMAGED)?;
         self.records = records.into_iter().skip(self.cursor.record as usize).collect();
-        self.frame_bytes = frame.bytes.len() as u64;
+        (self.frame_bytes, self.loaded) = (frame.bytes.len() as u64, Fingerprint::of(&frame));
         if self.records.is_empty() { Err(DAMAGED) } else { Ok(()) }
     }
 }

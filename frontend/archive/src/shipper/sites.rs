@@ -1,19 +1,25 @@
 //! The shipper's service to second sites: it adds and drops them as readers, and stores how far they have come.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Key, RowId, UnixMillis};
 use tokio::time::sleep;
 
-use super::readers::{Cursor, Mark, ReaderStatus, Readers, Tail};
-use super::spool::{Index, SHORT_BACKLOG_PARTS};
+use super::readers::{Cursor, Fingerprint, Mark, ReaderStatus, Readers, Tail};
+use super::spool::{FRAMES_AT_ONCE, Index, SHORT_BACKLOG_PARTS};
 use super::{Answer, Shipper};
 use crate::objects;
 
 const READERS: &str = "readers";
 const TAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The most frames whose hashes are kept for a dropped site. That is several times what a site stores between two of
+/// its acknowledgements that become durable. A site that has got further needs an operator's consent to go on.
+const HASHES_MAX: usize = 256;
 
 /// The end of the spool at some moment.
 #[derive(Clone, Copy, Default, Debug)]
@@ -55,7 +61,8 @@ impl OpenSpool<'_> {
             }
             (index.next_frame(), readers.next_offset(), readers.stream())
         };
-        let tail = index.tail.get_or_insert(Tail { epoch: rand::random(), frame, offset, deleted: 0 });
+        let tail =
+            index.tail.get_or_insert(Tail { epoch: rand::random(), frame, offset, deleted: 0, hash: 0 });
         // Writes may have gone past the spool, so the place must not pass for one of an earlier epoch.
         tail.offset += u64::from(stream.is_none());
         let Tail { epoch, offset, .. } = *tail;
@@ -185,10 +192,50 @@ impl Shipper {
         answer.map(|answer| answer.1).unwrap_or_default()
     }
 
-    /// Whether the cluster has had all writes up to this mark. A cluster that was restored may not.
-    pub async fn has(&self, mark: Mark) -> bool {
-        let index = self.index().await;
-        self.readers().await.lock().has(mark, index.tail)
+    /// Whether the cluster has had all writes up to the mark of this site. A cluster that was restored may not. A mark
+    /// without a fingerprint is judged by its epoch and its offset alone.
+    pub async fn has(&self, identity: &str, mark: Mark, fingerprint: Option<Fingerprint>) -> bool {
+        let is_in_history = {
+            let index = self.index().await;
+            self.readers().await.lock().has(mark, index.tail)
+        };
+        let Some(fingerprint) = fingerprint.filter(|_| is_in_history) else { return is_in_history };
+        match self.has_frame(fingerprint).await {
+            Some(is_same) => is_same,
+            None => self.readers().await.lock().has_sent(identity, mark, fingerprint),
+        }
+    }
+
+    /// Whether the cluster has written the frame with this fingerprint. `None` if it cannot tell, because its frame of
+    /// that number is deleted or damaged, or the fingerprint stands for no frame.
+    pub async fn has_frame(&self, fingerprint: Fingerprint) -> Option<bool> {
+        if mutants::on(Mutant::FollowResumed) {
+            return Some(true);
+        }
+        if fingerprint == Fingerprint::default() {
+            return None;
+        }
+        if fingerprint.frame >= self.index().await.next_frame() {
+            return Some(false);
+        }
+        self.stored_frame(fingerprint.frame).await.map(|frame| Fingerprint::of(&frame) == fingerprint)
+    }
+
+    /// Stores that a site's data comes from this cluster up to this offset, so that its mark outlasts the mark's frame.
+    pub async fn confirm(&self, identity: &str, offset: u64) {
+        let _index = self.index().await;
+        self.change_readers(|readers| readers.confirm(identity, offset)).await;
+    }
+
+    /// Stores the hashes of the first of these frames, which a site had not acknowledged when it was dropped.
+    pub(super) async fn keep_hashes(&self, identity: &str, frames: Range<u64>) {
+        let first = frames.start;
+        let read = |number| async move { Some(Fingerprint::of(&self.stored_frame(number).await?).hash) };
+        let hashes: Vec<_> =
+            stream::iter(frames.take(HASHES_MAX)).map(read).buffered(FRAMES_AT_ONCE).collect().await;
+        let hashes = hashes.into_iter().flatten().collect();
+        let _index = self.index().await;
+        self.change_readers(|readers| readers.set_hashes(identity, first, hashes)).await;
     }
 
     /// The mark of a site that has read up to this cursor.
@@ -197,8 +244,9 @@ impl Shipper {
     }
 
     /// Notes that a site has stored all records before this cursor, so that their frames may be deleted.
-    pub fn advance(&self, identity: &str, cursor: Cursor) {
-        self.readers.get().inspect(|readers| readers.lock().advance(identity, cursor));
+    /// `confirmed` is the offset of the mark that it has stored with them, or 0.
+    pub fn advance(&self, identity: &str, cursor: Cursor, confirmed: u64) {
+        self.readers.get().inspect(|readers| readers.lock().advance(identity, cursor, confirmed));
     }
 
     /// Whether the spool keeps changes for this site.

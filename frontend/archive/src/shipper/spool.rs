@@ -139,6 +139,12 @@ impl Shipper {
         Some(data)
     }
 
+    /// Reads a frame of the spool. `None` if it is deleted or damaged.
+    pub(super) async fn stored_frame(&self, number: u64) -> Option<Frame> {
+        let mut bytes = self.get(self.names.spool(number)).await?;
+        Frame::split(&mut bytes).ok().filter(|frame| frame.start.number == number)
+    }
+
     /// `None` deletes the key.
     pub(super) async fn put(&self, key: Key, bytes: Option<Bytes>) {
         let content = bytes.map_or(Content::Tombstone, |bytes| Content::string(bytes, None));
@@ -274,11 +280,14 @@ impl Shipper {
 
     /// Deletes the frames that the archive and all second sites have passed.
     pub(super) async fn trim(&self) {
-        let (index, needed) = {
+        let (index, (needed, unhashed)) = {
             let index = self.index().await;
             // A successor must not believe that a site is still at a deleted frame.
-            (*index, self.change_readers(|readers| readers.oldest_frame()).await)
+            (*index, self.change_readers(|readers| (readers.oldest_frame(), readers.unhashed())).await)
         };
+        for (identity, first) in unhashed {
+            self.keep_hashes(&identity, first..index.next_frame()).await;
+        }
         let passed = needed.filter(|_| !mutants::on(Mutant::TrimUnread)).unwrap_or(index.next_frame());
         // During a gap, the archive still needs its backlog, and none of the frames behind that.
         let (before, behind) = match index.tail {
@@ -320,8 +329,9 @@ impl Shipper {
             self.get(self.names.spool(INDEX)).await;
             return Ok(if index.is_open { Index { until: until.max(index.until), ..index } } else { index });
         }
-        let (mut framer, mut frames) =
-            (Framer::new(Link { number: index.next_frame(), ..index.end }), Vec::new());
+        // The chain of hashes goes on for second sites while the archive has no run.
+        let hash = index.tail.filter(|_| !index.is_open).map_or(index.end.hash, |tail| tail.hash);
+        let (mut framer, mut frames) = (Framer::new(Link { number: index.next_frame(), hash }), Vec::new());
         let mut time = index.until;
         for batch in batches {
             (index.position, time) = (pair(batch.position), batch.time.max(time));
@@ -346,7 +356,8 @@ impl Shipper {
         frames.extend(framer.close(time));
         self.put_frames(&index, &mut appended, frames, has_sites).await?;
         if let Some(tail) = &mut index.tail {
-            (tail.frame, tail.offset) = (framer.end.number, tail.offset + appended.bytes);
+            (tail.frame, tail.hash) = (framer.end.number, framer.end.hash);
+            tail.offset += appended.bytes;
         }
         if let Some(reason) = appended.archive_gap {
             self.end_run(&mut index, reason).await;
@@ -442,10 +453,13 @@ mod tests {
         assert_stored_as(&index, stored);
         let index = Index { period: Some(14), origin: Some(Link::default()), closed_in: Some(15), ..index };
         assert_stored_as(&index, &stored.replace("13}", r#"13,"period":14,"origin":{"number":0,"hash":0}}"#));
-        let tail = Some(Tail { epoch: 16, frame: 17, offset: 18, deleted: 19 });
+        let tail = Some(Tail { epoch: 16, frame: 17, offset: 18, deleted: 19, hash: 20 });
         let index = Index { period: None, origin: None, tail, ..index };
-        let tail = r#"13,"tail":{"epoch":16,"frame":17,"offset":18,"deleted":19}}"#;
-        assert_stored_as(&index, &stored.replace("13}", tail));
+        let tail = r#"13,"tail":{"epoch":16,"frame":17,"offset":18,"deleted":19,"hash":20}}"#;
+        let stored = stored.replace("13}", tail);
+        assert_stored_as(&index, &stored);
+        let without_hash: Index = serde_json::from_str(&stored.replace(r#","hash":20"#, "")).unwrap();
+        assert_eq!(without_hash.next_frame(), 17);
         assert_eq!(Names::UNSHARDED.spool(INDEX).as_bytes(), b"{t10790}spool.index");
     }
 }

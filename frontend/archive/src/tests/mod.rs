@@ -154,7 +154,7 @@ async fn a_second_site_reads_on_through_a_gap_of_the_archive() {
             cluster.state.lock().write(key.clone(), value.clone());
             let changes = reading.next(shipper, shipper.refresh().await.frame, usize::MAX).await;
             assert!(changes == Ok(vec![(key, Some(Redo::Put(value)))]));
-            shipper.advance("site", reading.cursor());
+            shipper.advance("site", reading.cursor(), 0);
         }
     };
     tokio::select! {

@@ -108,6 +108,7 @@ impl Site {
                 moment: before.moment,
                 // During a copy, the mark may lie past the cluster's data.
                 mark: before.mark.filter(|_| staging.is_empty()),
+                siblings: before.place.map(|place| place.siblings).unwrap_or_default(),
                 // With the same token, the data has not changed since the place was taken.
                 place: place.filter(|_| before.moment.is_some_and(|moment| moment.demotion == token)),
             }),

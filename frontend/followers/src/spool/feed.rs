@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use tercet_archive::shipper::{Change, Cursor, Mark, ReaderStatus, Reading, SpoolEnd, Unreadable};
+use tercet_archive::shipper::{
+    Change, Cursor, Fingerprint, Mark, ReaderStatus, Reading, Shipper, SpoolEnd, Unreadable,
+};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Key, KeyHash, PartitionId, Row, RowId, UnixMillis};
 use tercet_coordinator::status::describe_key;
@@ -14,7 +16,9 @@ use tercet_core::transactions::names::{self, Names};
 use tercet_core::transactions::record::Redo;
 use tercet_hub::changes::ChangeStep;
 use tercet_proto::frontends::site_frame::Kind;
-use tercet_proto::frontends::{CopyPlace, FollowerMoment, SiteFrame, SpoolMark, SpoolPlace};
+use tercet_proto::frontends::{
+    CopyPlace, FollowerMoment, Sibling, SiteFrame, SpoolFingerprint, SpoolMark, SpoolPlace,
+};
 use tercet_runner::rows::save_if_intact;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::layout::Layout;
 use super::link::{Sent, SiteLink};
 use super::pages::{self, Page, Pages};
-use super::{End, SiteRequest, add_reader, move_to};
+use super::{End, SiteRequest, add_reader, move_to, sent_fingerprint};
 use crate::dialect::{CHUNK_BYTES, command};
 use crate::feed::{Out, Stop};
 use crate::lineage::{self, Admission, keeps_data};
@@ -48,6 +52,19 @@ fn cursor_of(place: &SpoolPlace) -> Cursor {
 
 fn mark_of(SpoolMark { epoch, offset, .. }: SpoolMark) -> Mark {
     Mark { epoch, offset }
+}
+
+fn fingerprint_of(mark: SpoolMark) -> Option<Fingerprint> {
+    mark.fingerprint.map(|SpoolFingerprint { frame, hash }| Fingerprint { frame, hash })
+}
+
+/// Whether the copy that a site is loading, if it is loading one, consists of this cluster's frames so far. The mark of
+/// the site's visible data says nothing about that.
+async fn is_own_copy(spool: &Shipper, identity: &str, place: &SpoolPlace) -> bool {
+    let fingerprint = place.mark.filter(|_| place.copy.is_some()).and_then(fingerprint_of);
+    let Some(fingerprint) = fingerprint else { return true };
+    // No frame that a kept site has yet to acknowledge is deleted.
+    spool.has_frame(fingerprint).await.unwrap_or_else(|| spool.is_kept(identity))
 }
 
 fn copy_place(RowId { partition, hash }: RowId) -> CopyPlace {
@@ -93,14 +110,17 @@ impl<'a> Feed<'a> {
         let (coordinator, spool, site) = (own.coordinator(), &*link.spool, (&*link.identity, &*link.host));
         let (source, held) = (own.describe().await?, hello.progress.clone().unwrap_or_default());
         let has_mark = match held.mark {
-            Some(mark) => spool.has(mark_of(mark)).await,
+            // A recovered site has got its mark under its earlier identity.
+            Some(mark) => spool.has(&held.cluster, mark_of(mark), fingerprint_of(mark)).await,
             None => false,
         };
         let Admission { mut place, is_returning, mark, moment, is_foreign } =
             lineage::admit(&hello, &source, has_mark).map_err(End::Refused)?;
         if let Some(wanted) = &place {
             let mark = mark_of(wanted.mark.unwrap_or_default());
-            if !spool.open().await.resume(site.0, site.1, cursor_of(wanted), mark).await {
+            if !(is_own_copy(spool, site.0, wanted).await
+                && spool.open().await.resume(site.0, site.1, cursor_of(wanted), mark).await)
+            {
                 // Another importer may have taken the site further since its hello.
                 let is_moving =
                     |it: &ReaderStatus| it.identity == site.0 && !it.is_dropped && it.silence < ACTIVE_WITHIN;
@@ -123,6 +143,9 @@ impl<'a> Feed<'a> {
         let layout = Layout::decode(&place.numbering, &place.retired, coordinator.databases());
         // A site that brings a moment from another source has data, all of which this source has by now.
         let visible_mark = mark.or(moment.and(place.mark));
+        if let Some(mark) = visible_mark {
+            spool.confirm(site.0, mark.offset).await;
+        }
         let mut feed = Self {
             own,
             link,
@@ -242,6 +265,13 @@ impl<'a> Feed<'a> {
         if self.end.stream != Some(self.place.stream) || !self.link.spool.is_kept(&self.link.identity) {
             return Err(Stop::Stream("the spool no longer has the changes that the site lacks").into());
         }
+        let others = self.link.spool.sites().into_iter().filter(|site| site.identity != self.link.identity);
+        let sibling = |ReaderStatus { identity, confirmed, is_dropped, .. }| Sibling {
+            identity,
+            confirmed,
+            is_dropped,
+        };
+        self.place.siblings = others.map(sibling).collect();
         let horizon_ms = if tercet_common::time::is_disputed() { 0 } else { self.end.horizon.0 };
         let moment = FollowerMoment { time_ms: time.0, horizon_ms, ..FollowerMoment::default() };
         let is_same = |token| is_drained && before.as_ref().is_some_and(|before| before.token == token);
@@ -265,6 +295,10 @@ impl<'a> Feed<'a> {
                     && !mutants::on(Mutant::PageAfterMark)
             };
             if let Some(page) = page.take_if(is_watermark) {
+                // The page may end the copy, and the watermark's frame may be the first that was read.
+                if let Some(mark) = &mut self.place.mark {
+                    mark.fingerprint = Some(sent_fingerprint(self.reading.fingerprint()));
+                }
                 self.send_page(page).await?;
             }
             if self.steps.len() >= CHUNK_BYTES {
@@ -272,7 +306,8 @@ impl<'a> Feed<'a> {
             }
             self.add_changes(changes).await?;
             let cursor = self.reading.cursor();
-            move_to(&mut self.place, cursor, self.link.spool.mark_at(cursor, self.end).await);
+            let mark = self.link.spool.mark_at(cursor, self.end).await;
+            move_to(&mut self.place, cursor, mark, self.reading.fingerprint());
         }
         match page {
             Some(page) if mutants::on(Mutant::PageAfterMark) => self.send_page(page).await,
@@ -386,17 +421,18 @@ impl<'a> Feed<'a> {
                 "the source has damaged keys, of which this cluster may have the only intact copies",
             )));
         }
+        if self.place.copy.is_none() {
+            self.visible_mark = self.place.mark;
+        }
         let sent = Sent {
             cursor: cursor_of(&self.place),
+            confirmed: self.visible_mark.map_or(0, |mark| mark.offset),
             is_copying: self.place.copy.is_some(),
             lacks_keys: self.place.lacks_keys,
             time: self.reached.0,
             offset: self.reached.1,
             demotion: frame.moment.filter(|moment| moment.is_demoted).map(|moment| moment.demotion),
         };
-        if !sent.is_copying {
-            self.visible_mark = self.place.mark;
-        }
         let frame = SiteFrame {
             place: Some(self.place.clone()),
             steps: std::mem::take(&mut self.steps).into(),
@@ -421,7 +457,9 @@ impl<'a> Feed<'a> {
     }
 
     async fn send_next(&mut self, name: &str, frame: SiteFrame) -> Result<(), End> {
-        let (from, to) = (self.cursor.clone(), new_cursor());
+        // A frontend that is resumed from an image of its memory may draw the same random cursors again.
+        let (from, to) =
+            (self.cursor.clone(), format!("{}{:x}", new_cursor(), self.reading.fingerprint().hash));
         self.cursor.clone_from(&to);
         let frame = SiteFrame { from, to, mark: self.visible_mark, upstream: self.upstream.clone(), ..frame };
         Ok(self.sender.lock().await.send(command(&[name.as_bytes(), &frame.encode_to_vec()])).await?)

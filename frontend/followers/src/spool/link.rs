@@ -14,6 +14,8 @@ use crate::feed::Peer;
 #[derive(Clone, Copy)]
 pub(super) struct Sent {
     pub(super) cursor: Cursor,
+    /// The offset of the mark of the data that the site's clients see, or 0.
+    pub(super) confirmed: u64,
     pub(super) is_copying: bool,
     pub(super) lacks_keys: bool,
     /// The site has every write up to this time, for the keys that it has.
@@ -89,7 +91,7 @@ impl Peer for SiteLink {
                     && let Some(sent) = heard.in_flight.pop_front()
                 {
                     (heard.acknowledged, heard.last) = (heard.acknowledged + 1, Some(sent));
-                    self.spool.advance(&self.identity, sent.cursor);
+                    self.spool.advance(&self.identity, sent.cursor, sent.confirmed);
                 }
             }
             "promote" => heard.wants_promotion = true,

@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use tercet_archive::shipper::{Cursor, Mark, Shipper, Unreadable};
+use tercet_archive::shipper::{Cursor, Fingerprint, Mark, Shipper, Unreadable};
 use tercet_coordinator::{Coordinator, OpError};
-use tercet_proto::frontends::{SiteHello, SpoolMark, SpoolPlace};
+use tercet_proto::frontends::{SiteHello, SpoolFingerprint, SpoolMark, SpoolPlace};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -84,9 +84,14 @@ impl From<Unreadable> for End {
     }
 }
 
-fn move_to(place: &mut SpoolPlace, cursor: Cursor, Mark { epoch, offset }: Mark) {
+fn sent_fingerprint(Fingerprint { frame, hash }: Fingerprint) -> SpoolFingerprint {
+    SpoolFingerprint { frame, hash }
+}
+
+fn move_to(place: &mut SpoolPlace, cursor: Cursor, Mark { epoch, offset }: Mark, fingerprint: Fingerprint) {
     Cursor { stream: place.stream, frame: place.frame, offset: place.offset, record: place.record } = cursor;
-    place.mark = Some(SpoolMark { epoch, offset, record: cursor.record });
+    let fingerprint = Some(sent_fingerprint(fingerprint));
+    place.mark = Some(SpoolMark { epoch, offset, record: cursor.record, fingerprint });
 }
 
 /// Adds a site to the spool's readers, and returns the place from which it has to read. Unless the site `has_keys`
@@ -114,7 +119,7 @@ pub(crate) async fn add_reader(
     let [numbering, retired, _] = layout.encode();
     let mut place =
         SpoolPlace { numbering: numbering.into(), retired: retired.into(), ..SpoolPlace::default() };
-    move_to(&mut place, cursor, mark);
+    move_to(&mut place, cursor, mark, Fingerprint::default());
     Ok(place)
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use prost::Message;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redis_protocol::resp2::decode::decode_bytes_mut;
@@ -23,6 +24,7 @@ use tercet_coordinator::{Accuracy, Change, CommitError, Coordinator, Op, OpError
 use tercet_core::transactions::names;
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::tap::{Taken, Tapped};
+use tercet_proto::frontends::SiteHello;
 use tercet_runner::{Failure, rows};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
@@ -271,6 +273,14 @@ impl Cluster {
         self.site.demote(is_planned, &self.source.followers()).await.unwrap();
     }
 
+    /// Makes several frames of the spool, so that it passes the offsets that a restore has taken back.
+    async fn write_frames(&self, value: &str) {
+        for _ in 0..30 {
+            self.set("k", value).await;
+            sleep(TIDYING).await;
+        }
+    }
+
     fn copies(&self) -> u64 {
         self.source.overview().snapshots
     }
@@ -291,8 +301,23 @@ struct Importer {
 
 impl Importer {
     async fn connect(from: &Cluster, to: &Cluster) -> Self {
-        let request =
-            SiteRequest::new(&to.site.hello().await.unwrap().0, "test".to_owned(), PAGE_KEYS).unwrap();
+        Self::connect_with(&to.site.hello().await.unwrap().0, from, to)
+    }
+
+    /// Connects as if the source's present tenure had given the site its marks. That is what a source sees after it was
+    /// resumed from an image of its memory, for which a restore of its disks stands in.
+    async fn connect_in_same_epoch(from: &Cluster, to: &Cluster) -> Self {
+        let epoch = from.site.spool().unwrap().open().await.add("probe", "").await.unwrap().1.epoch;
+        from.site.forget("probe").await;
+        let mut hello = SiteHello::decode(&to.site.hello().await.unwrap().0[..]).unwrap();
+        let progress = hello.progress.as_mut().unwrap();
+        let marks = progress.mark.iter_mut().chain(&mut progress.place.as_mut().unwrap().mark);
+        marks.for_each(|mark| mark.epoch = epoch);
+        Self::connect_with(&hello.encode_to_vec(), from, to)
+    }
+
+    fn connect_with(hello: &[u8], from: &Cluster, to: &Cluster) -> Self {
+        let request = SiteRequest::new(hello, "test".to_owned(), PAGE_KEYS).unwrap();
         let (link, bytes) = from.source.attach_site(&from.site, request).unwrap();
         Self { site: to.site.clone(), link, bytes, input: BytesMut::new(), stored: 0 }
     }
@@ -626,6 +651,76 @@ async fn a_site_keeps_the_writes_that_a_restored_source_lacks_until_it_is_demote
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_site_keeps_the_writes_that_a_source_lacks_which_was_resumed_from_an_image_of_its_memory() {
+    for is_given_up in [false, true] {
+        let ((mut first, second, mut importer), third) = (pair().await, Cluster::new("third").await);
+        // This site keeps the spool growing.
+        drop(Importer::follow(&first, &third).await);
+        let image = first.engine.disks.lock().clone();
+        first.set("k", "new").await;
+        importer.catch_up().await.unwrap();
+        first.fail_over(|disks| *disks = image).await;
+        first.write_frames("old").await;
+        if is_given_up {
+            first.site.forget("second").await;
+            drop(Importer::follow(&first, &third).await);
+            sleep(TIDYING).await;
+        }
+        let refusal = Importer::connect_in_same_epoch(&first, &second).await.pass().await.unwrap_err();
+        assert!(refusal.contains("writes that its source lacks"), "{refusal}");
+        assert_eq!(second.content(key(0, "k")).await, Some(string("new")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_begins_again_if_its_source_was_resumed_from_an_image_of_its_memory() {
+    let (mut first, second) = (Cluster::new("first").await, Cluster::new("second").await);
+    first.write((0..100).map(|n| (key(0, n), string(n)))).await;
+    let mut importer = Importer::connect(&first, &second).await;
+    importer.pass().await.unwrap();
+    let image = first.engine.disks.lock().clone();
+    first.set("k", "new").await;
+    let offset = async || second.site.progress().await.unwrap().unwrap().place.unwrap().offset;
+    let before = offset().await;
+    while offset().await == before {
+        importer.pass().await.unwrap();
+    }
+    drop(importer);
+    first.fail_over(|disks| *disks = image).await;
+    first.write_frames("old").await;
+    assert_eq!(Importer::connect_in_same_epoch(&first, &second).await.pass().await.unwrap(), "BEGIN");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_whose_last_acknowledgements_were_lost_gets_a_new_copy_after_its_frames_are_deleted() {
+    let (mut first, second, mut importer) = pair().await;
+    first.set("k", "new").await;
+    let before_acknowledgement = {
+        first.site.spool().unwrap().refresh().await;
+        first.engine.disks.lock().clone()
+    };
+    importer.catch_up().await.unwrap();
+    first.fail_over(|disks| *disks = before_acknowledgement).await;
+    first.site.forget("second").await;
+    sleep(TIDYING).await;
+    first.fail_over(|_| ()).await;
+    assert_eq!(Importer::connect(&first, &second).await.pass().await.unwrap(), "BEGIN");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_without_fingerprints_continues() {
+    let (first, second, _) = pair().await;
+    sleep(TIDYING).await;
+    let mut hello = SiteHello::decode(&second.site.hello().await.unwrap().0[..]).unwrap();
+    let progress = hello.progress.as_mut().unwrap();
+    let marks = progress.mark.iter_mut().chain(&mut progress.place.as_mut().unwrap().mark);
+    marks.for_each(|mark| mark.fingerprint = None);
+    first.set("k", "new").await;
+    Importer::connect_with(&hello.encode_to_vec(), &first, &second).catch_up().await.unwrap();
+    assert_eq!((second.content(key(0, "k")).await, first.copies()), (Some(string("new")), 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_switch_there_and_back_copies_nothing() {
     let (first, second) = switched().await;
     second.set("k", "at the second site").await;
@@ -743,7 +838,12 @@ async fn keys_expire_in_a_copy_that_is_loading_but_not_beside_it() {
 
 #[test]
 fn the_broken_rules_are_noticed() {
-    let cases: [(Mutant, fn()); 8] = [
+    let cases: [(Mutant, fn()); 10] = [
+        (
+            Mutant::FollowResumed,
+            a_site_keeps_the_writes_that_a_source_lacks_which_was_resumed_from_an_image_of_its_memory,
+        ),
+        (Mutant::FollowResumed, a_copy_begins_again_if_its_source_was_resumed_from_an_image_of_its_memory),
         (Mutant::FollowRestored, a_site_keeps_the_writes_that_a_restored_source_lacks_until_it_is_demoted),
         (Mutant::FollowStranger, a_demoted_site_follows_no_stranger_unless_it_was_forced),
         (Mutant::DemotionReused, a_site_that_has_taken_writes_after_a_switch_keeps_them),
