@@ -1,6 +1,7 @@
 //! Decides whether a cluster may follow a source, which can replace its data. Pure. The rules:
 //! `docs/protocol/followers.md#who-may-follow-whom`.
 
+use prost::Message;
 use tercet_common::mutants::{self, Mutant};
 use tercet_proto::frontends::{
     FollowerMoment, FollowerProgress, FormerSource, SiteHello, SpoolMark, SpoolPlace,
@@ -31,8 +32,27 @@ pub(crate) fn keeps_data(reason: impl std::fmt::Display) -> String {
     format!("{reason}; to replace its data, run `tercet demote --force` on it first")
 }
 
-/// Admits a site, or says why it must not follow. `has_mark` says whether the site's mark is in the source's
-/// history. "This cluster" in a refusal is the site, as in the other messages of its importer.
+/// The progress in the source's stream that the site's data stands for, if it has any. That is the site's own progress,
+/// or that of the cluster through which it has followed the source.
+pub(crate) fn progress_in(site: &SiteHello, source: &SiteHello) -> Option<FollowerProgress> {
+    let held = site.progress.as_ref().filter(|_| site.role == FOLLOWER)?;
+    if site.source == source.identity {
+        return Some(held.clone());
+    }
+    let place = held.place.as_ref().filter(|place| place.copy.is_none())?;
+    let mut relayed = FollowerProgress::decode(&place.source_progress[..]).ok()?;
+    // The site has no part of a copy that its own source is loading, and gets the keys that it lacks only by a copy.
+    relayed.place.take_if(|other| other.copy.is_some() || place.lacks_keys);
+    (relayed.cluster == site.source && relayed.upstream.first() == Some(&source.identity)).then_some(relayed)
+}
+
+/// Only the time of a moment still holds once a site has turned to another source.
+fn time_of(moment: FollowerMoment) -> FollowerMoment {
+    FollowerMoment { time_ms: moment.time_ms, ..FollowerMoment::default() }
+}
+
+/// Admits a site, or says why it must not follow. `has_mark` says whether the mark of [`progress_in`] is in the
+/// source's history. "This cluster" in a refusal is the site, as in the other messages of its importer.
 pub(crate) fn admit(site: &SiteHello, source: &SiteHello, has_mark: bool) -> Result<Admission, String> {
     let (held, offered) =
         (site.progress.clone().unwrap_or_default(), source.progress.clone().unwrap_or_default());
@@ -56,6 +76,10 @@ pub(crate) fn admit(site: &SiteHello, source: &SiteHello, has_mark: bool) -> Res
             mark: held.mark,
             ..Admission::default()
         });
+    }
+    if let Some(FollowerProgress { place, mark, moment, .. }) = progress_in(site, source).filter(|_| has_mark)
+    {
+        return Ok(Admission { place, mark, moment: moment.map(time_of), ..Admission::default() });
     }
     if let Some(admission) = offered.former_source.and_then(|former| inherit(site, &held, former)) {
         return Ok(admission);
@@ -105,9 +129,7 @@ fn inherit(site: &SiteHello, held: &FollowerProgress, former: FormerSource) -> O
     (is_equal || is_behind).then(|| Admission {
         mark: former.place.as_ref().and_then(|place| place.mark),
         place: former.place.filter(|_| is_equal),
-        moment: former
-            .moment
-            .map(|moment| FollowerMoment { time_ms: moment.time_ms, ..FollowerMoment::default() }),
+        moment: former.moment.map(time_of),
         ..Admission::default()
     })
 }

@@ -45,6 +45,7 @@ fn each_broken_rule_of_sites_gets_noticed() {
         ("follow-stranger", "foreign-source"),
         ("demotion-reused", "forced-promotion"),
         ("promote-unchosen", "rival-sites"),
+        ("siblings-unkept", "rival-sites"),
         ("page-after-mark", "switch"),
         ("trim-unread", "absent-importer"),
         ("expire-ahead-of-source", "absent-importer"),

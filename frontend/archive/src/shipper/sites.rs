@@ -49,8 +49,9 @@ impl Drop for OpenSpool<'_> {
 
 impl OpenSpool<'_> {
     /// Keeps all changes for a site that become durable from now on. Returns the place of the first, and its mark.
-    /// `None` if the cluster remembers too many other sites.
-    pub async fn add(&self, identity: &str, name: &str) -> Option<(Cursor, Mark)> {
+    /// `None` if the cluster remembers too many other sites. The same changes are kept for the sites in `others`, as
+    /// far as there is room for them.
+    pub async fn add(&self, identity: &str, name: &str, others: &[String]) -> Option<(Cursor, Mark)> {
         let Self { shipper, readers } = *self;
         shipper.refresh().await;
         let mut index = shipper.index().await;
@@ -72,6 +73,11 @@ impl OpenSpool<'_> {
                 readers.begin_stream(rand::random());
             }
             readers.keep(identity, name, (frame, offset));
+            for other in others {
+                if readers.has_room_for(other) {
+                    readers.keep(other, "", (frame, offset));
+                }
+            }
             let cursor = Cursor { stream: readers.stream().unwrap_or_default(), frame, offset, record: 0 };
             (cursor, readers.mark_at(cursor, epoch))
         };

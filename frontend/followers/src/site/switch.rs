@@ -9,12 +9,14 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::replication::FollowerStatus;
 use tercet_coordinator::{CommitError, OpError};
-use tercet_proto::frontends::{Demotion, FollowerMoment, FollowerProgress, FormerSource, SpoolPlace};
+use tercet_proto::frontends::{
+    Demotion, FollowerMoment, FollowerProgress, FormerSource, Sibling, SpoolPlace,
+};
 use tercet_runner::Failure;
 use tokio::time::timeout;
 
 use super::{Site, age_ms, new_cursor, refusal};
-use crate::spool::add_reader;
+use crate::spool::{add_reader, is_identity};
 
 /// A source that was demoted longer ago than this may have been promoted again, unheard.
 const DEMOTION_AGE_MAX_MS: u64 = 30_000;
@@ -90,10 +92,11 @@ impl Site {
     pub async fn promote(&self, force: bool) -> Result<Option<UnixMillis>, Failure> {
         self.check_unsharded()?;
         // Asked first, so that a promotion which has to wait holds no client up.
-        let seen = self.progress().await?.and_then(|progress| progress.moment);
-        self.check_promotion(seen, force)?;
-        let token = seen.map_or(0, |moment| moment.demotion);
-        let place = if token == 0 { None } else { self.keep_changes_for_source().await };
+        let seen = self.progress().await?.unwrap_or_default();
+        self.check_promotion(seen.moment, force)?;
+        let token = seen.moment.map_or(0, |moment| moment.demotion);
+        let siblings = seen.place.map(|place| place.siblings).unwrap_or_default();
+        let place = if token == 0 { None } else { self.keep_changes_for_source(siblings).await };
         let mut transaction = self.lock_exclusively().await?;
         let before = self.progress_in(&transaction).unwrap_or_default();
         self.check_promotion(before.moment, force)?;
@@ -120,13 +123,17 @@ impl Site {
         Ok(before.moment.map(|moment| UnixMillis(moment.time_ms)))
     }
 
-    /// Adds the demoted source to the spool's readers, so that it can follow this cluster without a copy.
-    async fn keep_changes_for_source(&self) -> Option<SpoolPlace> {
+    /// Adds the demoted source and its other second sites to the spool's readers, so that each can follow this cluster
+    /// without a copy, in any order.
+    async fn keep_changes_for_source(&self, mut siblings: Vec<Sibling>) -> Option<SpoolPlace> {
         let (Role::Follower { source, .. }, Some(spool)) = (self.coordinator.role(), self.spool()) else {
             return None;
         };
-        let added = timeout(SPOOL_TIMEOUT, add_reader(&self.coordinator, &spool, (&source, ""), true)).await;
-        let place = added.ok().and_then(Result::ok);
+        siblings
+            .retain(|it| !it.is_dropped && is_identity(&it.identity) && !mutants::on(Mutant::SiblingsUnkept));
+        let others = Vec::from_iter(siblings.into_iter().map(|it| it.identity));
+        let adding = add_reader(&self.coordinator, &spool, (&source, ""), &others, true);
+        let place = timeout(SPOOL_TIMEOUT, adding).await.ok().and_then(Result::ok);
         if place.is_none() {
             tracing::warn!(
                 "the spool cannot be opened, so the demoted site will need a copy to follow this one"

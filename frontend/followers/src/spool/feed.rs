@@ -109,9 +109,10 @@ impl<'a> Feed<'a> {
     ) -> Result<Self, End> {
         let (coordinator, spool, site) = (own.coordinator(), &*link.spool, (&*link.identity, &*link.host));
         let (source, held) = (own.describe().await?, hello.progress.clone().unwrap_or_default());
-        let has_mark = match held.mark {
-            // A recovered site has got its mark under its earlier identity.
-            Some(mark) => spool.has(&held.cluster, mark_of(mark), fingerprint_of(mark)).await,
+        let claimed = lineage::progress_in(&hello, &source).unwrap_or_default();
+        let has_mark = match claimed.mark {
+            // The mark was sent to the cluster that has stored it. A site has another identity after a recovery.
+            Some(mark) => spool.has(&claimed.cluster, mark_of(mark), fingerprint_of(mark)).await,
             None => false,
         };
         let Admission { mut place, is_returning, mark, moment, is_foreign } =
@@ -135,7 +136,7 @@ impl<'a> Feed<'a> {
             Some(place) => place,
             None => SpoolPlace {
                 copy: Some(copy_place(RowId::start_of(PartitionId::MIN))),
-                ..add_reader(coordinator, spool, site, false).await?
+                ..add_reader(coordinator, spool, site, &[], false).await?
             },
         };
         tracing::info!(site = link.identity, needs_copy, "a second site has connected");
@@ -257,11 +258,20 @@ impl<'a> Feed<'a> {
 
     /// Brings the spool up to the present. Returns the moment that a site holds once it has read all of it.
     async fn refresh(&mut self) -> Result<FollowerMoment, End> {
-        let (time, before) = (UnixMillis::now(), self.own.demotion().await?);
-        // A demotion does not wait for writes to Tercet's own databases, such as those of functions.
-        let is_drained = before.is_some()
-            && timeout(HEARTBEAT_INTERVAL, self.own.coordinator().snapshots().drain()).await.is_ok();
-        self.end = self.link.spool.refresh().await;
+        // A site learns that a demotion has ended only together with the commit that has ended it. Otherwise it could
+        // show neither the token nor its source's progress to the site that was promoted.
+        let (time, demotion) = loop {
+            let (time, before) = (UnixMillis::now(), self.own.demotion().await?);
+            if before.is_some() {
+                // A demotion does not wait for writes to Tercet's own databases, such as those of functions.
+                self.own.coordinator().snapshots().drain().await;
+            }
+            self.end = self.link.spool.refresh().await;
+            let Some(before) = before else { break (time, None) };
+            if let Some(after) = self.own.demotion().await?.filter(|after| after.token == before.token) {
+                break (time, Some(after));
+            }
+        };
         if self.end.stream != Some(self.place.stream) || !self.link.spool.is_kept(&self.link.identity) {
             return Err(Stop::Stream("the spool no longer has the changes that the site lacks").into());
         }
@@ -274,10 +284,7 @@ impl<'a> Feed<'a> {
         self.place.siblings = others.map(sibling).collect();
         let horizon_ms = if tercet_common::time::is_disputed() { 0 } else { self.end.horizon.0 };
         let moment = FollowerMoment { time_ms: time.0, horizon_ms, ..FollowerMoment::default() };
-        let is_same = |token| is_drained && before.as_ref().is_some_and(|before| before.token == token);
-        let Some(demotion) = self.own.demotion().await?.filter(|after| is_same(after.token)) else {
-            return Ok(moment);
-        };
+        let Some(demotion) = demotion else { return Ok(moment) };
         let (has_heir, is_heir) = (!demotion.heir.is_empty(), demotion.heir == self.link.identity);
         Ok(FollowerMoment { is_demoted: true, demotion: demotion.token, has_heir, is_heir, ..moment })
     }
@@ -339,6 +346,13 @@ impl<'a> Feed<'a> {
                 .ok_or(DAMAGED_LAYOUT)?;
             self.layout.steps_to(&next).iter().for_each(|step| wire::push_step(&mut self.steps, step));
             (self.layout, self.place.numbering, self.place.retired) = (next, numbering, retired);
+        }
+        let progress = names::progress();
+        if let Some((_, redo)) = changes.iter().rfind(|(key, _)| *key == progress) {
+            self.place.source_progress = match redo {
+                Some(Redo::Put(Content::Value { data, .. })) => data.clone(),
+                _ => Default::default(),
+            };
         }
         let withheld = self.pages.as_ref().map(|_| pages::documents());
         for (stored, redo) in changes {

@@ -51,12 +51,14 @@ impl SiteRequest {
     /// `hello` is the site's reply to FOLLOW HELLO. `None` if that is damaged.
     pub fn new(hello: &[u8], host: String, page_keys_max: usize) -> Option<Self> {
         let hello = SiteHello::decode(hello).ok()?;
-        // The identity is stored, and shown in the fields of INFO.
-        let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b',';
-        let is_valid =
-            (1..=IDENTITY_BYTES_MAX).contains(&hello.identity.len()) && hello.identity.bytes().all(is_plain);
-        is_valid.then_some(Self { hello, host, page_keys_max: page_keys_max.max(1) })
+        is_identity(&hello.identity).then_some(Self { hello, host, page_keys_max: page_keys_max.max(1) })
     }
+}
+
+/// Whether a text may be stored as the identity of a reader, and be shown in the fields of INFO.
+pub(crate) fn is_identity(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b',';
+    (1..=IDENTITY_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_plain)
 }
 
 /// Why a site's feed ends.
@@ -95,11 +97,13 @@ fn move_to(place: &mut SpoolPlace, cursor: Cursor, Mark { epoch, offset }: Mark,
 }
 
 /// Adds a site to the spool's readers, and returns the place from which it has to read. Unless the site `has_keys`
-/// already, every write that may still change a key comes after that place.
+/// already, every write that may still change a key comes after that place. The sites in `others` are added at the
+/// same place.
 pub(crate) async fn add_reader(
     coordinator: &Coordinator,
     spool: &Shipper,
     (identity, name): (&str, &str),
+    others: &[String],
     has_keys: bool,
 ) -> Result<SpoolPlace, Stop> {
     let open = spool.open().await;
@@ -113,7 +117,7 @@ pub(crate) async fn add_reader(
         return Err(Stop::Stream("this cluster is loading a copy of its own source"));
     }
     let (cursor, mark) = open
-        .add(identity, name)
+        .add(identity, name, others)
         .await
         .ok_or(Stop::Stream("this cluster has too many second sites; FOLLOW FORGET removes one"))?;
     let [numbering, retired, _] = layout.encode();

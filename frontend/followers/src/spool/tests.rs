@@ -307,7 +307,7 @@ impl Importer {
     /// Connects as if the source's present tenure had given the site its marks. That is what a source sees after it was
     /// resumed from an image of its memory, for which a restore of its disks stands in.
     async fn connect_in_same_epoch(from: &Cluster, to: &Cluster) -> Self {
-        let epoch = from.site.spool().unwrap().open().await.add("probe", "").await.unwrap().1.epoch;
+        let epoch = from.site.spool().unwrap().open().await.add("probe", "", &[]).await.unwrap().1.epoch;
         from.site.forget("probe").await;
         let mut hello = SiteHello::decode(&to.site.hello().await.unwrap().0[..]).unwrap();
         let progress = hello.progress.as_mut().unwrap();
@@ -792,6 +792,55 @@ async fn only_one_of_two_second_sites_is_promoted_and_the_other_follows_it() {
     assert_eq!((third.content(key(0, "k")).await, second.copies()), (Some(string("new")), 0));
 }
 
+/// Three sites after a planned switch from the first to the second, with the importer from the first to the third.
+async fn switched_beside_third() -> ([Cluster; 3], Importer) {
+    let ((first, second, mut one), third) = (pair().await, Cluster::new("third").await);
+    let mut other = Importer::follow(&first, &third).await;
+    first.demote(true).await;
+    one.catch_up().await.unwrap();
+    while second.site.promote(false).await.is_err() {
+        one.catch_up().await.unwrap();
+    }
+    other.catch_up().await.unwrap();
+    ([first, second, third], other)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_third_site_needs_no_copy_although_it_turns_to_the_promoted_site_after_the_demoted_one() {
+    for follows_through_first in [false, true] {
+        let ([first, second, third], mut old) = switched_beside_third().await;
+        second.set("k", "after the switch").await;
+        let mut back = Importer::follow(&second, &first).await;
+        if follows_through_first {
+            while third.content(key(0, "k")).await != Some(string("after the switch")) {
+                old.pass().await.unwrap();
+            }
+        }
+        drop(old);
+        second.coordinator.swap(Database::ZERO, Databases::OTHERS.first).await.unwrap();
+        back.catch_up().await.unwrap();
+        sleep(TIDYING).await;
+        Importer::follow(&second, &third).await;
+        assert_eq!(
+            (third.content(key(1, "k")).await, second.copies()),
+            (Some(string("after the switch")), 0)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_does_not_leave_its_source_for_that_ones_former_source_once_it_has_other_writes() {
+    let ((first, second, _), third) = (pair().await, Cluster::new("third").await);
+    let mut importer = Importer::follow(&second, &third).await;
+    drop(Importer::follow(&first, &second).await);
+    second.site.promote(true).await.unwrap();
+    second.set("k", "only at the second site").await;
+    while third.content(key(0, "k")).await == Some(string("old")) {
+        importer.pass().await.unwrap();
+    }
+    assert!(refusal(&first, &third).await.contains("tercet demote --force"));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_frame_that_was_meant_for_a_demoted_cluster_does_not_reach_a_promoted_one() {
     let (first, second) = (Cluster::new("first").await, Cluster::new("second").await);
@@ -838,7 +887,11 @@ async fn keys_expire_in_a_copy_that_is_loading_but_not_beside_it() {
 
 #[test]
 fn the_broken_rules_are_noticed() {
-    let cases: [(Mutant, fn()); 10] = [
+    let cases: [(Mutant, fn()); 11] = [
+        (
+            Mutant::SiblingsUnkept,
+            a_third_site_needs_no_copy_although_it_turns_to_the_promoted_site_after_the_demoted_one,
+        ),
         (
             Mutant::FollowResumed,
             a_site_keeps_the_writes_that_a_source_lacks_which_was_resumed_from_an_image_of_its_memory,

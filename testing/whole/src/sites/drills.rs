@@ -120,8 +120,8 @@ impl Drill {
         self.overwrite(second, first).await
     }
 
-    /// Afterwards the loser and the old source follow the winner. Only the loser may need a copy, and only if it comes
-    /// second, because the winner keeps its first changes no longer than the old source needs them.
+    /// Afterwards the loser and the old source follow the winner without a copy, in either order. The loser may first
+    /// go on following through the old source for a while.
     async fn rival_sites(
         &self,
         source: &Arc<Site>,
@@ -132,8 +132,6 @@ impl Drill {
         self.stir();
         self.insist(|| source.demote(false)).await?;
         tokio::try_join!(self.catch_up(&importers.0), self.catch_up(&importers.1))?;
-        // A stray importer could change the order in which the sites turn to the winner.
-        let _no_strays = self.sites.strays.acquire_many(STRAY_IMPORTERS_MAX as u32).await;
         let promote_both = || async {
             let (one, other) = tokio::join!(promote_soon(rivals[0]), promote_soon(rivals[1]));
             one.map(|()| rivals).or(other.map(|()| [rivals[1], rivals[0]]))
@@ -142,13 +140,12 @@ impl Drill {
         if !self.insist(|| knows_of_its_defeat(loser)).await? {
             return Err(Failure(Violation::Promotion, format!("{loser} was promoted beside {winner}")));
         }
-        drop(importers);
-        let is_loser_first = chance(0.7);
-        if !is_loser_first {
-            loser.allow_copy();
-        }
-        let (earlier, later) = if is_loser_first { (loser, source) } else { (source, loser) };
+        let old_importers = chance(0.5).then_some(importers);
+        let (earlier, later) = if chance(0.3) { (loser, source) } else { (source, loser) };
         let one = self.follow(winner, earlier).await?;
+        // Meanwhile the winner deletes the frames that no reader needs.
+        sleep(millis(10.0, 8_000.0)).await;
+        drop(old_importers);
         let other = self.follow(winner, later).await?;
         Ok(vec![one, other])
     }
