@@ -24,6 +24,8 @@ use tercet_coordinator::{Accuracy, Change, CommitError, Coordinator, Op, OpError
 use tercet_core::transactions::names;
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::tap::{Taken, Tapped};
+use tercet_hub::inbox::{Inbox, Push};
+use tercet_hub::tracking::{Mode, Prefixes, Tracker};
 use tercet_proto::frontends::SiteHello;
 use tercet_runner::{Failure, rows};
 use tokio::sync::{Notify, mpsc};
@@ -444,6 +446,38 @@ async fn one_copy_outlasts_writes_flushes_breaks_and_failovers_and_then_the_site
     importer.catch_up().await.unwrap();
     assert_eq!((Some(state(&second).await), begun), (states.pop(), 1));
     assert!(checked > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn swaps_and_flushes_reach_the_caches_of_a_sites_clients_and_the_sites_own_followers() {
+    let ((first, second, mut importer), third) = (pair().await, Cluster::new("third").await);
+    let mut onward = Importer::follow(&second, &third).await;
+    let inbox = Arc::new(Inbox::new(1, second.coordinator.hub().inbox_limits().clone()));
+    let (mode, mut prefixes) = (Mode::Broadcast, Prefixes::default());
+    prefixes.insert(b"").unwrap();
+    let tracker = Tracker { inbox: inbox.clone(), redirect: None, mode, no_loop: false, prefixes };
+    second.coordinator.hub().tracking().start(tracker);
+    let mut pass_on = async || {
+        importer.catch_up().await.unwrap();
+        onward.catch_up().await.unwrap();
+        inbox.take(usize::MAX, usize::MAX)
+    };
+    let everything = Arc::new(Push::InvalidateAll);
+
+    first.coordinator.swap(Database::ZERO, Databases::OTHERS.first).await.unwrap();
+    assert!(pass_on().await.contains(&everything));
+    assert_eq!(third.content(key(1, "k")).await, Some(string("old")));
+
+    // The keys of a small database are deleted one by one, and a large database is retired.
+    first.coordinator.flush(Databases::OTHERS.first.into()).await.unwrap();
+    assert!(pass_on().await.contains(&Arc::new(Push::Invalidate(vec!["k".into()]))));
+    assert_eq!(third.content(key(1, "k")).await, None);
+    first.write((0..1_100).map(|n| (key(2, n), string("")))).await;
+    pass_on().await;
+    assert!(third.content(key(2, 0)).await.is_some());
+    first.coordinator.flush(key(2, 0).database().into()).await.unwrap();
+    assert!(pass_on().await.contains(&everything));
+    assert_eq!((third.content(key(2, 0)).await, second.copies()), (None, 1));
 }
 
 #[tokio::test(start_paused = true)]
