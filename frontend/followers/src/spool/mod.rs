@@ -107,7 +107,8 @@ pub(crate) async fn add_reader(
     has_keys: bool,
 ) -> Result<SpoolPlace, Stop> {
     let open = spool.open().await;
-    if !has_keys {
+    // While the spool keeps changes for a site, no write has bypassed the log since the last ones were settled.
+    if !has_keys && spool.refresh().await.stream.is_none() {
         coordinator.settle_writes().await?;
     }
     // No flush or swap may fall between the table that is read and the place.

@@ -495,6 +495,18 @@ async fn a_page_does_not_undo_the_writes_that_have_followed_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_copy_waits_for_uncertain_writes_only_if_they_may_have_bypassed_the_log() {
+    let ((first, _second, _), third) = (pair().await, Cluster::new("third").await);
+    first.engine.memory.leave(key(0, "uncertain"), string(""), None);
+    drop(Importer::follow(&first, &third).await);
+    for site in ["second", "third"] {
+        first.site.forget(site).await;
+    }
+    let obstacle = Importer::connect(&first, &third).await.pass().await.unwrap_err();
+    assert!(obstacle.starts_with("TRYAGAIN"), "{obstacle}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_break_amid_a_large_collection_leaves_no_part_of_it() {
     for is_deleted in [false, true] {
         let (first, second, mut store) =
