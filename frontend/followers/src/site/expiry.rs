@@ -24,6 +24,12 @@ const PAGE_KEYS: usize = 2_000;
 const DELETED_AT_ONCE: usize = 250;
 /// Two frontends of the source may each be wrong by the tolerated skew, and their reference times differ a little.
 const CLOCK_SPREAD_MS: i64 = 2 * SKEW_MAX_MS.cast_signed() + 1_000;
+/// The site has a backlog if the keys of a page could have been deleted more than this long ago.
+const OVERDUE_MAX_MS: i64 = 60_000;
+/// The fewest overdue keys of a page that are a backlog. A few keys are none, however old they are.
+const BACKLOG_KEYS_MIN: usize = 128;
+/// The name under which a backlog is reported as background work that keeps failing.
+const KEEPING_UP: &str = "keeping up with the source's expired keys";
 
 /// The time by which an expiry is final: no step that the site has yet to get renews such a key, not even one of a
 /// later frontend of the source whose clock is behind.
@@ -44,6 +50,11 @@ fn swept_databases(staging: &[Database]) -> Vec<Databases> {
     sorted.sort_unstable();
     let runs = sorted.chunk_by(|one, next| next.get() - one.get() <= 1);
     runs.map(|run| Databases { first: run[0], last: run[run.len() - 1] }).collect()
+}
+
+/// Whether the listed keys with these expiry times are a backlog at this horizon. The site's own lag does not count.
+fn is_backlog(expiries: impl Iterator<Item = UnixMillis>, horizon: UnixMillis) -> bool {
+    expiries.filter(|at| horizon.0.saturating_sub(at.0) > OVERDUE_MAX_MS).count() >= BACKLOG_KEYS_MIN
 }
 
 impl Site {
@@ -111,12 +122,16 @@ impl Site {
         let Some((from, horizon)) = from.zip(self.horizon()) else { return Ok((Vec::new(), None)) };
         let expired_by = Some(UnixMillis::latest_over(horizon.time));
         let filter = ScanFilter { limit: PAGE_KEYS, with_data: false, expired_by, databases };
-        // The ordinary handle of a follower lists no expired keys of clients.
-        let page = self.coordinator.as_stored().scan(from, filter).await?;
+        let mut page = self.coordinator.as_stored().scan(from, filter).await?;
         let layout = self.coordinator.engine().numbering.layout();
-        let stored =
-            page.rows.into_iter().map(|row| row.key).filter(|key| !layout.retired.contains(&key.database()));
-        Ok((stored.map(|key| layout.numbering.shown_key(key)).collect(), page.next))
+        page.rows.retain(|row| !layout.retired.contains(&row.key.database()));
+        let is_behind = is_backlog(page.rows.iter().filter_map(|row| row.content.expires_at()), horizon.time);
+        // The last page of a round may be short, whatever the backlog.
+        if is_behind || from == RowId::start_of(PartitionId::MIN) {
+            let outcome = if is_behind { Err("many have waited for over a minute") } else { Ok(()) };
+            self.coordinator.hub().background().note(KEEPING_UP, outcome);
+        }
+        Ok((page.rows.into_iter().map(|row| layout.numbering.shown_key(row.key)).collect(), page.next))
     }
 
     /// A damaged key holds back no other.
@@ -158,6 +173,16 @@ impl Site {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_many_keys_that_are_long_overdue_are_a_backlog() {
+        let horizon = UnixMillis(1_000_000);
+        let judge = |keys, overdue_ms| {
+            is_backlog(std::iter::repeat_n(UnixMillis(horizon.0 - overdue_ms), keys), horizon)
+        };
+        assert!(judge(BACKLOG_KEYS_MIN, OVERDUE_MAX_MS + 1));
+        assert!(!judge(PAGE_KEYS, OVERDUE_MAX_MS) && !judge(BACKLOG_KEYS_MIN - 1, horizon.0));
+    }
 
     #[test]
     fn a_round_during_a_copy_lists_all_staged_databases_and_no_other() {
