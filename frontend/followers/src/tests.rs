@@ -8,9 +8,9 @@ use rand::{RngExt, SeedableRng};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::types::BytesFrame;
 use tercet_commands::testing::{Store, words};
-use tercet_common::{Content, Database, Databases, Key, PartitionId, UnixMillis};
+use tercet_common::{Content, Database, Databases, Key, UnixMillis};
 use tercet_coordinator::memory::MemoryEngine;
-use tercet_coordinator::{Change, Coordinator, OpError, RowId, ScanFilter};
+use tercet_coordinator::{Change, Coordinator, OpError};
 use tercet_runner::{Failure, rows};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -336,21 +336,4 @@ async fn damaged_keys_hold_back_no_other_expiry() {
     for (n, key) in keys.into_iter().enumerate() {
         assert_eq!(content(&pair.second, key).await.is_some(), damaged.contains(&n), "{n}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_follower_lists_its_own_keys_as_expired_but_not_those_of_its_source() {
-    let (engine, keys) = (MemoryEngine::new(), [key(0, "k"), key(Database::SCRIPTS.get(), "k")]);
-    let coordinator = Coordinator::new(engine.clone());
-    engine.set_now(UnixMillis(1));
-    for key in keys.clone() {
-        coordinator.set(key, Content::string("", Some(UnixMillis(2)))).await.unwrap();
-    }
-    let site = Site::new(coordinator.clone());
-    site.demote(false, &[]).await.unwrap();
-    site.begin("first".to_owned(), true, "c").await.unwrap();
-    let expired_by = Some(UnixMillis(3));
-    let filter = ScanFilter { limit: 10, with_data: false, expired_by, databases: Databases::ALL };
-    let page = coordinator.scan(RowId::start_of(PartitionId::MIN), filter).await.unwrap();
-    assert_eq!(Vec::from_iter(page.rows.into_iter().map(|row| row.key)), keys[1..]);
 }

@@ -150,11 +150,7 @@ impl Renumbered {
         filter: ScanFilter,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let Layout { numbering, retired, .. } = self.numbering.layout();
-        let mut filter = ScanFilter { databases: numbering.stored_range(filter.databases), ..filter };
-        if filter.expired_by.is_some() && self.numbering.keeps_expired() {
-            // No client's key counts as expired for the engine, so the caller could do nothing with one.
-            filter.databases.first = filter.databases.first.max(Database::HIDDEN);
-        }
+        let filter = ScanFilter { databases: numbering.stored_range(filter.databases), ..filter };
         Box::pin(self.stored.listings.scan(from, filter).map_ok(move |mut page| {
             page.rows.retain(|row| !retired.contains(&row.key.database()));
             shown_page(&numbering, page)
