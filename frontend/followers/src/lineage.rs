@@ -4,13 +4,15 @@
 use prost::Message;
 use tercet_common::mutants::{self, Mutant};
 use tercet_proto::frontends::{
-    FollowerMoment, FollowerProgress, FormerSource, SiteHello, SpoolMark, SpoolPlace,
+    FollowerMoment, FollowerProgress, FormerSource, Sibling, SiteHello, SpoolMark, SpoolPlace,
 };
 
 /// The names of the roles in a [`SiteHello`].
 const PRIMARY: &str = "primary";
 const DEMOTED: &str = "demoted";
 const FOLLOWER: &str = "follower";
+/// The most frames of which a site remembers a mark for each sibling.
+const UNCONFIRMED_MAX: usize = 64;
 
 /// How a site that is admitted begins to follow.
 #[derive(Clone, Default, PartialEq, Debug)]
@@ -104,12 +106,27 @@ pub(crate) fn admit(site: &SiteHello, source: &SiteHello, has_mark: bool) -> Res
     }
 }
 
+/// Notes that a site has read up to this mark, so that it recognizes the mark of a sibling that has read the same frame
+/// without acknowledging it.
+pub(crate) fn remember_for(sibling: &mut Sibling, mark: SpoolMark) {
+    let Sibling { confirmed, unconfirmed, .. } = sibling;
+    unconfirmed.retain(|earlier| earlier.offset >= *confirmed);
+    let is_new = unconfirmed.last().is_none_or(|last| last.fingerprint != mark.fingerprint);
+    if is_new && unconfirmed.len() < UNCONFIRMED_MAX {
+        unconfirmed.push(mark);
+    }
+}
+
 /// Whether a promoted cluster has got all that the sibling with this identity and this mark has got from their source.
 fn includes(former: &FormerSource, identity: &str, mark: SpoolMark) -> bool {
     let Some(own) = former.mark else { return false };
     // The source may have been resumed from an image of its memory, and have given the two sites different writes.
+    let vouches = |sibling: &Sibling| {
+        mark.offset <= sibling.confirmed
+            || sibling.unconfirmed.iter().any(|read| read.fingerprint == mark.fingerprint)
+    };
     let is_same_history = mark.fingerprint.zip(own.fingerprint).is_none_or(|(one, other)| one == other)
-        || former.siblings.iter().any(|it| it.identity == identity && mark.offset <= it.confirmed);
+        || former.siblings.iter().any(|it| it.identity == identity && vouches(it));
     is_same_history && mark.epoch == own.epoch && (mark.offset, mark.record) <= (own.offset, own.record)
 }
 
@@ -136,7 +153,7 @@ fn inherit(site: &SiteHello, held: &FollowerProgress, former: FormerSource) -> O
 
 #[cfg(test)]
 mod tests {
-    use tercet_proto::frontends::{Sibling, SpoolFingerprint};
+    use tercet_proto::frontends::SpoolFingerprint;
 
     use super::*;
 
@@ -146,13 +163,16 @@ mod tests {
             let fingerprint = hash.map(|hash| SpoolFingerprint { frame: 0, hash });
             SpoolMark { epoch: 1, offset, record: 0, fingerprint }
         };
-        let siblings = vec![Sibling { identity: "third".to_owned(), confirmed: 10, is_dropped: false }];
+        let mut sibling = Sibling { identity: "third".to_owned(), confirmed: 10, ..Sibling::default() };
+        remember_for(&mut sibling, mark(20, Some(4)));
+        let siblings = vec![sibling];
         let former = FormerSource { mark: Some(mark(30, Some(3))), siblings, ..FormerSource::default() };
         for (identity, offset, hash, is_behind) in [
             ("third", 10, Some(1), true),
             ("other", 10, Some(1), false),
             ("third", 20, Some(2), false),
             ("third", 20, Some(3), true),
+            ("third", 20, Some(4), true),
             ("third", 20, None, true),
             ("third", 40, Some(3), false),
         ] {

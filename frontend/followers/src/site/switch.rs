@@ -32,7 +32,9 @@ impl Site {
         let mut transaction = self.lock_exclusively().await?;
         let before = self.progress_in(&transaction).unwrap_or_default();
         let sites = Vec::from_iter(followers.iter().filter(|it| it.is_tercet).map(|it| it.identity.clone()));
-        let token = if mutants::on(Mutant::DemotionReused) { 1 } else { rand::random_range(1..u64::MAX) };
+        // A frontend that is resumed from an image of its memory may draw the same random number again.
+        let unique = (rand::random::<u64>() ^ UnixMillis::now().0.cast_unsigned()).max(1);
+        let token = if mutants::on(Mutant::DemotionReused) { 1 } else { unique };
         let demotion = match (self.coordinator.role(), before.demotion) {
             (Role::Follower { .. }, _) if is_planned => {
                 return Err(refusal("this cluster is a follower itself"));

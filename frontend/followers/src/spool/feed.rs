@@ -43,6 +43,9 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 const SPOOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most frames that are not acknowledged. Further changes wait in the spool, and then share a frame.
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
+/// A frame for the site covers about this many frames of the spool at most. So the spool keeps the hashes of all frames
+/// in flight if it drops the site.
+const SPOOL_FRAMES_MAX: u64 = 32;
 
 const DAMAGED_LAYOUT: Unreadable = Unreadable("the table of databases in the spool is damaged");
 
@@ -84,6 +87,8 @@ pub(super) struct Feed<'a> {
     /// The steps that are not sent yet, and the site's place once it has them.
     steps: Vec<u8>,
     place: SpoolPlace,
+    /// The number of the spool's frame in the place that was last sent.
+    sent_frame: u64,
     /// The site's cursor after the last frame.
     cursor: String,
     /// The mark of the data that the site's clients see while a copy loads.
@@ -111,8 +116,16 @@ impl<'a> Feed<'a> {
         let (source, held) = (own.describe().await?, hello.progress.clone().unwrap_or_default());
         let claimed = lineage::progress_in(&hello, &source).unwrap_or_default();
         let has_mark = match claimed.mark {
-            // The mark was sent to the cluster that has stored it. A site has another identity after a recovery.
-            Some(mark) => spool.has(&claimed.cluster, mark_of(mark), fingerprint_of(mark)).await,
+            Some(mark) => {
+                // A site has got its own mark under the identity that has stored it, which a recovery changes. What
+                // its source has acknowledged proves no frame of a relayed mark: that source may have been forced
+                // into another history since.
+                let fingerprint = fingerprint_of(mark);
+                let is_relayed_frame =
+                    hello.source != source.identity && fingerprint != Some(Fingerprint::default());
+                let holder = if is_relayed_frame { site.0 } else { claimed.cluster.as_str() };
+                spool.has(holder, mark_of(mark), fingerprint).await
+            }
             None => false,
         };
         let Admission { mut place, is_returning, mark, moment, is_foreign } =
@@ -155,6 +168,7 @@ impl<'a> Feed<'a> {
             end: spool.refresh().await,
             layout: layout.ok_or_else(|| End::Refused("the site's place is damaged".to_owned()))?,
             steps: Vec::new(),
+            sent_frame: place.frame,
             place,
             cursor: held.cursor,
             visible_mark,
@@ -213,7 +227,9 @@ impl<'a> Feed<'a> {
             let page = self.next_page().await;
             let offset = self.own.coordinator().hub().replication_offset().get();
             let moment = timeout(SPOOL_TIMEOUT, self.refresh()).await;
-            let moment = moment.map_err(|_| Stop::Stream("this frontend cannot reach the spool"))??;
+            let moment = moment.map_err(|_| {
+                Stop::Stream("this frontend cannot reach the spool, or an earlier write does not end")
+            })??;
             self.send_changes(page).await?;
             self.reached = (UnixMillis(moment.time_ms), offset);
             let is_due = heartbeat_due <= Instant::now() || !self.steps.is_empty();
@@ -276,10 +292,11 @@ impl<'a> Feed<'a> {
             return Err(Stop::Stream("the spool no longer has the changes that the site lacks").into());
         }
         let others = self.link.spool.sites().into_iter().filter(|site| site.identity != self.link.identity);
-        let sibling = |ReaderStatus { identity, confirmed, is_dropped, .. }| Sibling {
-            identity,
-            confirmed,
-            is_dropped,
+        let earlier = std::mem::take(&mut self.place.siblings);
+        let sibling = |ReaderStatus { identity, confirmed, is_dropped, .. }| {
+            let known = earlier.iter().find(|it| it.identity == identity);
+            let unconfirmed = known.map(|it| it.unconfirmed.clone()).unwrap_or_default();
+            Sibling { identity, confirmed, is_dropped, unconfirmed }
         };
         self.place.siblings = others.map(sibling).collect();
         let horizon_ms = if tercet_common::time::is_disputed() { 0 } else { self.end.horizon.0 };
@@ -308,13 +325,16 @@ impl<'a> Feed<'a> {
                 }
                 self.send_page(page).await?;
             }
-            if self.steps.len() >= CHUNK_BYTES {
+            let spool_frames = self.place.frame.saturating_sub(self.sent_frame);
+            if self.steps.len() >= CHUNK_BYTES || spool_frames >= SPOOL_FRAMES_MAX {
                 self.send_steps().await?;
             }
             self.add_changes(changes).await?;
             let cursor = self.reading.cursor();
             let mark = self.link.spool.mark_at(cursor, self.end).await;
             move_to(&mut self.place, cursor, mark, self.reading.fingerprint());
+            let reached = self.place.mark.unwrap_or_default();
+            self.place.siblings.iter_mut().for_each(|sibling| lineage::remember_for(sibling, reached));
         }
         match page {
             Some(page) if mutants::on(Mutant::PageAfterMark) => self.send_page(page).await,
@@ -435,6 +455,7 @@ impl<'a> Feed<'a> {
                 "the source has damaged keys, of which this cluster may have the only intact copies",
             )));
         }
+        self.sent_frame = self.place.frame;
         if self.place.copy.is_none() {
             self.visible_mark = self.place.mark;
         }

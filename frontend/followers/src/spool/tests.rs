@@ -591,6 +591,25 @@ async fn a_site_follows_a_promoted_sibling_only_if_that_has_read_at_least_as_far
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_site_whose_acknowledgement_was_lost_follows_a_promoted_sibling_that_has_read_further() {
+    let ((first, second, mut one), third) = (pair().await, Cluster::new("third").await);
+    let mut other = Importer::follow(&first, &third).await;
+    // The source takes this for the number of stored frames, so it hears of none of the next few.
+    other.stored = 0;
+    first.set("k", "at both sites").await;
+    while third.content(key(0, "k")).await != Some(string("at both sites")) {
+        other.pass().await.unwrap();
+        other.stored = 0;
+    }
+    drop(other);
+    first.set("k", "at the second site").await;
+    one.catch_up().await.unwrap();
+    second.site.promote(true).await.unwrap();
+    Importer::follow(&second, &third).await;
+    assert_eq!(third.content(key(0, "k")).await, Some(string("at the second site")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_foreign_snapshot_of_release_0_5_voids_the_marks_of_the_clusters_own_sites() {
     let (first, second, _) = pair().await;
     first.demote(false).await;
