@@ -291,6 +291,7 @@ fn worker(worker: WorkerView, clock_skew_seconds: i64) -> WorkerStatus {
             found: damage.found,
             rebuilds: damage.rebuilds,
             last_found_seconds: damage.last_found_seconds,
+            is_database_down: seen.is_some_and(|s| !s.report.database_commits),
         }),
         clock_skew_seconds,
         id: worker.id,

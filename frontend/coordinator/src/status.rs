@@ -415,6 +415,10 @@ pub struct DamageStatus {
     pub rebuilds: u64,
     /// The seconds since the worker last found a damaged copy or rebuilt its tables.
     pub last_found_seconds: Option<u64>,
+    /// Whether the worker's database takes no commits, as while a rebuild runs or waits for space. The worker cannot
+    /// tell then what is still damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_database_down: bool,
 }
 
 impl DamageStatus {
@@ -437,6 +441,7 @@ impl std::fmt::Display for DamageStatus {
             write!(f, "{} of damaged tables, ", counted(self.rebuilds, "rebuild", "rebuilds"))?;
         }
         match self.partitions as u64 {
+            0 if self.is_database_down => f.write_str("repair unconfirmed until its database is back"),
             0 => f.write_str("all repaired"),
             count => write!(f, "{} still damaged", counted(count, "partition", "partitions")),
         }

@@ -75,6 +75,14 @@ fn each_state_of_a_worker_has_one_condition() {
 }
 
 #[test]
+fn damage_does_not_count_as_repaired_while_a_rebuild_keeps_the_database_down() {
+    let cause =
+        |is_database_down| DamageStatus { rebuilds: 1, is_database_down, ..Default::default() }.to_string();
+    assert_eq!(cause(false), "1 rebuild of damaged tables, all repaired");
+    assert_eq!(cause(true), "1 rebuild of damaged tables, repair unconfirmed until its database is back");
+}
+
+#[test]
 fn a_second_site_is_missed_once_a_failover_cannot_explain_its_absence() {
     let told = |absent_ms, is_dropped| {
         let site = AbsentSite { identity: "c0ffee".to_owned(), host: String::new(), absent_ms, is_dropped };
