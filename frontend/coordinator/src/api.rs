@@ -112,6 +112,11 @@ pub enum WorkerReadError {
 pub enum DrainError {
     #[error("there is no worker `{0}` in the ring")]
     Unknown(String),
+    /// The worker sends heartbeats from outside the ring, but has not been vetted, and is not dead yet.
+    #[error(
+        "worker `{0}` is not in the ring, and no frontend has reached it to check its cluster. Stop it, and drain it once the status shows it as dead"
+    )]
+    Unvetted(String),
     #[error("the other workers have no room for its share: {0}. Enlarge the disks or add a worker first")]
     NoRoom(tercet_common::ring_change::Shortfall),
     /// The workers decided no configuration, for the given reason. The caller may ask again.

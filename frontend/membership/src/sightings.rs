@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tercet_common::WorkerId;
 use tercet_common::detector::Verdict;
+use tercet_common::mutants::{self, Mutant};
 use tercet_common::ring_change::Sighting;
 
 use super::Health;
@@ -21,7 +22,7 @@ const UNVETTED_UUID: &str = "unvetted";
 /// of the ring, because a shared uuid would make that cluster's configurations without an identity pass for this one's.
 /// A dead worker can never be vetted, so it is recorded by its id alone.
 pub fn retirable(worker: Sighting) -> Option<Sighting> {
-    if worker.unreachable_for.is_zero() {
+    if worker.unreachable_for.is_zero() || mutants::on(Mutant::UnvettedUuidRetired) {
         return Some(worker);
     }
     (worker.verdict == Verdict::Dead).then(|| Sighting { uuid: UNVETTED_UUID.to_owned(), ..worker })
@@ -129,6 +130,12 @@ mod tests {
         assert_eq!(uuid(true, LONG_SILENCE).as_deref(), Some("u4"));
         assert_eq!(uuid(false, Duration::ZERO), None);
         assert_eq!(uuid(false, LONG_SILENCE).as_deref(), Some(UNVETTED_UUID));
+    }
+
+    #[test]
+    fn the_broken_rule_is_noticed() {
+        let test = only_the_uuid_of_a_vetted_worker_is_retired_into_the_ring;
+        assert!(mutants::fails_without(Mutant::UnvettedUuidRetired, test));
     }
 
     #[test]

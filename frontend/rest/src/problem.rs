@@ -469,7 +469,7 @@ impl From<WorkerReadError> for Problem {
 impl From<DrainError> for Problem {
     fn from(error: DrainError) -> Self {
         let kind = match &error {
-            DrainError::Unknown(_) => Kind::WorkerNotFound,
+            DrainError::Unknown(_) | DrainError::Unvetted(_) => Kind::WorkerNotFound,
             DrainError::NoRoom(_) => Kind::Full,
             DrainError::Undecided(_) => Kind::Uncertain,
         };

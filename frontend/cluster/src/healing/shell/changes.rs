@@ -362,8 +362,8 @@ impl Driver {
     /// configuration. A drain is refused if the other workers' disks have no room.
     fn obey(&mut self, order: Order) {
         let Order { worker, leaving, decided } = order;
-        let sighting =
-            self.sightings().into_iter().find(|seen| leaving && seen.id == worker).and_then(retirable);
+        let seen = self.sightings().into_iter().find(|seen| leaving && seen.id == worker);
+        let sighting = seen.clone().and_then(retirable);
         let retire = || ring_change::retire(&self.config, sighting.as_ref()?);
         let outcome = match ring_change::mark(&self.config, &worker, leaving).or_else(retire) {
             Some(change) => match self.ask_planner(|planner, now| planner.drain_shortfall(now, &worker)) {
@@ -375,6 +375,7 @@ impl Driver {
             // A drained worker that was down has been dropped from the ring, and its drain order
             // with it. It rejoins like any other worker.
             None if !leaving && self.membership.members_now().get(&worker).is_some() => Ok(()),
+            None if seen.is_some() && sighting.is_none() => Err(DrainError::Unvetted(worker.to_string())),
             None => Err(DrainError::Unknown(worker.to_string())),
         };
         let _ = decided.send(outcome);
