@@ -191,6 +191,8 @@ mutants! {
     DivergedWorkerBelieved => "diverged-worker-believed",
     /// A later start of a worker takes the place of one that still runs.
     CloneTakesPlace => "clone-takes-place",
+    /// The ring records the uuid of a drained worker that was never vetted.
+    UnvettedUuidRetired => "unvetted-uuid-retired",
     /// The planner gives a worker partitions that do not fit on its disk.
     MoveWithoutRoom => "move-without-room",
     /// A worker stores copies and repairs however full its disk is.
@@ -309,12 +311,16 @@ mutants! {
     StreamPastUnknown => "stream-past-unknown",
     /// A second site follows a source whose history lacks the site's mark.
     FollowRestored => "follow-restored",
+    /// A source does not compare the fingerprint of a site's mark with its own frame.
+    FollowResumed => "follow-resumed",
     /// After a planned demotion, a cluster follows any source that takes writes.
     FollowStranger => "follow-stranger",
     /// All demotions of a cluster have the same token.
     DemotionReused => "demotion-reused",
     /// A second site is promoted although its source has not chosen it.
     PromoteUnchosen => "promote-unchosen",
+    /// A promoted site keeps no changes for the other second sites of its former source.
+    SiblingsUnkept => "siblings-unkept",
     /// A page of a copy is sent after the writes that have followed its watermark.
     PageAfterMark => "page-after-mark",
     /// The spool deletes frames that a second site has yet to read.
