@@ -1,98 +1,164 @@
-//! The worker's validated settings. The binary reads them from flags, environment and file.
+//! Declares the worker's settings. The binary reads them from flags, the environment and a file.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tercet_common::{Secret, WorkerId};
+use tercet_settings::address::{self, ListenError, listen};
+use tercet_settings::parse::*;
+use tercet_settings::security::*;
+use tercet_settings::units::bytes;
+use tercet_settings::{Setting, settings};
 use tercet_tls::Tls;
 
-/// Everything a worker needs to know at start. Defaults are in [`Config::new`].
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The version that the status shows for this worker. The binary appends its commit hash.
-    pub version: &'static str,
-    pub id: WorkerId,
-    pub cluster_id: String,
-    /// The secret that callers must present, if any. It must be set unless `grpc_listen` is a loopback address.
-    pub cluster_secret: Option<Secret>,
-    /// The certificates for mutual TLS with frontends, or `None` for plain connections.
-    pub cluster_tls: Option<Tls>,
-    /// Where the Replica service listens. Port 0 picks a free one.
-    pub grpc_listen: SocketAddr,
-    /// The address that frontends are told to dial, `host:port`. `None`: the address it listens on.
-    pub advertise: Option<String>,
-    /// The addresses of the frontends to send heartbeats to, each as `host:port`.
-    pub frontends: Vec<String>,
-    /// The address at which `/metrics`, `/healthz` and `/readyz` are served, or `None` to not serve them.
-    pub metrics_listen: Option<SocketAddr>,
-    /// libpq-style connection string or URL of the worker's own PostgreSQL.
-    pub postgres: String,
-    /// Overrides the password in `postgres`, so that it can come from a secret file.
-    pub postgres_password: Option<String>,
-    /// The file that `postgres_password` came from. It is read again for each new connection.
-    pub postgres_password_file: Option<PathBuf>,
-    /// Where this worker sees the directory that PostgreSQL keeps its data in, to watch its disk.
-    /// `None`: PostgreSQL is asked, if it is on this machine.
-    pub postgres_data: Option<PathBuf>,
-    /// The number of database connections that run group commits. With several, one batch's fsync overlaps the next
-    /// batch.
-    pub writers: usize,
-    /// The number of database connections for reads and scans.
-    pub readers: usize,
-    pub cache_bytes: usize,
-    /// The most bytes of writes that may wait for a commit. `queue_len_max` limits their number. Above either limit the
-    /// worker answers BUSY.
-    pub queue_bytes_max: usize,
-    pub queue_len_max: usize,
-    /// PostgreSQL's `statement_timeout`, which also limits how long the worker waits for a commit.
-    pub statement_timeout: Duration,
-    pub connect_timeout: Duration,
-    pub heartbeat_interval: Duration,
-    /// The number of bytes to keep free on the database's disk, or a quarter of a small disk. The data stops growing
-    /// when only this much is left.
-    pub disk_reserve_bytes: usize,
-    /// Whether a large table gets an index for listings by prefix.
-    pub prefix_index: bool,
-    pub value_bytes_max: usize,
-    pub virtual_nodes: u32,
-    pub zone: String,
+/// The most connections for commits, and for reads. More connections to one PostgreSQL make it slower, not faster.
+const CONNECTIONS_MAX: usize = 64;
+
+settings! {
+    /// Everything that a worker needs to know when it starts. [`settings!`] explains the attributes.
+    #[derive(Clone, Debug)]
+    pub struct Config {
+        /// The worker's name in the ring, such as `w1`
+        #[setting("id", "NAME", parse = worker_id)]
+        pub id: WorkerId = WorkerId::new("unnamed").expect("this name is valid"),
+
+        /// The worker's own database: `host=/run/postgresql user=tercet dbname=tercet` or a postgresql:// URL. For TLS
+        /// add `sslmode=verify-full sslrootcert=FILE`
+        #[setting("postgres", "CONNECTION", parse = connection_string)]
+        pub postgres: String = String::new(),
+
+        /// A password that overrides the one in `postgres`, so that it can come from a secret file.
+        #[read_by_binary(Setting::secret("postgres-password", "Overrides the password in `postgres`"))]
+        pub postgres_password: Option<String> = None,
+
+        /// The file that `postgres_password` came from. It is read again for each new connection.
+        pub postgres_password_file: Option<PathBuf> = None,
+
+        /// Where the worker sees its PostgreSQL's data directory, to watch the disk; not needed with a socket file
+        #[setting("postgres-data", "DIRECTORY", parse = path)]
+        /// With `None`, PostgreSQL is asked for the directory if it runs on this machine.
+        pub postgres_data: Option<PathBuf> = None,
+
+        /// Frontends to send heartbeats to
+        #[setting("frontends", "HOST:PORT,…", default = "127.0.0.1:7379", parse = dial_addresses)]
+        pub frontends: Vec<String>,
+
+        /// Where frontends connect (gRPC); port 0 takes a free one
+        #[setting("listen", "HOST:PORT", default = "127.0.0.1:7380", parse = listen)]
+        pub grpc_listen: SocketAddr,
+
+        /// The address that frontends dial, if not `listen`
+        #[setting("advertise", "HOST:PORT", parse = advertised, relative_to = grpc_listen)]
+        pub advertise: Option<String> = None,
+
+        /// Where /metrics, /healthz and /readyz are served
+        #[setting("metrics-listen", "HOST:PORT|off", default = "127.0.0.1:9380", parse = listen_or_off)]
+        pub metrics_listen: Option<SocketAddr>,
+
+        /// The cluster's name; frontends that use a different one are refused
+        #[setting("cluster-id", "NAME", default = "tercet", parse = cluster_id)]
+        pub cluster_id: String,
+
+        /// The secret that all parts of the cluster share. It must be set unless `grpc_listen` is a loopback address.
+        #[read_by_binary(CLUSTER_SECRET)]
+        pub cluster_secret: Option<Secret> = None,
+
+        /// The certificates for mutual TLS between frontends and workers, or `None` for plain connections.
+        #[read_by_binary(CLUSTER_TLS_CERT, CLUSTER_TLS_KEY, CLUSTER_TLS_CA, CLUSTER_TLS_MODE)]
+        pub cluster_tls: Option<Tls> = None,
+
+        /// Connections to PostgreSQL for commits; with several, commits overlap
+        #[setting("writers", "N", default = "2", parse = connections)]
+        pub writers: usize,
+
+        /// Connections to PostgreSQL for reads and scans
+        #[setting("readers", "N", default = "4", parse = connections)]
+        pub readers: usize,
+
+        /// Size of the row cache; 0 turns it off [default: chosen from `memory-bytes`]
+        #[setting("cache-bytes", "SIZE", parse = bytes)]
+        /// The binary chooses the default from the memory. Tests and simulations get this constant.
+        pub cache_bytes: usize = 256 * 1024 * 1024,
+
+        /// Free space at which the data stops growing; at most a quarter of the disk
+        #[setting("disk-reserve-bytes", "SIZE", default = "1GiB", parse = bytes)]
+        pub disk_reserve_bytes: usize,
+
+        /// Index the keys' names, which makes scans by prefix faster and the creation of keys slower
+        #[setting("prefix-index", "YES|NO", default = "yes", parse = yes_no)]
+        /// Only a large table gets the index.
+        pub prefix_index: bool,
+
+        /// Maximum bytes waiting for a commit; more get BUSY
+        #[setting("queue-bytes-max", "SIZE", default = "256MiB", parse = size)]
+        pub queue_bytes_max: usize,
+
+        /// Maximum requests waiting for a commit; more get BUSY
+        #[setting("queue-len-max", "N", default = "65536", parse = count)]
+        pub queue_len_max: usize,
+
+        /// Deadline of an SQL statement or commit
+        #[setting("statement-timeout", "DURATION", default = "30s", parse = timeout)]
+        /// It is given to PostgreSQL as `statement_timeout`.
+        pub statement_timeout: Duration,
+
+        /// Deadline for connecting to PostgreSQL
+        #[setting("connect-timeout", "DURATION", default = "3s", parse = timeout)]
+        pub connect_timeout: Duration,
+
+        /// How often to test a commit and send a heartbeat
+        #[setting("heartbeat-interval", "DURATION", default = "2s", parse = timeout)]
+        pub heartbeat_interval: Duration,
+
+        /// Largest value, at most 512MiB; give the frontends the same
+        #[setting("value-bytes-max", "SIZE", default = "64MiB", parse = value_bytes)]
+        pub value_bytes_max: usize,
+
+        /// The worker's weight in the ring
+        #[setting("virtual-nodes", "N", default = "128", parse = virtual_nodes)]
+        pub virtual_nodes: u32,
+
+        /// Failure zone; copies are spread over zones
+        #[setting("zone", "NAME", parse = name)]
+        /// An empty text means that the worker has no zone.
+        pub zone: String = String::new(),
+
+        /// The version that the status shows for this worker. The binary appends its commit hash.
+        pub version: &'static str = env!("CARGO_PKG_VERSION"),
+    }
 }
 
 impl Config {
+    /// The usual port of the Replica service, at which simulated workers listen.
     pub const GRPC_PORT: u16 = 7380;
-    pub const METRICS_PORT: u16 = 9380;
 
-    /// Creates the settings of worker `id` over the database at `postgres`, with the documented default for everything
-    /// else.
+    /// Creates the settings of worker `id` over the database at `postgres`, with the default for everything else.
     pub fn new(id: WorkerId, postgres: impl Into<String>) -> Self {
-        Self {
-            id,
-            version: env!("CARGO_PKG_VERSION"),
-            cluster_id: "tercet".to_owned(),
-            cluster_secret: None,
-            cluster_tls: None,
-            grpc_listen: SocketAddr::from(([127, 0, 0, 1], Self::GRPC_PORT)),
-            advertise: None,
-            frontends: vec!["127.0.0.1:7379".to_owned()],
-            metrics_listen: Some(SocketAddr::from(([127, 0, 0, 1], Self::METRICS_PORT))),
-            postgres: postgres.into(),
-            postgres_password: None,
-            postgres_password_file: None,
-            postgres_data: None,
-            writers: 2,
-            readers: 4,
-            cache_bytes: 256 * 1024 * 1024,
-            queue_bytes_max: 256 * 1024 * 1024,
-            queue_len_max: 65_536,
-            statement_timeout: Duration::from_secs(30),
-            connect_timeout: Duration::from_secs(3),
-            heartbeat_interval: Duration::from_secs(2),
-            disk_reserve_bytes: 1 << 30,
-            prefix_index: true,
-            value_bytes_max: 64 * 1024 * 1024,
-            virtual_nodes: 128,
-            zone: String::new(),
-        }
+        Self { id, postgres: postgres.into(), ..Self::defaults() }
     }
+}
+
+fn worker_id(text: &str) -> Result<WorkerId, String> {
+    WorkerId::new(text).map_err(|error| error.to_string())
+}
+
+fn connection_string(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() { Err("a connection string".to_owned()) } else { Ok(text.to_owned()) }
+}
+
+fn dial_addresses(text: &str) -> Result<Vec<String>, String> {
+    list(text, address::dial)
+}
+
+fn listen_or_off(text: &str) -> Result<Option<SocketAddr>, ListenError> {
+    (text != "off").then(|| listen(text)).transpose().map_err(|error| match error {
+        ListenError::Malformed(expected) => ListenError::Malformed(format!("{expected}, or off")),
+        unresolved @ ListenError::Unresolved { .. } => unresolved,
+    })
+}
+
+fn connections(text: &str) -> Result<usize, String> {
+    count(text)
+        .and_then(|n| if n <= CONNECTIONS_MAX { Ok(n) } else { Err(format!("1 to {CONNECTIONS_MAX}")) })
 }

@@ -1,9 +1,9 @@
 //! Code that the commands of `tercet` share: their common options, their output, and the local data directory.
 
-pub mod address;
 pub mod args;
 pub mod datadir;
 pub mod exit;
 pub mod output;
 pub mod text_file;
-pub mod units;
+
+pub use tercet_settings::{address, units};

@@ -1,18 +1,11 @@
-//! The settings of `tercet frontend`.
+//! Reads the settings of `tercet frontend`, which [`Config`] declares, and checks them against each other.
 
-use std::net::SocketAddr;
-
-use tercet_cli::address;
 use tercet_common::message::LEASE_MAX;
-use tercet_common::ring::{ADDRESS_BYTES_MAX, MEMBERS_MAX, REPLICAS, VIRTUAL_NODES_MAX};
-use tercet_common::{Database, WorkerId};
-use tercet_config::{Config, RingWorker};
+use tercet_config::Config;
+use tercet_settings::{Setting, Settings};
 
 use super::process::Process;
-use super::{
-    Environment, Flags, Problems, Reader, Role, Setting, count, list, name, overlap, size, timeout, tls,
-    yes_no,
-};
+use super::{Environment, Flags, Problems, Reader, Role, overlap, tls};
 
 /// The default share of commands to trace once a collector is configured.
 const TRACE_SAMPLE: f64 = 0.01;
@@ -21,231 +14,10 @@ const TRACE_SAMPLE: f64 = 0.01;
 pub(crate) struct FrontendRole;
 
 impl Role for FrontendRole {
-    const SETTINGS: &'static [Setting] = &[
-        Setting::new(
-            "workers",
-            "ID[=VNODES][@ZONE],…",
-            "",
-            "The workers of the first ring, 3 to 256 of them, e.g. `w1,w2,w3` or `w1=128@a,w2=128@b,w3=256@c`",
-        ),
-        Setting::new("resp", "HOST:PORT", "127.0.0.1:6379", "Where Redis clients connect"),
-        Setting::new(
-            "sentinel",
-            "HOST:PORT",
-            "",
-            "Where Sentinel clients ask for the active frontend, if not at `resp`",
-        ),
-        Setting::new("sentinel-names", "NAME,…", "tercet,mymaster", "The master names that Sentinel lists"),
-        Setting::new(
-            "sentinel-open",
-            "YES|NO",
-            "no",
-            "Let clients without a password find the frontends at `sentinel`, and do nothing else",
-        ),
-        Setting::new(
-            "rest",
-            "HOST:PORT",
-            "127.0.0.1:8080",
-            "Where REST clients, metrics and health checks connect",
-        ),
-        Setting::new(
-            "listen",
-            "HOST:PORT",
-            "127.0.0.1:7379",
-            "Where workers and other frontends connect (gRPC)",
-        ),
-        Setting::new(
-            "advertise",
-            "HOST:PORT",
-            "",
-            "Where other frontends reach `listen`, if not at the address that workers reach",
-        ),
-        Setting::new(
-            "resp-advertise",
-            "HOST:PORT",
-            "",
-            "Where Sentinel and cluster clients reach `resp`, if not at the advertised host",
-        ),
-        Setting::new(
-            "frontend-name",
-            "NAME",
-            "",
-            "This frontend's name in the status, instead of its advertised address",
-        ),
-        Setting::secret(
-            "password",
-            "The password that clients must send: with AUTH in Redis, and as `Authorization: Bearer` in REST",
-        ),
-        Setting::new(
-            "protected-mode",
-            "YES|NO",
-            "yes",
-            "Without a password, refuse clients on an address that is not loopback",
-        ),
-        Setting::new(
-            "allowed-hosts",
-            "NAME,…",
-            "",
-            "Without a password, the DNS names that REST answers to, e.g. `kv.example.com,*.svc` or `*`",
-        ),
-        Setting::new(
-            "cluster-id",
-            "NAME",
-            "tercet",
-            "The cluster's name; workers refuse frontends that use a different one",
-        ),
-        Setting::secret(
-            "cluster-secret",
-            "The secret that all frontends and workers share; required unless `listen` is a loopback address. While you change it, further lines name other secrets to accept",
-        ),
-        tls::CERT,
-        tls::KEY,
-        tls::CLIENT_CA,
-        tls::MODE,
-        tls::CLUSTER_CERT,
-        tls::CLUSTER_KEY,
-        tls::CLUSTER_CA,
-        tls::CLUSTER_MODE,
-        Setting::new("clients-max", "N", "10000", "Maximum number of client connections"),
-        Setting::new("pipeline-max", "N", "1024", "Maximum commands in flight per connection"),
-        Setting::new("value-bytes-max", "SIZE", "64MiB", "Largest value, at most 512MiB"),
-        Setting::new(
-            "databases",
-            "N",
-            "16",
-            "The number of databases that SELECT can choose from; at most 16384",
-        ),
-        Setting::new(
-            "owner-cache-bytes",
-            "SIZE",
-            "",
-            "Size of the cache for reads; 0 turns it off [default: chosen from `memory-bytes`]",
-        ),
-        Setting::new("collection-len-max", "N", "1000000000", "Maximum elements in a collection"),
-        Setting::new("collection-bytes-max", "SIZE", "64GiB", "Largest collection"),
-        Setting::new(
-            "collection-memory-bytes",
-            "SIZE",
-            "",
-            "Memory for the collections and pages in use [default: chosen from `memory-bytes`]",
-        ),
-        Setting::new(
-            "read-lease",
-            "DURATION",
-            "0",
-            "Answer cached reads without asking a worker, under a lease this long, such as 100ms; relies on clocks. 0 turns leases off",
-        ),
-        Setting::new("search-memory-bytes", "SIZE", "1GiB", "Memory for search indexes"),
-        Setting::new("hedge-after", "DURATION", "50ms", "Delay before a read also asks the third replica"),
-        Setting::new(
-            "replica-timeout",
-            "DURATION",
-            "500ms",
-            "Deadline of a call to a replica, plus one second per 16 MiB",
-        ),
-        Setting::new("request-timeout", "DURATION", "2500ms", "Deadline of a client's command"),
-        Setting::new(
-            "slow-timeout",
-            "DURATION",
-            "30s",
-            "Deadline of a command while the workers are merely slow. If only `request-timeout` is set, that applies instead",
-        ),
-        Setting::new("operations-max", "N", "100000", "Maximum commands in flight; further ones wait"),
-        Setting::new(
-            "operation-bytes-max",
-            "SIZE",
-            "1GiB",
-            "Maximum bytes of commands and long replies in flight; further ones wait",
-        ),
-        Setting::new("heartbeat-timeout", "DURATION", "6s", "Silence after which a worker counts as dead"),
-        Setting::new(
-            "scrub-interval",
-            "DURATION",
-            "7d",
-            "Time within which every stored byte is read, checked and repaired; 0 turns that off",
-        ),
-        Setting::new(
-            "trace-sample",
-            "SHARE",
-            "",
-            "Share of commands to trace, from 0 to 1 [default: 0.01 with `otlp-endpoint`, else off]",
-        ),
-        Setting::new("sweep-interval", "DURATION", "1s", "How often to look for expired keys"),
-        Setting::new(
-            "notify-keyspace-events",
-            "CLASSES",
-            "",
-            "The keyspace events to publish, in Redis's letters, e.g. `Ex`",
-        ),
-        Setting::new(
-            "debug-commands",
-            "NONE|SLEEP|ALL",
-            "sleep",
-            "Which subcommands of DEBUG clients may use",
-        ),
-        Setting::new("maxmemory", "SIZE", "0", "Limit on the size of the stored data; 0 means no limit"),
-        Setting::new(
-            "maxmemory-policy",
-            "POLICY",
-            "noeviction",
-            "Which keys are evicted at `maxmemory`, in Redis's words, e.g. `allkeys-lru`",
-        ),
-        Setting::new("snapshot-dir", "DIR", "", "Where SAVE and BGSAVE write `dump.rdb`"),
-        Setting::new("archive", "URL", "", "The continuous archive: a directory, or `s3://BUCKET/PREFIX`"),
-        Setting::new("archive-retention", "DURATION", "7d", "How far back the archive can restore"),
-        Setting::new(
-            "archive-backlog-bytes",
-            "SIZE",
-            "1GiB",
-            "How many bytes of changes the workers keep for the archive or a second site",
-        ),
-        Setting::new(
-            "follower-backlog-bytes",
-            "SIZE",
-            "256MiB",
-            "How far a Redis follower may fall behind before it needs a new snapshot",
-        ),
-        Setting::new(
-            "follower-json",
-            "YES|NO",
-            "no",
-            "Send JSON documents to Redis and Valkey followers, which then need a JSON module",
-        ),
-        Setting::new(
-            "follower-field-expiry",
-            "YES|NO",
-            "no",
-            "Send the expiry of hash fields also to followers that are not recognised as Redis 8",
-        ),
-        Setting::new("redis-version", "X.Y.Z", "7.2.4", "The Redis version that INFO and HELLO announce"),
-        Setting::new(
-            "cluster-enabled",
-            "YES|NO",
-            "",
-            "Answer clients as a Redis Cluster while there is one shard [default: no, until there have been several]",
-        ),
-        Setting::new(
-            "standby-role",
-            "MASTER|REPLICA",
-            "",
-            "The role that standbys report; only replicas are listed to clients [default: replica in cluster mode, else master]",
-        ),
-        Setting::new(
-            "read-only-role",
-            "MASTER|REPLICA",
-            "master",
-            "The role that a second site or a demoted cluster reports, except in cluster mode",
-        ),
-        Setting::new(
-            "shards",
-            "N",
-            "",
-            "The number of shards, which frontends serve side by side. The cluster reshards when this setting changes",
-        ),
-    ];
+    const SETTINGS: &'static [Setting] = Config::SETTINGS;
 }
 
-/// The frontend's configuration, or everything that is wrong with it.
+/// Returns the frontend's configuration, or everything that is wrong with it.
 pub(crate) fn read(
     flags: Flags<FrontendRole>,
     environment: &dyn Environment,
@@ -255,86 +27,29 @@ pub(crate) fn read(
 
 /// Builds the frontend's configuration from the settings that a reader has.
 pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
-    let workers = r.required("workers", ring);
-    let missing = workers.is_none();
-    let mut c = Config::new(workers.unwrap_or_default());
-    r.apply_listen("resp", &mut c.resp_listen, address::listen);
-    r.apply_listen("sentinel", &mut c.sentinel_listen, |text| address::listen(text).map(Some));
-    r.apply("sentinel-names", &mut c.sentinel_names, |text| list(text, name));
-    r.apply("sentinel-open", &mut c.sentinel_open, yes_no);
-    r.apply_listen("rest", &mut c.rest_listen, address::listen);
-    r.apply_listen("listen", &mut c.grpc_listen, address::listen);
-    c.advertise = r.get("advertise", |text| advertised(text, c.grpc_listen));
-    c.resp_advertise = r.get("resp-advertise", |text| address::advertised(text, c.resp_listen));
-    c.name = r.get("frontend-name", name);
-    c.password = r.password();
-    r.apply("protected-mode", &mut c.protected_mode, yes_no);
-    r.apply("allowed-hosts", &mut c.allowed_hosts, |text| list(text, host_pattern));
-    r.apply("cluster-id", &mut c.cluster_id, cluster_id);
-    c.cluster_secret = r.cluster_secret();
-    c.tls = tls::for_clients(&mut r);
-    c.cluster_tls = tls::for_cluster(&mut r);
-    r.apply("clients-max", &mut c.clients_max, count);
-    r.apply("pipeline-max", &mut c.pipeline_max, count);
-    r.apply("value-bytes-max", &mut c.value_bytes_max, value_bytes);
-    r.apply("databases", &mut c.databases, databases);
-    r.apply("collection-len-max", &mut c.collection_len_max, count);
-    r.apply("collection-bytes-max", &mut c.collection_bytes_max, tercet_cli::units::bytes);
-    r.apply("read-lease", &mut c.read_lease, tercet_cli::units::duration);
-    r.apply("search-memory-bytes", &mut c.search_memory_bytes, tercet_cli::units::bytes);
-    r.apply("hedge-after", &mut c.hedge_after, timeout);
-    r.apply("replica-timeout", &mut c.replica_timeout, timeout);
-    if let Some(deadline) = r.get("request-timeout", timeout) {
-        (c.request_timeout, c.slow_timeout) = (deadline, deadline);
+    let mut c = Config::new(Vec::new());
+    r.require("workers");
+    for setting in Config::SETTINGS {
+        match setting.key {
+            "password" => c.password = r.password(),
+            "cluster-secret" => c.cluster_secret = r.cluster_secret(),
+            "tls-cert" => c.tls = tls::for_clients(&mut r),
+            "cluster-tls-cert" => c.cluster_tls = tls::for_cluster(&mut r),
+            // These are read below, because their defaults depend on the settings of the process.
+            "owner-cache-bytes" | "collection-memory-bytes" | "trace-sample" => {}
+            key => r.set(key, &mut c),
+        }
     }
-    r.apply("slow-timeout", &mut c.slow_timeout, timeout);
+    if r.is_set("request-timeout") && !r.is_set("slow-timeout") {
+        c.slow_timeout = c.request_timeout;
+    }
     c.slow_timeout = c.slow_timeout.max(c.request_timeout);
-    r.apply("operations-max", &mut c.operations_max, count);
-    r.apply("operation-bytes-max", &mut c.operation_bytes_max, size);
-    r.apply("heartbeat-timeout", &mut c.heartbeat_timeout, timeout);
-    r.apply("scrub-interval", &mut c.scrub_interval, tercet_cli::units::duration);
-    r.apply("sweep-interval", &mut c.sweep_interval, timeout);
-    r.apply("notify-keyspace-events", &mut c.keyspace_events, |text| text.parse().map_err(str::to_owned));
-    r.apply("debug-commands", &mut c.debug_commands, str::parse);
-    r.apply("maxmemory", &mut c.dataset_bytes_max, tercet_cli::units::bytes);
-    r.apply("maxmemory-policy", &mut c.eviction_policy, str::parse);
-    c.snapshot_dir = r.get("snapshot-dir", |text| std::path::absolute(text).map_err(|_| "a path".to_owned()));
-    // The usual message would quote a password in the URL.
-    let archive =
-        r.get("archive", |text| Ok(Some(text).filter(|text| !text.is_empty()).map(str::parse))).flatten();
-    c.archive =
-        archive.and_then(|parsed| parsed.map_err(|error| r.problem(format!("`archive`: {error}"))).ok());
-    r.apply("archive-retention", &mut c.archive_retention, retention);
-    r.apply("archive-backlog-bytes", &mut c.archive_backlog_bytes, size);
-    r.apply("follower-backlog-bytes", &mut c.follower_backlog_bytes, size);
-    r.apply("follower-json", &mut c.follower_json, yes_no);
-    r.apply("follower-field-expiry", &mut c.follower_field_expiry, yes_no);
-    r.apply("redis-version", &mut c.redis_version, redis_version);
-    c.cluster_enabled = r.get("cluster-enabled", yes_no);
-    c.standby_role = r.get("standby-role", str::parse);
-    r.apply("read-only-role", &mut c.read_only_role, str::parse);
-    c.shards = r.get("shards", super::shard_count);
     let process = Process::read(&mut r);
     super::sizing::read_frontend(&mut r, &mut c, process.memory);
-    c.trace_sample = r.get("trace-sample", share).or(process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE));
+    c.trace_sample = process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE);
+    r.set("trace-sample", &mut c);
     relations(&mut r, &c);
-    r.finish((!missing).then_some((c, process)))
-}
-
-fn retention(text: &str) -> Result<std::time::Duration, String> {
-    let retention = tercet_cli::units::duration(text).ok().filter(|retention| retention.as_secs() > 0);
-    retention.ok_or_else(|| "a duration of at least 1s, such as 12h or 30d".to_owned())
-}
-
-fn host_pattern(text: &str) -> Result<String, String> {
-    let name = text.strip_prefix("*.").unwrap_or(text);
-    let is_label = |label: &str| {
-        !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-    };
-    match text == "*" || name.split('.').all(is_label) {
-        true => Ok(text.to_ascii_lowercase()),
-        false => Err("a host name without a port, `*.` and a domain, or `*`".to_owned()),
-    }
+    r.finish(Some((c, process)))
 }
 
 /// Checks constraints that involve several settings.
@@ -376,83 +91,12 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
     }
 }
 
-/// The cluster id is kept by workers, so it must be a name they accept.
-pub(crate) fn cluster_id(text: &str) -> Result<String, String> {
-    if text.is_empty() { Err("a name".to_owned()) } else { name(text) }
-}
-
-pub(crate) fn value_bytes(text: &str) -> Result<usize, String> {
-    size(text)
-        .and_then(|n| if n <= Config::VALUE_BYTES_CEILING { Ok(n) } else { Err("at most 512MiB".to_owned()) })
-}
-
-fn share(text: &str) -> Result<f64, String> {
-    text.parse::<f64>()
-        .ok()
-        .filter(|share| (0.0..=1.0).contains(share))
-        .ok_or_else(|| "a number from 0 to 1".to_owned())
-}
-
-/// Parses an advertised address, for which the ring configuration has limited room.
-pub(super) fn advertised(text: &str, listen: SocketAddr) -> Result<String, String> {
-    let address = address::advertised(text, listen)?;
-    if address.len() <= ADDRESS_BYTES_MAX {
-        Ok(address)
-    } else {
-        Err(format!("at most {ADDRESS_BYTES_MAX} bytes"))
-    }
-}
-
-fn databases(text: &str) -> Result<u16, String> {
-    let number = text.parse().ok().filter(|n| (1..=Database::CLIENTS_MAX).contains(n));
-    number.ok_or_else(|| format!("1 to {}", Database::CLIENTS_MAX))
-}
-
-pub(crate) fn virtual_nodes(text: &str) -> Result<u32, String> {
-    text.parse()
-        .ok()
-        .filter(|n| (1..=VIRTUAL_NODES_MAX).contains(n))
-        .ok_or_else(|| format!("1 to {VIRTUAL_NODES_MAX} virtual nodes"))
-}
-
-fn ring(text: &str) -> Result<Vec<RingWorker>, String> {
-    let workers = list(text, ring_worker)?;
-    let distinct: std::collections::HashSet<_> = workers.iter().map(|w| &w.id).collect();
-    if distinct.len() != workers.len() {
-        return Err("every worker once".to_owned());
-    }
-    if !(REPLICAS..=MEMBERS_MAX).contains(&workers.len()) {
-        return Err(format!(
-            "{REPLICAS} to {MEMBERS_MAX} workers: every key has three copies on different ones"
-        ));
-    }
-    Ok(workers)
-}
-
-fn ring_worker(text: &str) -> Result<RingWorker, String> {
-    let (text, zone) = match text.split_once('@') {
-        Some((text, zone)) => (text, name(zone)?),
-        None => (text, String::new()),
-    };
-    let (id, virtual_nodes) = match text.split_once('=') {
-        Some((id, number)) => (id, virtual_nodes(number)?),
-        None => (text, Config::VIRTUAL_NODES),
-    };
-    let id = WorkerId::new(id).map_err(|error| error.to_string())?;
-    Ok(RingWorker { id, virtual_nodes, zone })
-}
-
-/// Clients expect three numbers.
-fn redis_version(text: &str) -> Result<String, String> {
-    match Result::<Vec<u8>, _>::from_iter(text.split('.').map(str::parse)).as_deref() {
-        Ok([major, minor, patch]) => Ok(format!("{major}.{minor}.{patch}")),
-        _ => Err("a version such as 7.4.0".to_owned()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+
+    use tercet_common::ring::MEMBERS_MAX;
+    use tercet_config::parse::{redis_version, ring};
 
     use super::super::tests::flags;
     use super::*;
@@ -564,6 +208,17 @@ mod tests {
                 ["workers", "version", "pools", "copy_page_keys_max"].iter().any(|name| b.starts_with(name));
             assert!(b != a || is_exempt, "unchanged: {b}");
         }
+    }
+
+    #[test]
+    fn slow_timeout_follows_request_timeout_unless_it_is_set_higher() {
+        let slow = |pairs: &[(&str, &str)]| {
+            parse(&[pairs, &[("workers", "a,b,c")]].concat()).unwrap().slow_timeout.as_secs()
+        };
+        assert_eq!(slow(&[]), 30);
+        assert_eq!(slow(&[("request-timeout", "5s")]), 5);
+        assert_eq!(slow(&[("request-timeout", "5s"), ("slow-timeout", "9s")]), 9);
+        assert_eq!(slow(&[("request-timeout", "5s"), ("slow-timeout", "1s")]), 5);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::path::Path;
 use tercet_config::Config;
 
 use super::frontend::{self, FrontendRole};
+use super::process::Process;
 use super::worker::{self, WorkerRole};
 use super::{Environment, Origin, Problems, Reader, keys, variable};
 
@@ -152,7 +153,7 @@ pub(crate) fn read(
             own.problems.push(problem.clone());
         }
     }
-    let memory = super::process::read_memory(&mut part(&[]), environment.memory_limit());
+    let memory = Process::read(&mut part(&[])).memory_share.within(environment.memory_limit());
     let mut parts = inherited;
     parts.0.extend(file.into_iter().map(|(key, value)| (variable(&key), value)));
     own.finish(frontend.ok().map(|(frontend, _)| LocalSettings { parts, frontend, memory, warnings }))

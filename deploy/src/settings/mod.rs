@@ -1,7 +1,7 @@
-//! Settings of a role: one table row per setting gives its flag, its environment variable, its key
-//! in the TOML file and its help, so the three ways cannot drift apart.
+//! Reads the settings of a role from its flags, its environment and its TOML file. All three, and the help, follow from
+//! the one declaration of each setting (see [`tercet_settings::settings!`]), so they cannot drift apart.
 //!
-//! For the row `hedge-after`: `--hedge-after 50ms` beats `TERCET_HEDGE_AFTER=50ms` beats
+//! For example, `--hedge-after 50ms` beats `TERCET_HEDGE_AFTER=50ms` beats
 //! `hedge-after = "50ms"` in the file given by `--config`, beats the default. A secret such as
 //! `password` has a twin, `password-file`, in all three, for secrets that are mounted as files.
 //!
@@ -29,43 +29,14 @@ use std::path::{Path, PathBuf};
 use tercet_cli::address::ListenError;
 use tercet_cli::exit::{FAILED, UNUSABLE};
 use tercet_cli::text_file::read_text;
-use tercet_common::shards::SHARDS_MAX;
+pub(crate) use tercet_settings::parse::{shard_count, timeout, yes_no};
+use tercet_settings::{Invalid, Setting, Settings};
 
 const FILE_SUFFIX: &str = "-file";
 
-/// A setting's name in an earlier release. Every source takes it too.
+/// Returns the name that a setting had in an earlier release, which flags, variables and the file still accept.
 fn former_key(key: &str) -> Option<&'static str> {
     (key == "owner-cache-bytes").then_some("recall-bytes")
-}
-
-/// One row of a role's table.
-#[derive(Debug)]
-pub(crate) struct Setting {
-    /// In kebab case, as in `--hedge-after`.
-    pub(crate) key: &'static str,
-    /// The kind of value, for `--help`.
-    pub(crate) value: &'static str,
-    /// As a user would write it; empty if there is none. A test compares it with the library's
-    /// default.
-    pub(crate) default: &'static str,
-    pub(crate) help: &'static str,
-    pub(crate) secret: bool,
-}
-
-impl Setting {
-    pub(crate) const fn new(
-        key: &'static str,
-        value: &'static str,
-        default: &'static str,
-        help: &'static str,
-    ) -> Self {
-        Self { key, value, default, help, secret: false }
-    }
-
-    /// Adds the twin `KEY-file`; the value is never shown.
-    pub(crate) const fn secret(key: &'static str, help: &'static str) -> Self {
-        Self { key, value: "SECRET", default: "", help, secret: true }
-    }
 }
 
 /// The settings that a role accepts.
@@ -95,8 +66,7 @@ pub(crate) trait Environment {
     /// The names of all variables.
     fn names(&self) -> Vec<String>;
 
-    /// Like [`Self::get`], but treats an empty variable as unset, because Compose and Helm pass
-    /// unset variables as empty ones.
+    /// Returns the value of a variable unless it is empty, because Compose and Helm pass unset variables as empty ones.
     fn set(&self, name: &str) -> Option<String> {
         self.get(name).filter(|value| !value.is_empty())
     }
@@ -107,8 +77,8 @@ pub(crate) trait Environment {
     }
 }
 
-/// The process's environment. What is not UTF-8 is read with replacement characters, and then
-/// refused by its parser.
+/// The environment of this process. A value that is not UTF-8 is read with replacement characters, and is then refused
+/// by its parser.
 #[derive(Debug)]
 pub(crate) struct ProcessEnvironment;
 
@@ -210,7 +180,7 @@ fn twin_key(key: &'static str) -> &'static str {
     }
 }
 
-/// Where a value came from.
+/// The source from which the text of a setting came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     Flag,
@@ -218,11 +188,11 @@ enum Origin {
     File,
 }
 
-/// Something that keeps a role from starting.
+/// A mistake in the settings, or a file that they name and that is unusable. It keeps a role from starting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
     text: String,
-    /// Whether it may pass with no change to the settings, as when a file has yet to be mounted.
+    /// Whether the problem may pass with no change to the settings, as when a file has yet to be mounted.
     is_transient: bool,
 }
 
@@ -237,8 +207,9 @@ impl fmt::Display for Problem {
 pub(crate) struct Problems(Vec<Problem>);
 
 impl Problems {
-    /// A supervisor gives up after [`UNUSABLE`]. One transient problem rules that out, since the others may follow
-    /// from it: while the file of settings is missing, so is every required setting.
+    /// Returns the code with which the process exits. A supervisor gives up after [`UNUSABLE`]. One transient problem
+    /// rules that code out, since the others may follow from it: while the file of settings is missing, so is every
+    /// required setting.
     pub(crate) fn exit_code(&self) -> u8 {
         if self.0.iter().any(|problem| problem.is_transient) { FAILED } else { UNUSABLE }
     }
@@ -337,14 +308,24 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The value of `key`, if it is set and valid.
-    pub(crate) fn get<T>(&mut self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
-        let (origin, text) = [Origin::Flag, Origin::Environment, Origin::File]
+    /// Returns the text of a setting from the first source that has one.
+    fn find(&self, key: &str) -> Option<(Origin, String)> {
+        [Origin::Flag, Origin::Environment, Origin::File]
             .into_iter()
-            .find_map(|origin| Some((origin, self.layer(origin, key)?)))?;
+            .find_map(|origin| Some((origin, self.layer(origin, key)?)))
+    }
+
+    /// Whether any source gives a text for the setting, be it valid or not.
+    fn is_set(&self, key: &str) -> bool {
+        self.find(key).is_some()
+    }
+
+    /// Returns the value of a setting, if it is set and valid. An invalid text is noted as a problem.
+    fn parse<T>(&mut self, key: &str, parse: impl FnOnce(&str) -> Result<T, Invalid>) -> Option<T> {
+        let (origin, text) = self.find(key)?;
         match parse(&text) {
-            Ok(value) => Some(value),
-            Err(expected) => {
+            Ok(value) => return Some(value),
+            Err(Invalid::Expected(expected)) => {
                 let shown: String = text.chars().take(80).collect();
                 let from = match origin {
                     Origin::Flag => "on the command line",
@@ -355,44 +336,56 @@ impl<'a> Reader<'a> {
                     "`{key}` is {shown:?} {from}, expected {expected} ({})",
                     self.forms(key)
                 ));
-                None
+            }
+            Err(Invalid::Confidential(reason)) => self.problem(format!("`{key}`: {reason}")),
+            Err(Invalid::Transient(reason)) => {
+                self.transient_problem(format!("`{key}`: {reason} ({})", self.forms(key)));
             }
         }
+        None
     }
 
-    /// Overwrites a default.
+    /// Stores a declared setting in its field of `settings`, if it is set and valid.
+    fn set(&mut self, key: &str, settings: &mut impl Settings) {
+        self.parse(key, |text| settings.set(key, text));
+    }
+
+    /// Returns the value of an option that brings its own parser, if it is set and valid.
+    pub(crate) fn get<T>(&mut self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+        self.parse(key, |text| parse(text).map_err(Invalid::from))
+    }
+
+    /// Overwrites `into` with the value of an option, if it is set and valid.
     pub(crate) fn apply<T>(&mut self, key: &str, into: &mut T, parse: impl Fn(&str) -> Result<T, String>) {
         if let Some(value) = self.get(key, parse) {
             *into = value;
         }
     }
 
-    /// Overwrites the default of an address to listen on. A name that does not resolve is a transient problem.
+    /// Overwrites `into` with an address to listen on, if it is set and valid. A name that does not resolve is a
+    /// transient problem.
     pub(crate) fn apply_listen<T>(
         &mut self,
         key: &str,
         into: &mut T,
         parse: impl Fn(&str) -> Result<T, ListenError>,
     ) {
-        let well_formed = self.get(key, |text| match parse(text) {
-            Err(ListenError::Malformed(expected)) => Err(expected),
-            resolved => Ok(resolved),
-        });
-        match well_formed {
-            Some(Ok(address)) => *into = address,
-            Some(Err(error)) => self.transient_problem(format!("`{key}`: {error} ({})", self.forms(key))),
-            None => {}
+        if let Some(address) = self.parse(key, |text| parse(text).map_err(Invalid::from)) {
+            *into = address;
         }
     }
 
-    /// A value without which the role cannot start.
-    pub(crate) fn required<T>(&mut self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
-        let before = self.problems.len();
-        let value = self.get(key, parse);
-        if value.is_none() && self.problems.len() == before {
+    /// Notes a problem if a setting without which the role cannot start is not set.
+    fn require(&mut self, key: &str) {
+        if !self.is_set(key) {
             self.problem(format!("`{key}` is missing ({})", self.forms(key)));
         }
-        value
+    }
+
+    /// Returns the value of an option that must be set, and notes a problem if it is missing or invalid.
+    fn required<T>(&mut self, key: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+        self.require(key);
+        self.get(key, parse)
     }
 
     /// Reads a secret, given directly or as a file. One source must not give both.
@@ -400,7 +393,7 @@ impl<'a> Reader<'a> {
         self.secret_with_file(key).map(|(secret, _)| secret)
     }
 
-    /// Like [`Self::secret`], and also returns the file if the secret came from one.
+    /// Reads a secret, given directly or as a file, and also returns the file's path if it came from one.
     pub(crate) fn secret_with_file(&mut self, key: &str) -> Option<(String, Option<PathBuf>)> {
         let twin = format!("{key}{FILE_SUFFIX}");
         for origin in [Origin::Flag, Origin::Environment, Origin::File] {
@@ -480,63 +473,11 @@ fn toml_text(value: &toml::Value) -> Option<String> {
     }
 }
 
-/// Parses a comma-separated list. Duplicate and empty items are errors.
-pub(crate) fn list<T: PartialEq>(
-    text: &str,
-    parse: impl Fn(&str) -> Result<T, String>,
-) -> Result<Vec<T>, String> {
-    let mut items = Vec::new();
-    for item in text.split(',') {
-        let item = parse(item.trim())?;
-        if items.contains(&item) {
-            return Err("a list without repetitions".to_owned());
-        }
-        items.push(item);
-    }
-    Ok(items)
-}
-
-pub(crate) fn yes_no(text: &str) -> Result<bool, String> {
-    match text.to_ascii_lowercase().as_str() {
-        "yes" | "true" | "on" | "1" => Ok(true),
-        "no" | "false" | "off" | "0" => Ok(false),
-        _ => Err("yes or no".to_owned()),
-    }
-}
-
-/// Parses a name. Its length is limited because it appears in logs, metrics and messages.
-pub(crate) fn name(text: &str) -> Result<String, String> {
-    let ok = text.len() <= 64
-        && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-'));
-    if ok { Ok(text.to_owned()) } else { Err("at most 64 of a-z, A-Z, 0-9, `.`, `_`, `-`".to_owned()) }
-}
-
-/// A whole number of at least 1.
-pub(crate) fn count(text: &str) -> Result<usize, String> {
-    text.parse().ok().filter(|n| *n >= 1).ok_or_else(|| "a whole number of at least 1".to_owned())
-}
-
-pub(crate) fn shard_count(text: &str) -> Result<u16, String> {
-    let count = text.parse().ok().filter(|count| (1..=SHARDS_MAX).contains(&usize::from(*count)));
-    count.ok_or_else(|| format!("a number from 1 to {SHARDS_MAX}"))
-}
-
-/// A duration that is not zero and not above a day.
-pub(crate) fn timeout(text: &str) -> Result<std::time::Duration, String> {
-    let day = std::time::Duration::from_secs(86_400);
-    tercet_cli::units::duration(text)
-        .and_then(|d| if !d.is_zero() && d <= day { Ok(d) } else { Err("between 1ms and 24h".to_owned()) })
-}
-
-/// A size that is not zero.
-pub(crate) fn size(text: &str) -> Result<usize, String> {
-    tercet_cli::units::bytes(text).and_then(|n| if n > 0 { Ok(n) } else { Err("a size above 0".to_owned()) })
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
     use tercet_cli::address;
+    use tercet_settings::parse::list;
 
     /// Flags as the command line would give them.
     pub(crate) fn flags<R: Role>(pairs: &[(&str, &str)]) -> Flags<R> {

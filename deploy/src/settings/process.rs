@@ -1,35 +1,42 @@
-//! The process settings that all roles share.
+//! Declares and reads the settings that the processes of all roles have: threads, memory, logs and traces.
 
+use tercet_settings::parse::count;
+use tercet_settings::{Setting, Settings, settings};
+
+use super::Reader;
 use super::sizing::MemoryShare;
-use super::{Reader, Setting, count};
 
-pub(crate) const SETTINGS: &[Setting] = &[
-    Setting::new(
-        "threads",
-        "N",
-        "half of the cores",
-        "Threads that serve requests. The default is at least 1 and at most 8",
-    ),
-    Setting::new(
-        "memory-bytes",
-        "SIZE|PERCENT",
-        "100%",
-        "The memory from which the caches are sized, as a size or as a share of the machine's or the container's memory",
-    ),
-    Setting::new(
-        "log",
-        "FILTER",
-        "info",
-        "The log level, or levels by module, such as `info,tercet_worker=debug`",
-    ),
-    Setting::new("log-format", "FORMAT", "text", "`text` for people, `json` for collectors"),
-    Setting::new(
-        "otlp-endpoint",
-        "URL",
-        "",
-        "OpenTelemetry collector (gRPC) for traces; without one they go to the log",
-    ),
-];
+pub(crate) const SETTINGS: &[Setting] = Process::SETTINGS;
+
+settings! {
+    /// The settings of a frontend's or a worker's process. [`settings!`] explains the attributes.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(crate) struct Process {
+        /// Threads that serve requests. The default is at least 1 and at most 8
+        #[setting("threads", "N", default = "half of the cores", parse = threads)]
+        pub(crate) threads: usize = default_threads(),
+
+        /// The memory from which the caches are sized, as a size or as a share of the machine's or the container's
+        /// memory
+        #[setting("memory-bytes", "SIZE|PERCENT", default = "100%", parse = MemoryShare::parse)]
+        pub(crate) memory_share: MemoryShare,
+
+        /// The bytes of memory that `memory_share` gives the process on this machine, if they are known.
+        pub(crate) memory: Option<u64> = None,
+
+        /// The log level, or levels by module, such as `info,tercet_worker=debug`
+        #[setting("log", "FILTER", default = "info", parse = log_filter)]
+        pub(crate) log: String,
+
+        /// `text` for people, `json` for collectors
+        #[setting("log-format", "FORMAT", default = "text", parse = log_format)]
+        pub(crate) log_format: LogFormat,
+
+        /// OpenTelemetry collector (gRPC) for traces; without one they go to the log
+        #[setting("otlp-endpoint", "URL", parse = crate::traces::endpoint)]
+        pub(crate) otlp_endpoint: Option<String> = None,
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogFormat {
@@ -37,38 +44,17 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Process {
-    pub(crate) threads: usize,
-    /// The bytes of memory that the process may count on, if they are known.
-    pub(crate) memory: Option<u64>,
-    pub(crate) log: String,
-    pub(crate) log_format: LogFormat,
-    pub(crate) otlp_endpoint: Option<String>,
-}
-
 impl Process {
     pub(crate) fn read(reader: &mut Reader<'_>) -> Self {
-        let limit = reader.environment.memory_limit();
-        let mut process = Self {
-            threads: default_threads(),
-            memory: read_memory(reader, limit),
-            log: "info".to_owned(),
-            log_format: LogFormat::Text,
-            otlp_endpoint: reader.get("otlp-endpoint", crate::traces::endpoint),
-        };
-        reader.apply("threads", &mut process.threads, |text| {
-            count(text).and_then(|n| if n <= 1024 { Ok(n) } else { Err("1 to 1024".to_owned()) })
-        });
-        reader.apply("log", &mut process.log, |text| match text.parse::<tracing_subscriber::EnvFilter>() {
-            Ok(_) => Ok(text.to_owned()),
-            Err(_) => Err("a level (error, warn, info, debug, trace) or levels by module".to_owned()),
-        });
-        reader.apply("log-format", &mut process.log_format, |text| match text {
-            "text" => Ok(LogFormat::Text),
-            "json" => Ok(LogFormat::Json),
-            _ => Err("text or json".to_owned()),
-        });
+        let mut process = Self::defaults();
+        // Problems are listed in the order of reading, with these two first.
+        let first = ["memory-bytes", "otlp-endpoint"];
+        for key in
+            first.into_iter().chain(SETTINGS.iter().map(|row| row.key).filter(|key| !first.contains(key)))
+        {
+            reader.set(key, &mut process);
+        }
+        process.memory = process.memory_share.within(reader.environment.memory_limit());
         if tercet_cli::output::is_json() {
             process.log_format = LogFormat::Json;
         }
@@ -76,13 +62,28 @@ impl Process {
     }
 }
 
-/// Reads `memory-bytes`, and returns the bytes that it means under this limit.
-pub(super) fn read_memory(reader: &mut Reader<'_>, limit: Option<u64>) -> Option<u64> {
-    reader.get("memory-bytes", MemoryShare::parse).unwrap_or(MemoryShare::ALL).within(limit)
+fn threads(text: &str) -> Result<usize, String> {
+    count(text).and_then(|n| if n <= 1024 { Ok(n) } else { Err("1 to 1024".to_owned()) })
 }
 
-/// Threads that compete for a core make each command dearer, and the kernel, PostgreSQL and long scripts need cores too.
-/// Beyond eight, a shard's mutex is the limit. See `docs/performance.md#threads`.
+fn log_filter(text: &str) -> Result<String, String> {
+    match text.parse::<tracing_subscriber::EnvFilter>() {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => Err("a level (error, warn, info, debug, trace) or levels by module".to_owned()),
+    }
+}
+
+fn log_format(text: &str) -> Result<LogFormat, String> {
+    match text {
+        "text" => Ok(LogFormat::Text),
+        "json" => Ok(LogFormat::Json),
+        _ => Err("text or json".to_owned()),
+    }
+}
+
+/// Returns half of the cores, from 1 to 8. Threads that compete for a core make each command dearer, and the kernel,
+/// PostgreSQL and long scripts need cores too. Beyond eight threads, a shard's mutex is the limit. See
+/// `docs/performance.md#threads`.
 fn default_threads() -> usize {
     (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, 8)
 }

@@ -4,8 +4,9 @@
 //! `docs/settings.md#memory` gives the rules in words.
 
 use indicatif::HumanBytes;
+use tercet_settings::parse::size;
 
-use super::{Reader, size};
+use super::Reader;
 
 const MIB: u64 = 1 << 20;
 /// The memory in which a frontend runs with the library's defaults.
@@ -20,7 +21,7 @@ const OWNER_CACHE_DIVISOR: u64 = 3;
 const COLLECTIONS_DIVISOR: u64 = 16;
 const ROW_CACHE_DIVISOR: u64 = 6;
 
-/// The setting `memory-bytes`.
+/// The value of the setting `memory-bytes`: a size, or a share of the available memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemoryShare {
     Bytes(u64),
@@ -55,19 +56,22 @@ pub(super) fn read_frontend(
     memory: Option<u64>,
 ) {
     let usual = tercet_config::Config::new(Vec::new());
-    let owner_cache = reader.get("owner-cache-bytes", tercet_cli::units::bytes);
-    let collections = reader.get("collection-memory-bytes", tercet_cli::units::bytes);
+    reader.set("owner-cache-bytes", config);
+    reader.set("collection-memory-bytes", config);
     let claimed = excess(&[
-        (owner_cache.unwrap_or_default(), usual.owner_cache_bytes),
-        (collections.unwrap_or_default(), usual.collection_memory_bytes),
+        (config.owner_cache_bytes, usual.owner_cache_bytes),
+        (config.collection_memory_bytes, usual.collection_memory_bytes),
         (config.search_memory_bytes, usual.search_memory_bytes),
         (config.operation_bytes_max, usual.operation_bytes_max),
         (config.follower_backlog_bytes, usual.follower_backlog_bytes),
     ]);
     let choose = |usual, divisor| scale(usual, memory, FRONTEND_BASE, claimed, divisor);
-    config.owner_cache_bytes = owner_cache.unwrap_or(choose(usual.owner_cache_bytes, OWNER_CACHE_DIVISOR));
-    config.collection_memory_bytes =
-        collections.unwrap_or(choose(usual.collection_memory_bytes, COLLECTIONS_DIVISOR));
+    if !reader.is_set("owner-cache-bytes") {
+        config.owner_cache_bytes = choose(usual.owner_cache_bytes, OWNER_CACHE_DIVISOR);
+    }
+    if !reader.is_set("collection-memory-bytes") {
+        config.collection_memory_bytes = choose(usual.collection_memory_bytes, COLLECTIONS_DIVISOR);
+    }
 }
 
 /// Reads the size of a worker's cache, or chooses it. The worker's other settings must be in `config`.
@@ -75,7 +79,7 @@ pub(super) fn read_worker(reader: &mut Reader<'_>, config: &mut tercet_worker::C
     let usual = tercet_worker::Config::new(config.id.clone(), "");
     let claimed = excess(&[(config.queue_bytes_max, usual.queue_bytes_max)]);
     config.cache_bytes = scale(usual.cache_bytes, memory, WORKER_BASE, claimed, ROW_CACHE_DIVISOR);
-    reader.apply("cache-bytes", &mut config.cache_bytes, tercet_cli::units::bytes);
+    reader.set("cache-bytes", config);
 }
 
 /// The bytes by which settings exceed their defaults, given as pairs of a setting and its default.

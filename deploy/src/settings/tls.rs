@@ -1,52 +1,26 @@
-//! The TLS settings. Their files are loaded here, so that a bad one is reported with all other
-//! problems.
+//! Reads the TLS settings and loads their files, so that a bad file is reported with all other problems.
 
-use std::path::PathBuf;
-
+use tercet_settings::parse::path;
+use tercet_settings::security::*;
 use tercet_tls::{Files, Identity, Mode, Tls};
 
-use super::{Reader, Setting};
+use super::Reader;
 
-pub(super) const CERT: Setting =
-    Setting::new("tls-cert", "FILE", "", "Certificate chain (PEM) that turns on TLS for RESP and REST");
-pub(super) const KEY: Setting = Setting::new("tls-key", "FILE", "", "Private key of `tls-cert`");
-pub(super) const CLIENT_CA: Setting =
-    Setting::new("tls-client-ca", "FILE", "", "Require client certificates from these authorities");
-pub(super) const MODE: Setting =
-    Setting::new("tls-mode", "MODE", "require", "`allow` also serves clients without TLS on the same ports");
-
-pub(super) const CLUSTER_CERT: Setting = Setting::new(
-    "cluster-tls-cert",
-    "FILE",
-    "",
-    "Certificate chain (PEM) that turns on mutual TLS between frontends and workers",
-);
-pub(super) const CLUSTER_KEY: Setting =
-    Setting::new("cluster-tls-key", "FILE", "", "Private key of `cluster-tls-cert`");
-pub(super) const CLUSTER_CA: Setting =
-    Setting::new("cluster-tls-ca", "FILE", "", "Authorities that sign for frontends and workers");
-pub(super) const CLUSTER_MODE: Setting = Setting::new(
-    "cluster-tls-mode",
-    "MODE",
-    "require",
-    "To move a running cluster to TLS, roll out `allow`, then `prefer`, then `require`",
-);
-
-/// TLS for RESP and REST, if it is configured.
+/// Loads the certificates for RESP and REST, if they are configured.
 pub(super) fn for_clients(r: &mut Reader<'_>) -> Option<Tls> {
-    let mode = r.get(MODE.key, mode).unwrap_or_default();
-    let files = files(r, [CERT.key, KEY.key, CLIENT_CA.key])?;
+    let mode = r.get(TLS_MODE.key, mode).unwrap_or_default();
+    let files = files(r, [TLS_CERT.key, TLS_KEY.key, TLS_CLIENT_CA.key])?;
     if files.ca.is_some() && mode != Mode::Require {
         r.problem("`tls-client-ca` needs `tls-mode` require: clients without TLS show no certificate");
     }
     load(r, files, mode)
 }
 
-/// Mutual TLS between frontends and workers, if it is configured.
+/// Loads the certificates for mutual TLS between frontends and workers, if they are configured.
 pub(super) fn for_cluster(r: &mut Reader<'_>) -> Option<Tls> {
-    let mode = r.get(CLUSTER_MODE.key, mode).unwrap_or_default();
-    let mut files = files(r, [CLUSTER_CERT.key, CLUSTER_KEY.key, CLUSTER_CA.key])?;
-    files.ca = r.required(CLUSTER_CA.key, path);
+    let mode = r.get(CLUSTER_TLS_MODE.key, mode).unwrap_or_default();
+    let mut files = files(r, [CLUSTER_TLS_CERT.key, CLUSTER_TLS_KEY.key, CLUSTER_TLS_CA.key])?;
+    files.ca = r.required(CLUSTER_TLS_CA.key, path);
     load(r, files, mode)
 }
 
@@ -65,10 +39,6 @@ fn load(r: &mut Reader<'_>, files: Files, mode: Mode) -> Option<Tls> {
         Err(error) => r.problem(format!("TLS file {error}")),
     }
     None
-}
-
-fn path(text: &str) -> Result<PathBuf, String> {
-    Ok(text.into())
 }
 
 fn mode(text: &str) -> Result<Mode, String> {

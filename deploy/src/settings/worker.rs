@@ -1,121 +1,20 @@
-//! The settings of `tercet worker`.
+//! Reads the settings of `tercet worker`, which [`Config`] declares, and checks them against each other.
 
-use std::path::PathBuf;
-
-use tercet_cli::address::{self, ListenError};
 use tercet_common::WorkerId;
+use tercet_settings::{Setting, Settings};
 use tercet_worker::Config;
 
-use super::frontend::{advertised, cluster_id, value_bytes, virtual_nodes};
 use super::process::Process;
-use super::{
-    Environment, Flags, Problems, Reader, Role, Setting, count, list, name, overlap, size, timeout, tls,
-    yes_no,
-};
-
-/// More connections than this to one PostgreSQL make it slower, not faster.
-const CONNECTIONS_MAX: usize = 64;
+use super::{Environment, Flags, Problems, Reader, Role, overlap, tls};
 
 #[derive(Clone, Debug)]
 pub(crate) struct WorkerRole;
 
 impl Role for WorkerRole {
-    const SETTINGS: &'static [Setting] = &[
-        Setting::new("id", "NAME", "", "The worker's name in the ring, such as `w1`"),
-        Setting::new(
-            "postgres",
-            "CONNECTION",
-            "",
-            "The worker's own database: `host=/run/postgresql user=tercet dbname=tercet` or a \
-             postgresql:// URL. For TLS add `sslmode=verify-full sslrootcert=FILE`",
-        ),
-        Setting::secret("postgres-password", "Overrides the password in `postgres`"),
-        Setting::new(
-            "postgres-data",
-            "DIRECTORY",
-            "",
-            "Where the worker sees its PostgreSQL's data directory, to watch the disk; not needed with a socket file",
-        ),
-        Setting::new("frontends", "HOST:PORT,…", "127.0.0.1:7379", "Frontends to send heartbeats to"),
-        Setting::new(
-            "listen",
-            "HOST:PORT",
-            "127.0.0.1:7380",
-            "Where frontends connect (gRPC); port 0 takes a free one",
-        ),
-        Setting::new("advertise", "HOST:PORT", "", "The address that frontends dial, if not `listen`"),
-        Setting::new(
-            "metrics-listen",
-            "HOST:PORT|off",
-            "127.0.0.1:9380",
-            "Where /metrics, /healthz and /readyz are served",
-        ),
-        Setting::new(
-            "cluster-id",
-            "NAME",
-            "tercet",
-            "The cluster's name; frontends that use a different one are refused",
-        ),
-        Setting::secret(
-            "cluster-secret",
-            "The secret that all frontends and workers share; required unless `listen` is a loopback address. While you change it, further lines name other secrets to accept",
-        ),
-        tls::CLUSTER_CERT,
-        tls::CLUSTER_KEY,
-        tls::CLUSTER_CA,
-        tls::CLUSTER_MODE,
-        Setting::new(
-            "writers",
-            "N",
-            "2",
-            "Connections to PostgreSQL for commits; with several, commits overlap",
-        ),
-        Setting::new("readers", "N", "4", "Connections to PostgreSQL for reads and scans"),
-        Setting::new(
-            "cache-bytes",
-            "SIZE",
-            "",
-            "Size of the row cache; 0 turns it off [default: chosen from `memory-bytes`]",
-        ),
-        Setting::new(
-            "disk-reserve-bytes",
-            "SIZE",
-            "1GiB",
-            "Free space at which the data stops growing; at most a quarter of the disk",
-        ),
-        Setting::new(
-            "prefix-index",
-            "YES|NO",
-            "yes",
-            "Index the keys' names, which makes scans by prefix faster and the creation of keys slower",
-        ),
-        Setting::new(
-            "queue-bytes-max",
-            "SIZE",
-            "256MiB",
-            "Maximum bytes waiting for a commit; more get BUSY",
-        ),
-        Setting::new("queue-len-max", "N", "65536", "Maximum requests waiting for a commit; more get BUSY"),
-        Setting::new("statement-timeout", "DURATION", "30s", "Deadline of an SQL statement or commit"),
-        Setting::new("connect-timeout", "DURATION", "3s", "Deadline for connecting to PostgreSQL"),
-        Setting::new(
-            "heartbeat-interval",
-            "DURATION",
-            "2s",
-            "How often to test a commit and send a heartbeat",
-        ),
-        Setting::new(
-            "value-bytes-max",
-            "SIZE",
-            "64MiB",
-            "Largest value, at most 512MiB; give the frontends the same",
-        ),
-        Setting::new("virtual-nodes", "N", "128", "The worker's weight in the ring"),
-        Setting::new("zone", "NAME", "", "Failure zone; copies are spread over zones"),
-    ];
+    const SETTINGS: &'static [Setting] = Config::SETTINGS;
 }
 
-/// The worker's configuration, or everything that is wrong with it.
+/// Returns the worker's configuration, or everything that is wrong with it.
 pub(crate) fn read(
     flags: Flags<WorkerRole>,
     environment: &dyn Environment,
@@ -125,46 +24,30 @@ pub(crate) fn read(
 
 /// Builds the worker's configuration from the settings that a reader has.
 pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
-    let id = r.required("id", |text| WorkerId::new(text).map_err(|e| e.to_string()));
-    let postgres = r.required("postgres", not_empty);
-    // Keep reading even if one of these is missing, to report all problems at once.
-    let missing = id.is_none() || postgres.is_none();
-    let stand_in = || WorkerId::new("w").map_err(|error| error.to_string());
-    let Ok(id) = id.map_or_else(stand_in, Ok) else { return r.finish(None) };
-    let mut c = Config::new(id, postgres.unwrap_or_default());
-    if let Some((password, file)) = r.secret_with_file("postgres-password") {
-        (c.postgres_password, c.postgres_password_file) = (Some(password), file);
+    // The name and the database are placeholders. Unless the user replaces both, the reader has a problem to report.
+    let mut c = Config::new(WorkerId::new("w").expect("this name is valid"), "");
+    for setting in Config::SETTINGS {
+        match setting.key {
+            key @ ("id" | "postgres") => {
+                r.require(key);
+                r.set(key, &mut c);
+            }
+            key @ "postgres-password" => {
+                if let Some((password, file)) = r.secret_with_file(key) {
+                    (c.postgres_password, c.postgres_password_file) = (Some(password), file);
+                }
+            }
+            "cluster-secret" => c.cluster_secret = r.cluster_secret(),
+            "cluster-tls-cert" => c.cluster_tls = tls::for_cluster(&mut r),
+            // This one is read below, because its default depends on the settings of the process.
+            "cache-bytes" => {}
+            key => r.set(key, &mut c),
+        }
     }
-    c.postgres_data = r.get("postgres-data", |text| Ok(PathBuf::from(text)));
-    r.apply("frontends", &mut c.frontends, |text| list(text, address::dial));
-    r.apply_listen("listen", &mut c.grpc_listen, address::listen);
-    c.advertise = r.get("advertise", |text| advertised(text, c.grpc_listen));
-    r.apply_listen("metrics-listen", &mut c.metrics_listen, |text| match text {
-        "off" => Ok(None),
-        text => address::listen(text).map(Some).map_err(|error| match error {
-            ListenError::Malformed(expected) => ListenError::Malformed(format!("{expected}, or off")),
-            unresolved @ ListenError::Unresolved { .. } => unresolved,
-        }),
-    });
-    r.apply("cluster-id", &mut c.cluster_id, cluster_id);
-    c.cluster_secret = r.cluster_secret();
-    c.cluster_tls = tls::for_cluster(&mut r);
-    r.apply("writers", &mut c.writers, connections);
-    r.apply("readers", &mut c.readers, connections);
-    r.apply("disk-reserve-bytes", &mut c.disk_reserve_bytes, tercet_cli::units::bytes);
-    r.apply("prefix-index", &mut c.prefix_index, yes_no);
-    r.apply("queue-bytes-max", &mut c.queue_bytes_max, size);
-    r.apply("queue-len-max", &mut c.queue_len_max, count);
-    r.apply("statement-timeout", &mut c.statement_timeout, timeout);
-    r.apply("connect-timeout", &mut c.connect_timeout, timeout);
-    r.apply("heartbeat-interval", &mut c.heartbeat_interval, timeout);
-    r.apply("value-bytes-max", &mut c.value_bytes_max, value_bytes);
-    r.apply("virtual-nodes", &mut c.virtual_nodes, virtual_nodes);
-    r.apply("zone", &mut c.zone, name);
     let process = Process::read(&mut r);
     super::sizing::read_worker(&mut r, &mut c, process.memory);
     relations(&mut r, &c);
-    r.finish((!missing).then_some((c, process)))
+    r.finish(Some((c, process)))
 }
 
 /// Checks constraints that involve several settings.
@@ -191,15 +74,6 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
             "`queue-bytes-max` must be at least `value-bytes-max`, or the largest values are always BUSY",
         );
     }
-}
-
-fn not_empty(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() { Err("a connection string".to_owned()) } else { Ok(text.to_owned()) }
-}
-
-fn connections(text: &str) -> Result<usize, String> {
-    count(text)
-        .and_then(|n| if n <= CONNECTIONS_MAX { Ok(n) } else { Err(format!("1 to {CONNECTIONS_MAX}")) })
 }
 
 #[cfg(test)]

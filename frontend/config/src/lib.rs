@@ -1,130 +1,304 @@
-//! The frontend's validated settings. The binary reads them from flags, environment and file.
+//! Declares the frontend's settings. The binary reads them from flags, the environment and a file.
 
 mod location;
+pub mod parse;
 mod shared;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use tercet_commands::EventClasses;
 pub use tercet_common::Secret;
+use tercet_common::WorkerId;
 pub use tercet_common::eviction::{EvictionOrder, EvictionPolicy};
 pub use tercet_common::pools::PoolSizes;
-use tercet_common::{Database, WorkerId};
+use tercet_settings::address::{self, listen};
+use tercet_settings::parse::*;
+use tercet_settings::security::*;
+use tercet_settings::units::{bytes, duration};
+use tercet_settings::{Setting, settings};
 use tercet_tls::Tls;
 
 pub use self::location::{Location, is_mistaken_path};
+use self::parse::*;
 pub use self::shared::SharedSetting;
+use self::shared::{
+    as_location, as_seconds, as_text, as_word, as_yes_no, if_set, never, presence, unordered,
+};
 
-/// Everything a frontend needs to know at start. Every bound has a documented default in
-/// [`Config::new`].
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Shown in the status. The binary adds its commit.
-    pub version: &'static str,
-    /// Workers keep it and refuse a frontend that names another.
-    pub cluster_id: String,
-    /// Shared by all parts of a cluster; demanded on listeners that are not loopback.
-    pub cluster_secret: Option<Secret>,
-    /// Mutual TLS with the other parts of the cluster.
-    pub cluster_tls: Option<Tls>,
-    /// TLS for RESP and REST.
-    pub tls: Option<Tls>,
-    /// The workers of the first ring configuration, with virtual nodes and failure zone.
-    pub workers: Vec<RingWorker>,
-    pub resp_listen: SocketAddr,
-    /// A port that answers only as a Redis Sentinel. Without it, `resp_listen` does that too.
-    pub sentinel_listen: Option<SocketAddr>,
-    /// The names under which SENTINEL MASTERS lists the active frontend.
-    pub sentinel_names: Vec<String>,
-    /// Whether `sentinel_listen` tells clients that have not logged in where the frontends are.
-    pub sentinel_open: bool,
-    pub rest_listen: SocketAddr,
-    /// Where workers send heartbeats.
-    pub grpc_listen: SocketAddr,
-    /// Where other frontends reach `grpc_listen`. By default, the address that workers reach.
-    pub advertise: Option<String>,
-    /// The address that SENTINEL and CLUSTER give clients for this frontend.
-    pub resp_advertise: Option<String>,
-    /// Tells the frontends apart in the status. By default, the advertised address.
-    pub name: Option<String>,
-    /// Demanded from RESP clients (AUTH, HELLO AUTH) and REST clients (Bearer).
-    pub password: Option<Secret>,
-    /// Without a password, refuses clients where others than this machine could reach the listener.
-    pub protected_mode: bool,
-    /// More names that REST answers to without a password, in lower case. A leading `*` matches
-    /// any text.
-    pub allowed_hosts: Vec<String>,
-    pub clients_max: usize,
-    /// Commands of one connection that may be in flight at once.
-    pub pipeline_max: usize,
-    pub value_bytes_max: usize,
-    /// How many numbered databases clients have.
-    pub databases: u16,
-    /// The size of the owner cache; 0 turns it off.
-    pub owner_cache_bytes: usize,
-    /// The most elements of a collection, and their bytes.
-    pub collection_len_max: usize,
-    pub collection_bytes_max: usize,
-    /// Memory for decoded collections. A single collection may exceed it.
-    pub collection_memory_bytes: usize,
-    /// The length of read leases. Zero: none are used.
-    pub read_lease: Duration,
-    /// Memory for search indexes.
-    pub search_memory_bytes: usize,
-    /// A read asks the third replica after this long without two answers.
-    pub hedge_after: Duration,
-    /// A call to a replica ends after this long, plus a second per 16 MiB of it.
-    pub replica_timeout: Duration,
-    /// The deadline of a client's command whose replicas have failed.
-    pub request_timeout: Duration,
-    /// Its deadline while they are merely slow. Not below `request_timeout`.
-    pub slow_timeout: Duration,
-    /// Commands and transactions that may be in flight; above it they wait.
-    pub operations_max: usize,
-    /// Bytes of commands and replies in flight in both gateways together; above it they wait.
-    pub operation_bytes_max: usize,
-    /// A worker without heartbeats for this long counts as dead.
-    pub heartbeat_timeout: Duration,
-    /// How often the sweeper looks for expired keys.
-    pub sweep_interval: Duration,
-    /// Every partition is scrubbed once within this time. Zero: only for damage, or when ordered.
-    pub scrub_interval: Duration,
-    /// The share of commands to trace, from 0 to 1. `None` also ignores `traceparent` headers.
-    pub trace_sample: Option<f64>,
-    /// `notify-keyspace-events`, until CONFIG SET changes it.
-    pub keyspace_events: EventClasses,
-    pub debug_commands: DebugCommands,
-    /// `maxmemory` and its policy, until CONFIG SET changes them. 0: no limit.
-    pub dataset_bytes_max: usize,
-    pub eviction_policy: EvictionPolicy,
-    /// Where SAVE and BGSAVE write. Without it they write nothing.
-    pub snapshot_dir: Option<PathBuf>,
-    pub archive: Option<Location>,
-    pub archive_retention: Duration,
-    /// Changes that may wait on the workers for the archive.
-    pub archive_backlog_bytes: usize,
-    /// How much of the replication stream is kept for each kind of follower.
-    pub follower_backlog_bytes: usize,
-    /// Whether followers of the Redis kind can load JSON documents, which their handshake does not say.
-    pub follower_json: bool,
-    /// The same for hash fields that expire, for followers that are not recognised as Redis 8.
-    pub follower_field_expiry: bool,
-    /// The Redis release that INFO and HELLO name. No command depends on it.
-    pub redis_version: String,
-    /// Whether a cluster of one shard answers as a Redis Cluster. If this is not set, it does so once it has had
-    /// several shards, because its clients are then cluster clients.
-    pub cluster_enabled: Option<bool>,
-    /// The role that a standby reports to its clients. If this is not set, a standby is a replica only in cluster mode.
-    pub standby_role: Option<ReportedRole>,
-    /// The role that the frontends of a second site or of a demoted cluster report to their clients.
-    pub read_only_role: ReportedRole,
-    /// The number of shards. It is acted on when it changes.
-    pub shards: Option<u16>,
-    pub pools: PoolSizes,
-    /// The most keys that a copy for a second site locks at once. It is no setting: only simulations change it.
-    pub copy_page_keys_max: usize,
+settings! {
+    /// Everything that a frontend needs to know when it starts. [`settings!`] explains the attributes, and the module
+    /// `shared` says which settings the frontends must compare.
+    #[derive(Clone, Debug)]
+    pub struct Config {
+        /// The workers of the first ring, 3 to 256 of them, e.g. `w1,w2,w3` or `w1=128@a,w2=128@b,w3=256@c`
+        #[setting("workers", "ID[=VNODES][@ZONE],…", parse = ring, compare = never)]
+        /// The list counts only until the cluster is founded.
+        pub workers: Vec<RingWorker> = Vec::new(),
+
+        /// Where Redis clients connect
+        #[setting("resp", "HOST:PORT", default = "127.0.0.1:6379", parse = listen, compare = never)]
+        pub resp_listen: SocketAddr,
+
+        /// Where Sentinel clients ask for the active frontend, if not at `resp`
+        #[setting("sentinel", "HOST:PORT", parse = listen, compare = never)]
+        /// This port answers only as a Redis Sentinel.
+        pub sentinel_listen: Option<SocketAddr> = None,
+
+        /// The master names that Sentinel lists
+        #[setting("sentinel-names", "NAME,…", default = "tercet,mymaster", parse = names, compare = unordered)]
+        pub sentinel_names: Vec<String>,
+
+        /// Let clients without a password find the frontends at `sentinel`, and do nothing else
+        #[setting("sentinel-open", "YES|NO", default = "no", parse = yes_no, compare = as_yes_no)]
+        pub sentinel_open: bool,
+
+        /// Where REST clients, metrics and health checks connect
+        #[setting("rest", "HOST:PORT", default = "127.0.0.1:8080", parse = listen, compare = never)]
+        pub rest_listen: SocketAddr,
+
+        /// Where workers and other frontends connect (gRPC)
+        #[setting("listen", "HOST:PORT", default = "127.0.0.1:7379", parse = listen, compare = never)]
+        pub grpc_listen: SocketAddr,
+
+        /// Where other frontends reach `listen`, if not at the address that workers reach
+        #[setting("advertise", "HOST:PORT", parse = advertised, relative_to = grpc_listen, compare = never)]
+        pub advertise: Option<String> = None,
+
+        /// Where Sentinel and cluster clients reach `resp`, if not at the advertised host
+        #[setting("resp-advertise", "HOST:PORT", parse = address::advertised, relative_to = resp_listen,
+            compare = never)]
+        pub resp_advertise: Option<String> = None,
+
+        /// This frontend's name in the status, instead of its advertised address
+        #[setting("frontend-name", "NAME", parse = name, compare = never)]
+        pub name: Option<String> = None,
+
+        /// The password that RESP clients send with AUTH or HELLO, and REST clients as a bearer token.
+        #[read_by_binary(Setting::secret(
+            "password",
+            "The password that clients must send: with AUTH in Redis, and as `Authorization: Bearer` in REST"
+        ))]
+        pub password: Option<Secret> = None,
+
+        /// Without a password, refuse clients on an address that is not loopback
+        #[setting("protected-mode", "YES|NO", default = "yes", parse = yes_no, compare = as_yes_no)]
+        pub protected_mode: bool,
+
+        /// Without a password, the DNS names that REST answers to, e.g. `kv.example.com,*.svc` or `*`
+        #[setting("allowed-hosts", "NAME,…", parse = host_patterns, compare = unordered)]
+        /// The names are in lower case, and a leading `*` matches any text.
+        pub allowed_hosts: Vec<String> = Vec::new(),
+
+        /// The cluster's name; workers refuse frontends that use a different one
+        #[setting("cluster-id", "NAME", default = "tercet", parse = cluster_id, compare = never)]
+        /// Frontends that disagree on it never get as far as comparing their settings.
+        pub cluster_id: String,
+
+        /// The secret that all parts of the cluster share. It must be set unless `grpc_listen` is a loopback address.
+        #[read_by_binary(CLUSTER_SECRET)]
+        pub cluster_secret: Option<Secret> = None,
+
+        /// The certificates for RESP and REST, or `None` for plain connections.
+        #[read_by_binary(TLS_CERT, TLS_KEY, TLS_CLIENT_CA, TLS_MODE)]
+        pub tls: Option<Tls> = None,
+
+        /// The certificates for mutual TLS between frontends and workers, or `None` for plain connections.
+        #[read_by_binary(CLUSTER_TLS_CERT, CLUSTER_TLS_KEY, CLUSTER_TLS_CA, CLUSTER_TLS_MODE)]
+        pub cluster_tls: Option<Tls> = None,
+
+        /// Maximum number of client connections
+        #[setting("clients-max", "N", default = "10000", parse = count, compare = never)]
+        pub clients_max: usize,
+
+        /// Maximum commands in flight per connection
+        #[setting("pipeline-max", "N", default = "1024", parse = count, compare = never)]
+        pub pipeline_max: usize,
+
+        /// Largest value, at most 512MiB
+        #[setting("value-bytes-max", "SIZE", default = "64MiB", parse = value_bytes, compare = as_text)]
+        pub value_bytes_max: usize,
+
+        /// The number of databases that SELECT can choose from; at most 16384
+        #[setting("databases", "N", default = "16", parse = databases, compare = as_text)]
+        pub databases: u16,
+
+        /// Size of the cache for reads; 0 turns it off [default: chosen from `memory-bytes`]
+        #[setting("owner-cache-bytes", "SIZE", parse = bytes, compare = never)]
+        /// The binary chooses the default from the memory. Tests and simulations get this constant.
+        pub owner_cache_bytes: usize = 128 * 1024 * 1024,
+
+        /// Maximum elements in a collection
+        #[setting("collection-len-max", "N", default = "1000000000", parse = count, compare = as_text)]
+        pub collection_len_max: usize,
+
+        /// Largest collection
+        #[setting("collection-bytes-max", "SIZE", default = "64GiB", parse = bytes, compare = as_text)]
+        pub collection_bytes_max: usize,
+
+        /// Memory for the collections and pages in use [default: chosen from `memory-bytes`]
+        #[setting("collection-memory-bytes", "SIZE", parse = bytes, compare = never)]
+        /// A single collection may exceed it. The binary chooses the default from the memory. Tests and simulations get
+        /// this constant.
+        pub collection_memory_bytes: usize = 512 * 1024 * 1024,
+
+        /// Answer cached reads without asking a worker, under a lease this long, such as 100ms; relies on clocks. 0
+        /// turns leases off
+        #[setting("read-lease", "DURATION", default = "0", parse = duration, compare = never)]
+        pub read_lease: Duration,
+
+        /// Memory for search indexes
+        #[setting("search-memory-bytes", "SIZE", default = "1GiB", parse = bytes, compare = as_text)]
+        pub search_memory_bytes: usize,
+
+        /// Delay before a read also asks the third replica
+        #[setting("hedge-after", "DURATION", default = "50ms", parse = timeout, compare = never)]
+        pub hedge_after: Duration,
+
+        /// Deadline of a call to a replica, plus one second per 16 MiB
+        #[setting("replica-timeout", "DURATION", default = "500ms", parse = timeout, compare = never)]
+        pub replica_timeout: Duration,
+
+        /// Deadline of a client's command
+        #[setting("request-timeout", "DURATION", default = "2500ms", parse = timeout, compare = never)]
+        /// It applies once the command's replicas have failed.
+        pub request_timeout: Duration,
+
+        /// Deadline of a command while the workers are merely slow. If only `request-timeout` is set, that applies
+        /// instead
+        #[setting("slow-timeout", "DURATION", default = "30s", parse = timeout, compare = never)]
+        /// It is never below `request_timeout`.
+        pub slow_timeout: Duration,
+
+        /// Maximum commands in flight; further ones wait
+        #[setting("operations-max", "N", default = "100000", parse = count, compare = never)]
+        pub operations_max: usize,
+
+        /// Maximum bytes of commands and long replies in flight; further ones wait
+        #[setting("operation-bytes-max", "SIZE", default = "1GiB", parse = size, compare = never)]
+        /// The limit is for both gateways together.
+        pub operation_bytes_max: usize,
+
+        /// Silence after which a worker counts as dead
+        #[setting("heartbeat-timeout", "DURATION", default = "6s", parse = timeout, compare = as_seconds)]
+        pub heartbeat_timeout: Duration,
+
+        /// Time within which every stored byte is read, checked and repaired; 0 turns that off
+        #[setting("scrub-interval", "DURATION", default = "7d", parse = duration, compare = as_seconds)]
+        /// With zero, a partition is still scrubbed after damage, or when that is ordered.
+        pub scrub_interval: Duration,
+
+        /// Share of commands to trace, from 0 to 1 [default: 0.01 with `otlp-endpoint`, else off]
+        #[setting("trace-sample", "SHARE", parse = share, compare = never)]
+        /// With `None`, `traceparent` headers are ignored too.
+        pub trace_sample: Option<f64> = None,
+
+        /// How often to look for expired keys
+        #[setting("sweep-interval", "DURATION", default = "1s", parse = timeout, compare = never)]
+        pub sweep_interval: Duration,
+
+        /// The keyspace events to publish, in Redis's letters, e.g. `Ex`
+        #[setting("notify-keyspace-events", "CLASSES", parse = event_classes, compare = as_text)]
+        /// CONFIG SET overrides this value.
+        pub keyspace_events: EventClasses = EventClasses::default(),
+
+        /// Which subcommands of DEBUG clients may use
+        #[setting("debug-commands", "NONE|SLEEP|ALL", default = "sleep", parse = DebugCommands::from_str,
+            compare = as_word)]
+        pub debug_commands: DebugCommands,
+
+        /// Limit on the size of the stored data; 0 means no limit
+        #[setting("maxmemory", "SIZE", default = "0", parse = bytes, compare = as_text)]
+        /// CONFIG SET overrides this value.
+        pub dataset_bytes_max: usize,
+
+        /// Which keys are evicted at `maxmemory`, in Redis's words, e.g. `allkeys-lru`
+        #[setting("maxmemory-policy", "POLICY", default = "noeviction", parse = EvictionPolicy::from_str,
+            compare = as_text)]
+        /// CONFIG SET overrides this value.
+        pub eviction_policy: EvictionPolicy,
+
+        /// Where SAVE and BGSAVE write `dump.rdb`
+        #[setting("snapshot-dir", "DIR", parse = absolute_path, compare = presence)]
+        /// Without a directory, they write nothing.
+        pub snapshot_dir: Option<PathBuf> = None,
+
+        /// The continuous archive: a directory, or `s3://BUCKET/PREFIX`
+        #[setting("archive", "URL", parse = archive, compare = as_location)]
+        pub archive: Option<Location> = None,
+
+        /// How far back the archive can restore
+        #[setting("archive-retention", "DURATION", default = "7d", parse = retention, compare = as_seconds)]
+        pub archive_retention: Duration,
+
+        /// How many bytes of changes the workers keep for the archive or a second site
+        #[setting("archive-backlog-bytes", "SIZE", default = "1GiB", parse = size, compare = as_text)]
+        pub archive_backlog_bytes: usize,
+
+        /// How far a Redis follower may fall behind before it needs a new snapshot
+        #[setting("follower-backlog-bytes", "SIZE", default = "256MiB", parse = size, compare = never)]
+        /// This much of the replication stream is kept for each kind of follower.
+        pub follower_backlog_bytes: usize,
+
+        /// Send JSON documents to Redis and Valkey followers, which then need a JSON module
+        #[setting("follower-json", "YES|NO", default = "no", parse = yes_no, compare = as_yes_no)]
+        /// A follower's handshake does not say whether it has such a module.
+        pub follower_json: bool,
+
+        /// Send the expiry of hash fields also to followers that are not recognised as Redis 8
+        #[setting("follower-field-expiry", "YES|NO", default = "no", parse = yes_no, compare = as_yes_no)]
+        pub follower_field_expiry: bool,
+
+        /// The Redis version that INFO and HELLO announce
+        #[setting("redis-version", "X.Y.Z", default = "7.2.4", parse = redis_version, compare = as_text)]
+        /// No command depends on it.
+        pub redis_version: String,
+
+        /// Answer clients as a Redis Cluster while there is one shard [default: no, until there have been several]
+        #[setting("cluster-enabled", "YES|NO", parse = yes_no, compare = if_set(as_yes_no))]
+        /// A cluster that has had several shards goes on answering so, because its clients are cluster clients.
+        pub cluster_enabled: Option<bool> = None,
+
+        /// The role that standbys report; only replicas are listed to clients [default: replica in cluster mode, else
+        /// master]
+        #[setting("standby-role", "MASTER|REPLICA", parse = ReportedRole::from_str, compare = if_set(as_word))]
+        pub standby_role: Option<ReportedRole> = None,
+
+        /// The role that a second site or a demoted cluster reports, except in cluster mode
+        #[setting("read-only-role", "MASTER|REPLICA", default = "master", parse = ReportedRole::from_str,
+            compare = as_word)]
+        pub read_only_role: ReportedRole,
+
+        /// The number of shards, which frontends serve side by side. The cluster reshards when this setting changes
+        #[setting("shards", "N", parse = shard_count, compare = if_set(as_text))]
+        pub shards: Option<u16> = None,
+
+        /// The version that the status shows for this frontend. The binary appends its commit hash.
+        pub version: &'static str = env!("CARGO_PKG_VERSION"),
+
+        pub pools: PoolSizes = PoolSizes::default(),
+
+        /// The most keys that a copy for a second site locks at once. It is no setting: only simulations change it.
+        pub copy_page_keys_max: usize = 1_024,
+    }
+}
+
+impl Config {
+    pub const RESP_PORT: u16 = 6379;
+    pub const REST_PORT: u16 = 8080;
+    pub const GRPC_PORT: u16 = 7379;
+    /// The weight in the ring of a worker for which `workers` names none.
+    pub const VIRTUAL_NODES: u32 = 128;
+    /// The highest `value_bytes_max` that may be set, which is the size of the largest string in Redis.
+    pub const VALUE_BYTES_CEILING: usize = VALUE_BYTES_CEILING;
+
+    /// Creates the settings of a frontend for these workers, with the default for everything else. The defaults do not
+    /// depend on the machine: the binary sizes the caches from its memory.
+    pub fn new(workers: Vec<RingWorker>) -> Self {
+        Self { workers, ..Self::defaults() }
+    }
 }
 
 /// Which subcommands of DEBUG clients may use.
@@ -136,7 +310,7 @@ pub enum DebugCommands {
     All,
 }
 
-impl std::str::FromStr for DebugCommands {
+impl FromStr for DebugCommands {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -156,7 +330,7 @@ pub enum ReportedRole {
     Replica,
 }
 
-impl std::str::FromStr for ReportedRole {
+impl FromStr for ReportedRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -173,77 +347,21 @@ impl std::str::FromStr for ReportedRole {
 pub struct RingWorker {
     pub id: WorkerId,
     pub virtual_nodes: u32,
-    /// Empty: none.
+    /// The worker's failure zone, or an empty text if it has none.
     pub zone: String,
 }
 
-impl Config {
-    pub const RESP_PORT: u16 = 6379;
-    pub const REST_PORT: u16 = 8080;
-    pub const GRPC_PORT: u16 = 7379;
-    pub const VIRTUAL_NODES: u32 = 128;
-    /// Redis's own ceiling for `value_bytes_max`.
-    pub const VALUE_BYTES_CEILING: usize = 512 * 1024 * 1024;
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// The documented defaults. They do not depend on the machine: the binary sizes the caches from its memory.
-    pub fn new(workers: Vec<RingWorker>) -> Self {
-        Self {
-            version: env!("CARGO_PKG_VERSION"),
-            cluster_id: "tercet".to_owned(),
-            cluster_secret: None,
-            cluster_tls: None,
-            tls: None,
-            workers,
-            resp_listen: SocketAddr::from(([127, 0, 0, 1], Self::RESP_PORT)),
-            sentinel_listen: None,
-            sentinel_names: vec!["tercet".to_owned(), "mymaster".to_owned()],
-            sentinel_open: false,
-            rest_listen: SocketAddr::from(([127, 0, 0, 1], Self::REST_PORT)),
-            grpc_listen: SocketAddr::from(([127, 0, 0, 1], Self::GRPC_PORT)),
-            advertise: None,
-            resp_advertise: None,
-            name: None,
-            password: None,
-            protected_mode: true,
-            allowed_hosts: Vec::new(),
-            clients_max: 10_000,
-            pipeline_max: 1_024,
-            value_bytes_max: 64 * 1024 * 1024,
-            databases: Database::CLIENTS_DEFAULT,
-            owner_cache_bytes: 128 * 1024 * 1024,
-            collection_len_max: 1_000_000_000,
-            collection_bytes_max: 64 * 1024 * 1024 * 1024,
-            collection_memory_bytes: 512 * 1024 * 1024,
-            read_lease: Duration::ZERO,
-            search_memory_bytes: 1024 * 1024 * 1024,
-            hedge_after: Duration::from_millis(50),
-            replica_timeout: Duration::from_millis(500),
-            request_timeout: Duration::from_millis(2_500),
-            slow_timeout: Duration::from_secs(30),
-            operations_max: 100_000,
-            operation_bytes_max: 1024 * 1024 * 1024,
-            heartbeat_timeout: Duration::from_secs(6),
-            sweep_interval: Duration::from_secs(1),
-            scrub_interval: Duration::from_secs(7 * 24 * 3_600),
-            trace_sample: None,
-            keyspace_events: EventClasses::default(),
-            debug_commands: DebugCommands::Sleep,
-            dataset_bytes_max: 0,
-            eviction_policy: EvictionPolicy::NoEviction,
-            snapshot_dir: None,
-            archive: None,
-            archive_retention: Duration::from_secs(7 * 86_400),
-            archive_backlog_bytes: 1024 * 1024 * 1024,
-            follower_backlog_bytes: 256 * 1024 * 1024,
-            follower_json: false,
-            follower_field_expiry: false,
-            redis_version: "7.2.4".to_owned(),
-            cluster_enabled: None,
-            standby_role: None,
-            read_only_role: ReportedRole::Master,
-            shards: None,
-            pools: PoolSizes::default(),
-            copy_page_keys_max: 1_024,
-        }
+    #[test]
+    fn the_constants_that_other_crates_use_agree_with_the_defaults() {
+        let config = Config::new(Vec::new());
+        assert_eq!(
+            [config.resp_listen, config.rest_listen, config.grpc_listen].map(|address| address.port()),
+            [Config::RESP_PORT, Config::REST_PORT, Config::GRPC_PORT]
+        );
+        assert_eq!(config.databases, tercet_common::Database::CLIENTS_DEFAULT);
     }
 }

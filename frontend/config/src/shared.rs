@@ -1,14 +1,17 @@
 //! The settings that all frontends of a cluster must share.
 //!
 //! A setting is shared if a failover to a frontend with another value would change what clients may do, what they
-//! are told, or what becomes of their data.
+//! are told, or what becomes of their data. Its declaration in [`Config`] then names one of this module's functions as
+//! `compare`. A setting has `compare = never` if it names one frontend, or suits it to its machine or to its distance
+//! from the workers.
 
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
+use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use tercet_tls::Tls;
 
-use crate::{Config, Secret};
+use crate::{Config, Location, Secret};
 
 const NOT_SET: &str = "not set";
 
@@ -24,147 +27,103 @@ pub struct SharedSetting {
 }
 
 impl Config {
-    /// The values of the shared settings. Every configuration gives the same names in the same order.
+    /// Returns the values of the shared settings. Every configuration gives the same names in the same order.
     pub fn shared_settings(&self) -> Vec<SharedSetting> {
-        // The pattern names every field, so that a new one does not compile until it is put into a group.
-        let Self {
-            // These are shared.
-            password,
-            protected_mode,
-            allowed_hosts,
-            tls,
-            sentinel_names,
-            sentinel_open,
-            databases,
-            value_bytes_max,
-            collection_len_max,
-            collection_bytes_max,
-            search_memory_bytes,
-            heartbeat_timeout,
-            scrub_interval,
-            keyspace_events,
-            debug_commands,
-            dataset_bytes_max,
-            eviction_policy,
-            snapshot_dir,
-            archive,
-            archive_retention,
-            archive_backlog_bytes,
-            follower_json,
-            follower_field_expiry,
-            redis_version,
-            cluster_enabled,
-            standby_role,
-            read_only_role,
-            shards,
-            // Frontends that disagree on these do not get as far as a comparison, and other conditions tell of that.
-            cluster_id,
-            cluster_secret: _,
-            cluster_tls: _,
-            // The condition MixedVersions tells of this one.
-            version: _,
-            // This one counts only until the cluster is founded.
-            workers: _,
-            // These name one frontend.
-            name: _,
-            resp_listen: _,
-            sentinel_listen: _,
-            rest_listen: _,
-            grpc_listen: _,
-            advertise: _,
-            resp_advertise: _,
-            // These suit a frontend to the size of its machine.
-            clients_max: _,
-            pipeline_max: _,
-            operations_max: _,
-            operation_bytes_max: _,
-            owner_cache_bytes: _,
-            collection_memory_bytes: _,
-            follower_backlog_bytes: _,
-            pools: _,
-            copy_page_keys_max: _,
-            // These tune one frontend, which may be further from the workers than the others are.
-            read_lease: _,
-            hedge_after: _,
-            replica_timeout: _,
-            request_timeout: _,
-            slow_timeout: _,
-            sweep_interval: _,
-            trace_sample: _,
-        } = self;
-        let shown = [
-            ("protected-mode", yes_no(*protected_mode)),
-            ("allowed-hosts", unordered(allowed_hosts)),
-            // Each machine has files of its own, so of a path only its presence counts.
-            ("tls-cert", presence(tls.is_some())),
-            ("tls-client-ca", presence(tls.as_ref().is_some_and(|tls| tls.files().ca.is_some()))),
-            (
-                "tls-mode",
-                if tls.as_ref().is_none_or(Tls::is_required) { "require" } else { "allow" }.to_owned(),
-            ),
-            ("snapshot-dir", presence(snapshot_dir.is_some())),
-            ("sentinel-names", unordered(sentinel_names)),
-            ("sentinel-open", yes_no(*sentinel_open)),
-            ("databases", databases.to_string()),
-            ("value-bytes-max", value_bytes_max.to_string()),
-            ("collection-len-max", collection_len_max.to_string()),
-            ("collection-bytes-max", collection_bytes_max.to_string()),
-            ("search-memory-bytes", search_memory_bytes.to_string()),
-            ("heartbeat-timeout", format!("{}s", heartbeat_timeout.as_secs_f64())),
-            ("scrub-interval", format!("{}s", scrub_interval.as_secs_f64())),
-            ("notify-keyspace-events", keyspace_events.to_string()),
-            ("debug-commands", word(debug_commands)),
-            ("maxmemory", dataset_bytes_max.to_string()),
-            ("maxmemory-policy", eviction_policy.to_string()),
-            ("archive", archive.as_ref().map(location).unwrap_or_default()),
-            ("archive-retention", format!("{}s", archive_retention.as_secs_f64())),
-            ("archive-backlog-bytes", archive_backlog_bytes.to_string()),
-            ("follower-json", yes_no(*follower_json)),
-            ("follower-field-expiry", yes_no(*follower_field_expiry)),
-            ("redis-version", redis_version.clone()),
-            ("cluster-enabled", cluster_enabled.map(yes_no).unwrap_or_default()),
-            ("standby-role", standby_role.map(word).unwrap_or_default()),
-            ("read-only-role", word(read_only_role)),
-            ("shards", shards.map(|count| count.to_string()).unwrap_or_default()),
+        let tls = self.tls.as_ref();
+        let of_tls = [
+            ("tls-cert", presence(&tls)),
+            ("tls-client-ca", presence(&tls.filter(|tls| tls.files().ca.is_some()))),
+            ("tls-mode", if tls.is_none_or(Tls::is_required) { "require" } else { "allow" }.to_owned()),
         ];
-        let password =
-            password.as_ref().map(|password| fingerprint(password, cluster_id)).unwrap_or_default();
+        let declared = self.compared().into_iter().filter_map(|(name, value)| Some((name, value?)));
+        let password = self
+            .password
+            .as_ref()
+            .map(|password| fingerprint(password, &self.cluster_id))
+            .unwrap_or_default();
         let setting = |(name, value): (_, String), is_secret| {
             let value = if value.is_empty() { NOT_SET.to_owned() } else { value };
             SharedSetting { name, value, is_secret }
         };
-        let shown = shown.into_iter().map(|pair| setting(pair, false));
+        let shown = declared.chain(of_tls).map(|pair| setting(pair, false));
         shown.chain([setting(("password", password), true)]).collect()
     }
 }
 
-fn yes_no(is_on: bool) -> String {
-    if is_on { "yes" } else { "no" }.to_owned()
+/// Leaves a setting out of the comparison, because each frontend may have a value of its own.
+pub(crate) fn never<T>(_: &T) -> Option<String> {
+    None
 }
 
-/// The word for a variant in the settings, which is its name in lower case.
-fn word(variant: impl Debug) -> String {
+/// Extends a `compare` function to a setting that may be unset.
+pub(crate) fn if_set<T>(compare: fn(&T) -> String) -> impl Fn(&Option<T>) -> String {
+    move |value| value.as_ref().map(compare).unwrap_or_default()
+}
+
+pub(crate) fn as_text<T: Display>(value: &T) -> String {
+    value.to_string()
+}
+
+pub(crate) fn as_yes_no(is_on: &bool) -> String {
+    if *is_on { "yes" } else { "no" }.to_owned()
+}
+
+pub(crate) fn as_seconds(duration: &Duration) -> String {
+    format!("{}s", duration.as_secs_f64())
+}
+
+/// Returns the word for a variant in the settings, which is its name in lower case.
+pub(crate) fn as_word<T: Debug>(variant: &T) -> String {
     format!("{variant:?}").to_lowercase()
 }
 
-fn presence(is_set: bool) -> String {
-    if is_set { "set" } else { NOT_SET }.to_owned()
+/// Says only whether a setting is set. That suits paths, since each machine has files of its own.
+pub(crate) fn presence<T>(value: &Option<T>) -> String {
+    if value.is_some() { "set" } else { NOT_SET }.to_owned()
 }
 
-fn unordered(items: &[String]) -> String {
+/// Joins the items of a list whose order has no meaning.
+pub(crate) fn unordered(items: &[String]) -> String {
     let mut items = items.to_vec();
     items.sort();
     items.join(",")
 }
 
-/// A slash at the end of a directory's name makes no other archive.
-fn location(archive: &crate::Location) -> String {
-    archive.to_string().trim_end_matches('/').to_owned()
+/// Returns the place of the archive without a final slash, which would not make it another archive.
+pub(crate) fn as_location(archive: &Option<Location>) -> String {
+    if_set(as_text)(archive).trim_end_matches('/').to_owned()
 }
 
-/// Sixteen bits of a hash of the secret. They tell two secrets apart in all but one of 65,536 cases, and fit so many
-/// others that they do not give the secret away.
+/// Returns sixteen bits of a hash of the secret. They tell two secrets apart in all but one of 65,536 cases, and fit so
+/// many others that they do not give the secret away.
 fn fingerprint(secret: &Secret, cluster_id: &str) -> String {
     let hash = Sha256::digest(format!("shared setting\0{cluster_id}\0{}", secret.expose()));
     format!("{:02x}{:02x}", hash[0], hash[1])
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_settings::Settings;
+
+    use super::*;
+
+    #[test]
+    fn compared_values_keep_the_form_that_other_releases_expect() {
+        for (key, text, compared) in [
+            ("protected-mode", "off", Some("no")),
+            ("sentinel-names", "b, a", Some("a,b")),
+            ("value-bytes-max", "1KiB", Some("1024")),
+            ("heartbeat-timeout", "1500ms", Some("1.5s")),
+            ("standby-role", "REPLICA", Some("replica")),
+            ("snapshot-dir", "/saves", Some("set")),
+            ("archive", "/archive/", Some("/archive")),
+            ("archive", "", Some("not set")),
+            ("clients-max", "5", None),
+        ] {
+            let mut config = Config::new(Vec::new());
+            config.set(key, text).unwrap();
+            let shared = config.shared_settings().into_iter().find(|setting| setting.name == key);
+            assert_eq!(shared.map(|setting| setting.value).as_deref(), compared, "{key}");
+        }
+    }
 }

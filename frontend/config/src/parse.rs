@@ -1,0 +1,99 @@
+//! Parsers for the settings that only frontends have. An error that is a `String` completes the sentence "expected …".
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tercet_commands::EventClasses;
+use tercet_common::ring::{MEMBERS_MAX, REPLICAS};
+use tercet_common::{Database, WorkerId};
+use tercet_settings::parse::{list, name, virtual_nodes};
+use tercet_settings::{Invalid, units};
+
+use crate::{Config, Location, RingWorker};
+
+/// Parses the workers of the first ring, which must be distinct and enough for all copies of a key.
+pub fn ring(text: &str) -> Result<Vec<RingWorker>, String> {
+    let workers = list(text, ring_worker)?;
+    let distinct: std::collections::HashSet<_> = workers.iter().map(|w| &w.id).collect();
+    if distinct.len() != workers.len() {
+        return Err("every worker once".to_owned());
+    }
+    if !(REPLICAS..=MEMBERS_MAX).contains(&workers.len()) {
+        return Err(format!(
+            "{REPLICAS} to {MEMBERS_MAX} workers: every key has three copies on different ones"
+        ));
+    }
+    Ok(workers)
+}
+
+/// Parses one worker of the ring, given as `ID[=VNODES][@ZONE]`.
+fn ring_worker(text: &str) -> Result<RingWorker, String> {
+    let (text, zone) = match text.split_once('@') {
+        Some((text, zone)) => (text, name(zone)?),
+        None => (text, String::new()),
+    };
+    let (id, virtual_nodes) = match text.split_once('=') {
+        Some((id, number)) => (id, virtual_nodes(number)?),
+        None => (text, Config::VIRTUAL_NODES),
+    };
+    let id = WorkerId::new(id).map_err(|error| error.to_string())?;
+    Ok(RingWorker { id, virtual_nodes, zone })
+}
+
+pub(crate) fn names(text: &str) -> Result<Vec<String>, String> {
+    list(text, name)
+}
+
+pub(crate) fn host_patterns(text: &str) -> Result<Vec<String>, String> {
+    list(text, host_pattern)
+}
+
+fn host_pattern(text: &str) -> Result<String, String> {
+    let name = text.strip_prefix("*.").unwrap_or(text);
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    match text == "*" || name.split('.').all(is_label) {
+        true => Ok(text.to_ascii_lowercase()),
+        false => Err("a host name without a port, `*.` and a domain, or `*`".to_owned()),
+    }
+}
+
+pub(crate) fn databases(text: &str) -> Result<u16, String> {
+    let number = text.parse().ok().filter(|n| (1..=Database::CLIENTS_MAX).contains(n));
+    number.ok_or_else(|| format!("1 to {}", Database::CLIENTS_MAX))
+}
+
+pub(crate) fn share(text: &str) -> Result<f64, String> {
+    text.parse::<f64>()
+        .ok()
+        .filter(|share| (0.0..=1.0).contains(share))
+        .ok_or_else(|| "a number from 0 to 1".to_owned())
+}
+
+pub(crate) fn event_classes(text: &str) -> Result<EventClasses, String> {
+    text.parse().map_err(str::to_owned)
+}
+
+pub(crate) fn absolute_path(text: &str) -> Result<PathBuf, String> {
+    std::path::absolute(text).map_err(|_| "a path".to_owned())
+}
+
+/// Parses the place of the archive, where an empty text means that there is none. A wrong URL may hold a password.
+pub(crate) fn archive(text: &str) -> Result<Option<Location>, Invalid> {
+    let location = (!text.is_empty()).then(|| text.parse::<Location>()).transpose();
+    location.map_err(|error| Invalid::Confidential(error.to_string()))
+}
+
+pub(crate) fn retention(text: &str) -> Result<Duration, String> {
+    let retention = units::duration(text).ok().filter(|retention| retention.as_secs() > 0);
+    retention.ok_or_else(|| "a duration of at least 1s, such as 12h or 30d".to_owned())
+}
+
+/// Parses the Redis version to announce, which must be three numbers because clients expect that.
+pub fn redis_version(text: &str) -> Result<String, String> {
+    match Result::<Vec<u8>, _>::from_iter(text.split('.').map(str::parse)).as_deref() {
+        Ok([major, minor, patch]) => Ok(format!("{major}.{minor}.{patch}")),
+        _ => Err("a version such as 7.4.0".to_owned()),
+    }
+}
