@@ -59,7 +59,7 @@ const SLICE_BYTES: usize = 128 * 1024;
 const STEPS_MAX: usize = 8;
 /// How long a connection's commands may compute in one poll before it yields to the thread's other
 /// connections.
-const TURN_MAX: Duration = Duration::from_millis(1);
+pub(crate) const TURN_MAX: Duration = Duration::from_millis(1);
 /// How long a connection discards input after it has sent a protocol error and closed its writing
 /// side. Closing at once would reset the connection, and the client might never read the error.
 const LINGER: Duration = Duration::from_secs(1);
@@ -118,6 +118,8 @@ pub struct Connection<S> {
     partial_bytes: usize,
     intake: Intake,
     timer: Option<Pin<Box<Sleep>>>,
+    /// How long commands may compute in one poll. It is [`TURN_MAX`], except in tests.
+    turn_max: Duration,
     cross_protocol: bool,
     shut_down: Option<Instant>,
     moving: Moving<S>,
@@ -142,10 +144,18 @@ impl<S: Transport> Connection<S> {
             partial_bytes: 0,
             intake: Intake::default(),
             timer: None,
+            turn_max: TURN_MAX,
             cross_protocol: false,
             shut_down: None,
             moving: Moving::default(),
         }
+    }
+
+    /// Replaces [`TURN_MAX`], so that the test, and not the machine's load, decides where a turn ends.
+    #[cfg(test)]
+    pub(crate) fn with_turn_max(mut self, turn_max: Duration) -> Self {
+        self.turn_max = turn_max;
+        self
     }
 
     /// Serves the connection until it ends, and returns why it did. Dropping the future abandons
@@ -157,7 +167,7 @@ impl<S: Transport> Connection<S> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         self.registration.client.register(cx.waker());
         self.dispatcher.follow_channels();
-        let turn_ends_at = Instant::now() + TURN_MAX;
+        let turn_ends_at = Instant::now() + self.turn_max;
         for _ in 0..STEPS_MAX {
             if let Some(end) = self.forced_end() {
                 return Poll::Ready(end);

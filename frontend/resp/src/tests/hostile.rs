@@ -51,12 +51,12 @@ async fn http_is_not_answered() {
     for input in
         ["POST / HTTP/1.1\r\nHost: x\r\n\r\nSET k v\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\nSET k v\r\n"]
     {
-        let server = TestServer::new();
+        let server = TestServer::with_endless_turns();
         let mut client = server.connect();
         client.send(input).await;
         let (rest, end) = client.closed().await;
-        // `GET /` has too many arguments; nothing after it runs.
-        assert!(rest.is_empty() || rest.starts_with("-ERR wrong number"), "{rest}");
+        // The error for the line `GET / HTTP/1.1` is dropped too, since it was not sent before the header was read.
+        assert_eq!(rest, "");
         assert!(matches!(end, End::CrossProtocol));
         assert_eq!(server.engine.submitted(), 0);
     }

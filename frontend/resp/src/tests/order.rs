@@ -69,19 +69,24 @@ async fn a_write_commits_once_the_one_before_has_its_place_and_need_not_wait_for
 
 #[tokio::test(start_paused = true)]
 async fn pipelined_sets_share_a_transaction() {
-    // A connection's turn ends by the real clock, so a busy machine can split one pipeline.
-    let mut transactions = Vec::new();
-    for _ in 0..20 {
-        let server = TestServer::new();
-        server.connect().ask("SET a 1\r\nSET b 1\r\nSET c 1", &"+OK\r\n".repeat(3)).await;
-        transactions.push(server.engine.submitted());
+    let server = TestServer::with_endless_turns();
+    server.connect().ask("SET a 1\r\nSET b 1\r\nSET c 1", &"+OK\r\n".repeat(3)).await;
+    assert_eq!(server.engine.submitted(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_client_is_served_within_a_pipeline_only_if_its_turn_ends() {
+    let servers = [(TestServer::with_endless_turns(), "4"), (TestServer::with_turns_of(Duration::ZERO), "2")];
+    for (server, count) in servers {
+        let (mut client, mut other) = (server.connect(), server.connect());
+        client.send("INCR n\r\n".repeat(3)).await;
+        assert_eq!(other.answer("INCR n").await, count);
     }
-    assert!(transactions.contains(&1), "{transactions:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_sets_of_a_loader_go_to_their_replicas_side_by_side_until_it_resets() {
-    let server = TestServer::new();
+    let server = TestServer::with_endless_turns();
     let mut client = server.connect();
     for (mode, operations) in [("SNAPSHOT UNORDERED => OK", 3), ("RESET => RESET", 1)] {
         client.play(mode).await;

@@ -107,18 +107,16 @@ async fn a_slow_subscriber_is_cut_off_and_the_others_get_everything_in_order() {
 
 #[tokio::test]
 async fn no_reply_is_written_after_a_push_was_dropped() {
-    let server = TestServer::new();
+    // A connection whose turn is over would write nothing anyway.
+    let server = TestServer::with_endless_turns();
     server.connect().ok("CONFIG SET client-output-buffer-limit \"pubsub 1 0 0\"").await;
-    // Repeated, because a connection whose turn happens to be over writes nothing anyway.
-    for _ in 0..5 {
-        let mut client = subscriber(&server, "a").await;
-        client.ask("PSUBSCRIBE a*", &frame('>', "psubscribe a* :2")).await;
-        // The second of its two pushes closes the inbox, in the same step that has the reply.
-        client.send("PUBLISH a 1\r\n").await;
-        let (rest, end) = client.closed().await;
-        assert_eq!(rest, "");
-        assert!(matches!(end, End::SlowReader), "{end:?}");
-    }
+    let mut client = subscriber(&server, "a").await;
+    client.ask("PSUBSCRIBE a*", &frame('>', "psubscribe a* :2")).await;
+    // The second of its two pushes closes the inbox, in the same step that has the reply.
+    client.send("PUBLISH a 1\r\n").await;
+    let (rest, end) = client.closed().await;
+    assert_eq!(rest, "");
+    assert!(matches!(end, End::SlowReader), "{end:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

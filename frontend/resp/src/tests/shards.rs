@@ -26,12 +26,12 @@ impl TestServer {
     }
 
     fn with_patience(patience: Duration) -> Self {
-        let Self { engine, gateway } = Self::with(|config| config.cluster_enabled = Some(true));
+        let Self { engine, gateway, turn_max } = Self::with(|config| config.cluster_enabled = Some(true));
         let router =
             Router { shards: Shards::new(patience), hub: Hub::default(), idle: engine.inner.clone().into() };
         let gateway = Gateway::new(gateway.config.clone(), Coordinator::sharded(router), gateway.table, 1);
         gateway.users.assume_none_are_stored();
-        Self { engine, gateway: Arc::new(gateway) }
+        Self { engine, gateway: Arc::new(gateway), turn_max }
     }
 
     fn new_shard(&self) -> Arc<OwnShard> {

@@ -91,7 +91,7 @@ async fn pipelined_sets_fetch_the_old_versions_that_others_need_side_by_side() {
         ("SNAPSHOT BEGIN", "MSET KEY v KEY:other v", 6),
         ("SNAPSHOT BEGIN", "MULTI\r\nSET KEY v\r\nEXEC", 6),
     ] {
-        let server = TestServer::new();
+        let server = TestServer::with_endless_turns();
         let mut client = server.connect();
         client.answer(setup).await;
         // Small replies widen the connection's window, so that all commands can start.
@@ -166,7 +166,7 @@ fn draw_commands(random: &mut SmallRng) -> Vec<String> {
 
 /// All that clients can see of the commands if they are sent `depth` at a time, and the engine's operations.
 async fn observe(commands: &[String], depth: usize) -> (Vec<String>, usize) {
-    let server = TestServer::new();
+    let server = TestServer::with_endless_turns();
     server.engine.inner.set_now(UnixMillis(4_000_000_000_000));
     let [mut client, mut subscriber, mut monitor] = [(); 3].map(|()| server.connect());
     client.ok("ACL SETUSER default -decr").await;
@@ -198,7 +198,6 @@ async fn observe(commands: &[String], depth: usize) -> (Vec<String>, usize) {
 
 #[tokio::test(start_paused = true)]
 async fn a_pipeline_looks_like_its_commands_sent_singly() {
-    let mut has_squashed = false;
     for seed in 0..20 {
         let mut random = SmallRng::seed_from_u64(seed);
         let commands = draw_commands(&mut random);
@@ -206,7 +205,6 @@ async fn a_pipeline_looks_like_its_commands_sent_singly() {
         let (together, fewer_operations) = observe(&commands, random.random_range(6..50)).await;
         assert_eq!(singly.iter().zip(&together).find(|(one, other)| one != other), None, "seed {seed}");
         assert_eq!(singly.len(), together.len(), "seed {seed}");
-        has_squashed |= fewer_operations < operations;
+        assert!(fewer_operations < operations, "seed {seed}: no commands were squashed");
     }
-    assert!(has_squashed);
 }

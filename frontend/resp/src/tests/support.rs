@@ -2,6 +2,7 @@
 //! bytes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tercet_config::{Config, Secret};
 use tercet_coordinator::gated::{GatedEngine, engine_over};
@@ -11,7 +12,7 @@ use tercet_session::clients::{Peer, Port};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, TURN_MAX};
 use crate::socket::{READ_AHEAD_BYTES_MAX, Socket};
 use crate::testing::TestClient;
 
@@ -19,11 +20,24 @@ use crate::testing::TestClient;
 pub(super) struct TestServer {
     pub(super) engine: Arc<GatedEngine>,
     pub(super) gateway: Arc<Gateway>,
+    /// How long each connection's commands may compute before it yields, by the real clock.
+    pub(super) turn_max: Duration,
 }
 
 impl TestServer {
     pub(super) fn new() -> Self {
         Self::with(|_| {})
+    }
+
+    /// A server whose connections yield after `turn_max`.
+    pub(super) fn with_turns_of(turn_max: Duration) -> Self {
+        Self { turn_max, ..Self::new() }
+    }
+
+    /// A server whose connections never run out of time. Pausing tokio's clock does not stop a
+    /// connection's turn from ending, so a test needs this if it depends on where a pipeline is split.
+    pub(super) fn with_endless_turns() -> Self {
+        Self::with_turns_of(Duration::from_secs(86_400))
     }
 
     pub(super) fn with_password(password: &str) -> Self {
@@ -48,7 +62,7 @@ impl TestServer {
         let coordinator = coordinator.with_pools(config.pools);
         let gateway = Arc::new(Gateway::new(Arc::new(config), coordinator, &TABLE, 6379));
         gateway.users.assume_none_are_stored();
-        Self { engine, gateway }
+        Self { engine, gateway, turn_max: TURN_MAX }
     }
 
     pub(super) fn connect(&self) -> TestClient {
@@ -88,16 +102,14 @@ impl TestServer {
     fn serve(&self, peer: Peer, read_ahead: Budget) -> TestClient {
         let (stream, theirs) = tokio::io::duplex(64 * 1024);
         let (socket, registration) = (Socket::new(theirs, read_ahead), self.gateway.clients.enter(peer));
-        TestClient {
-            stream,
-            task: tokio::spawn(Connection::new(socket, self.gateway.clone(), registration).run()),
-        }
+        let connection = Connection::new(socket, self.gateway.clone(), registration);
+        TestClient { stream, task: tokio::spawn(connection.with_turn_max(self.turn_max).run()) }
     }
 
     /// A new gateway over the same data.
     pub(super) fn restarted(&self) -> Self {
         let old = &self.gateway;
         let gateway = Gateway::new(old.config.clone(), old.coordinator.clone(), old.table, old.port);
-        Self { engine: self.engine.clone(), gateway: Arc::new(gateway) }
+        Self { engine: self.engine.clone(), gateway: Arc::new(gateway), turn_max: self.turn_max }
     }
 }
