@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use reqwest::Method;
+use tercet_coordinator::status::ClusterStatus;
 use tercet_differential::generator::{Command, Generator};
 use tercet_harness::client::socket;
 use tercet_harness::redis::Redis;
@@ -207,8 +208,12 @@ impl Sites {
     async fn assert_equal(&self) {
         self.catch_up().await;
         self.verify(&format!("redis://{}", self.second.resp())).await;
-        let status = eventually("the status is known", async || self.first.status().await).await;
-        let followers = status.replication.followers;
+        let followers = eventually("the status lists both followers", async || {
+            let followers = self.first.status().await?.replication.followers;
+            let has = |is_tercet| followers.iter().any(|it| it.is_tercet == is_tercet && !it.is_loading);
+            (has(true) && has(false)).then_some(followers)
+        })
+        .await;
         assert!(followers.iter().all(|it| !it.is_tercet || it.lacks.is_empty()), "{followers:?}");
         let is_complete = followers.iter().any(|it| !it.is_tercet && !it.is_loading && it.lacks.is_empty());
         for database in PLAIN_DATABASES.into_iter().chain(is_complete.then_some(RICH_DATABASE)) {
@@ -318,19 +323,30 @@ impl Sites {
         self.assert_equal().await;
     }
 
-    /// Writes without faults, and returns whether the replication stream has lasted, which a busy machine can prevent.
-    /// That matters because a new snapshot would hide a wrong stream.
-    async fn write_calmly(&self, writer: &mut Writer) -> bool {
+    /// Stops the source's second frontend. A busy machine then causes no failover, and so no snapshot.
+    async fn leave_the_source_one_frontend(&self) {
+        self.first.node("stop", "frontend2").await;
+        let is_active =
+            |status: &ClusterStatus| status.frontends.iter().any(|it| it.active && it.name == "frontend");
+        self.first.wait_for_status("the first frontend is active", is_active).await;
+        self.catch_up().await;
+    }
+
+    /// Writes without faults, and checks that the replication stream alone keeps the followers equal, since a new
+    /// snapshot would hide a wrong stream. The source must have no standby.
+    async fn write_calmly(&self, writer: &mut Writer) {
         let history = async || info(self.first.resp(), "replication", "master_replid").await;
         let (began_in, snapshots) = (history().await, self.figure("stats", "sync_full").await);
         for nth in 0..BATCHES {
             writer.batch(nth).await;
         }
         self.assert_equal().await;
-        let has_reloaded = self.figure("stats", "sync_full").await != snapshots;
-        let has_lasted = history().await == began_in;
-        assert!(!(has_lasted && has_reloaded), "a follower could not apply the stream");
-        has_lasted
+        assert_eq!(history().await, began_in, "the source has begun a new stream");
+        assert_eq!(
+            self.figure("stats", "sync_full").await,
+            snapshots,
+            "a follower could not apply the stream"
+        );
     }
 }
 
@@ -366,7 +382,6 @@ async fn redis_and_a_second_site_stay_equal_to_their_source() {
     assert_eq!(sites.figure("stats", "sync_full").await, snapshots);
 
     ask(source, 0, "FT.DROPINDEX books").await;
-    sites.first.node("start", "frontend2").await;
     let Reply::Array(limit) = ask(source, 0, "CONFIG GET proto-max-bulk-len").await else {
         panic!("CONFIG GET gives an array")
     };
@@ -378,11 +393,14 @@ async fn redis_and_a_second_site_stay_equal_to_their_source() {
         redis_has_field_expiry: !info(sites.redis.address, "server", "redis_version").await.starts_with("7."),
     };
     let faults = [Fault::KillActive, Fault::KillWorker, Fault::HandOver];
-    let (rounds, mut lasting) = (variable("FOLLOWER_ROUNDS", 1), 0);
+    let rounds = variable("FOLLOWER_ROUNDS", 1);
     for (round, fault) in faults.into_iter().cycle().take(rounds).enumerate() {
         eprintln!("round {round}: {fault:?}");
-        lasting += usize::from(Box::pin(sites.write_calmly(&mut writer)).await);
+        if round > 0 {
+            Box::pin(sites.leave_the_source_one_frontend()).await;
+        }
+        Box::pin(sites.write_calmly(&mut writer)).await;
+        sites.first.node("start", "frontend2").await;
         Box::pin(sites.write_amid(fault, round, &mut writer)).await;
     }
-    assert!(lasting >= rounds / 2, "the stream has outlasted only {lasting} of {rounds} calm periods");
 }
