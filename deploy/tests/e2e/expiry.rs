@@ -13,7 +13,8 @@ const RENEW_LATE: &str =
 async fn every_listing_shows_a_key_that_a_running_script_renews_and_no_other_expired_one() {
     let cluster = alone().await;
     let (mut client, mut script) = (cluster.client().await, cluster.client().await);
-    // On a busy machine the key may expire before the script begins.
+    // On a busy machine the key may expire before the script begins, which leaves nothing to check. Only that is
+    // tried again. The tests of the core's transactions check the same rule with a controlled clock.
     for life in [300, 3_000, 20_000] {
         let end = UnixMillis(UnixMillis::now().0 + life);
         for command in ["FLUSHALL", "FT.CREATE docs PREFIX 1 doc: SCHEMA n NUMERIC"] {
@@ -33,9 +34,11 @@ async fn every_listing_shows_a_key_that_a_running_script_renews_and_no_other_exp
         listings.push(("REST", cluster.rest().get("/v1/kv").await.text().to_owned()));
         let count = client.command("DBSIZE").await;
         assert_eq!(client.command("SET stop 1").await, Reply::ok());
-        if script.reply().await != Reply::Integer(1) {
+        let renewed = script.reply().await;
+        if renewed == Reply::Integer(0) {
             continue;
         }
+        assert_eq!(renewed, Reply::Integer(1));
         for (way, listing) in listings {
             assert!(listing.contains("doc:saved") && !listing.contains("doc:lost"), "{way}: {listing}");
         }

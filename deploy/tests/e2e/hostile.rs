@@ -2,6 +2,7 @@
 //! would do so, disturb no other client, and get no memory for lengths that they only declare.
 
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rand::rngs::StdRng;
@@ -10,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::support::resp::{Client, Reply, encode};
-use crate::support::{Cluster, alone, eventually, in_time, processes, shared};
+use crate::support::{Cluster, DEADLINE, alone, eventually, in_time, processes, shared};
 
 const MIB: u64 = 1024 * 1024;
 /// The frontend's allowed memory growth under each of the loads here: a multiple of its bounds
@@ -43,8 +44,7 @@ async fn resp_and_garbage_on_the_rest_port_are_refused() {
         b"POST /api/kv/k HTTP/1.1\r\nHost: 127.0.0.1\r\nTransfer-Encoding: chunked\r\n\r\nxyz\r\n",
     ] {
         let answer = exchange(address, bytes).await;
-        let status = answer.split(' ').nth(1).unwrap_or_default();
-        assert!(answer.is_empty() || status.starts_with('4'), "{}: {answer}", bytes.escape_ascii());
+        assert!(answer.starts_with("HTTP/1.1 400 "), "{}: {answer}", bytes.escape_ascii());
     }
     // The declared length, 64 MiB plus one, is enough for a refusal. No body follows.
     let head = "POST /api/kv/k HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 67108865\r\n\r\n";
@@ -166,14 +166,15 @@ async fn random_bytes_end_in_answers_or_a_closed_connection() {
 /// The frontend's memory must not grow beyond the bound while `attack` holds.
 async fn expect_bounded_memory<T>(cluster: &Cluster, what: &str, attack: impl Future<Output = T>) -> T {
     let pid = cluster.part_pid("frontend").await;
-    let before = processes::resident_bytes(pid).unwrap_or_default();
+    let resident = || processes::resident_bytes(pid).expect("the frontend's memory can be read");
+    let before = resident();
     let held = attack.await;
     // Others are served meanwhile.
     let mut client = cluster.client().await;
     assert_eq!(client.command("SET bystander served").await, Reply::ok());
     assert_eq!(client.command("GET bystander").await, Reply::bulk("served"));
     assert_eq!(cluster.part_pid("frontend").await, pid, "the frontend lives");
-    let after = processes::resident_bytes(pid).unwrap_or_default();
+    let after = resident();
     assert!(
         after < before + GROWTH_MAX,
         "{what}: the frontend grew from {} to {} MiB",
@@ -240,7 +241,7 @@ async fn a_client_that_never_reads_is_held_back() {
     client.command("DEL big").await;
 }
 
-/// Many large writes at once: some may be refused as too much, none may be half done.
+/// Many large writes at once: some may be refused as too much, none may be half done, and each succeeds in the end.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_writes_at_once_are_done_or_refused() {
     const LEN: usize = 4 * 1024 * 1024;
@@ -252,14 +253,25 @@ async fn large_writes_at_once_are_done_or_refused() {
             let mut client = Client::connect(address).await;
             let key = format!("heavy:{i}");
             let value = vec![b'a' + i; LEN];
-            let reply = client.call(&[b"SET", key.as_bytes(), &value]).await;
-            let read = client.call(&["GET", &key]).await;
-            match reply {
-                Reply::Simple(_) => assert!(read == Reply::Bulk(value), "{key} came back different"),
-                Reply::Error(error) => {
-                    assert!(error.starts_with("BUSY ") || error.starts_with("UNCERTAIN "), "{error}");
+            let (whole, mut may_be_stored) = (Reply::bulk(&value), false);
+            let deadline = Instant::now() + DEADLINE;
+            loop {
+                let reply = client.call(&[b"SET", key.as_bytes(), &value]).await;
+                let read = client.call(&["GET", &key]).await;
+                if reply == Reply::ok() {
+                    assert!(read == whole, "{key} came back different");
+                    break;
                 }
-                other => panic!("{other}"),
+                let error = reply.expect_error();
+                assert!(error.starts_with("BUSY ") || error.starts_with("UNCERTAIN "), "{error}");
+                may_be_stored |= error.starts_with("UNCERTAIN ");
+                // The read may be refused for the same reason.
+                let has_no_value = matches!(read, Reply::Null | Reply::Error(_));
+                assert!(
+                    has_no_value || may_be_stored && read == whole,
+                    "{key} has a wrong value after {error}"
+                );
+                assert!(Instant::now() < deadline, "{key} is never stored: {error}");
             }
             client.call(&["DEL", &key]).await;
         });

@@ -84,7 +84,8 @@ async fn damage_on_two_workers_is_hidden_repaired_and_named() {
 
     let (code, summary, error) = scrub(&cluster, "frontend2", "1m").await;
     assert_eq!(code, Some(3), "{summary} {error}");
-    assert!(summary["workers"]["w2"]["found"] != 0 && summary["workers"]["w3"]["found"] == 0, "{summary}");
+    let found = |worker: &str| summary["workers"][worker]["found"].as_u64().expect("a count");
+    assert!(found("w2") > 0 && found("w3") == 0, "{summary}");
     assert_eq!(redis.get::<_, String>("unread").await.unwrap(), "right");
     cluster.reshard("2").await;
     let (code, summary, error) = scrub(&cluster, "frontend", "1m").await;

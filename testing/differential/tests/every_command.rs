@@ -99,7 +99,7 @@ const NEWER: [(&str, &str); 4] = [
 fn commands_are_described_as_by_redis() {
     let Some(mut both) = Both::start() else { return };
     let listed = both.tercet.call(&["COMMAND", "LIST", "FILTERBY", "PATTERN", "*"]).unwrap();
-    let mut wrong = Vec::new();
+    let (mut wrong, mut compared) = (Vec::new(), BTreeSet::new());
     for name in items(&listed).iter().map(text) {
         let (redis, tercet) = both.ask(&words(&format!("COMMAND INFO {name}")));
         // One that Redis does not know is newer.
@@ -110,7 +110,12 @@ fn commands_are_described_as_by_redis() {
                 wrong.push(format!("{name}, {property}\n  Redis:  {theirs}\n  Tercet: {ours}"));
             }
         }
+        compared.insert(name);
     }
+    assert!(
+        compared.contains("get") && compared.contains("object|encoding"),
+        "only {compared:?} were compared"
+    );
     assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
 }
 

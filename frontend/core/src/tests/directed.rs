@@ -1,5 +1,6 @@
 //! Tests of the core that each check one rule, with a fixed order of messages.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
 use tercet_common::{Content, Database, PartitionId, Refusal, ReplicaRequest, UnixMillis};
@@ -293,13 +294,15 @@ fn a_deposed_owner_does_not_answer_from_memory() {
     world.run_all();
     assert!(first.take().unwrap().is_ok());
     // SETNX by the first frontend, whose term is over: it must see the key as it is now.
-    let keep = world.write(0, "k", false, |current, _| {
-        assert!(current.is_none_or(|row| text(row) == "2" || text(row) == "1"));
+    let (saw, seen) = mpsc::channel();
+    let keep = world.write(0, "k", false, move |current, _| {
+        saw.send(current.map(text)).unwrap();
         Change::Keep
     });
     world.run_all();
     world.pass(Duration::from_secs(1), |_| false);
     assert_eq!(keep.take().unwrap().unwrap().ballot.term.incarnation.0, 101);
+    assert_eq!(seen.try_iter().last().flatten().as_deref(), Some("2"));
 }
 
 #[test]

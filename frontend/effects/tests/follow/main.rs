@@ -180,10 +180,12 @@ fn omissions_are_reported() {
 fn a_copy_takes_edits_and_records_them() {
     let mut random = Random::new(1);
     for mix in REDIS_TYPES.into_iter().chain([JSON]) {
+        let mut has_edits = false;
         explore(mix, |step, context| {
             let (Some(before), Some(after), Some(edits)) = (&step.before, &step.after, &step.edits) else {
                 return;
             };
+            has_edits |= !edits.is_empty();
             let decoded = Value::decode(before.value.data_type(), &before.value.encode()).expect(context);
             let rope = decoded.string().map(|bytes| Value::Rope(Rope::from(&bytes[..])));
             for copy in rope.into_iter().chain([decoded]) {
@@ -206,5 +208,6 @@ fn a_copy_takes_edits_and_records_them() {
                 }
             }
         });
+        assert!(has_edits, "nothing was edited after `{}`", mix.0);
     }
 }

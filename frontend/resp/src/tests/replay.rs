@@ -42,7 +42,8 @@ fn run(before: Option<&Open>, command: &str) -> Option<Open> {
 
 #[test]
 fn edits_lead_to_the_same_collection_from_every_version_that_they_span() {
-    for (commands, seed) in COMMANDS.iter().cycle().zip(0..120) {
+    let mut has_edits = [false; COMMANDS.len()];
+    for ((nth, commands), seed) in COMMANDS.iter().enumerate().cycle().zip(0..120) {
         let (commands, mut rng) = (commands.split(';').collect::<Vec<_>>(), StdRng::seed_from_u64(seed));
         let mut versions = vec![run(None, commands[0]).unwrap()];
         versions[0].settle(None);
@@ -56,6 +57,7 @@ fn edits_lead_to_the_same_collection_from_every_version_that_they_span() {
                 Some(more) => edits.extend(more),
                 None => (versions, edits) = (Vec::new(), Vec::new()),
             }
+            has_edits[nth] |= !edits.is_empty();
             versions.push(next.clone());
             for version in &versions {
                 let replayed = version.edited(&edits).unwrap();
@@ -64,4 +66,5 @@ fn edits_lead_to_the_same_collection_from_every_version_that_they_span() {
             }
         }
     }
+    assert_eq!(has_edits, [true; COMMANDS.len()], "edits were replayed for each list of commands");
 }

@@ -92,7 +92,7 @@ async fn non_http_input_is_refused() {
     // A chunk size that is none ends the request in the middle of its body.
     let broken = b"POST /api/kv/k HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n";
     let answer = gateway.raw(broken).await;
-    assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
     gateway.get("/api/kv/k").await.problem(404, "key-not-found");
 }
 
