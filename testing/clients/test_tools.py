@@ -28,7 +28,8 @@ def client():
 
 def tool(*names):
     path = next(filter(None, map(shutil.which, names)), None)
-    return path or pytest.skip(f"{names[0]} is not installed")
+    give_up = pytest.fail if "REQUIRE_TEST_TOOLS" in os.environ else pytest.skip
+    return path or give_up(f"{names[0]} is not installed")
 
 
 def run(*command, input=""):
