@@ -15,10 +15,10 @@ const STRETCH: u64 = 400;
 const CLIENTS: usize = 16;
 
 /// A process that hangs until this is dropped.
-struct Hung(Pid);
+pub(crate) struct Hung(Pid);
 
 impl Hung {
-    fn new(pid: i32) -> Self {
+    pub(crate) fn new(pid: i32) -> Self {
         let pid = Pid::from_raw(pid);
         kill(pid, Signal::SIGSTOP).expect("the part runs");
         Self(pid)

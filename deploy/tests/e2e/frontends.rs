@@ -12,7 +12,7 @@ async fn run(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 /// Waits for a standby, and makes `frontend` the active one.
-async fn fail_back(cluster: &Cluster) {
+pub(crate) async fn fail_back(cluster: &Cluster) {
     eventually("`frontend` is active and has a standby", async || {
         run(cluster, &["failover", "frontend"]).await;
         let frontends = cluster.status().await?.frontends;

@@ -23,7 +23,7 @@ async fn listing(cluster: &Cluster, worker: &str) -> Option<Value> {
 }
 
 /// Waits until each key is listed with the given value by exactly three of the workers.
-async fn wait_for_three_copies(cluster: &Cluster, keys: &[(String, String)], workers: &[&str]) {
+pub(crate) async fn wait_for_three_copies(cluster: &Cluster, keys: &[(String, String)], workers: &[&str]) {
     eventually("every key has its three copies", async || {
         let mut copies = vec![0; keys.len()];
         for worker in workers {

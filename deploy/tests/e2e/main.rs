@@ -48,6 +48,7 @@ mod sites;
 mod starting;
 mod streams;
 mod support;
+mod timeouts;
 mod tls;
 mod tools;
 mod traces;

@@ -70,6 +70,16 @@ impl Cluster {
         Self::start_with_env(args, &[("TERCET_THREADS", "1"), ("TERCET_WRITERS", "1")]).await
     }
 
+    /// Starts a fresh cluster with all the timeouts that users get. The other clusters give a command more time, so a
+    /// test of this one must expect commands to fail on a busy machine.
+    pub(crate) async fn start_with_shipped_timeouts(args: &[&str]) -> Self {
+        let (dir, mut command) = (directory(), binary().command(&["up"]).into_std());
+        command.args(FREE_PORTS).arg("--data-dir").arg(dir.path()).args(args);
+        let mut cluster = Self::of_command(command).await.expect("the cluster comes up");
+        cluster.up.own_dir = Some(dir);
+        cluster
+    }
+
     pub(crate) async fn start_with_env(args: &[&str], env: &[(&str, &str)]) -> Self {
         let dir = directory();
         let mut cluster = Self::launch(dir.path(), args, env).await;
