@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use tercet_commands::{Access, Args, Call, Command, CommandError, GROUPS, Limits, wrong_arity};
-use tercet_common::Database;
+use tercet_common::{Database, UnixMillis};
 
 use crate::command::{is, number};
 use crate::shown;
@@ -125,7 +125,7 @@ fn parse(
     let arity = usize::from(row.arity.unsigned_abs());
     let fits = if row.arity < 0 { words.len() >= arity } else { words.len() == arity };
     let parse = row.run.filter(|_| fits).ok_or_else(|| wrong_arity(row.name))?;
-    parse(Args::new(row.name, database, args.to_vec()).within(limits))
+    parse(Args::new(row.name, database, args.to_vec(), UnixMillis::now).within(limits))
 }
 
 /// Returns the keys of a command that cannot be parsed, going by the key positions in its row of the command table.

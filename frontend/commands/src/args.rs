@@ -3,9 +3,13 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use tercet_common::{Database, Key};
+use tercet_common::{Database, Key, UnixMillis};
 
 use super::{CommandError, Limits};
+
+/// A function that returns the present time. Parsers get it from their caller, because this crate reads no
+/// clock itself. It is a function, and not a value, so that commands without an expiry do not pay for it.
+pub type Clock = fn() -> UnixMillis;
 
 /// A cursor over a command's arguments. [`Args::finish`] refuses any arguments that the parser has not taken.
 #[derive(Clone)]
@@ -14,19 +18,21 @@ pub struct Args {
     args: std::vec::IntoIter<Bytes>,
     limits: Limits,
     database: Database,
+    clock: Clock,
     is_from_script: bool,
     is_resp3: bool,
 }
 
 impl Args {
     /// Creates a cursor over `args`, which exclude the names of the command and subcommand. The command's
-    /// keys are in `database`.
-    pub fn new(name: &'static str, database: Database, args: Vec<Bytes>) -> Self {
+    /// keys are in `database`. `clock` serves only to refuse a relative expiry that would overflow.
+    pub fn new(name: &'static str, database: Database, args: Vec<Bytes>, clock: Clock) -> Self {
         Self {
             name,
             args: args.into_iter(),
             limits: Limits::default(),
             database,
+            clock,
             is_from_script: false,
             is_resp3: false,
         }
@@ -65,6 +71,11 @@ impl Args {
     /// The database in which the command's keys are looked up.
     pub fn database(&self) -> Database {
         self.database
+    }
+
+    /// Returns the clock against which relative expiries are checked for overflow.
+    pub(crate) fn clock(&self) -> Clock {
+        self.clock
     }
 
     /// The limits on arguments.

@@ -50,7 +50,7 @@ mod view;
 mod wait;
 
 pub use self::args::{
-    Args, QUOTED_BYTES_MAX, key, parse_i64, quoted, quoted_to, wrong_arity, wrong_subcommand_arity,
+    Args, Clock, QUOTED_BYTES_MAX, key, parse_i64, quoted, quoted_to, wrong_arity, wrong_subcommand_arity,
 };
 pub use self::call::{Access, Call, KeyUse, Lookup, Part};
 pub use self::event::{Event, EventClasses};

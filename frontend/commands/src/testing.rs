@@ -83,7 +83,9 @@ impl Store {
         let (command, args) = resolve(words)?;
         let parse = command.run.ok_or_else(|| wrong_arity(command.name))?;
         let mut call = parse(
-            Args::new(command.name, Store::DATABASE, args).within(self.limits).in_resp3(self.is_resp3),
+            Args::new(command.name, Store::DATABASE, args, || Store::START)
+                .within(self.limits)
+                .in_resp3(self.is_resp3),
         )?;
         let (now, mut others) = (self.now, HashMap::new());
         loop {
@@ -138,7 +140,7 @@ impl View<'_> {
 /// Parses a command line that is known to be right.
 pub fn call(line: &str) -> super::Call {
     let (command, args) = resolve(&words(line)).expect("the arity is right");
-    command.run.expect("it can be run")(Args::new(command.name, Database::ZERO, args))
+    command.run.expect("it can be run")(Args::new(command.name, Database::ZERO, args, || Store::START))
         .expect("the arguments are right")
 }
 

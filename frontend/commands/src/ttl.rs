@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use tercet_common::UnixMillis;
 
-use super::{Args, CommandError, parse_i64};
+use super::{Args, Clock, CommandError, parse_i64};
 
 const MILLIS_PER_SECOND: i64 = 1_000;
 
@@ -51,10 +51,17 @@ pub struct Deadline {
 
 impl Deadline {
     /// Creates a deadline from a client's number, and fails if it overflows. Negative numbers and zero are
-    /// legal here, because EXPIRE takes them.
-    pub fn new(number: i64, unit: Unit, base: Base, command: &str) -> Result<Self, CommandError> {
+    /// legal here, because EXPIRE takes them. As in Redis, a relative deadline must also fit when it is added
+    /// to the present time, which `clock` tells.
+    pub fn new(
+        number: i64,
+        unit: Unit,
+        base: Base,
+        command: &str,
+        clock: Clock,
+    ) -> Result<Self, CommandError> {
         let millis = unit.to_millis(number).ok_or_else(|| invalid_expire_time(command))?;
-        if base == Base::Now && millis.checked_add(UnixMillis::now().0).is_none() {
+        if base == Base::Now && millis.checked_add(clock().0).is_none() {
             return Err(invalid_expire_time(command));
         }
         Ok(Self { millis, base })
@@ -62,14 +69,21 @@ impl Deadline {
 
     /// Parses an expiry argument as SET and its relatives do: it must be an integer above zero. `command` is
     /// named in the error.
-    pub fn parse(text: &[u8], unit: Unit, base: Base, command: &str) -> Result<Self, CommandError> {
+    pub fn parse(
+        text: &[u8],
+        unit: Unit,
+        base: Base,
+        command: &str,
+        clock: Clock,
+    ) -> Result<Self, CommandError> {
         let number = parse_i64(text).ok_or(CommandError::NOT_AN_INTEGER)?;
         if number <= 0 {
             return Err(invalid_expire_time(command));
         }
-        Self::new(number, unit, base, command)
+        Self::new(number, unit, base, command, clock)
     }
 
+    /// Returns the time of expiry for a command that runs at `now`.
     pub fn at(self, now: UnixMillis) -> UnixMillis {
         match self.base {
             Base::Now => UnixMillis(now.0.saturating_add(self.millis)),
@@ -137,10 +151,12 @@ impl TtlOption {
         Ok(true)
     }
 
-    /// Returns the deadline, if one was given and makes sense.
-    pub fn deadline(&self, command: &str) -> Result<Option<Deadline>, CommandError> {
+    /// Parses the option's number like [`Deadline::parse`]. Returns `None` if the option has no number.
+    pub fn deadline(&self, command: &str, clock: Clock) -> Result<Option<Deadline>, CommandError> {
         match self {
-            Self::Until { unit, base, number } => Deadline::parse(number, *unit, *base, command).map(Some),
+            Self::Until { unit, base, number } => {
+                Deadline::parse(number, *unit, *base, command, clock).map(Some)
+            }
             Self::Unsaid | Self::Keep | Self::Persist => Ok(None),
         }
     }
@@ -152,9 +168,10 @@ mod tests {
 
     #[test]
     fn deadlines_refuse_overflow_and_saturate_afterwards() {
-        let ok = |number, unit, base| Deadline::new(number, unit, base, "set").is_ok();
+        let ok = |number, unit, base| Deadline::new(number, unit, base, "set", || UnixMillis(100)).is_ok();
         assert!(ok(i64::MAX, Unit::Millis, Base::Epoch));
-        assert!(!ok(i64::MAX, Unit::Millis, Base::Now));
+        assert!(ok(i64::MAX - 100, Unit::Millis, Base::Now));
+        assert!(!ok(i64::MAX - 99, Unit::Millis, Base::Now));
         assert!(!ok(i64::MAX / 1000 + 1, Unit::Seconds, Base::Epoch));
         assert!(!ok(i64::MIN, Unit::Seconds, Base::Epoch));
         assert!(ok(-1, Unit::Seconds, Base::Now));

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Reply, Wait, wrong_arity};
+use tercet_common::UnixMillis;
 use tercet_coordinator::memory_budget::BudgetQueue;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::{Coordinator, OpError};
@@ -360,7 +361,7 @@ impl Dispatcher {
         let coordinator = coordinator_of(&self.gateway, stay.as_ref());
         let handle = needs_handle.then(|| coordinator.with_reservation(reservation).for_caller(caller));
         let coordinator = handle.as_ref().unwrap_or(coordinator);
-        let args = Args::new(entry.name, self.session.database(), words)
+        let args = Args::new(entry.name, self.session.database(), words, UnixMillis::now)
             .within(tercet_runner::limits(coordinator))
             .in_resp3(self.session.is_resp3());
         let mut disposition = Disposition::Ran;
@@ -585,7 +586,7 @@ fn block(
     let (blocked, call) = (blocked.clone(), guard(account.clone(), entry, words.clone(), call));
     let pending =
         tercet_runner::blocking::start(coordinator, call, id.clone(), wait, stay.unblocked(client.clone()));
-    let args = Args::new(entry.name, session.database(), words[entry.words..].to_vec())
+    let args = Args::new(entry.name, session.database(), words[entry.words..].to_vec(), UnixMillis::now)
         .within(tercet_runner::limits(coordinator))
         .in_resp3(session.is_resp3());
     let parse = Box::new(move || Ok(guard(account.clone(), entry, words.clone(), parse(args.clone())?)));

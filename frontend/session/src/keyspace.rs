@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, Call, CommandError, KeyUse, Reply};
-use tercet_common::{Database, Databases, Key};
+use tercet_common::{Database, Databases, Key, UnixMillis};
 use tercet_coordinator::Coordinator;
 use tercet_runner::KEYS_MAX;
 use tercet_runner::program::{Halt, Scope};
@@ -36,7 +36,8 @@ impl Keyspace<'_> {
     }
 
     pub(super) fn call(self, name: &'static str, words: Vec<Bytes>) -> Result<Reply, Halt> {
-        let mut args = Args::new(name, self.database, words).within(tercet_runner::limits(self.coordinator));
+        let mut args = Args::new(name, self.database, words, UnixMillis::now)
+            .within(tercet_runner::limits(self.coordinator));
         let parsed = match name {
             "flushdb" | "flushall" if args.limits().is_sharded => Err(CommandError::text(NO_FLUSH)),
             "flushdb" => flush::parse(args).map(|()| self.flush(self.database.into())),
@@ -119,7 +120,7 @@ impl Keyspace<'_> {
     }
 
     fn run(self, name: &'static str, args: Vec<Bytes>) -> Result<Reply, Halt> {
-        let args = Args::new(name, self.scope.draft().outside_number(self.database), args);
+        let args = Args::new(name, self.scope.draft().outside_number(self.database), args, UnixMillis::now);
         match self.gateway.table.find(name.as_bytes()).and_then(|entry| entry.spec.run) {
             Some(Handler::Call(parse)) => self.scope.call(&mut parse(args)?),
             Some(Handler::Data(start)) => Ok(self.scope.wait(async {

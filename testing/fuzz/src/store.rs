@@ -51,7 +51,7 @@ impl Store {
     pub(crate) fn run(&self, entry: &Entry, words: &[Bytes]) -> Reply {
         // LCS starts a thread of the runtime.
         let _entered = self.runtime.enter();
-        let args = Args::new(entry.spec.name, Database::ZERO, words[entry.words..].to_vec())
+        let args = Args::new(entry.spec.name, Database::ZERO, words[entry.words..].to_vec(), UnixMillis::now)
             .within(tercet_runner::limits(&self.coordinator));
         let started = match entry.spec.run {
             Some(Handler::Call(parse)) => {

@@ -5,7 +5,8 @@ use tercet_common::Value;
 
 use crate::ttl::{Base, Deadline, Unit};
 use crate::{
-    Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Limits, Reply, Usage, View, parse_i64, rdb,
+    Args, Call, Clock, Command, CommandError, Entry, Event, Flag, Keys, Limits, Reply, Usage, View,
+    parse_i64, rdb,
 };
 
 pub(super) const DUMP: Command = Command {
@@ -93,6 +94,7 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
     let ttl = args.next_bytes()?;
     let payload = args.next_bytes()?;
     let options = Options::parse(&mut args)?;
+    let clock = args.clock();
     let busy = || Err(CommandError::text("BUSYKEY Target key name already exists."));
     if rdb::is_of_module(&payload) {
         // A document may hold millions of values, so it is decoded where the call can move to a thread.
@@ -100,14 +102,14 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
             if !options.replace && view.exists(0) {
                 return busy();
             }
-            let (value, deadline) = parse(&ttl, &payload, options, &view.limits)?;
+            let (value, deadline) = parse(&ttl, &payload, options, &view.limits, clock)?;
             if matches!(value, Value::Bloom(_)) {
                 view.admit_bloom()?;
             }
             Ok(put(view, value, deadline, options.usage))
         }));
     }
-    let parsed = parse(&ttl, &payload, options, &args.limits());
+    let parsed = parse(&ttl, &payload, options, &args.limits(), clock);
     if options.replace {
         let (value, deadline) = parsed?;
         return Ok(Call::overwrite(key, move |view| Ok(put(view, value.clone(), deadline, options.usage))));
@@ -144,13 +146,15 @@ fn parse(
     payload: &Bytes,
     options: Options,
     limits: &Limits,
+    clock: Clock,
 ) -> Result<(Value, Option<Deadline>), CommandError> {
     let ttl = parse_i64(ttl).ok_or(CommandError::NOT_AN_INTEGER)?;
     if ttl < 0 {
         return Err(CommandError::text("ERR Invalid TTL value, must be >= 0"));
     }
     let base = if options.absolute_ttl { Base::Epoch } else { Base::Now };
-    let deadline = if ttl == 0 { None } else { Some(Deadline::new(ttl, Unit::Millis, base, RESTORE.name)?) };
+    let deadline =
+        if ttl == 0 { None } else { Some(Deadline::new(ttl, Unit::Millis, base, RESTORE.name, clock)?) };
     let value = rdb::restore(payload, limits).map_err(|error| CommandError::text(format!("ERR {error}")))?;
     Ok((value, deadline))
 }

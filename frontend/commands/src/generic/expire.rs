@@ -107,7 +107,7 @@ fn parse(mut args: Args, unit: Unit, base: Base, name: &str) -> Result<Call, Com
     let number = args.next_bytes()?;
     let condition = Condition::parse(&mut args)?;
     let number = parse_i64(&number).ok_or(CommandError::NOT_AN_INTEGER)?;
-    let deadline = Deadline::new(number, unit, base, name)?;
+    let deadline = Deadline::new(number, unit, base, name, args.clock())?;
     let call = Call::update(key, move |view| {
         let at = deadline.at(view.now());
         let allowed = view.entry(0).is_some_and(|entry| condition.allows(entry.expires_at, at));

@@ -67,7 +67,7 @@ impl Expiry {
         if number < 0 {
             return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
         }
-        Ok(Self { deadline: Deadline::new(number, unit, base, command)?, command })
+        Ok(Self { deadline: Deadline::new(number, unit, base, command, args.clock())?, command })
     }
 
     /// Takes `EX`, `PX`, `EXAT` or `PXAT` and its number if one comes next.

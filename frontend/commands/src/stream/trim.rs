@@ -199,8 +199,10 @@ mod tests {
             ("maxlen ~ 1", 0),
             ("maxlen ~ 0", 30),
         ] {
-            let (mut args, mut trim) =
-                (Args::new("xtrim", Database::ZERO, words(options)), TrimOptions::default());
+            let (mut args, mut trim) = (
+                Args::new("xtrim", Database::ZERO, words(options), || crate::testing::Store::START),
+                TrimOptions::default(),
+            );
             while trim.take(&mut args).unwrap() {}
             assert_eq!(
                 trim.finish().unwrap().unwrap().apply(&mut stream, &EncodingLimits::default()),

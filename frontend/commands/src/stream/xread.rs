@@ -88,9 +88,13 @@ mod tests {
     #[test]
     fn a_blocked_reader_gets_entries_added_after_its_first_run() {
         let mut store = Store::default();
-        let mut call =
-            parse(Args::new("xread", Store::DATABASE, crate::testing::words("block 1500 streams s $")))
-                .unwrap();
+        let mut call = parse(Args::new(
+            "xread",
+            Store::DATABASE,
+            crate::testing::words("block 1500 streams s $"),
+            || Store::START,
+        ))
+        .unwrap();
         let wait = Wait {
             timeout: Some(Duration::from_millis(1_500)),
             awaited: Awaited::Entries,

@@ -30,7 +30,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         return Ok(Call::read(key, |view| Ok(Reply::bulk_or_null(view.string(0)?))));
     }
     // As in Redis, a missing key is answered before a senseless deadline is.
-    let deadline = ttl.deadline(GETEX.name);
+    let deadline = ttl.deadline(GETEX.name, args.clock());
     Ok(Call::update(key, move |view| {
         view.notify_miss(0);
         let Some(value) = view.string(0)? else { return Ok(Reply::Null) };

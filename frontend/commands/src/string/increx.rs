@@ -45,7 +45,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     let (is_float, keeps_expiry) =
         (matches!(options.increment, Some(Increment::Float(_))), options.keeps_expiry);
     let step = options.into_step()?;
-    let expiry = match ttl.deadline(INCREX.name)? {
+    let expiry = match ttl.deadline(INCREX.name, args.clock())? {
         Some(deadline) if keeps_expiry => Expiry::SetIfNone(deadline),
         Some(deadline) => Expiry::Set(deadline),
         None if keeps_expiry => return Err(CommandError::text("ERR ENX flag requires an expiration")),

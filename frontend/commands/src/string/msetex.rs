@@ -39,7 +39,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
             return Err(CommandError::SYNTAX);
         }
     }
-    let (deadline, keeps_ttl) = (ttl.deadline(MSETEX.name)?, ttl == TtlOption::Keep);
+    let (deadline, keeps_ttl) = (ttl.deadline(MSETEX.name, args.clock())?, ttl == TtlOption::Keep);
     let looks = must_exist.is_some() || keeps_ttl;
     let key_use = if looks { KeyUse::update } else { KeyUse::overwrite };
     let set = Call::new(keys.into_iter().map(key_use), move |view| {

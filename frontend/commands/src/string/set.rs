@@ -26,7 +26,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let value = args.next_bytes()?;
     let (options, ttl) = Options::parse(&mut args)?;
-    let deadline = ttl.deadline(SET.name)?;
+    let deadline = ttl.deadline(SET.name, args.clock())?;
     if options == Options::default() {
         return Ok(Call::overwrite(key, move |view| {
             put(view, &value, deadline);

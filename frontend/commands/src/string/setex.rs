@@ -43,7 +43,7 @@ fn set_for(mut args: Args, unit: Unit, name: &str) -> Result<Call, CommandError>
     let number = args.next_bytes()?;
     let value = args.next_bytes()?;
     args.finish()?;
-    let deadline = Deadline::parse(&number, unit, Base::Now, name)?;
+    let deadline = Deadline::parse(&number, unit, Base::Now, name, args.clock())?;
     Ok(Call::overwrite(key, move |view| {
         put(view, &value, Some(deadline));
         Ok(Reply::OK)

@@ -31,7 +31,8 @@ fn run(before: Option<&Open>, command: &str) -> Option<Open> {
     let words: Vec<Bytes> = command.split_whitespace().map(|word| word.to_owned().into()).collect();
     let entry = TABLE.resolve(&words).unwrap();
     let Some(Handler::Call(parse)) = entry.spec.run else { panic!("{command}") };
-    let mut call = parse(Args::new(entry.name, Database::ZERO, words[entry.words..].to_vec())).unwrap();
+    let mut call =
+        parse(Args::new(entry.name, Database::ZERO, words[entry.words..].to_vec(), UnixMillis::now)).unwrap();
     call.run(&mut View::new(&mut slots, UnixMillis(1), &mut Random::new(0), Limits::default())).ok()?;
     let [slot] = slots;
     match slot.into_change(UnixMillis(1)) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_commands::{Args, Call, CommandError, Entry, Part, Reply};
-use tercet_common::{Key, Row};
+use tercet_common::{Key, Row, UnixMillis};
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::{OpError, check_loadable, with_pages};
 use tercet_core::transactions::names;
@@ -179,7 +179,10 @@ fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Re
         unreachable!("`{command}` is a function of its keys");
     };
     arguments.insert(0, key.bytes());
-    parse(Args::new(command, key.database(), arguments).within(tercet_runner::limits(&app.coordinator)))
+    parse(
+        Args::new(command, key.database(), arguments, UnixMillis::now)
+            .within(tercet_runner::limits(&app.coordinator)),
+    )
 }
 
 /// Starts reading a record, unless the frontend remembers that there is none. That needs no read-index check:

@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use tercet_commands::{
     Args, Call, CommandError, Flag, GROUPS, KeyUse, Keys, QUOTED_BYTES_MAX, quoted, quoted_to, wrong_arity,
 };
-use tercet_common::Database;
+use tercet_common::{Database, UnixMillis};
 
 use super::{Handler, Spec, connection, generic, pubsub, scripting, search, server, transaction};
 
@@ -102,7 +102,7 @@ impl Entry {
     /// Parses these words into a call; `None` for a command that is no function.
     pub fn parse(&self, words: &[Bytes]) -> Option<Result<Call, CommandError>> {
         let Some(Handler::Call(parse)) = self.spec.run else { return None };
-        Some(parse(Args::new(self.name, Database::ZERO, words[self.words..].to_vec())))
+        Some(parse(Args::new(self.name, Database::ZERO, words[self.words..].to_vec(), UnixMillis::now)))
     }
 
     /// Finds a command's keys by parsing its words, for commands whose keys are not all at the

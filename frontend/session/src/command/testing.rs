@@ -81,7 +81,7 @@ impl Gateway {
         // LCS starts a thread of the runtime.
         let _entered = self.runtime.enter();
         let entry = TABLE.resolve(command)?;
-        let args = Args::new(entry.name, self.database, command[entry.words..].to_vec())
+        let args = Args::new(entry.name, self.database, command[entry.words..].to_vec(), UnixMillis::now)
             .within(tercet_runner::limits(&self.coordinator));
         match entry.spec.run {
             Some(Handler::Call(parse)) => tercet_runner::start(&self.coordinator, parse(args)?),

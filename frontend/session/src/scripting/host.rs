@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Notice, Reply};
-use tercet_common::Database;
+use tercet_common::{Database, UnixMillis};
 use tercet_runner::Pending;
 use tercet_runner::program::{Halt, Scope};
 use tercet_scripts::{Host, LogLevel, Stop};
@@ -196,8 +196,10 @@ impl ScriptHost {
         let denials = search::is_query(entry).then(|| self.denials());
         let (gateway, scope) = (&self.gateway, &*self.scope);
         let limits = scope.draft().limits();
-        let mut args =
-            Args::new(entry.name, self.database, words).within(limits).in_script().in_resp3(self.is_resp3);
+        let mut args = Args::new(entry.name, self.database, words, UnixMillis::now)
+            .within(limits)
+            .in_script()
+            .in_resp3(self.is_resp3);
         let coordinator = self.confinement.as_ref().map_or(&gateway.coordinator, |shard| &shard.coordinator);
         let keyspace = Keyspace { gateway, coordinator, scope, database: self.database };
         match (entry.name, entry.spec.run) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
+use tercet_common::UnixMillis;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
 use tercet_runner::atomic::Keys;
@@ -96,7 +97,7 @@ fn step(
         return QueuedCommand::Started(Err(denial.error_in_exec()));
     }
     words.drain(..entry.words);
-    let args = Args::new(entry.name, context.session.database(), words)
+    let args = Args::new(entry.name, context.session.database(), words, UnixMillis::now)
         .within(tercet_runner::limits(context.coordinator))
         .in_resp3(context.session.is_resp3());
     if let Some(form) = Form::of(entry.name) {
