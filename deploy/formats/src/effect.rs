@@ -15,7 +15,7 @@ use crate::shown;
 const STRING_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 static ROWS: LazyLock<HashMap<&[u8], &Command>> =
-    LazyLock::new(|| GROUPS.iter().copied().flatten().map(|row| (row.name.as_bytes(), row)).collect());
+    LazyLock::new(|| GROUPS.iter().copied().flatten().map(|row| (row.name.as_bytes(), *row)).collect());
 
 pub enum Effect {
     /// The command changes no key and no function.
@@ -119,7 +119,7 @@ fn parse(
     let mut args = &words[1..];
     if !row.subcommands.is_empty() {
         let (name, rest) = args.split_first().ok_or_else(|| wrong_arity(row.name))?;
-        row = row.subcommands.iter().find(|row| is(name, row.name)).ok_or(CommandError::SYNTAX)?;
+        row = row.subcommands.iter().copied().find(|row| is(name, row.name)).ok_or(CommandError::SYNTAX)?;
         args = rest;
     }
     let arity = usize::from(row.arity.unsigned_abs());
@@ -130,7 +130,7 @@ fn parse(
 
 /// Returns the keys of a command that cannot be parsed, going by the key positions in its row of the command table.
 fn keys_by_row(row: &Command, words: &[Bytes]) -> Vec<Bytes> {
-    let keys = row.keys;
+    let keys = row.keys.positions();
     let (first, last) = match (usize::try_from(keys.first), usize::try_from(keys.last)) {
         (Ok(0) | Err(_), _) if row.subcommands.is_empty() => (1, 1),
         (Ok(0) | Err(_), _) => (2, 2),

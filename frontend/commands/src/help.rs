@@ -1,13 +1,17 @@
 //! The HELP subcommand of a container, made from its rows.
 
-use super::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use super::{Args, Call, Command, CommandError, Flag, Keys, Reply, Tips};
 
-/// The defaults for the rows of all HELP subcommands.
+/// The defaults for the rows of all HELP subcommands. Unlike other rows it is a constant, so that they also
+/// inherit that they have no keys and no tips.
 pub(super) const HELP: Command = Command {
     name: "help",
     arity: 2,
     flags: &[Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
+    properties: &[],
     group: "",
     summary: "Returns helpful text about the different subcommands.",
     since: "5.0.0",

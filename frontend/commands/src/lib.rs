@@ -16,6 +16,7 @@
 //!
 //! To add a command: a file in the directory of its group with its row ([`Command`]), its parser,
 //! its function and scripts that test it ([`testing`]); then the row's name in the group's list.
+//! The row alone describes the command, including the permissions that its keys need ([`Keys`]).
 
 mod args;
 pub mod bits;
@@ -57,12 +58,15 @@ pub use self::event::{Event, EventClasses};
 pub use self::generic::encoding::EncodingLimits;
 pub use self::reply::{CommandError, Reply};
 pub use self::server::{Message, Notice, Server, Usage};
-pub use self::spec::{Command, Flag, Keys, Parse, Spec};
+pub use self::spec::{
+    Category, CodeSource, Command, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Parse, Positions, Property,
+    ResponsePolicy, Spec, Tips,
+};
 pub use self::view::{Change, Entry, Limits, Outline, Random, Slot, View};
 pub use self::wait::{Awaited, Bookmark, Wait};
 
 /// The command table's rows for all data commands, with one slice for each group.
-pub static GROUPS: &[&[Command]] = &[
+pub static GROUPS: &[&[&Command]] = &[
     string::COMMANDS,
     bits::COMMANDS,
     generic::COMMANDS,

@@ -149,11 +149,11 @@ fn resolve(words: &[Bytes]) -> Result<(&'static Command, Vec<Bytes>), CommandErr
         let name = String::from_utf8_lossy(word).to_ascii_lowercase();
         rows.find(|row| row.name == name).unwrap_or_else(|| panic!("no command {name}"))
     };
-    let mut command = find(Box::new(GROUPS.iter().copied().flatten()), &words[0]);
+    let mut command = find(Box::new(GROUPS.iter().copied().flatten().copied()), &words[0]);
     let mut args = words[1..].to_vec();
     let mut name = command.name.to_owned();
     if !command.subcommands.is_empty() {
-        command = find(Box::new(command.subcommands.iter()), &args.remove(0));
+        command = find(Box::new(command.subcommands.iter().copied()), &args.remove(0));
         name = format!("{name}|{}", command.name);
     }
     let count = i16::try_from(words.len()).expect("a short command");

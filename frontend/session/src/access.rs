@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tercet_commands::{Call, CommandError, Flag};
+use tercet_commands::{Call, CommandError, Flag, Property};
 use tercet_coordinator::{Loading, OpError};
 use tercet_hub::channels::Kind;
 use tercet_runner::Failure;
@@ -147,7 +147,7 @@ impl Session {
         entry: &Entry,
     ) -> Poll<Result<(), Failure>> {
         let Some(provisional) = &mut self.provisional else { return Poll::Ready(Ok(())) };
-        let (users, is_probe) = (gateway.users.clone(), matches!(entry.name, "ping" | "info"));
+        let (users, is_probe) = (gateway.users.clone(), entry.is(Property::Probe));
         let loading = provisional
             .loading
             .get_or_insert_with(|| Box::pin(async move { users.load_for(is_probe).await }));
@@ -157,9 +157,8 @@ impl Session {
             self.close = true;
             return Poll::Ready(Err(CommandError::text(PROTECTED).into()));
         }
-        let is_diagnostic = entry.spec.group == "connection" && !entry.has(Flag::Admin)
-            || entry.name.starts_with("command")
-            || matches!(entry.name, "info" | "time" | "role");
+        let is_diagnostic =
+            entry.spec.group == "connection" && !entry.has(Flag::Admin) || entry.is(Property::Diagnostic);
         Poll::Ready(match loaded {
             Ok(()) => {
                 self.authenticated =

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tercet_commands::{CommandError, Reply};
+use tercet_commands::{CommandError, Property, Reply};
 use tercet_coordinator::OpError;
 use tercet_hub::Hub;
 use tercet_hub::inbox::Inbox;
@@ -17,6 +17,7 @@ use tercet_runner::Failure;
 use tokio::sync::{Notify, oneshot};
 
 use crate::acl::DEFAULT_USER;
+use crate::command::table::Entry;
 
 /// The TCP keepalive time of clients' connections, which is the default of Redis's `tcp-keepalive`.
 pub const KEEPALIVE: Duration = Duration::from_secs(300);
@@ -44,27 +45,12 @@ pub enum Port {
 }
 
 impl Port {
-    /// Returns whether this kind of port offers a command, given by its name in the command table.
-    pub(super) fn offers(self, command: &str) -> bool {
-        const OF_SENTINELS: [&str; 13] = [
-            "auth",
-            "client",
-            "command",
-            "hello",
-            "info",
-            "ping",
-            "psubscribe",
-            "punsubscribe",
-            "quit",
-            "role",
-            "sentinel",
-            "subscribe",
-            "unsubscribe",
-        ];
+    /// Returns whether this kind of port offers a command.
+    pub(super) fn offers(self, command: &Entry) -> bool {
         match self {
             Self::Combined => true,
-            Self::Data => !command.starts_with("sentinel"),
-            Self::Sentinel => command.split('|').next().is_some_and(|name| OF_SENTINELS.contains(&name)),
+            Self::Data => !command.is(Property::NotOnDataPort),
+            Self::Sentinel => command.is(Property::OnSentinelPort),
         }
     }
 

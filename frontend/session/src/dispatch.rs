@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Reply, Wait, wrong_arity};
+use tercet_commands::{Args, CommandError, Flag, Property, Reply, Wait, wrong_arity};
 use tercet_common::UnixMillis;
 use tercet_coordinator::memory_budget::BudgetQueue;
 use tercet_coordinator::receipts::CommandId;
@@ -396,7 +396,7 @@ impl Dispatcher {
             }),
             Some(Handler::Data(run)) => run(coordinator, args),
             Some(Handler::Session(run)) => {
-                if matches!(entry.name, "wait" | "waitaof") {
+                if entry.is(Property::WaitsForReplicas) {
                     disposition = Disposition::Waited;
                 }
                 let (gateway, session) = (&self.gateway, &mut self.session);
@@ -546,8 +546,7 @@ impl Dispatcher {
 /// Whether a subscription is refused for a reason that will pass. Libraries subscribe once on each new
 /// connection, and some ignore an error, so their connection must not outlive such a refusal.
 fn loses_subscription(entry: &Entry, error: &Failure) -> bool {
-    matches!(entry.name, "subscribe" | "psubscribe" | "ssubscribe")
-        && (matches!(error, Failure::Op(_)) || error.line().starts_with("CLUSTERDOWN "))
+    entry.subscribes() && (matches!(error, Failure::Op(_)) || error.line().starts_with("CLUSTERDOWN "))
 }
 
 /// Whether the command is a call that names all its keys and never blocks.

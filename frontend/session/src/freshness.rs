@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tercet_commands::{Flag, Reply};
+use tercet_commands::{CodeSource, Flag, Property, Reply};
 use tercet_common::{Ballot, Database};
 use tercet_coordinator::{Loading, OpError};
 use tercet_core::transactions::names;
@@ -144,20 +144,16 @@ impl Demand {
     pub(super) fn of(entry: &Entry, words: &[Bytes]) -> Self {
         let has_keys = match entry.has(Flag::NoMandatoryKeys) {
             true => words[2] != "0",
-            false => entry.spec.keys.first > 0 || entry.has(Flag::MovableKeys),
+            false => entry.positions.first > 0 || entry.has(Flag::MovableKeys),
         };
-        if has_keys && entry.spec.group != "pubsub" {
-            return Self::Nothing;
-        }
-        match (entry.name, entry.spec.group) {
-            ("auth" | "acl|setuser" | "acl|deluser" | "config|set", _) => Self::Exact,
-            ("hello", _) if words.iter().any(|word| word.eq_ignore_ascii_case(b"auth")) => Self::Exact,
-            ("info" | "script|kill" | "function|kill", _) => Self::IfPossible,
-            ("sentinel|failover", _) => Self::Lease,
-            ("time" | "role" | "wait" | "waitaof", _) | (_, "transactions" | "cluster") => Self::Nothing,
-            (_, "connection") if !entry.has(Flag::Admin) => Self::Nothing,
-            (name, _) if name.starts_with("command") || name.starts_with("sentinel") => Self::Nothing,
-            (name, _) if name.ends_with("unsubscribe") => Self::Nothing,
+        let logs_in = || entry.name == "hello" && words.iter().any(|word| word.eq_ignore_ascii_case(b"auth"));
+        match entry.spec.group {
+            _ if has_keys => Self::Nothing,
+            _ if entry.is(Property::GrantsAccess) || logs_in() => Self::Exact,
+            _ if entry.is(Property::ToleratesStaleUsers) => Self::IfPossible,
+            _ if entry.is(Property::NeedsNoUserCheck) || entry.is(Property::Unsubscribes) => Self::Nothing,
+            "transactions" | "cluster" => Self::Nothing,
+            "connection" if !entry.has(Flag::Admin) => Self::Nothing,
             _ => Self::Lease,
         }
     }
@@ -235,7 +231,7 @@ impl Confirmation {
 
 /// Whether the command depends on the stored functions.
 pub(super) fn uses_functions(entry: &Entry) -> bool {
-    matches!(entry.name, "fcall" | "fcall_ro" | "function|list" | "function|dump")
+    entry.is(Property::Runs(CodeSource::Function)) || entry.is(Property::ShowsFunctions)
 }
 
 #[cfg(test)]

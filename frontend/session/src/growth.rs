@@ -87,7 +87,7 @@ impl Session {
         };
         let is_refused = |entry: &Entry, words: &[Bytes]| {
             entry.has(Flag::DenyOom)
-                || gateway.scripting.declared_flags(entry.name, words).is_some_and(refuses_code)
+                || gateway.scripting.declared_flags(entry, words).is_some_and(refuses_code)
         };
         if let Some(refusal) = refusal(gateway).filter(|_| any(&is_refused)) {
             return Err(self.refuse(&words[0], CommandError::text(refusal)));

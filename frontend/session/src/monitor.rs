@@ -1,7 +1,7 @@
 //! Which commands MONITOR shows, and what it hides of them.
 
 use bytes::Bytes;
-use tercet_commands::{Flag, parse_i64};
+use tercet_commands::{Flag, Property, parse_i64};
 use tercet_common::Database;
 
 use super::Session;
@@ -34,18 +34,13 @@ pub(super) fn show(gateway: &Gateway, session: &Session, entry: &Entry, words: &
     }
 }
 
-/// The words without passwords, for MONITOR and the slow log. `None` if the command has none.
+/// Returns a command's words with its passwords hidden, for MONITOR and the slow log. Returns `None` if the
+/// command never takes a password.
 pub(super) fn redacted(entry: &Entry, words: &[Bytes]) -> Option<Vec<Bytes>> {
-    const SECRET_PARAMETERS: [&str; 5] =
-        ["requirepass", "masterauth", "masteruser", "tls-key-file-pass", "tls-client-key-file-pass"];
-    // The words that introduce secrets, and how many secrets follow each.
-    let (markers, count): (&[&str], _) = match entry.name {
-        "auth" => (&["auth"], usize::MAX),
-        "hello" => (&["auth"], 2),
-        "acl|setuser" => (&["setuser"], usize::MAX),
-        "config|set" => (&SECRET_PARAMETERS, 1),
-        _ => return None,
-    };
+    let (markers, count) = entry.properties.iter().find_map(|property| match *property {
+        Property::Secrets { after, count } => Some((after, count)),
+        _ => None,
+    })?;
     let is_marker = |word: &Bytes| markers.iter().any(|marker| word.eq_ignore_ascii_case(marker.as_bytes()));
     let is_secret = |at: usize| words[at.saturating_sub(count)..at].iter().any(is_marker);
     Some(

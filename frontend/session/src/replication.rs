@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, pending};
-use tercet_commands::{CommandError, Flag};
+use tercet_commands::{CommandError, Flag, Property};
 use tercet_coordinator::OpError;
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::replication::ReplicationStatus;
@@ -41,7 +41,7 @@ impl Gateway {
 impl Session {
     /// Refuses a write before it runs or blocks, as a Redis replica does. The coordinator refuses all that get past this.
     pub(crate) fn check_read_only(&mut self, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
-        let is_refused = |entry: &Entry| entry.has(Flag::Write) && !entry.name.starts_with("follow|");
+        let is_refused = |entry: &Entry| entry.has(Flag::Write) && !entry.is(Property::AllowedOnFollower);
         if commands_of(self, entry, words).any(|(entry, _)| is_refused(entry)) {
             return Err(self.refuse(&words[0], CommandError::text(Failure::Op(OpError::ReadOnly).line())));
         }

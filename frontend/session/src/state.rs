@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tercet_commands::{CommandError, Flag};
+use tercet_commands::{CommandError, Flag, Property};
 use tercet_common::{Database, Key};
 use tercet_hub::Caller;
 use tercet_hub::inbox::Push;
@@ -171,8 +171,8 @@ impl Session {
     pub fn check_subscribed_mode(&self, entry: &Entry) -> Result<(), CommandError> {
         let name = entry.name;
         if !self.is_in_subscribed_mode()
-            || name.ends_with("subscribe")
-            || matches!(name, "ping" | "quit" | "reset")
+            || entry.changes_subscriptions()
+            || entry.is(Property::AllowedWhileSubscribed)
         {
             return Ok(());
         }
@@ -211,12 +211,9 @@ impl Session {
     /// Whether CLIENT PAUSE WRITE holds the command up.
     pub(super) fn pauses_with_writes(&self, gateway: &Gateway, entry: &Entry, words: &[Bytes]) -> bool {
         let pauses = |entry: &Entry, words: &[Bytes]| {
-            matches!(entry.name, "publish" | "spublish" | "pfcount")
+            entry.is(Property::PausedWithWrites)
                 || entry.may_write()
-                    && !gateway
-                        .scripting
-                        .declared_flags(entry.name, words)
-                        .is_some_and(|flags| flags.no_writes)
+                    && !gateway.scripting.declared_flags(entry, words).is_some_and(|flags| flags.no_writes)
         };
         let mut queued = self.queued_commands(entry).iter();
         pauses(entry, words) || queued.any(|queued| pauses(queued.entry, &queued.words))
@@ -238,8 +235,7 @@ impl Session {
 
     /// Whether a command waits for EXEC.
     pub fn queues(&self, entry: &Entry) -> bool {
-        const AT_ONCE: [&str; 6] = ["exec", "discard", "multi", "watch", "quit", "reset"];
-        self.multi.is_some() && !AT_ONCE.contains(&entry.name)
+        self.multi.is_some() && !entry.is(Property::NeverQueued)
     }
 
     /// The queue, if `entry` is the EXEC that runs it.

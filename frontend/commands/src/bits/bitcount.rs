@@ -1,13 +1,16 @@
 //! `BITCOUNT key [start [end [BYTE | BIT]]]`
 
 use super::range::{BitRange, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const BITCOUNT: Command = Command {
+pub(super) static BITCOUNT: Command = Command {
     name: "bitcount",
     arity: -2,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Bitmap],
+    properties: &[],
     group: "bitmap",
     summary: "Counts the number of set bits (population counting) in a string.",
     since: "2.6.0",

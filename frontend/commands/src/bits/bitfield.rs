@@ -1,17 +1,27 @@
 //! `BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] (SET type offset value | INCRBY
 //! type offset increment) …]` and `BITFIELD_RO key [GET type offset …]`
 
+use bytes::Bytes;
 use tercet_common::Key;
 
 use super::field::{FieldType, Overflow};
 use super::{BIT_OFFSET, BITS_PER_BYTE, bit_offset};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Limits, Reply, View, parse_i64};
+use crate::spec::mentions;
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Limits, Reply, Tips,
+    View, parse_i64,
+};
 
-pub(super) const BITFIELD: Command = Command {
+pub(super) static BITFIELD: Command = Command {
     name: "bitfield",
     arity: -2,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::VARIABLE)
+        .depending_on(key_flags)
+        .noting("This command allows both access and modification of the key")]),
+    tips: Tips::None,
+    categories: &[Category::Bitmap],
+    properties: &[],
     group: "bitmap",
     summary: "Performs arbitrary bitfield integer operations on strings.",
     since: "3.2.0",
@@ -21,15 +31,22 @@ pub(super) const BITFIELD: Command = Command {
     run: Some(bitfield),
 };
 
-pub(super) const BITFIELD_RO: Command = Command {
+pub(super) static BITFIELD_RO: Command = Command {
     name: "bitfield_ro",
     flags: &[Flag::ReadOnly, Flag::Fast],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Performs arbitrary read-only bitfield integer operations on strings.",
     since: "6.0.0",
     notes: "",
     run: Some(bitfield_ro),
     ..BITFIELD
 };
+
+/// Returns the flags of the key in one call of BITFIELD. Only SET and INCRBY need the permission to write.
+fn key_flags(words: &[Bytes]) -> KeyFlags {
+    if mentions(words, 2, &["SET", "INCRBY"]) { KeyFlags::READ_CHANGE } else { KeyFlags::READ }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Operation {

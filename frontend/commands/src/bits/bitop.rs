@@ -2,13 +2,19 @@
 
 use bytes::Bytes;
 
-use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    Tips,
+};
 
-pub(super) const BITOP: Command = Command {
+pub(super) static BITOP: Command = Command {
     name: "bitop",
     arity: -4,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys { first: 2, last: -1, step: 1 },
+    keys: Keys(&[KeySpec::at(2, KeyFlags::REPLACE), KeySpec::range(3, -1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Bitmap],
+    properties: &[],
     group: "bitmap",
     summary: "Performs bitwise operations on multiple strings, and stores the result.",
     since: "2.6.0",

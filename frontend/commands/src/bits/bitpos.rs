@@ -2,13 +2,18 @@
 
 use super::BITS_PER_BYTE;
 use super::range::{BitRange, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View, parse_i64,
+};
 
-pub(super) const BITPOS: Command = Command {
+pub(super) static BITPOS: Command = Command {
     name: "bitpos",
     arity: -3,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Bitmap],
+    properties: &[],
     group: "bitmap",
     summary: "Finds the first set (1) or clear (0) bit in a string.",
     since: "2.8.7",

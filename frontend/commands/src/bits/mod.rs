@@ -11,14 +11,14 @@ mod setbit;
 use super::{Args, Command, CommandError, Limits, parse_i64};
 
 /// The command table's rows for the bitmap commands.
-pub const COMMANDS: &[Command] = &[
-    bitcount::BITCOUNT,
-    bitfield::BITFIELD,
-    bitfield::BITFIELD_RO,
-    bitop::BITOP,
-    bitpos::BITPOS,
-    setbit::GETBIT,
-    setbit::SETBIT,
+pub static COMMANDS: &[&Command] = &[
+    &bitcount::BITCOUNT,
+    &bitfield::BITFIELD,
+    &bitfield::BITFIELD_RO,
+    &bitop::BITOP,
+    &bitpos::BITPOS,
+    &setbit::GETBIT,
+    &setbit::SETBIT,
 ];
 
 const BITS_PER_BYTE: usize = 8;

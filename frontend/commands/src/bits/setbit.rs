@@ -1,13 +1,18 @@
 //! `SETBIT key offset value`, `GETBIT key offset`
 
 use super::{BITS_PER_BYTE, parse_bit_offset};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Part, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips,
+};
 
-pub(super) const SETBIT: Command = Command {
+pub(super) static SETBIT: Command = Command {
     name: "setbit",
     arity: 4,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Bitmap],
+    properties: &[],
     group: "bitmap",
     summary: "Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.",
     since: "2.2.0",
@@ -17,11 +22,14 @@ pub(super) const SETBIT: Command = Command {
     run: Some(setbit),
 };
 
-pub(super) const GETBIT: Command = Command {
+pub(super) static GETBIT: Command = Command {
     name: "getbit",
     arity: 3,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Bitmap],
+    properties: &[],
     group: "bitmap",
     summary: "Returns a bit value by offset.",
     since: "2.2.0",

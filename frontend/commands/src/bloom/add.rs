@@ -6,11 +6,15 @@ use tercet_common::Value;
 use tercet_common::value::{Bloom, BloomError};
 
 use super::{KEY_EXISTS, NOT_FOUND, WRITE, error};
-use crate::{Args, Call, Command, CommandError, Event, Reply, View, double, parse_i64};
+use crate::{
+    Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, Keys, Reply, Tips, View, double, parse_i64,
+};
 
-pub(super) const RESERVE: Command = Command {
+pub(super) static RESERVE: Command = Command {
     name: "bf.reserve",
     arity: -4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Creates an empty Bloom filter for an error rate and a capacity.",
     complexity: "O(1)",
     notes: "The filter takes space only as it fills.",
@@ -18,24 +22,30 @@ pub(super) const RESERVE: Command = Command {
     ..WRITE
 };
 
-pub(super) const ADD: Command = Command {
+pub(super) static ADD: Command = Command {
     name: "bf.add",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Adds an item to a Bloom filter. Creates the key if it doesn't exist.",
     run: Some(add),
     ..WRITE
 };
 
-pub(super) const MADD: Command = Command {
+pub(super) static MADD: Command = Command {
     name: "bf.madd",
     arity: -3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Adds items to a Bloom filter. Creates the key if it doesn't exist.",
     run: Some(madd),
     ..WRITE
 };
 
-pub(super) const INSERT: Command = Command {
+pub(super) static INSERT: Command = Command {
     name: "bf.insert",
     arity: -4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Adds items to a Bloom filter, with options for creating it.",
     run: Some(insert),
     ..WRITE

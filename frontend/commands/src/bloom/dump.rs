@@ -4,11 +4,15 @@ use tercet_common::Value;
 use tercet_common::value::Bloom;
 
 use super::{KEY_EXISTS, NOT_FOUND, READ, WRITE, error};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Reply, parse_i64};
+use crate::{
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+};
 
-pub(super) const SCANDUMP: Command = Command {
+pub(super) static SCANDUMP: Command = Command {
     name: "bf.scandump",
     flags: &[Flag::ReadOnly],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns a Bloom filter piece by piece.",
     complexity: "O(N) where N is the length of the piece.",
     notes: "Only Tercet can load the pieces.",
@@ -16,9 +20,11 @@ pub(super) const SCANDUMP: Command = Command {
     ..READ
 };
 
-pub(super) const LOADCHUNK: Command = Command {
+pub(super) static LOADCHUNK: Command = Command {
     name: "bf.loadchunk",
     arity: 4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Loads a piece of a Bloom filter that BF.SCANDUMP has returned.",
     complexity: SCANDUMP.complexity,
     notes: "Pieces from Redis are refused.",

@@ -8,7 +8,7 @@ mod tests;
 
 use std::borrow::Cow;
 
-use super::{Command, CommandError, Flag, Keys};
+use super::{Category, Command, CommandError, Flag, Keys, Tips};
 
 /// The name under which Redis lists the module that has these commands, and their group.
 pub const MODULE_NAME: &str = "bf";
@@ -16,25 +16,28 @@ pub const MODULE_NAME: &str = "bf";
 pub const MODULE_VERSION: i64 = 80_000;
 
 /// The command table's rows for the Bloom filter commands.
-pub const COMMANDS: &[Command] = &[
-    add::RESERVE,
-    add::ADD,
-    add::MADD,
-    add::INSERT,
-    read::EXISTS,
-    read::MEXISTS,
-    read::CARD,
-    read::INFO,
-    dump::SCANDUMP,
-    dump::LOADCHUNK,
+pub static COMMANDS: &[&Command] = &[
+    &add::RESERVE,
+    &add::ADD,
+    &add::MADD,
+    &add::INSERT,
+    &read::EXISTS,
+    &read::MEXISTS,
+    &read::CARD,
+    &read::INFO,
+    &dump::SCANDUMP,
+    &dump::LOADCHUNK,
 ];
 
 /// Defaults for the rows of read commands.
-const READ: Command = Command {
+static READ: Command = Command {
     name: "",
     arity: 3,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Bloom],
+    properties: &[],
     group: MODULE_NAME,
     summary: "",
     since: "8.0.0",
@@ -43,7 +46,8 @@ const READ: Command = Command {
     subcommands: &[],
     run: None,
 };
-const WRITE: Command = Command { flags: &[Flag::Write, Flag::DenyOom], ..READ };
+static WRITE: Command =
+    Command { flags: &[Flag::Write, Flag::DenyOom], keys: Keys::NONE, tips: Tips::None, ..READ };
 
 const fn error(text: &'static str) -> CommandError {
     CommandError::Text(Cow::Borrowed(text))

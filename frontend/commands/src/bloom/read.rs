@@ -5,35 +5,43 @@ use bytes::Bytes;
 use tercet_common::value::Bloom;
 
 use super::{NOT_FOUND, READ, error};
-use crate::{Args, Call, Command, CommandError, Reply, View};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips, View};
 
-pub(super) const EXISTS: Command = Command {
+pub(super) static EXISTS: Command = Command {
     name: "bf.exists",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Tells whether an item may have been added to a Bloom filter.",
     run: Some(exists),
     ..READ
 };
 
-pub(super) const MEXISTS: Command = Command {
+pub(super) static MEXISTS: Command = Command {
     name: "bf.mexists",
     arity: -3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Tells for each item whether it may have been added to a Bloom filter.",
     run: Some(mexists),
     ..READ
 };
 
-pub(super) const CARD: Command = Command {
+pub(super) static CARD: Command = Command {
     name: "bf.card",
     arity: 2,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the number of items that a Bloom filter has taken as new.",
     complexity: "O(1)",
     run: Some(card),
     ..READ
 };
 
-pub(super) const INFO: Command = Command {
+pub(super) static INFO: Command = Command {
     name: "bf.info",
     arity: -2,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the capacity, size and counts of a Bloom filter.",
     complexity: "O(1)",
     notes: "The size is that of the filled filter. MEMORY USAGE tells what it takes so far.",

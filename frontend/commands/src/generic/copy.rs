@@ -1,12 +1,18 @@
 //! `COPY source destination [DB destination-db] [REPLACE]`
 
-use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Part, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply,
+    Tips,
+};
 
-pub(super) const COPY: Command = Command {
+pub(super) static COPY: Command = Command {
     name: "copy",
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys { first: 1, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ), KeySpec::at(2, KeyFlags::REPLACE)]),
+    tips: Tips::None,
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Copies the value of a key to a new key.",
     since: "6.2.0",

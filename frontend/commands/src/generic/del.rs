@@ -2,13 +2,19 @@
 
 use hashbrown::HashSet;
 
-use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Part, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply,
+    ResponsePolicy, Tips,
+};
 
-pub(super) const DEL: Command = Command {
+pub(super) static DEL: Command = Command {
     name: "del",
     arity: -2,
     flags: &[Flag::Write],
-    keys: Keys::ALL,
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::REMOVE)]),
+    tips: Tips::MultiShard(ResponsePolicy::Sum),
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Deletes one or more keys.",
     since: "1.0.0",
@@ -18,9 +24,11 @@ pub(super) const DEL: Command = Command {
     run: Some(parse),
 };
 
-pub(super) const UNLINK: Command = Command {
+pub(super) static UNLINK: Command = Command {
     name: "unlink",
     flags: &[Flag::Write, Flag::Fast],
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::REMOVE)]),
+    tips: Tips::MultiShard(ResponsePolicy::Sum),
     summary: "Asynchronously deletes one or more keys.",
     since: "4.0.0",
     notes: "The same as DEL here.",

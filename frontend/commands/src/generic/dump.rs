@@ -5,15 +5,18 @@ use tercet_common::Value;
 
 use crate::ttl::{Base, Deadline, Unit};
 use crate::{
-    Args, Call, Clock, Command, CommandError, Entry, Event, Flag, Keys, Limits, Reply, Usage, View,
-    parse_i64, rdb,
+    Args, Call, Category, Clock, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Limits,
+    Reply, Tips, Usage, View, parse_i64, rdb,
 };
 
-pub(super) const DUMP: Command = Command {
+pub(super) static DUMP: Command = Command {
     name: "dump",
     arity: 2,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Returns a serialized representation of the value stored at a key.",
     since: "2.6.0",
@@ -23,11 +26,14 @@ pub(super) const DUMP: Command = Command {
     run: Some(dump),
 };
 
-pub(super) const RESTORE: Command = Command {
+pub(super) static RESTORE: Command = Command {
     name: "restore",
     arity: -4,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
+    tips: Tips::None,
+    categories: &[Category::Keyspace, Category::Dangerous],
+    properties: &[],
     group: "generic",
     summary: "Creates a key from the serialized representation of a value.",
     since: "2.6.0",
@@ -37,9 +43,11 @@ pub(super) const RESTORE: Command = Command {
     run: Some(restore),
 };
 
-pub(super) const RESTORE_ASKING: Command = Command {
+pub(super) static RESTORE_ASKING: Command = Command {
     name: "restore-asking",
     flags: &[Flag::Write, Flag::DenyOom, Flag::Asking],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
+    tips: Tips::None,
     summary: "RESTORE, as MIGRATE sends it from a node of a Redis Cluster.",
     since: "3.0.0",
     ..RESTORE

@@ -1,12 +1,18 @@
 //! `EXISTS key [key …]`, `TOUCH key [key …]`
 
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Lookup, Part, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part, Reply,
+    ResponsePolicy, Tips,
+};
 
-pub(super) const EXISTS: Command = Command {
+pub(super) static EXISTS: Command = Command {
     name: "exists",
     arity: -2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::ALL,
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
+    tips: Tips::MultiShard(ResponsePolicy::Sum),
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Determines whether one or more keys exist.",
     since: "1.0.0",
@@ -16,8 +22,10 @@ pub(super) const EXISTS: Command = Command {
     run: Some(|args| parse(args, Lookup::Peek)),
 };
 
-pub(super) const TOUCH: Command = Command {
+pub(super) static TOUCH: Command = Command {
     name: "touch",
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
+    tips: Tips::MultiShard(ResponsePolicy::Sum),
     summary: "Returns the number of existing keys out of those specified after updating the time they were last \
               accessed.",
     since: "3.2.1",

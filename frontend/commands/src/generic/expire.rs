@@ -3,13 +3,19 @@
 use tercet_common::UnixMillis;
 
 use crate::ttl::{Base, Deadline, Unit};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, parse_i64, quoted};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips,
+    parse_i64, quoted,
+};
 
-pub(super) const EXPIRE: Command = Command {
+pub(super) static EXPIRE: Command = Command {
     name: "expire",
     arity: -3,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Sets the expiration time of a key in seconds.",
     since: "1.0.0",
@@ -19,33 +25,41 @@ pub(super) const EXPIRE: Command = Command {
     run: Some(|args| parse(args, Unit::Seconds, Base::Now, EXPIRE.name)),
 };
 
-pub(super) const PEXPIRE: Command = Command {
+pub(super) static PEXPIRE: Command = Command {
     name: "pexpire",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Sets the expiration time of a key in milliseconds.",
     since: "2.6.0",
     run: Some(|args| parse(args, Unit::Millis, Base::Now, PEXPIRE.name)),
     ..EXPIRE
 };
 
-pub(super) const EXPIREAT: Command = Command {
+pub(super) static EXPIREAT: Command = Command {
     name: "expireat",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Sets the expiration time of a key to a Unix timestamp.",
     since: "1.2.0",
     run: Some(|args| parse(args, Unit::Seconds, Base::Epoch, EXPIREAT.name)),
     ..EXPIRE
 };
 
-pub(super) const PEXPIREAT: Command = Command {
+pub(super) static PEXPIREAT: Command = Command {
     name: "pexpireat",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Sets the expiration time of a key to a Unix milliseconds timestamp.",
     since: "2.6.0",
     run: Some(|args| parse(args, Unit::Millis, Base::Epoch, PEXPIREAT.name)),
     ..EXPIRE
 };
 
-pub(super) const PERSIST: Command = Command {
+pub(super) static PERSIST: Command = Command {
     name: "persist",
     arity: 2,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Removes the expiration time of a key.",
     since: "2.2.0",
     run: Some(persist),

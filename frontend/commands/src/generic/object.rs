@@ -3,27 +3,36 @@
 use tercet_common::Value;
 
 use super::help;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Lookup, Reply, Usage, View};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Reply, Tips, Usage,
+    View,
+};
 
-pub(super) const OBJECT: Command = Command {
+pub(super) static OBJECT: Command = Command {
     name: "object",
     arity: -2,
     flags: &[],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
+    properties: &[],
     group: "generic",
     summary: "A container for object introspection commands.",
     since: "2.2.3",
     complexity: "Depends on subcommand.",
     notes: "",
-    subcommands: &[ENCODING, REFCOUNT, IDLETIME, FREQ, HELP],
+    subcommands: &[&ENCODING, &REFCOUNT, &IDLETIME, &FREQ, &HELP],
     run: None,
 };
 
-const ENCODING: Command = Command {
+static ENCODING: Command = Command {
     name: "encoding",
     arity: 3,
     flags: &[Flag::ReadOnly],
-    keys: Keys { first: 2, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
+    tips: Tips::None,
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Returns the internal encoding of an object.",
     since: "2.2.3",
@@ -38,24 +47,30 @@ const ENCODING: Command = Command {
     }),
 };
 
-const REFCOUNT: Command = Command {
+static REFCOUNT: Command = Command {
     name: "refcount",
+    keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
+    tips: Tips::None,
     summary: "Returns the reference count of a value of a key.",
     notes: "Always 1.",
     run: Some(|args| inspect(args, |_, _| Ok(Reply::Integer(1)))),
     ..ENCODING
 };
 
-const IDLETIME: Command = Command {
+static IDLETIME: Command = Command {
     name: "idletime",
+    keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
+    tips: Tips::None,
     summary: "Returns the time since the last access to a key.",
     notes: "A lower bound: the frontend remembers the accesses of about 100,000 keys since its start.",
     run: Some(|args| inspect(args, idle_time)),
     ..ENCODING
 };
 
-const FREQ: Command = Command {
+static FREQ: Command = Command {
     name: "freq",
+    keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
+    tips: Tips::None,
     summary: "Returns the logarithmic access frequency counter of a key.",
     since: "4.0.0",
     notes: "Remembered like the idle time. A key that was forgotten has frequency 0.",
@@ -63,11 +78,12 @@ const FREQ: Command = Command {
     ..ENCODING
 };
 
-const HELP: Command = Command {
+static HELP: Command = Command {
     name: "help",
     arity: 2,
     flags: &[Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Returns helpful text about the different subcommands.",
     since: "6.2.0",
     notes: "",

@@ -1,13 +1,19 @@
 //! `RENAME key newkey`, `RENAMENX key newkey`, `MOVE key db`
 
 use super::copy::SAME_KEY;
-use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Lookup, Part, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part,
+    Reply, Tips,
+};
 
-pub(super) const RENAME: Command = Command {
+pub(super) static RENAME: Command = Command {
     name: "rename",
     arity: 3,
     flags: &[Flag::Write],
-    keys: Keys { first: 1, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::REPLACE)]),
+    tips: Tips::None,
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Renames a key and overwrites the destination.",
     since: "1.0.0",
@@ -17,18 +23,21 @@ pub(super) const RENAME: Command = Command {
     run: Some(|args| parse(args, true)),
 };
 
-pub(super) const RENAMENX: Command = Command {
+pub(super) static RENAMENX: Command = Command {
     name: "renamenx",
     flags: &[Flag::Write, Flag::Fast],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::CREATE)]),
+    tips: Tips::None,
     summary: "Renames a key only when the target key name doesn't exist.",
     run: Some(|args| parse(args, false)),
     ..RENAME
 };
 
-pub(super) const MOVE: Command = Command {
+pub(super) static MOVE: Command = Command {
     name: "move",
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Moves a key to another database.",
     run: Some(move_key),
     ..RENAME

@@ -3,13 +3,19 @@
 use tercet_common::UnixMillis;
 
 use crate::ttl::{Base, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Lookup, Outline, Part, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Outline, Part, Reply,
+    Tips,
+};
 
-pub(super) const TTL: Command = Command {
+pub(super) static TTL: Command = Command {
     name: "ttl",
     arity: 2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Returns the expiration time in seconds of a key.",
     since: "1.0.0",
@@ -19,24 +25,30 @@ pub(super) const TTL: Command = Command {
     run: Some(|args| parse(args, Unit::Seconds, Base::Now)),
 };
 
-pub(super) const PTTL: Command = Command {
+pub(super) static PTTL: Command = Command {
     name: "pttl",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the expiration time in milliseconds of a key.",
     since: "2.6.0",
     run: Some(|args| parse(args, Unit::Millis, Base::Now)),
     ..TTL
 };
 
-pub(super) const EXPIRETIME: Command = Command {
+pub(super) static EXPIRETIME: Command = Command {
     name: "expiretime",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the expiration time of a key as a Unix timestamp.",
     since: "7.0.0",
     run: Some(|args| parse(args, Unit::Seconds, Base::Epoch)),
     ..TTL
 };
 
-pub(super) const PEXPIRETIME: Command = Command {
+pub(super) static PEXPIRETIME: Command = Command {
     name: "pexpiretime",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the expiration time of a key as a Unix milliseconds timestamp.",
     since: "7.0.0",
     run: Some(|args| parse(args, Unit::Millis, Base::Epoch)),

@@ -1,12 +1,17 @@
 //! `TYPE key`
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Lookup, Part, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Part, Reply, Tips,
+};
 
-pub(super) const TYPE: Command = Command {
+pub(super) static TYPE: Command = Command {
     name: "type",
     arity: 2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Determines the type of value stored at a key.",
     since: "1.0.0",

@@ -5,13 +5,16 @@ use tercet_common::value::Score;
 use super::cell;
 use super::globe::Point;
 use crate::sorted_set::{AddResult, Rules, take_flags};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const GEOADD: Command = Command {
+pub(super) static GEOADD: Command = Command {
     name: "geoadd",
     arity: -5,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Geo],
+    properties: &[],
     group: "geo",
     summary: "Adds one or more members to a geospatial index. The key is created if it doesn't exist.",
     since: "3.2.0",

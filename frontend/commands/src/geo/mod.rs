@@ -16,17 +16,17 @@ pub use self::globe::{LATITUDE_MAX, Point, Unit, degrees_east, degrees_north};
 use super::{Args, Command, CommandError, double};
 
 /// The command table's rows for the geospatial commands.
-pub const COMMANDS: &[Command] = &[
-    add::GEOADD,
-    read::GEOPOS,
-    read::GEODIST,
-    read::GEOHASH,
-    search::GEOSEARCH,
-    search::GEOSEARCHSTORE,
-    search::GEORADIUS,
-    search::GEORADIUS_RO,
-    search::GEORADIUSBYMEMBER,
-    search::GEORADIUSBYMEMBER_RO,
+pub static COMMANDS: &[&Command] = &[
+    &add::GEOADD,
+    &read::GEOPOS,
+    &read::GEODIST,
+    &read::GEOHASH,
+    &search::GEOSEARCH,
+    &search::GEOSEARCHSTORE,
+    &search::GEORADIUS,
+    &search::GEORADIUS_RO,
+    &search::GEORADIUSBYMEMBER,
+    &search::GEORADIUSBYMEMBER_RO,
 ];
 
 impl Point {

@@ -3,13 +3,16 @@
 
 use super::cell;
 use super::globe::{Point, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const GEOPOS: Command = Command {
+pub(super) static GEOPOS: Command = Command {
     name: "geopos",
     arity: -2,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Geo],
+    properties: &[],
     group: "geo",
     summary: "Returns the longitude and latitude of members from a geospatial index.",
     since: "3.2.0",
@@ -19,8 +22,10 @@ pub(super) const GEOPOS: Command = Command {
     run: Some(|args| of_each(args, |point| point.map_or(Reply::NullArray, coordinates))),
 };
 
-pub(super) const GEOHASH: Command = Command {
+pub(super) static GEOHASH: Command = Command {
     name: "geohash",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns members from a geospatial index as geohash strings.",
     run: Some(|args| {
         of_each(args, |point| point.map_or(Reply::Null, |point| Reply::bulk(cell::geohash(point))))
@@ -28,9 +33,11 @@ pub(super) const GEOHASH: Command = Command {
     ..GEOPOS
 };
 
-pub(super) const GEODIST: Command = Command {
+pub(super) static GEODIST: Command = Command {
     name: "geodist",
     arity: -4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the distance between two members of a geospatial index.",
     complexity: "O(1)",
     run: Some(geodist),

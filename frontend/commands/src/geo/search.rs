@@ -19,13 +19,18 @@ use super::globe::Point;
 use super::query::{Form, Order, Query, parse};
 use super::read;
 use crate::sorted_set::store;
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse, Keys, Reply, Tips,
+};
 
-pub(super) const GEOSEARCH: Command = Command {
+pub(super) static GEOSEARCH: Command = Command {
     name: "geosearch",
     arity: -7,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Geo],
+    properties: &[],
     group: "geo",
     summary: "Queries a geospatial index for members inside a box, a circle or a polygon.",
     since: "6.2.0",
@@ -36,21 +41,28 @@ pub(super) const GEOSEARCH: Command = Command {
     run: Some(|args| search(args, GEOSEARCH.name, Form::Search)),
 };
 
-pub(super) const GEOSEARCHSTORE: Command = Command {
+pub(super) static GEOSEARCHSTORE: Command = Command {
     name: "geosearchstore",
     arity: -8,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys { first: 1, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::at(2, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Queries a geospatial index for members inside a box, a circle or a polygon, optionally stores \
               the result.",
     run: Some(|args| search(args, GEOSEARCHSTORE.name, Form::SearchStore)),
     ..GEOSEARCH
 };
 
-pub(super) const GEORADIUS: Command = Command {
+pub(super) static GEORADIUS: Command = Command {
     name: "georadius",
     arity: -6,
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
+    keys: Keys(&[
+        KeySpec::at(1, KeyFlags::READ),
+        KeySpec::new(KeyPlace::After { keyword: "STORE", from: 6 }, KeyFlags::REPLACE),
+        KeySpec::new(KeyPlace::After { keyword: "STOREDIST", from: 6 }, KeyFlags::REPLACE),
+    ]),
+    tips: Tips::None,
     summary: "Queries a geospatial index for members within a distance from a coordinate, optionally stores \
               the result.",
     since: "3.2.0",
@@ -60,27 +72,37 @@ pub(super) const GEORADIUS: Command = Command {
     ..GEOSEARCH
 };
 
-pub(super) const GEORADIUS_RO: Command = Command {
+pub(super) static GEORADIUS_RO: Command = Command {
     name: "georadius_ro",
     flags: &[Flag::ReadOnly],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns members from a geospatial index that are within a distance from a coordinate.",
     since: "3.2.10",
     run: Some(|args| search(args, GEORADIUS_RO.name, Form::Radius { is_read_only: true })),
     ..GEORADIUS
 };
 
-pub(super) const GEORADIUSBYMEMBER: Command = Command {
+pub(super) static GEORADIUSBYMEMBER: Command = Command {
     name: "georadiusbymember",
     arity: -5,
+    keys: Keys(&[
+        KeySpec::at(1, KeyFlags::READ),
+        KeySpec::new(KeyPlace::After { keyword: "STORE", from: 5 }, KeyFlags::REPLACE),
+        KeySpec::new(KeyPlace::After { keyword: "STOREDIST", from: 5 }, KeyFlags::REPLACE),
+    ]),
+    tips: Tips::None,
     summary: "Queries a geospatial index for members within a distance from a member, optionally stores the \
               result.",
     run: Some(|args| search(args, GEORADIUSBYMEMBER.name, Form::RadiusByMember { is_read_only: false })),
     ..GEORADIUS
 };
 
-pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
+pub(super) static GEORADIUSBYMEMBER_RO: Command = Command {
     name: "georadiusbymember_ro",
     arity: -5,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns members from a geospatial index that are within a distance from a member.",
     run: Some(|args| search(args, GEORADIUSBYMEMBER_RO.name, Form::RadiusByMember { is_read_only: true })),
     ..GEORADIUS_RO

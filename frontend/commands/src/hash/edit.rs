@@ -4,13 +4,19 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, wrong_arity};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    wrong_arity,
+};
 
-pub(super) const HSET: Command = Command {
+pub(super) static HSET: Command = Command {
     name: "hset",
     arity: -4,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Creates or modifies the value of a field in a hash.",
     since: "2.0.0",
@@ -21,27 +27,33 @@ pub(super) const HSET: Command = Command {
     run: Some(|args| hset(args, HSET.name, Reply::length)),
 };
 
-pub(super) const HMSET: Command = Command {
+pub(super) static HMSET: Command = Command {
     name: "hmset",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Sets the values of multiple fields.",
     complexity: "O(N) where N is the number of fields being set.",
     run: Some(|args| hset(args, HMSET.name, |_| Reply::OK)),
     ..HSET
 };
 
-pub(super) const HSETNX: Command = Command {
+pub(super) static HSETNX: Command = Command {
     name: "hsetnx",
     arity: 4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Sets the value of a field in a hash only when the field doesn't exist.",
     complexity: "O(1)",
     run: Some(hsetnx),
     ..HSET
 };
 
-pub(super) const HDEL: Command = Command {
+pub(super) static HDEL: Command = Command {
     name: "hdel",
     arity: -3,
     flags: &[Flag::Write, Flag::Fast],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
     summary: "Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain.",
     complexity: "O(N) where N is the number of fields to be removed.",
     run: Some(hdel),

@@ -7,13 +7,16 @@ use tercet_common::value::{Field, Hash};
 
 use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
 use crate::ttl::{Base, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const HEXPIRE: Command = Command {
+pub(super) static HEXPIRE: Command = Command {
     name: "hexpire",
     arity: -6,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Set expiry for hash field using relative time to expire (seconds)",
     since: "7.4.0",
@@ -23,30 +26,38 @@ pub(super) const HEXPIRE: Command = Command {
     run: Some(|args| expire(args, Unit::Seconds, Base::Now, HEXPIRE.name)),
 };
 
-pub(super) const HPEXPIRE: Command = Command {
+pub(super) static HPEXPIRE: Command = Command {
     name: "hpexpire",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Set expiry for hash field using relative time to expire (milliseconds)",
     run: Some(|args| expire(args, Unit::Millis, Base::Now, HPEXPIRE.name)),
     ..HEXPIRE
 };
 
-pub(super) const HEXPIREAT: Command = Command {
+pub(super) static HEXPIREAT: Command = Command {
     name: "hexpireat",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Set expiry for hash field using an absolute Unix timestamp (seconds)",
     run: Some(|args| expire(args, Unit::Seconds, Base::Epoch, HEXPIREAT.name)),
     ..HEXPIRE
 };
 
-pub(super) const HPEXPIREAT: Command = Command {
+pub(super) static HPEXPIREAT: Command = Command {
     name: "hpexpireat",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Set expiry for hash field using an absolute Unix timestamp (milliseconds)",
     run: Some(|args| expire(args, Unit::Millis, Base::Epoch, HPEXPIREAT.name)),
     ..HEXPIRE
 };
 
-pub(super) const HPERSIST: Command = Command {
+pub(super) static HPERSIST: Command = Command {
     name: "hpersist",
     arity: -5,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Removes the expiration time for each specified field",
     run: Some(persist),
     ..HEXPIRE

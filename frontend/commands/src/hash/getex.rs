@@ -5,13 +5,16 @@ use bytes::Bytes;
 use tercet_common::value::Field;
 
 use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const HGETEX: Command = Command {
+pub(super) static HGETEX: Command = Command {
     name: "hgetex",
     arity: -5,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Get the value of one or more fields of a given hash key, and optionally set their expiration.",
     since: "8.0.0",
@@ -21,8 +24,10 @@ pub(super) const HGETEX: Command = Command {
     run: Some(hgetex),
 };
 
-pub(super) const HGETDEL: Command = Command {
+pub(super) static HGETDEL: Command = Command {
     name: "hgetdel",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Returns the value of a field and deletes it from the hash.",
     run: Some(hgetdel),
     ..HGETEX

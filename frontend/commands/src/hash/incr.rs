@@ -5,13 +5,19 @@ use tercet_common::value::Field;
 
 use super::read::field;
 use crate::decimal::{Decimal, Parsed};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    parse_i64,
+};
 
-pub(super) const HINCRBY: Command = Command {
+pub(super) static HINCRBY: Command = Command {
     name: "hincrby",
     arity: 4,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Increments the integer value of a field in a hash by a number. Uses 0 as initial value if the \
               field doesn't exist.",
@@ -22,8 +28,10 @@ pub(super) const HINCRBY: Command = Command {
     run: Some(hincrby),
 };
 
-pub(super) const HINCRBYFLOAT: Command = Command {
+pub(super) static HINCRBYFLOAT: Command = Command {
     name: "hincrbyfloat",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Increments the floating point value of a field by a number. Uses 0 as initial value if the \
               field doesn't exist.",
     since: "2.6.0",

@@ -2,13 +2,16 @@
 
 use super::read::pair;
 use crate::draw::{OUT_OF_RANGE, draw, next_count};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const HRANDFIELD: Command = Command {
+pub(super) static HRANDFIELD: Command = Command {
     name: "hrandfield",
     arity: -2,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Returns one or more random fields from a hash.",
     since: "6.2.0",

@@ -4,13 +4,16 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View};
 
-pub(super) const HGET: Command = Command {
+pub(super) static HGET: Command = Command {
     name: "hget",
     arity: 3,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Returns the value of a field in a hash.",
     since: "2.0.0",
@@ -20,57 +23,71 @@ pub(super) const HGET: Command = Command {
     run: Some(|args| one(args, |field| Reply::bulk_or_null(field.map(|field| field.value)))),
 };
 
-pub(super) const HSTRLEN: Command = Command {
+pub(super) static HSTRLEN: Command = Command {
     name: "hstrlen",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
     summary: "Returns the length of the value of a field.",
     since: "3.2.0",
     run: Some(|args| one(args, |field| Reply::length(field.map_or(0, |field| field.value.len())))),
     ..HGET
 };
 
-pub(super) const HEXISTS: Command = Command {
+pub(super) static HEXISTS: Command = Command {
     name: "hexists",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
     summary: "Determines whether a field exists in a hash.",
     run: Some(|args| one(args, |field| Reply::boolean_integer(field.is_some()))),
     ..HGET
 };
 
-pub(super) const HMGET: Command = Command {
+pub(super) static HMGET: Command = Command {
     name: "hmget",
     arity: -3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the values of all fields in a hash.",
     complexity: "O(N) where N is the number of fields being requested.",
     run: Some(hmget),
     ..HGET
 };
 
-pub(super) const HLEN: Command = Command {
+pub(super) static HLEN: Command = Command {
     name: "hlen",
     arity: 2,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
     summary: "Returns the number of fields in a hash.",
     run: Some(hlen),
     ..HGET
 };
 
-pub(super) const HGETALL: Command = Command {
+pub(super) static HGETALL: Command = Command {
     name: "hgetall",
     arity: 2,
     flags: &[Flag::ReadOnly],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns all fields and values in a hash.",
     complexity: "O(N) where N is the size of the hash.",
     run: Some(|args| all(args, |fields| Reply::Map(fields.map(pair).collect()))),
     ..HGET
 };
 
-pub(super) const HKEYS: Command = Command {
+pub(super) static HKEYS: Command = Command {
     name: "hkeys",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns all fields in a hash.",
     run: Some(|args| all(args, |fields| Reply::array(fields.map(|field| pair(field).0)))),
     ..HGETALL
 };
 
-pub(super) const HVALS: Command = Command {
+pub(super) static HVALS: Command = Command {
     name: "hvals",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns all values in a hash.",
     run: Some(|args| all(args, |fields| Reply::array(fields.map(|field| pair(field).1)))),
     ..HGETALL

@@ -4,13 +4,16 @@ use tercet_common::value::Scan;
 
 use super::read::pair;
 use crate::scan::{Options, next_cursor, page};
-use crate::{Args, Call, Command, CommandError, Flag, Keys};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Tips};
 
-pub(super) const HSCAN: Command = Command {
+pub(super) static HSCAN: Command = Command {
     name: "hscan",
     arity: -3,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Iterates over fields and values of a hash.",
     since: "2.8.0",

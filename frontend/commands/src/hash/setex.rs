@@ -7,13 +7,19 @@ use tercet_common::value::Field;
 use super::fields::{Expiry, options_first};
 use super::read::field;
 use crate::string::take_presence;
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, parse_i64, quoted, wrong_arity};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips,
+    parse_i64, quoted, wrong_arity,
+};
 
-pub(super) const HSETEX: Command = Command {
+pub(super) static HSETEX: Command = Command {
     name: "hsetex",
     arity: -6,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Set the value of one or more fields of a given hash key, and optionally set their expiration.",
     since: "8.0.0",

@@ -5,13 +5,16 @@ use bytes::Bytes;
 use super::fields::{BAD_COUNT, next_fields};
 use super::read::field;
 use crate::ttl::{Base, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const HTTL: Command = Command {
+pub(super) static HTTL: Command = Command {
     name: "httl",
     arity: -5,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Hash],
+    properties: &[],
     group: "hash",
     summary: "Returns the TTL in seconds of a hash field.",
     since: "7.4.0",
@@ -21,22 +24,28 @@ pub(super) const HTTL: Command = Command {
     run: Some(|args| ttl(args, Unit::Seconds, Base::Now)),
 };
 
-pub(super) const HPTTL: Command = Command {
+pub(super) static HPTTL: Command = Command {
     name: "hpttl",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the TTL in milliseconds of a hash field.",
     run: Some(|args| ttl(args, Unit::Millis, Base::Now)),
     ..HTTL
 };
 
-pub(super) const HEXPIRETIME: Command = Command {
+pub(super) static HEXPIRETIME: Command = Command {
     name: "hexpiretime",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the expiration time of a hash field as a Unix timestamp, in seconds.",
     run: Some(|args| ttl(args, Unit::Seconds, Base::Epoch)),
     ..HTTL
 };
 
-pub(super) const HPEXPIRETIME: Command = Command {
+pub(super) static HPEXPIRETIME: Command = Command {
     name: "hpexpiretime",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the expiration time of a hash field as a Unix timestamp, in msec.",
     run: Some(|args| ttl(args, Unit::Millis, Base::Epoch)),
     ..HTTL

@@ -4,13 +4,16 @@ use tercet_common::Value;
 
 use super::estimate::place;
 use super::sketch::{Sketch, raise_in_place};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const PFADD: Command = Command {
+pub(super) static PFADD: Command = Command {
     name: "pfadd",
     arity: -2,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
+    categories: &[Category::HyperLogLog],
+    properties: &[],
     group: "hyperloglog",
     summary: "Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.",
     since: "2.8.9",

@@ -1,13 +1,21 @@
 //! `PFCOUNT key [key …]`
 
 use super::estimate::{REGISTERS, estimate};
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply, View};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Property, Reply,
+    Tips, View,
+};
 
-pub(super) const PFCOUNT: Command = Command {
+pub(super) static PFCOUNT: Command = Command {
     name: "pfcount",
     arity: -2,
     flags: &[Flag::ReadOnly],
-    keys: Keys::ALL,
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ_REWRITE).noting(
+        "RW because it may change the internal representation of the key, and propagate to replicas",
+    )]),
+    tips: Tips::None,
+    categories: &[Category::HyperLogLog],
+    properties: &[Property::PausedWithWrites],
     group: "hyperloglog",
     summary: "Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s).",
     since: "2.8.9",

@@ -5,13 +5,18 @@ use tercet_common::Value;
 use super::estimate::REGISTERS;
 use super::sketch::{Encoding, Sketch};
 use super::sparse::Run;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, quoted};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View, quoted,
+};
 
-pub(super) const PFDEBUG: Command = Command {
+pub(super) static PFDEBUG: Command = Command {
     name: "pfdebug",
     arity: 3,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Admin],
-    keys: Keys { first: 2, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(2, KeyFlags::READ_REWRITE)]),
+    tips: Tips::None,
+    categories: &[Category::HyperLogLog],
+    properties: &[],
     group: "hyperloglog",
     summary: "Internal commands for debugging HyperLogLog values.",
     since: "2.8.9",

@@ -4,13 +4,19 @@ use tercet_common::Value;
 
 use super::estimate::REGISTERS;
 use super::sketch::{Encoding, Sketch};
-use crate::{Access, Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Reply, View};
+use crate::{
+    Access, Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    Tips, View,
+};
 
-pub(super) const PFMERGE: Command = Command {
+pub(super) static PFMERGE: Command = Command {
     name: "pfmerge",
     arity: -2,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::ALL,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_GROW), KeySpec::range(2, -1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::HyperLogLog],
+    properties: &[],
     group: "hyperloglog",
     summary: "Merges one or more HyperLogLog values into a single key.",
     since: "2.8.9",

@@ -20,8 +20,8 @@ use self::sketch::Sketch;
 use super::{Args, Command, CommandError, View};
 
 /// The command table's rows for the HyperLogLog commands.
-pub const COMMANDS: &[Command] =
-    &[add::PFADD, count::PFCOUNT, merge::PFMERGE, debug::PFDEBUG, selftest::PFSELFTEST];
+pub static COMMANDS: &[&Command] =
+    &[&add::PFADD, &count::PFCOUNT, &merge::PFMERGE, &debug::PFDEBUG, &selftest::PFSELFTEST];
 
 /// Parses the sketch stored in key number `at`, or returns `None` if the key does not exist.
 fn sketch(view: &View<'_>, at: usize) -> Result<Option<Sketch>, CommandError> {

@@ -2,13 +2,16 @@
 
 use super::estimate::{REGISTERS, estimate, place};
 use super::sketch::{Encoding, Sketch};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, Keys, Reply, Tips};
 
-pub(super) const PFSELFTEST: Command = Command {
+pub(super) static PFSELFTEST: Command = Command {
     name: "pfselftest",
     arity: 1,
     flags: &[Flag::Admin],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::HyperLogLog],
+    properties: &[],
     group: "hyperloglog",
     summary: "An internal command for testing HyperLogLog values.",
     since: "2.8.9",

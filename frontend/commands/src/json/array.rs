@@ -10,42 +10,52 @@ use super::inspect::Inspection;
 use super::path::Path;
 use super::render::{Format, Layout, NEEDS_RESP3};
 use super::{GROW, NO_ARRAY, NO_PATH, READ, WRITE, error, next_integer, operand, value, wrong_kind};
-use crate::{Args, Call, Command, CommandError, Reply, View};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips, View};
 
-pub(super) const ARRAPPEND: Command = Command {
+pub(super) static ARRAPPEND: Command = Command {
     name: "json.arrappend",
     arity: -3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Appends values to the JSON arrays at a path.",
     run: Some(|args| insert(args, ARRAPPEND.name, false)),
     ..GROW
 };
 
-pub(super) const ARRINSERT: Command = Command {
+pub(super) static ARRINSERT: Command = Command {
     name: "json.arrinsert",
     arity: -5,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Inserts values before an index in the JSON arrays at a path.",
     run: Some(|args| insert(args, ARRINSERT.name, true)),
     ..GROW
 };
 
-pub(super) const ARRINDEX: Command = Command {
+pub(super) static ARRINDEX: Command = Command {
     name: "json.arrindex",
     arity: -4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the first index of a value in the JSON arrays at a path.",
     run: Some(index_of),
     ..READ
 };
 
-pub(super) const ARRPOP: Command = Command {
+pub(super) static ARRPOP: Command = Command {
     name: "json.arrpop",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Removes and returns an item of the JSON arrays at a path, by default the last.",
     run: Some(pop),
     ..WRITE
 };
 
-pub(super) const ARRTRIM: Command = Command {
+pub(super) static ARRTRIM: Command = Command {
     name: "json.arrtrim",
     arity: 5,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Trims the JSON arrays at a path to a range of items.",
     run: Some(trim),
     ..WRITE

@@ -6,19 +6,24 @@ use super::WRITE;
 use super::budget::Budget;
 use super::editor::edit;
 use super::path::{Path, outermost};
-use crate::{Args, Call, Command, CommandError, Event, Reply};
+use crate::{Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const DEL: Command = Command {
+pub(super) static DEL: Command = Command {
     name: "json.del",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Deletes the JSON values at a path. Deletes the key if nothing is left in the root.",
     run: Some(del),
     ..WRITE
 };
 
-pub(super) const FORGET: Command = Command { name: "json.forget", ..DEL };
+pub(super) static FORGET: Command =
+    Command { name: "json.forget", keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]), tips: Tips::None, ..DEL };
 
-pub(super) const CLEAR: Command = Command {
+pub(super) static CLEAR: Command = Command {
     name: "json.clear",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Empties the arrays and objects at a path, and sets numbers to 0.",
     run: Some(clear),
     ..WRITE

@@ -9,26 +9,31 @@ use super::inspect::Inspection;
 use super::path::{Path, Query};
 use super::render::{Format, Layout, NEEDS_RESP3, Style, array_of, expand};
 use super::{NO_PATH, READ};
-use crate::{Args, Call, Command, CommandError, KeyUse, Keys, Reply};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips};
 
-pub(super) const GET: Command = Command {
+pub(super) static GET: Command = Command {
     name: "json.get",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the JSON values at one or more paths.",
     run: Some(get),
     ..READ
 };
 
-pub(super) const MGET: Command = Command {
+pub(super) static MGET: Command = Command {
     name: "json.mget",
     arity: -3,
-    keys: Keys { first: 1, last: -2, step: 1 },
+    keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the JSON values at a path in each of several keys.",
     run: Some(mget),
     ..READ
 };
 
-pub(super) const RESP: Command = Command {
+pub(super) static RESP: Command = Command {
     name: "json.resp",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the JSON values at a path as nested arrays.",
     run: Some(|args| {
         Inspection { no_key: [Ok(Reply::Null), Ok(Reply::Null)], ..Inspection::DEFAULT }

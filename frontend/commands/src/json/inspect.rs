@@ -9,17 +9,21 @@ use super::path::Path;
 use super::render::scalar;
 use super::{NO_ARRAY, NO_KEY, NO_OBJECT, NO_PATH, READ, wrong_kind};
 use crate::help::{HELP, help};
-use crate::{Args, Call, Command, CommandError, Keys, Reply, View};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Property, Reply, Tips, View};
 
-pub(super) const TYPE: Command = Command {
+pub(super) static TYPE: Command = Command {
     name: "json.type",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the types of the JSON values at a path.",
     run: Some(type_of),
     ..READ
 };
 
-pub(super) const STRLEN: Command = Command {
+pub(super) static STRLEN: Command = Command {
     name: "json.strlen",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the lengths in bytes of the JSON strings at a path.",
     run: Some(|args| {
         Inspection { other_kind: wrong_kind("string"), ..Inspection::DEFAULT }.parse(
@@ -33,8 +37,10 @@ pub(super) const STRLEN: Command = Command {
     ..READ
 };
 
-pub(super) const ARRLEN: Command = Command {
+pub(super) static ARRLEN: Command = Command {
     name: "json.arrlen",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the lengths of the JSON arrays at a path.",
     run: Some(|args| {
         Inspection { other_kind: NO_ARRAY, ..Inspection::DEFAULT }
@@ -43,8 +49,10 @@ pub(super) const ARRLEN: Command = Command {
     ..READ
 };
 
-pub(super) const OBJLEN: Command = Command {
+pub(super) static OBJLEN: Command = Command {
     name: "json.objlen",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the numbers of members of the JSON objects at a path.",
     run: Some(|args| {
         Inspection {
@@ -57,8 +65,10 @@ pub(super) const OBJLEN: Command = Command {
     ..READ
 };
 
-pub(super) const OBJKEYS: Command = Command {
+pub(super) static OBJKEYS: Command = Command {
     name: "json.objkeys",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the names of the members of the JSON objects at a path.",
     run: Some(|args| {
         Inspection { no_match: Ok(Reply::Null), other_kind: NO_OBJECT, ..Inspection::DEFAULT }
@@ -67,17 +77,21 @@ pub(super) const OBJKEYS: Command = Command {
     ..READ
 };
 
-pub(super) const DEBUG: Command = Command {
+pub(super) static DEBUG: Command = Command {
     name: "json.debug",
     flags: &[],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
+    properties: &[Property::OwnSubcommands],
     summary: "A container for JSON debugging commands.",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Command {
+        &Command {
             name: "memory",
             arity: -3,
-            keys: Keys { first: 2, last: 2, step: 1 },
+            keys: Keys(&[KeySpec::at(2, KeyFlags::READ)]),
+            tips: Tips::None,
             summary: "Returns the sizes of the JSON values at a path.",
             notes: "The length of the value's text.",
             run: Some(|args| {
@@ -88,7 +102,13 @@ pub(super) const DEBUG: Command = Command {
             }),
             ..READ
         },
-        Command { group: READ.group, since: READ.since, run: Some(|args| help(args, &DEBUG)), ..HELP },
+        &Command {
+            categories: READ.categories,
+            group: READ.group,
+            since: READ.since,
+            run: Some(|args| help(args, &DEBUG)),
+            ..HELP
+        },
     ],
     ..READ
 };

@@ -7,11 +7,13 @@ use super::editor::{Editor, edit};
 use super::path::{Location, Path};
 use super::set::{add, create, input_format};
 use super::{GROW, value};
-use crate::{Args, Call, Command, CommandError, Reply};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const MERGE: Command = Command {
+pub(super) static MERGE: Command = Command {
     name: "json.merge",
     arity: -4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Merges a JSON value into the values at a path. A null removes a member.",
     run: Some(parse),
     ..GROW

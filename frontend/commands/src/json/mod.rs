@@ -25,7 +25,7 @@ use tercet_common::value::json::Text;
 
 pub use self::equal::are_equal;
 pub use self::path::ParsedPath;
-use super::{Args, Command, CommandError, Flag, Keys, parse_i64};
+use super::{Args, Category, Command, CommandError, Flag, Keys, Tips, parse_i64};
 
 /// The name under which Redis lists the module that has these commands.
 pub const MODULE_NAME: &str = "ReJSON";
@@ -33,40 +33,43 @@ pub const MODULE_NAME: &str = "ReJSON";
 pub const MODULE_VERSION: i64 = 80_800;
 
 /// The command table's rows for the JSON commands.
-pub const COMMANDS: &[Command] = &[
-    set::SET,
-    set::MSET,
-    merge::MERGE,
-    get::GET,
-    get::MGET,
-    get::RESP,
-    del::DEL,
-    del::FORGET,
-    del::CLEAR,
-    inspect::TYPE,
-    inspect::STRLEN,
-    inspect::ARRLEN,
-    inspect::OBJLEN,
-    inspect::OBJKEYS,
-    inspect::DEBUG,
-    scalar::NUMINCRBY,
-    scalar::NUMMULTBY,
-    scalar::NUMPOWBY,
-    scalar::TOGGLE,
-    scalar::STRAPPEND,
-    array::ARRAPPEND,
-    array::ARRINSERT,
-    array::ARRINDEX,
-    array::ARRPOP,
-    array::ARRTRIM,
+pub static COMMANDS: &[&Command] = &[
+    &set::SET,
+    &set::MSET,
+    &merge::MERGE,
+    &get::GET,
+    &get::MGET,
+    &get::RESP,
+    &del::DEL,
+    &del::FORGET,
+    &del::CLEAR,
+    &inspect::TYPE,
+    &inspect::STRLEN,
+    &inspect::ARRLEN,
+    &inspect::OBJLEN,
+    &inspect::OBJKEYS,
+    &inspect::DEBUG,
+    &scalar::NUMINCRBY,
+    &scalar::NUMMULTBY,
+    &scalar::NUMPOWBY,
+    &scalar::TOGGLE,
+    &scalar::STRAPPEND,
+    &array::ARRAPPEND,
+    &array::ARRINSERT,
+    &array::ARRINDEX,
+    &array::ARRPOP,
+    &array::ARRTRIM,
 ];
 
 /// Defaults for the rows of read commands.
-const READ: Command = Command {
+static READ: Command = Command {
     name: "",
     arity: -2,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Json],
+    properties: &[],
     group: "json",
     summary: "",
     since: "8.0.0",
@@ -75,8 +78,9 @@ const READ: Command = Command {
     subcommands: &[],
     run: None,
 };
-const WRITE: Command = Command { flags: &[Flag::Write], ..READ };
-const GROW: Command = Command { flags: &[Flag::Write, Flag::DenyOom], ..READ };
+static WRITE: Command = Command { flags: &[Flag::Write], keys: Keys::NONE, tips: Tips::None, ..READ };
+static GROW: Command =
+    Command { flags: &[Flag::Write, Flag::DenyOom], keys: Keys::NONE, tips: Tips::None, ..READ };
 
 const fn error(text: &'static str) -> CommandError {
     CommandError::Text(Cow::Borrowed(text))

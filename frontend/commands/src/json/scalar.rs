@@ -9,41 +9,51 @@ use super::editor::{edit_each, replies};
 use super::path::Path;
 use super::render::{array_of, scalar};
 use super::{GROW, WRITE, error, operand, wrong_kind};
-use crate::{Args, Call, Command, CommandError, Reply};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const NUMINCRBY: Command = Command {
+pub(super) static NUMINCRBY: Command = Command {
     name: "json.numincrby",
     arity: 4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Adds to the JSON numbers at a path.",
     run: Some(|args| compute(args, NUMINCRBY.name, i64::checked_add, |a, b| a + b)),
     ..WRITE
 };
 
-pub(super) const NUMMULTBY: Command = Command {
+pub(super) static NUMMULTBY: Command = Command {
     name: "json.nummultby",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Multiplies the JSON numbers at a path.",
     run: Some(|args| compute(args, NUMMULTBY.name, i64::checked_mul, |a, b| a * b)),
     ..NUMINCRBY
 };
 
-pub(super) const NUMPOWBY: Command = Command {
+pub(super) static NUMPOWBY: Command = Command {
     name: "json.numpowby",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Raises the JSON numbers at a path to a power.",
     run: Some(|args| compute(args, NUMPOWBY.name, |a, b| a.checked_pow(b.try_into().ok()?), f64::powf)),
     ..NUMINCRBY
 };
 
-pub(super) const TOGGLE: Command = Command {
+pub(super) static TOGGLE: Command = Command {
     name: "json.toggle",
     arity: 3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Negates the JSON booleans at a path.",
     run: Some(toggle),
     ..WRITE
 };
 
-pub(super) const STRAPPEND: Command = Command {
+pub(super) static STRAPPEND: Command = Command {
     name: "json.strappend",
     arity: -3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Appends to the JSON strings at a path.",
     run: Some(append),
     ..GROW

@@ -8,11 +8,13 @@ use super::budget::Budget;
 use super::editor::{Editor, check_len, edit};
 use super::path::{LastStep, Path, Query, outermost};
 use super::{GROW, error, value};
-use crate::{Args, Call, Command, CommandError, Event, KeyUse, Keys, Reply, View};
+use crate::{Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips, View};
 
-pub(super) const SET: Command = Command {
+pub(super) static SET: Command = Command {
     name: "json.set",
     arity: -4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Sets the JSON values at a path, or adds a member to an object.",
     notes: "`FPHA` is accepted, and numbers keep their full precision. A value that would lie too deep is an error, \
             not a null reply.",
@@ -20,9 +22,10 @@ pub(super) const SET: Command = Command {
     ..GROW
 };
 
-pub(super) const MSET: Command = Command {
+pub(super) static MSET: Command = Command {
     name: "json.mset",
-    keys: Keys { first: 1, last: -1, step: 3 },
+    keys: Keys(&[KeySpec::every(3, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "Atomically sets JSON values in one or more keys.",
     notes: "A path sees what the same command has set before it.",
     run: Some(mset),

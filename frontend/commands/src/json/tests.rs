@@ -213,3 +213,11 @@ fn only_commands_that_touch_much_leave_the_thread_that_others_need() {
         assert_eq!(inline(line), Err(Interrupt::WouldBlock), "{line:.40}");
     }
 }
+
+#[test]
+fn every_command_that_can_be_run_is_in_the_json_category() {
+    let rows = super::COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
+    for command in rows.filter(|command| command.run.is_some()) {
+        assert!(command.categories.contains(&crate::Category::Json), "{}", command.name);
+    }
+}

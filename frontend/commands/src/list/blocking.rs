@@ -5,13 +5,19 @@
 use super::pop::{lmpop, pop_first};
 use super::{End, lmove};
 use crate::wait::next_seconds;
-use crate::{Args, Awaited, Call, Command, CommandError, Flag, KeyUse, Keys, Reply, Wait};
+use crate::{
+    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+    Wait,
+};
 
-pub(super) const BLPOP: Command = Command {
+pub(super) static BLPOP: Command = Command {
     name: "blpop",
     arity: -3,
     flags: &[Flag::Write, Flag::NoScript, Flag::Blocking],
-    keys: Keys { first: 1, last: -2, step: 1 },
+    keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
+    categories: &[Category::List],
+    properties: &[],
     group: "list",
     summary: "Removes and returns the first element in a list. Blocks until an element is available \
               otherwise. Deletes the list if the last element was popped.",
@@ -22,19 +28,22 @@ pub(super) const BLPOP: Command = Command {
     run: Some(|args| pop(args, End::Left)),
 };
 
-pub(super) const BRPOP: Command = Command {
+pub(super) static BRPOP: Command = Command {
     name: "brpop",
+    keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Removes and returns the last element in a list. Blocks until an element is available \
               otherwise. Deletes the list if the last element was popped.",
     run: Some(|args| pop(args, End::Right)),
     ..BLPOP
 };
 
-pub(super) const BLMPOP: Command = Command {
+pub(super) static BLMPOP: Command = Command {
     name: "blmpop",
     arity: -5,
     flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
-    keys: Keys::NONE,
+    keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Pops the first element from one of multiple lists. Blocks until an element is available \
               otherwise. Deletes the list if the last element was popped.",
     since: "7.0.0",
@@ -43,11 +52,12 @@ pub(super) const BLMPOP: Command = Command {
     ..BLPOP
 };
 
-pub(super) const BLMOVE: Command = Command {
+pub(super) static BLMOVE: Command = Command {
     name: "blmove",
     arity: 6,
     flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript, Flag::Blocking],
-    keys: Keys { first: 1, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Pops an element from a list, pushes it to another list and returns it. Blocks until an element \
               is available otherwise. Deletes the list if the last element was moved.",
     since: "6.2.0",
@@ -56,9 +66,11 @@ pub(super) const BLMOVE: Command = Command {
     ..BLPOP
 };
 
-pub(super) const BRPOPLPUSH: Command = Command {
+pub(super) static BRPOPLPUSH: Command = Command {
     name: "brpoplpush",
     arity: 4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Pops an element from a list, pushes it to another list and returns it. Block until an element \
               is available otherwise. Deletes the list if the last element was popped.",
     since: "2.2.0",

@@ -1,12 +1,18 @@
 //! `LSET key index element`, `LINSERT key <BEFORE | AFTER> pivot element`, `LREM key count element`
 
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, index, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, index,
+    parse_i64,
+};
 
-pub(super) const LSET: Command = Command {
+pub(super) static LSET: Command = Command {
     name: "lset",
     arity: 4,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::List],
+    properties: &[],
     group: "list",
     summary: "Sets the value of an element in a list by its index.",
     since: "1.0.0",
@@ -17,9 +23,11 @@ pub(super) const LSET: Command = Command {
     run: Some(lset),
 };
 
-pub(super) const LINSERT: Command = Command {
+pub(super) static LINSERT: Command = Command {
     name: "linsert",
     arity: 5,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Inserts an element before or after another element in a list.",
     since: "2.2.0",
     complexity: "O(N) where N is the number of elements to traverse before seeing the value pivot. This \
@@ -29,9 +37,11 @@ pub(super) const LINSERT: Command = Command {
     ..LSET
 };
 
-pub(super) const LREM: Command = Command {
+pub(super) static LREM: Command = Command {
     name: "lrem",
     flags: &[Flag::Write],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
     summary: "Removes elements from a list. Deletes the list if the last element was removed.",
     complexity: "O(N+M) where N is the length of the list and M is the number of elements removed.",
     run: Some(lrem),

@@ -4,13 +4,19 @@ use bytes::Bytes;
 
 use super::End;
 use crate::wait::next_seconds;
-use crate::{Args, Awaited, Call, Command, CommandError, Flag, KeyUse, Keys, Reply, View, Wait};
+use crate::{
+    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+    View, Wait,
+};
 
-pub(super) const LMOVE: Command = Command {
+pub(super) static LMOVE: Command = Command {
     name: "lmove",
     arity: 5,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys { first: 1, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
+    tips: Tips::None,
+    categories: &[Category::List],
+    properties: &[],
     group: "list",
     summary: "Returns an element after popping it from one list and pushing it to another. Deletes the list \
               if the last element was moved.",
@@ -21,9 +27,11 @@ pub(super) const LMOVE: Command = Command {
     run: Some(|args| call(args, None, false)),
 };
 
-pub(super) const RPOPLPUSH: Command = Command {
+pub(super) static RPOPLPUSH: Command = Command {
     name: "rpoplpush",
     arity: 3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Returns the last element of a list after removing and pushing it to another list. Deletes the \
               list if the last element was popped.",
     since: "1.2.0",

@@ -3,13 +3,16 @@
 use bytes::Bytes;
 use tercet_common::value::List;
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const LPOS: Command = Command {
+pub(super) static LPOS: Command = Command {
     name: "lpos",
     arity: -3,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::List],
+    properties: &[],
     group: "list",
     summary: "Returns the index of matching elements in a list.",
     since: "6.0.6",

@@ -4,13 +4,18 @@
 use bytes::Bytes;
 
 use super::End;
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply, View};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips, View,
+};
 
-pub(super) const LPOP: Command = Command {
+pub(super) static LPOP: Command = Command {
     name: "lpop",
     arity: -2,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
+    categories: &[Category::List],
+    properties: &[],
     group: "list",
     summary: "Returns the first elements in a list after removing it. Deletes the list if the last element \
               was popped.",
@@ -21,19 +26,22 @@ pub(super) const LPOP: Command = Command {
     run: Some(|args| pop(args, End::Left)),
 };
 
-pub(super) const RPOP: Command = Command {
+pub(super) static RPOP: Command = Command {
     name: "rpop",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Returns and removes the last elements of a list. Deletes the list if the last element was \
               popped.",
     run: Some(|args| pop(args, End::Right)),
     ..LPOP
 };
 
-pub(super) const LMPOP: Command = Command {
+pub(super) static LMPOP: Command = Command {
     name: "lmpop",
     arity: -4,
     flags: &[Flag::Write, Flag::MovableKeys],
-    keys: Keys::NONE,
+    keys: Keys(&[KeySpec::counted(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Returns multiple elements from a list after removing them. Deletes the list if the last \
               element was popped.",
     since: "7.0.0",

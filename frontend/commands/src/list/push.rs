@@ -1,16 +1,19 @@
 //! `LPUSH key element [element ...]`, `RPUSH`, and `LPUSHX`, `RPUSHX` for lists that exist.
 
 use super::End;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
 const COMPLEXITY: &str = "O(1) for each element added, so O(N) to add N elements when the command is \
                           called with multiple arguments.";
 
-pub(super) const LPUSH: Command = Command {
+pub(super) static LPUSH: Command = Command {
     name: "lpush",
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
+    categories: &[Category::List],
+    properties: &[],
     group: "list",
     summary: "Prepends one or more elements to a list. Creates the key if it doesn't exist.",
     since: "1.0.0",
@@ -20,23 +23,29 @@ pub(super) const LPUSH: Command = Command {
     run: Some(|args| push(args, End::Left, false)),
 };
 
-pub(super) const RPUSH: Command = Command {
+pub(super) static RPUSH: Command = Command {
     name: "rpush",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Appends one or more elements to a list. Creates the key if it doesn't exist.",
     run: Some(|args| push(args, End::Right, false)),
     ..LPUSH
 };
 
-pub(super) const LPUSHX: Command = Command {
+pub(super) static LPUSHX: Command = Command {
     name: "lpushx",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Prepends one or more elements to a list only when the list exists.",
     since: "2.2.0",
     run: Some(|args| push(args, End::Left, true)),
     ..LPUSH
 };
 
-pub(super) const RPUSHX: Command = Command {
+pub(super) static RPUSHX: Command = Command {
     name: "rpushx",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Appends an element to a list only when the list exists.",
     since: "2.2.0",
     run: Some(|args| push(args, End::Right, true)),

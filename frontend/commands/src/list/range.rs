@@ -2,13 +2,19 @@
 
 use tercet_common::value::List;
 
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, index, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, index,
+    parse_i64,
+};
 
-pub(super) const LLEN: Command = Command {
+pub(super) static LLEN: Command = Command {
     name: "llen",
     arity: 2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
+    categories: &[Category::List],
+    properties: &[],
     group: "list",
     summary: "Returns the length of a list.",
     since: "1.0.0",
@@ -18,10 +24,12 @@ pub(super) const LLEN: Command = Command {
     run: Some(llen),
 };
 
-pub(super) const LINDEX: Command = Command {
+pub(super) static LINDEX: Command = Command {
     name: "lindex",
     arity: 3,
     flags: &[Flag::ReadOnly],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns an element from a list by its index.",
     complexity: "O(N) where N is the number of elements to traverse to get to the element at index. This \
                  makes asking for the first or the last element of the list O(1).",
@@ -29,10 +37,12 @@ pub(super) const LINDEX: Command = Command {
     ..LLEN
 };
 
-pub(super) const LRANGE: Command = Command {
+pub(super) static LRANGE: Command = Command {
     name: "lrange",
     arity: 4,
     flags: &[Flag::ReadOnly],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns a range of elements from a list.",
     complexity: "O(S+N) where S is the distance of start offset from HEAD for small lists, from nearest end \
                  (HEAD or TAIL) for large lists; and N is the number of elements in the specified range.",
@@ -40,10 +50,12 @@ pub(super) const LRANGE: Command = Command {
     ..LLEN
 };
 
-pub(super) const LTRIM: Command = Command {
+pub(super) static LTRIM: Command = Command {
     name: "ltrim",
     arity: 4,
     flags: &[Flag::Write],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
     summary: "Removes elements from both ends a list. Deletes the list if all elements were trimmed.",
     complexity: "O(N) where N is the number of elements to be removed by the operation.",
     run: Some(ltrim),

@@ -7,13 +7,19 @@ use bytes::Bytes;
 use tercet_common::Value;
 use tercet_common::value::Set;
 
-use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply, View};
+use crate::{
+    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    Tips, View,
+};
 
-pub(super) const SINTER: Command = Command {
+pub(super) static SINTER: Command = Command {
     name: "sinter",
     arity: -2,
     flags: &[Flag::ReadOnly],
-    keys: Keys::ALL,
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Set],
+    properties: &[],
     group: "set",
     summary: "Returns the intersect of multiple sets.",
     since: "1.0.0",
@@ -24,51 +30,62 @@ pub(super) const SINTER: Command = Command {
     run: Some(|args| reply(args, intersection)),
 };
 
-pub(super) const SINTERCARD: Command = Command {
+pub(super) static SINTERCARD: Command = Command {
     name: "sintercard",
     arity: -3,
     flags: &[Flag::ReadOnly, Flag::MovableKeys],
-    keys: Keys::NONE,
+    keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the number of members of the intersect of multiple sets.",
     since: "7.0.0",
     run: Some(sintercard),
     ..SINTER
 };
 
-pub(super) const SINTERSTORE: Command = Command {
+pub(super) static SINTERSTORE: Command = Command {
     name: "sinterstore",
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE), KeySpec::range(2, -1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Stores the intersect of multiple sets in a key.",
     run: Some(|args| store(args, intersection, "sinterstore")),
     ..SINTER
 };
 
-pub(super) const SUNION: Command = Command {
+pub(super) static SUNION: Command = Command {
     name: "sunion",
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the union of multiple sets.",
     complexity: "O(N) where N is the total number of elements in all given sets.",
     run: Some(|args| reply(args, union)),
     ..SINTER
 };
 
-pub(super) const SUNIONSTORE: Command = Command {
+pub(super) static SUNIONSTORE: Command = Command {
     name: "sunionstore",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::range(2, -1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Stores the union of multiple sets in a key.",
     complexity: SUNION.complexity,
     run: Some(|args| store(args, union, "sunionstore")),
     ..SINTERSTORE
 };
 
-pub(super) const SDIFF: Command = Command {
+pub(super) static SDIFF: Command = Command {
     name: "sdiff",
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the difference of multiple sets.",
     run: Some(|args| reply(args, difference)),
     ..SUNION
 };
 
-pub(super) const SDIFFSTORE: Command = Command {
+pub(super) static SDIFFSTORE: Command = Command {
     name: "sdiffstore",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::range(2, -1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Stores the difference of multiple sets in a key.",
     run: Some(|args| store(args, difference, "sdiffstore")),
     ..SUNIONSTORE

@@ -1,12 +1,17 @@
 //! `SADD key member [member …]`, `SREM key member [member …]`, `SMOVE source destination member`
 
-use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+};
 
-pub(super) const SADD: Command = Command {
+pub(super) static SADD: Command = Command {
     name: "sadd",
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
+    categories: &[Category::Set],
+    properties: &[],
     group: "set",
     summary: "Adds one or more members to a set. Creates the key if it doesn't exist.",
     since: "1.0.0",
@@ -17,20 +22,23 @@ pub(super) const SADD: Command = Command {
     run: Some(sadd),
 };
 
-pub(super) const SREM: Command = Command {
+pub(super) static SREM: Command = Command {
     name: "srem",
     flags: &[Flag::Write, Flag::Fast],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
     summary: "Removes one or more members from a set. Deletes the set if the last member was removed.",
     complexity: "O(N) where N is the number of members to be removed.",
     run: Some(srem),
     ..SADD
 };
 
-pub(super) const SMOVE: Command = Command {
+pub(super) static SMOVE: Command = Command {
     name: "smove",
     arity: 4,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys { first: 1, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
+    tips: Tips::None,
     summary: "Moves a member from one set to another.",
     complexity: "O(1)",
     run: Some(smove),

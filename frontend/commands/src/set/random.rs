@@ -4,13 +4,19 @@ use bytes::Bytes;
 use tercet_common::value::Set;
 
 use crate::draw::{draw, next_count, places};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    parse_i64,
+};
 
-pub(super) const SPOP: Command = Command {
+pub(super) static SPOP: Command = Command {
     name: "spop",
     arity: -2,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
+    categories: &[Category::Set],
+    properties: &[],
     group: "set",
     summary: "Returns one or more random members from a set after removing them. Deletes the set if the last \
               member was popped.",
@@ -21,9 +27,11 @@ pub(super) const SPOP: Command = Command {
     run: Some(spop),
 };
 
-pub(super) const SRANDMEMBER: Command = Command {
+pub(super) static SRANDMEMBER: Command = Command {
     name: "srandmember",
     flags: &[Flag::ReadOnly],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Get one or multiple random members from a set",
     complexity: "Without the count argument O(1), otherwise O(N) where N is the absolute value of the passed \
                  count.",

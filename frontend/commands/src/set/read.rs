@@ -2,13 +2,16 @@
 
 use tercet_common::value::Set;
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const SCARD: Command = Command {
+pub(super) static SCARD: Command = Command {
     name: "scard",
     arity: 2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
+    categories: &[Category::Set],
+    properties: &[],
     group: "set",
     summary: "Returns the number of members in a set.",
     since: "1.0.0",
@@ -18,17 +21,21 @@ pub(super) const SCARD: Command = Command {
     run: Some(scard),
 };
 
-pub(super) const SISMEMBER: Command = Command {
+pub(super) static SISMEMBER: Command = Command {
     name: "sismember",
     arity: 3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
     summary: "Determines whether a member belongs to a set.",
     run: Some(sismember),
     ..SCARD
 };
 
-pub(super) const SMISMEMBER: Command = Command {
+pub(super) static SMISMEMBER: Command = Command {
     name: "smismember",
     arity: -3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Determines whether multiple members belong to a set.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of elements being checked for membership",
@@ -36,9 +43,11 @@ pub(super) const SMISMEMBER: Command = Command {
     ..SCARD
 };
 
-pub(super) const SMEMBERS: Command = Command {
+pub(super) static SMEMBERS: Command = Command {
     name: "smembers",
     flags: &[Flag::ReadOnly],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns all members of a set.",
     complexity: "O(N) where N is the set cardinality.",
     run: Some(smembers),

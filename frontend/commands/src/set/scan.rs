@@ -3,13 +3,16 @@
 use tercet_common::value::Scan;
 
 use crate::scan::{Options, next_cursor, page};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const SSCAN: Command = Command {
+pub(super) static SSCAN: Command = Command {
     name: "sscan",
     arity: -3,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Set],
+    properties: &[],
     group: "set",
     summary: "Iterates over members of a set.",
     since: "2.8.0",

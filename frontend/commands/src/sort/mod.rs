@@ -13,16 +13,26 @@ use tercet_common::value::List;
 
 use self::order::Order;
 use self::pattern::Pattern;
-use super::{Access, Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply, View};
+use super::{
+    Access, Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeyPlace, KeySpec,
+    KeyUse, Keys, Property, Reply, Tips, View,
+};
 
 /// The command table's rows for SORT and SORT_RO.
-pub const COMMANDS: &[Command] = &[SORT, SORT_RO];
+pub static COMMANDS: &[&Command] = &[&SORT, &SORT_RO];
 
-const SORT: Command = Command {
+static SORT: Command = Command {
     name: "sort",
     arity: -2,
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
-    keys: Keys::FIRST,
+    keys: Keys(&[
+        KeySpec::at(1, KeyFlags::READ),
+        KeySpec::new(KeyPlace::Unknown, KeyFlags::READ).noting(BY_AND_GET_NOTES),
+        KeySpec::new(KeyPlace::Unknown, KeyFlags::REPLACE).noting(STORE_NOTES),
+    ]),
+    tips: Tips::None,
+    categories: &[Category::Set, Category::SortedSet, Category::List, Category::Dangerous],
+    properties: &[Property::ReadsKeysByPattern],
     group: "generic",
     summary: "Sorts the elements in a list, a set, or a sorted set, optionally storing the result.",
     since: "1.0.0",
@@ -33,14 +43,24 @@ const SORT: Command = Command {
     run: Some(|args| call(args, true)),
 };
 
-const SORT_RO: Command = Command {
+static SORT_RO: Command = Command {
     name: "sort_ro",
     flags: &[Flag::ReadOnly, Flag::MovableKeys],
+    keys: Keys(&[
+        KeySpec::at(1, KeyFlags::READ),
+        KeySpec::new(KeyPlace::Unknown, KeyFlags::READ).noting(BY_AND_GET_NOTES),
+    ]),
+    tips: Tips::None,
     summary: "Returns the sorted elements of a list, a set, or a sorted set.",
     since: "7.0.0",
     run: Some(|args| call(args, false)),
     ..SORT
 };
+
+const BY_AND_GET_NOTES: &str = "For the optional BY/GET keyword. It is marked 'unknown' because the key \
+                                names derive from the content of the key we sort";
+const STORE_NOTES: &str = "For the optional STORE keyword. It is marked 'unknown' because the keyword can \
+                           appear anywhere in the argument array";
 
 struct Options {
     /// The order to sort by. It is `None` if the BY pattern names no key, and then nothing is sorted.

@@ -6,13 +6,16 @@ use tercet_common::Key;
 use tercet_common::value::{Score, SortedSet};
 
 use super::parse_score;
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const ZADD: Command = Command {
+pub(super) static ZADD: Command = Command {
     name: "zadd",
     arity: -4,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Adds one or more members to a sorted set, or updates their scores. Creates the key if it \
               doesn't exist.",
@@ -23,9 +26,11 @@ pub(super) const ZADD: Command = Command {
     run: Some(zadd),
 };
 
-pub(super) const ZINCRBY: Command = Command {
+pub(super) static ZINCRBY: Command = Command {
     name: "zincrby",
     arity: 4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Increments the score of a member in a sorted set.",
     complexity: "O(log(N)) where N is the number of elements in the sorted set.",
     run: Some(zincrby),

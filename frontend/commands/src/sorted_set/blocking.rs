@@ -3,13 +3,19 @@
 
 use super::pop::{End, multi_pop, pop_first};
 use crate::wait::next_seconds;
-use crate::{Args, Awaited, Call, Command, CommandError, Flag, KeyUse, Keys, Reply, Wait};
+use crate::{
+    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+    Wait,
+};
 
-pub(super) const BZPOPMIN: Command = Command {
+pub(super) static BZPOPMIN: Command = Command {
     name: "bzpopmin",
     arity: -3,
     flags: &[Flag::Write, Flag::NoScript, Flag::Blocking, Flag::Fast],
-    keys: Keys { first: 1, last: -2, step: 1 },
+    keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Removes and returns the member with the lowest score from one or more sorted sets. Blocks \
               until a member is available otherwise. Deletes the sorted set if the last element was popped.",
@@ -20,19 +26,22 @@ pub(super) const BZPOPMIN: Command = Command {
     run: Some(|args| pop(args, End::Lowest)),
 };
 
-pub(super) const BZPOPMAX: Command = Command {
+pub(super) static BZPOPMAX: Command = Command {
     name: "bzpopmax",
+    keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Removes and returns the member with the highest score from one or more sorted sets. Blocks \
               until a member available otherwise. Deletes the sorted set if the last element was popped.",
     run: Some(|args| pop(args, End::Highest)),
     ..BZPOPMIN
 };
 
-pub(super) const BZMPOP: Command = Command {
+pub(super) static BZMPOP: Command = Command {
     name: "bzmpop",
     arity: -5,
     flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
-    keys: Keys::NONE,
+    keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Removes and returns a member by score from one or more sorted sets. Blocks until a member is \
               available otherwise. Deletes the sorted set if the last element was popped.",
     since: "7.0.0",

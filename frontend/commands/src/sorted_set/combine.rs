@@ -14,13 +14,19 @@ use tercet_common::Value;
 use tercet_common::value::{Score, Set, SortedSet};
 
 use super::{pair, store};
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply, View, double};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips, View,
+    double,
+};
 
-pub(super) const ZUNION: Command = Command {
+pub(super) static ZUNION: Command = Command {
     name: "zunion",
     arity: -3,
     flags: &[Flag::ReadOnly, Flag::MovableKeys],
-    keys: Keys::NONE,
+    keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Returns the union of multiple sorted sets.",
     since: "6.2.0",
@@ -31,8 +37,10 @@ pub(super) const ZUNION: Command = Command {
     run: Some(|args| parse(args, ZUNION.name, Operation::Union, Answer::Members)),
 };
 
-pub(super) const ZINTER: Command = Command {
+pub(super) static ZINTER: Command = Command {
     name: "zinter",
+    keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the intersect of multiple sorted sets.",
     complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the \
                  number of input sorted sets and M being the number of elements in the resulting sorted set.",
@@ -40,8 +48,10 @@ pub(super) const ZINTER: Command = Command {
     ..ZUNION
 };
 
-pub(super) const ZDIFF: Command = Command {
+pub(super) static ZDIFF: Command = Command {
     name: "zdiff",
+    keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the difference between multiple sorted sets.",
     complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is \
                  the size of the first set, and K is the size of the result set.",
@@ -49,8 +59,10 @@ pub(super) const ZDIFF: Command = Command {
     ..ZUNION
 };
 
-pub(super) const ZINTERCARD: Command = Command {
+pub(super) static ZINTERCARD: Command = Command {
     name: "zintercard",
+    keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the number of members of the intersect of multiple sorted sets.",
     since: "7.0.0",
     complexity: "O(N*K) worst case with N being the smallest input sorted set, K being the number of input \
@@ -59,27 +71,32 @@ pub(super) const ZINTERCARD: Command = Command {
     ..ZUNION
 };
 
-pub(super) const ZUNIONSTORE: Command = Command {
+pub(super) static ZUNIONSTORE: Command = Command {
     name: "zunionstore",
     arity: -4,
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::counted(2, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Stores the union of multiple sorted sets in a key.",
     since: "2.0.0",
     run: Some(|args| parse(args, ZUNIONSTORE.name, Operation::Union, Answer::Store)),
     ..ZUNION
 };
 
-pub(super) const ZINTERSTORE: Command = Command {
+pub(super) static ZINTERSTORE: Command = Command {
     name: "zinterstore",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::counted(2, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Stores the intersect of multiple sorted sets in a key.",
     complexity: ZINTER.complexity,
     run: Some(|args| parse(args, ZINTERSTORE.name, Operation::Intersection, Answer::Store)),
     ..ZUNIONSTORE
 };
 
-pub(super) const ZDIFFSTORE: Command = Command {
+pub(super) static ZDIFFSTORE: Command = Command {
     name: "zdiffstore",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::counted(2, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Stores the difference of multiple sorted sets in a key.",
     since: "6.2.0",
     complexity: ZDIFF.complexity,

@@ -1,13 +1,16 @@
 //! `ZCARD key`, `ZCOUNT key min max`, `ZLEXCOUNT key min max`
 
 use super::bounds::{Bounds, By};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const ZCARD: Command = Command {
+pub(super) static ZCARD: Command = Command {
     name: "zcard",
     arity: 2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Returns the number of members in a sorted set.",
     since: "1.2.0",
@@ -17,9 +20,11 @@ pub(super) const ZCARD: Command = Command {
     run: Some(zcard),
 };
 
-pub(super) const ZCOUNT: Command = Command {
+pub(super) static ZCOUNT: Command = Command {
     name: "zcount",
     arity: 4,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the count of members in a sorted set that have scores within a range.",
     since: "2.0.0",
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
@@ -27,8 +32,10 @@ pub(super) const ZCOUNT: Command = Command {
     ..ZCARD
 };
 
-pub(super) const ZLEXCOUNT: Command = Command {
+pub(super) static ZLEXCOUNT: Command = Command {
     name: "zlexcount",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the number of members in a sorted set within a lexicographical range.",
     since: "2.8.9",
     run: Some(|args| count(args, By::Name)),

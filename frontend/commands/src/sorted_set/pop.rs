@@ -7,13 +7,19 @@ use bytes::Bytes;
 use tercet_common::value::{Score, SortedSet};
 
 use super::pair;
-use crate::{Args, Call, Command, CommandError, Event, Flag, KeyUse, Keys, Reply, View, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+    View, parse_i64,
+};
 
-pub(super) const ZPOPMIN: Command = Command {
+pub(super) static ZPOPMIN: Command = Command {
     name: "zpopmin",
     arity: -2,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Returns the lowest-scoring members from a sorted set after removing them. Deletes the sorted \
               set if the last member was popped.",
@@ -25,19 +31,22 @@ pub(super) const ZPOPMIN: Command = Command {
     run: Some(|args| pop(args, End::Lowest)),
 };
 
-pub(super) const ZPOPMAX: Command = Command {
+pub(super) static ZPOPMAX: Command = Command {
     name: "zpopmax",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Returns the highest-scoring members from a sorted set after removing them. Deletes the sorted \
               set if the last member was popped.",
     run: Some(|args| pop(args, End::Highest)),
     ..ZPOPMIN
 };
 
-pub(super) const ZMPOP: Command = Command {
+pub(super) static ZMPOP: Command = Command {
     name: "zmpop",
     arity: -4,
     flags: &[Flag::Write, Flag::MovableKeys],
-    keys: Keys::NONE,
+    keys: Keys(&[KeySpec::counted(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
     summary: "Returns the highest- or lowest-scoring members from one or more sorted sets after removing \
               them. Deletes the sorted set if the last member was popped.",
     since: "7.0.0",

@@ -4,13 +4,16 @@ use tercet_common::value::SortedSet;
 
 use super::pair;
 use crate::draw::{OUT_OF_RANGE, draw, next_count};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const ZRANDMEMBER: Command = Command {
+pub(super) static ZRANDMEMBER: Command = Command {
     name: "zrandmember",
     arity: -2,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Returns one or more random members from a sorted set.",
     since: "6.2.0",

@@ -8,13 +8,18 @@ use tercet_common::value::SortedSet;
 
 use super::bounds::{Bounds, By};
 use super::{pair, store};
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+};
 
-pub(super) const ZRANGE: Command = Command {
+pub(super) static ZRANGE: Command = Command {
     name: "zrange",
     arity: -4,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Returns members in a sorted set within a range of indexes.",
     since: "1.2.0",
@@ -25,15 +30,19 @@ pub(super) const ZRANGE: Command = Command {
     run: Some(|args| answer(args, None, None)),
 };
 
-pub(super) const ZREVRANGE: Command = Command {
+pub(super) static ZREVRANGE: Command = Command {
     name: "zrevrange",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns members in a sorted set within a range of indexes in reverse order.",
     run: Some(|args| answer(args, Some(By::Rank), Some(true))),
     ..ZRANGE
 };
 
-pub(super) const ZRANGEBYSCORE: Command = Command {
+pub(super) static ZRANGEBYSCORE: Command = Command {
     name: "zrangebyscore",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns members in a sorted set within a range of scores.",
     since: "1.0.5",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of \
@@ -43,34 +52,41 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
     ..ZRANGE
 };
 
-pub(super) const ZREVRANGEBYSCORE: Command = Command {
+pub(super) static ZREVRANGEBYSCORE: Command = Command {
     name: "zrevrangebyscore",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns members in a sorted set within a range of scores in reverse order.",
     since: "2.2.0",
     run: Some(|args| answer(args, Some(By::Score), Some(true))),
     ..ZRANGEBYSCORE
 };
 
-pub(super) const ZRANGEBYLEX: Command = Command {
+pub(super) static ZRANGEBYLEX: Command = Command {
     name: "zrangebylex",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns members in a sorted set within a lexicographical range.",
     since: "2.8.9",
     run: Some(|args| answer(args, Some(By::Name), Some(false))),
     ..ZRANGEBYSCORE
 };
 
-pub(super) const ZREVRANGEBYLEX: Command = Command {
+pub(super) static ZREVRANGEBYLEX: Command = Command {
     name: "zrevrangebylex",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns members in a sorted set within a lexicographical range in reverse order.",
     run: Some(|args| answer(args, Some(By::Name), Some(true))),
     ..ZRANGEBYLEX
 };
 
-pub(super) const ZRANGESTORE: Command = Command {
+pub(super) static ZRANGESTORE: Command = Command {
     name: "zrangestore",
     arity: -5,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys { first: 1, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::at(2, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Stores a range of members from sorted set in a key.",
     since: "6.2.0",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of \

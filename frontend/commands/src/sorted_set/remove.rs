@@ -2,13 +2,16 @@
 //! `ZREMRANGEBYSCORE key min max`, `ZREMRANGEBYLEX key min max`
 
 use super::bounds::{Bounds, By};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const ZREM: Command = Command {
+pub(super) static ZREM: Command = Command {
     name: "zrem",
     arity: -3,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Removes one or more members from a sorted set. Deletes the sorted set if all members were \
               removed.",
@@ -20,10 +23,12 @@ pub(super) const ZREM: Command = Command {
     run: Some(zrem),
 };
 
-pub(super) const ZREMRANGEBYRANK: Command = Command {
+pub(super) static ZREMRANGEBYRANK: Command = Command {
     name: "zremrangebyrank",
     arity: 4,
     flags: &[Flag::Write],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
     summary: "Removes members in a sorted set within a range of indexes. Deletes the sorted set if all \
               members were removed.",
     since: "2.0.0",
@@ -33,8 +38,10 @@ pub(super) const ZREMRANGEBYRANK: Command = Command {
     ..ZREM
 };
 
-pub(super) const ZREMRANGEBYSCORE: Command = Command {
+pub(super) static ZREMRANGEBYSCORE: Command = Command {
     name: "zremrangebyscore",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
     summary: "Removes members in a sorted set within a range of scores. Deletes the sorted set if all \
               members were removed.",
     since: "1.2.0",
@@ -42,8 +49,10 @@ pub(super) const ZREMRANGEBYSCORE: Command = Command {
     ..ZREMRANGEBYRANK
 };
 
-pub(super) const ZREMRANGEBYLEX: Command = Command {
+pub(super) static ZREMRANGEBYLEX: Command = Command {
     name: "zremrangebylex",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
     summary: "Removes members in a sorted set within a lexicographical range. Deletes the sorted set if all \
               members were removed.",
     since: "2.8.9",

@@ -3,13 +3,18 @@
 use tercet_common::value::Scan;
 
 use crate::scan::{Options, next_cursor, page};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, double};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, double,
+};
 
-pub(super) const ZSCAN: Command = Command {
+pub(super) static ZSCAN: Command = Command {
     name: "zscan",
     arity: -3,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Iterates over members and scores of a sorted set.",
     since: "2.8.0",

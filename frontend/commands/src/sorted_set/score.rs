@@ -1,13 +1,18 @@
 //! `ZSCORE key member`, `ZMSCORE key member [member ...]`, `ZRANK key member [WITHSCORE]`,
 //! `ZREVRANK`
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, wrong_arity};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, wrong_arity,
+};
 
-pub(super) const ZSCORE: Command = Command {
+pub(super) static ZSCORE: Command = Command {
     name: "zscore",
     arity: 3,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::SortedSet],
+    properties: &[],
     group: "sorted-set",
     summary: "Returns the score of a member in a sorted set.",
     since: "1.2.0",
@@ -17,9 +22,11 @@ pub(super) const ZSCORE: Command = Command {
     run: Some(zscore),
 };
 
-pub(super) const ZMSCORE: Command = Command {
+pub(super) static ZMSCORE: Command = Command {
     name: "zmscore",
     arity: -3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the score of one or more members in a sorted set.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of members being requested.",
@@ -27,9 +34,11 @@ pub(super) const ZMSCORE: Command = Command {
     ..ZSCORE
 };
 
-pub(super) const ZRANK: Command = Command {
+pub(super) static ZRANK: Command = Command {
     name: "zrank",
     arity: -3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the index of a member in a sorted set ordered by ascending scores.",
     since: "2.0.0",
     complexity: "O(log(N))",
@@ -37,8 +46,10 @@ pub(super) const ZRANK: Command = Command {
     ..ZSCORE
 };
 
-pub(super) const ZREVRANK: Command = Command {
+pub(super) static ZREVRANK: Command = Command {
     name: "zrevrank",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the index of a member in a sorted set ordered by descending scores.",
     run: Some(|args| rank(args, ZREVRANK.name, true)),
     ..ZRANK

@@ -6,13 +6,16 @@ use tercet_common::value::{Idempotence, Receipt};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{existing_mut, id};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const XCFGSET: Command = Command {
+pub(super) static XCFGSET: Command = Command {
     name: "xcfgset",
     arity: -2,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Sets for how long, and for how many messages of a producer, a stream detects duplicates.",
     since: "8.6.0",
@@ -22,10 +25,12 @@ pub(super) const XCFGSET: Command = Command {
     run: Some(xcfgset),
 };
 
-pub(super) const XIDMPRECORD: Command = Command {
+pub(super) static XIDMPRECORD: Command = Command {
     name: "xidmprecord",
     arity: 5,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
     summary: "An internal command that records which entry a producer's message has become.",
     since: "8.6.2",
     complexity: "O(1)",

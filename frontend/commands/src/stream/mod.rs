@@ -31,34 +31,31 @@ use tercet_common::value::Stream;
 pub(crate) use self::idempotence::{DURATION_SECS_MAX, RECEIPTS_MAX};
 pub(crate) use self::progress::added_up_to;
 pub(crate) use self::xreadgroup::next_claim;
-use super::{Command, CommandError, Keys, View};
+use super::{Command, CommandError, View};
 
 /// The command table's rows for the stream commands.
-pub const COMMANDS: &[Command] = &[
-    xack::XACK,
-    xdelex::XACKDEL,
-    xadd::XADD,
-    xautoclaim::XAUTOCLAIM,
-    idempotence::XCFGSET,
-    xclaim::XCLAIM,
-    xdel::XDEL,
-    xdelex::XDELEX,
-    xgroup::XGROUP,
-    idempotence::XIDMPRECORD,
-    xinfo::XINFO,
-    xlen::XLEN,
-    xnack::XNACK,
-    xpending::XPENDING,
-    xrange::XRANGE,
-    xrange::XREVRANGE,
-    xread::XREAD,
-    xreadgroup::XREADGROUP,
-    xsetid::XSETID,
-    xtrim::XTRIM,
+pub static COMMANDS: &[&Command] = &[
+    &xack::XACK,
+    &xdelex::XACKDEL,
+    &xadd::XADD,
+    &xautoclaim::XAUTOCLAIM,
+    &idempotence::XCFGSET,
+    &xclaim::XCLAIM,
+    &xdel::XDEL,
+    &xdelex::XDELEX,
+    &xgroup::XGROUP,
+    &idempotence::XIDMPRECORD,
+    &xinfo::XINFO,
+    &xlen::XLEN,
+    &xnack::XNACK,
+    &xpending::XPENDING,
+    &xrange::XRANGE,
+    &xrange::XREVRANGE,
+    &xread::XREAD,
+    &xreadgroup::XREADGROUP,
+    &xsetid::XSETID,
+    &xtrim::XTRIM,
 ];
-
-/// The position of the key in the subcommands of XGROUP and XINFO.
-const KEY_OF_SUBCOMMAND: Keys = Keys { first: 2, last: 2, step: 1 };
 
 /// The value at which an entry's delivery count saturates. XNACK FATAL marks entries with it.
 const DELIVERIES_MAX: u64 = i64::MAX as u64;

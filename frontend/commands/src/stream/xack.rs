@@ -1,13 +1,16 @@
 //! `XACK key group id [id …]`
 
 use super::id;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const XACK: Command = Command {
+pub(super) static XACK: Command = Command {
     name: "xack",
     arity: -4,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Returns the number of messages that were successfully acknowledged by the consumer group \
               member of a stream.",

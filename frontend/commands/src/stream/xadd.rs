@@ -8,13 +8,20 @@ use tercet_common::value::{Idempotence, Receipt, Stream, StreamEntry, StreamId};
 use super::idempotence::Sender;
 use super::trim::{Trim, TrimOptions};
 use super::{id, reply};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, wrong_arity};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    wrong_arity,
+};
 
-pub(super) const XADD: Command = Command {
+pub(super) static XADD: Command = Command {
     name: "xadd",
     arity: -5,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)
+        .noting("UPDATE instead of INSERT because of the optional trimming feature")]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Appends a new message to a stream. Creates the key if it doesn't exist.",
     since: "5.0.0",

@@ -6,13 +6,18 @@ use tercet_common::value::{Consumer, Pending, Stream, StreamId};
 
 use super::xclaim::is_idle;
 use super::{group, id, one_more, reply};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+};
 
-pub(super) const XAUTOCLAIM: Command = Command {
+pub(super) static XAUTOCLAIM: Command = Command {
     name: "xautoclaim",
     arity: -6,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Changes, or acquires, ownership of messages in a consumer group, as if the messages were \
               delivered to as consumer group member.",

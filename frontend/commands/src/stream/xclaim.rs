@@ -6,13 +6,19 @@ use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
 
 use super::{group, id, one_more, reply};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64, quoted};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+    quoted,
+};
 
-pub(super) const XCLAIM: Command = Command {
+pub(super) static XCLAIM: Command = Command {
     name: "xclaim",
     arity: -6,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Changes, or acquires, ownership of a message in a consumer group, as if the message was \
               delivered a consumer group member.",

@@ -1,13 +1,16 @@
 //! `XDEL key id [id …]`
 
 use super::id;
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const XDEL: Command = Command {
+pub(super) static XDEL: Command = Command {
     name: "xdel",
     arity: -3,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Returns the number of messages after removing them from a stream.",
     since: "5.0.0",

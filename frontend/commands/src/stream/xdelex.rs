@@ -6,13 +6,18 @@ use tercet_common::value::StreamId;
 
 use super::id;
 use super::references::References;
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+};
 
-pub(super) const XDELEX: Command = Command {
+pub(super) static XDELEX: Command = Command {
     name: "xdelex",
     arity: -5,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Deletes messages from a stream, with a choice of what that means for consumer groups.",
     since: "8.2.0",
@@ -22,9 +27,11 @@ pub(super) const XDELEX: Command = Command {
     run: Some(xdelex),
 };
 
-pub(super) const XACKDEL: Command = Command {
+pub(super) static XACKDEL: Command = Command {
     name: "xackdel",
     arity: -6,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE_SHRINK)]),
+    tips: Tips::None,
     summary: "Acknowledges messages for a consumer group, and deletes them from the stream.",
     run: Some(xackdel),
     ..XDELEX

@@ -3,58 +3,79 @@
 use bytes::Bytes;
 use tercet_common::value::{Group, Stream, StreamId};
 
-use super::{KEY_OF_SUBCOMMAND, group, id};
+use super::{group, id};
 use crate::help::{HELP, help};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, wrong_subcommand_arity};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    wrong_subcommand_arity,
+};
 
-pub(super) const XGROUP: Command = Command {
+pub(super) static XGROUP: Command = Command {
     name: "xgroup",
     arity: -2,
     flags: &[],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
+    properties: &[],
     group: "stream",
     summary: "A container for consumer groups commands.",
     since: "5.0.0",
     complexity: "Depends on subcommand.",
     notes: "",
     subcommands: &[
-        Command {
+        &Command {
             name: "create",
             arity: -5,
             flags: &[Flag::Write, Flag::DenyOom],
+            keys: Keys(&[KeySpec::at(2, KeyFlags::GROW)]),
+            tips: Tips::None,
             summary: "Creates a consumer group.",
             run: Some(parse_create),
             ..SUBCOMMAND
         },
-        Command {
+        &Command {
             name: "createconsumer",
             arity: 5,
             flags: &[Flag::Write, Flag::DenyOom],
+            keys: Keys(&[KeySpec::at(2, KeyFlags::GROW)]),
+            tips: Tips::None,
             summary: "Creates a consumer in a consumer group.",
             since: "6.2.0",
             run: Some(parse_create_consumer),
             ..SUBCOMMAND
         },
-        Command {
+        &Command {
             name: "delconsumer",
             arity: 5,
+            keys: Keys(&[KeySpec::at(2, KeyFlags::SHRINK)]),
+            tips: Tips::None,
             summary: "Deletes a consumer from a consumer group.",
             complexity: "O(N) where N is the number of entries that are pending with the consumer.",
             run: Some(parse_delete_consumer),
             ..SUBCOMMAND
         },
-        Command {
+        &Command {
             name: "destroy",
             arity: 4,
+            keys: Keys(&[KeySpec::at(2, KeyFlags::SHRINK)]),
+            tips: Tips::None,
             summary: "Destroys a consumer group.",
             complexity: "O(N) where N is the number of entries in the group's pending entries list (PEL).",
             run: Some(parse_destroy),
             ..SUBCOMMAND
         },
-        Command { group: "stream", run: Some(|args| help(args, &XGROUP)), ..HELP },
-        Command {
+        &Command {
+            categories: &[Category::Stream],
+            group: "stream",
+            run: Some(|args| help(args, &XGROUP)),
+            ..HELP
+        },
+        &Command {
             name: "setid",
             arity: -5,
+            keys: Keys(&[KeySpec::at(2, KeyFlags::CHANGE)]),
+            tips: Tips::None,
             summary: "Sets the last-delivered ID of a consumer group.",
             run: Some(parse_set_id),
             ..SUBCOMMAND
@@ -63,11 +84,14 @@ pub(super) const XGROUP: Command = Command {
     run: None,
 };
 
-const SUBCOMMAND: Command = Command {
+static SUBCOMMAND: Command = Command {
     name: "",
     arity: 0,
     flags: &[Flag::Write],
-    keys: KEY_OF_SUBCOMMAND,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "",
     since: "5.0.0",

@@ -4,39 +4,56 @@ use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
 
 use super::reply::number;
-use super::{KEY_OF_SUBCOMMAND, group, progress, reply};
+use super::{group, progress, reply};
 use crate::help::{HELP, help};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, View, wrong_subcommand_arity};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    wrong_subcommand_arity,
+};
 
-pub(super) const XINFO: Command = Command {
+pub(super) static XINFO: Command = Command {
     name: "xinfo",
     arity: -2,
     flags: &[],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
+    properties: &[],
     group: "stream",
     summary: "A container for stream introspection commands.",
     since: "5.0.0",
     complexity: "Depends on subcommand.",
     notes: "",
     subcommands: &[
-        Command {
+        &Command {
             name: "consumers",
             arity: 4,
+            keys: Keys(&[KeySpec::at(2, KeyFlags::READ)]),
+            tips: Tips::None,
             summary: "Returns a list of the consumers in a consumer group.",
             run: Some(parse_consumers),
             ..SUBCOMMAND
         },
-        Command {
+        &Command {
             name: "groups",
             arity: 3,
+            keys: Keys(&[KeySpec::at(2, KeyFlags::READ)]),
+            tips: Tips::None,
             summary: "Returns a list of the consumer groups of a stream.",
             run: Some(parse_groups),
             ..SUBCOMMAND
         },
-        Command { group: "stream", run: Some(|args| help(args, &XINFO)), ..HELP },
-        Command {
+        &Command {
+            categories: &[Category::Stream],
+            group: "stream",
+            run: Some(|args| help(args, &XINFO)),
+            ..HELP
+        },
+        &Command {
             name: "stream",
             arity: -3,
+            keys: Keys(&[KeySpec::at(2, KeyFlags::READ)]),
+            tips: Tips::None,
             summary: "Returns information about a stream.",
             notes: "There is no radix tree; its keys and nodes are those that Redis would have at best. The \
                     fields about IDMP appear once the stream has used it or XCFGSET, and `nacked-count` once it \
@@ -48,11 +65,14 @@ pub(super) const XINFO: Command = Command {
     run: None,
 };
 
-const SUBCOMMAND: Command = Command {
+static SUBCOMMAND: Command = Command {
     name: "",
     arity: 0,
     flags: &[Flag::ReadOnly],
-    keys: KEY_OF_SUBCOMMAND,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "",
     since: "5.0.0",

@@ -3,13 +3,18 @@
 use tercet_common::value::{Stream, StreamId};
 
 use super::{DELIVERIES_MAX, group, id};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, quoted};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, quoted,
+};
 
-pub(super) const XNACK: Command = Command {
+pub(super) static XNACK: Command = Command {
     name: "xnack",
     arity: -7,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Gives pending messages back to their group, so that any consumer can claim them at once.",
     since: "8.8.0",

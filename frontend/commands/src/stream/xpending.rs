@@ -8,13 +8,18 @@ use tercet_common::value::{Consumer, Pending, Stream, StreamId};
 
 use super::xclaim::is_idle;
 use super::{group, id, reply};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+};
 
-pub(super) const XPENDING: Command = Command {
+pub(super) static XPENDING: Command = Command {
     name: "xpending",
     arity: -3,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Returns the information and entries from a stream consumer group's pending entries list.",
     since: "5.0.0",

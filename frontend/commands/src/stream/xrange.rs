@@ -5,13 +5,16 @@ use std::ops::RangeInclusive;
 use tercet_common::value::{Stream, StreamId};
 
 use super::{id, reply};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const XRANGE: Command = Command {
+pub(super) static XRANGE: Command = Command {
     name: "xrange",
     arity: -4,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Returns the messages from a stream within a range of IDs.",
     since: "5.0.0",
@@ -22,8 +25,10 @@ pub(super) const XRANGE: Command = Command {
     run: Some(|args| parse(args, Direction::Forward)),
 };
 
-pub(super) const XREVRANGE: Command = Command {
+pub(super) static XREVRANGE: Command = Command {
     name: "xrevrange",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns the messages from a stream within a range of IDs in reverse order.",
     run: Some(|args| parse(args, Direction::Backward)),
     ..XRANGE

@@ -4,13 +4,19 @@ use tercet_common::value::{Stream, StreamId};
 
 use super::reading::{From, Reading};
 use super::reply;
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply,
+    Tips,
+};
 
-pub(super) const XREAD: Command = Command {
+pub(super) static XREAD: Command = Command {
     name: "xread",
     arity: -4,
     flags: &[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys],
-    keys: Keys::NONE,
+    keys: Keys(&[KeySpec::new(KeyPlace::HalfAfter { keyword: "STREAMS", from: 1 }, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[Property::BlocksOnRequest],
     group: "stream",
     summary: "Returns messages from multiple streams with IDs greater than the ones requested. Blocks until \
               a message is available otherwise.",

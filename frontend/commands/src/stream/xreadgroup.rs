@@ -7,13 +7,20 @@ use tercet_common::value::{Consumer, Pending, Stream, StreamEntry, StreamId};
 use super::reading::{From, Member, Reading};
 use super::xclaim::is_idle;
 use super::{one_more, progress, reply};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply,
+    Tips,
+};
 
-pub(super) const XREADGROUP: Command = Command {
+pub(super) static XREADGROUP: Command = Command {
     name: "xreadgroup",
     arity: -7,
     flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
-    keys: Keys::NONE,
+    // Redis counts reading from a consumer group as a read, although it changes the group.
+    keys: Keys(&[KeySpec::new(KeyPlace::HalfAfter { keyword: "STREAMS", from: 4 }, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[Property::BlocksOnRequest],
     group: "stream",
     summary: "Returns new or historical messages from a stream for a consumer in a group. Blocks until a \
               message is available otherwise.",

@@ -3,13 +3,16 @@
 use tercet_common::value::{Stream, StreamCounters, StreamId};
 
 use super::{existing_mut, id};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const XSETID: Command = Command {
+pub(super) static XSETID: Command = Command {
     name: "xsetid",
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "An internal command for replicating stream values.",
     since: "5.0.0",

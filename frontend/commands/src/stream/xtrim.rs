@@ -1,13 +1,16 @@
 //! `XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 
 use super::trim::TrimOptions;
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const XTRIM: Command = Command {
+pub(super) static XTRIM: Command = Command {
     name: "xtrim",
     arity: -4,
     flags: &[Flag::Write],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
+    tips: Tips::None,
+    categories: &[Category::Stream],
+    properties: &[],
     group: "stream",
     summary: "Deletes messages from the beginning of a stream.",
     since: "5.0.0",

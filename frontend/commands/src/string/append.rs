@@ -3,13 +3,18 @@
 use tercet_common::Value;
 
 use super::check_length;
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Part, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips,
+};
 
-pub(super) const APPEND: Command = Command {
+pub(super) static APPEND: Command = Command {
     name: "append",
     arity: 3,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Appends a string to the value of a key. Creates the key if it doesn't exist.",
     since: "2.0.0",
@@ -19,11 +24,14 @@ pub(super) const APPEND: Command = Command {
     run: Some(append),
 };
 
-pub(super) const STRLEN: Command = Command {
+pub(super) static STRLEN: Command = Command {
     name: "strlen",
     arity: 2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Returns the length of a string value.",
     since: "2.2.0",

@@ -5,6 +5,9 @@ use bytes::Bytes;
 use super::digest::{DIGITS, digest};
 use crate::{Args, CommandError, View};
 
+/// The keywords that begin a [`Comparison`].
+pub(super) const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+
 /// Takes `NX` or `XX` if it comes next, records in `must_exist` whether the key must exist, and returns
 /// whether it took one. Repeating an option is no error, but giving both is.
 pub(crate) fn take_presence(args: &mut Args, must_exist: &mut Option<bool>) -> Result<bool, CommandError> {

@@ -1,13 +1,22 @@
 //! `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`, `DELIFEQ key value`
 
-use super::condition::{Comparison, Operator};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Part, Reply, View};
+use bytes::Bytes;
 
-pub(super) const DELEX: Command = Command {
+use super::condition::{COMPARISONS, Comparison, Operator};
+use crate::spec::mentions;
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips,
+    View,
+};
+
+pub(super) static DELEX: Command = Command {
     name: "delex",
     arity: -2,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::VARIABLE_SHRINK).depending_on(key_flags)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Deletes a key, optionally only if its value or the value's digest meets a condition.",
     since: "8.4.0",
@@ -17,14 +26,21 @@ pub(super) const DELEX: Command = Command {
     run: Some(delex),
 };
 
-pub(super) const DELIFEQ: Command = Command {
+pub(super) static DELIFEQ: Command = Command {
     name: "delifeq",
     arity: 3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REMOVE)]),
+    tips: Tips::None,
     summary: "Deletes a key if it holds the given string.",
     since: "9.0.0",
     run: Some(delifeq),
     ..DELEX
 };
+
+/// Returns the flags of the key in one call of DELEX, which looks at the value only if it has a condition.
+fn key_flags(words: &[Bytes]) -> KeyFlags {
+    if mentions(words, 2, COMPARISONS) { KeyFlags::SHRINK } else { KeyFlags::REMOVE }
+}
 
 fn delex(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;

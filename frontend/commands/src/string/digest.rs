@@ -2,13 +2,16 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const DIGEST: Command = Command {
+pub(super) static DIGEST: Command = Command {
     name: "digest",
     arity: 2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Returns a hash of a string, for the conditions IFDEQ and IFDNE.",
     since: "8.4.0",

@@ -1,12 +1,15 @@
 //! `GET key`
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const GET: Command = Command {
+pub(super) static GET: Command = Command {
     name: "get",
     arity: 2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Returns the string value of a key.",
     since: "1.0.0",

@@ -2,13 +2,16 @@
 //! PERSIST]`
 
 use crate::ttl::TtlOption;
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const GETEX: Command = Command {
+pub(super) static GETEX: Command = Command {
     name: "getex",
     arity: -2,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE).noting("RW and UPDATE because it changes the TTL")]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Returns the string value of a key after setting its expiration time.",
     since: "6.2.0",

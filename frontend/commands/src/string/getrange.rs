@@ -1,12 +1,15 @@
 //! `GETRANGE key start end`, and its old name `SUBSTR`.
 
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Part, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips};
 
-pub(super) const GETRANGE: Command = Command {
+pub(super) static GETRANGE: Command = Command {
     name: "getrange",
     arity: 4,
     flags: &[Flag::ReadOnly],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Returns a substring of the string stored at a key.",
     since: "2.4.0",
@@ -16,8 +19,10 @@ pub(super) const GETRANGE: Command = Command {
     run: Some(parse),
 };
 
-pub(super) const SUBSTR: Command = Command {
+pub(super) static SUBSTR: Command = Command {
     name: "substr",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
+    tips: Tips::None,
     summary: "Returns a substring from a string value.",
     since: "1.0.0",
     ..GETRANGE

@@ -1,12 +1,17 @@
 //! `GETSET key value`, `GETDEL key`: the old value, and then another or none.
 
-use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips,
+};
 
-pub(super) const GETSET: Command = Command {
+pub(super) static GETSET: Command = Command {
     name: "getset",
     arity: 3,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Returns the previous string value of a key after setting it to a new value.",
     since: "1.0.0",
@@ -16,11 +21,14 @@ pub(super) const GETSET: Command = Command {
     run: Some(getset),
 };
 
-pub(super) const GETDEL: Command = Command {
+pub(super) static GETDEL: Command = Command {
     name: "getdel",
     arity: 2,
     flags: &[Flag::Write, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Returns the string value of a key after deleting the key.",
     since: "6.2.0",

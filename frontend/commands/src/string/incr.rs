@@ -3,13 +3,18 @@
 use bytes::Bytes;
 use tercet_common::{Key, Value};
 
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+};
 
-pub(super) const INCR: Command = Command {
+pub(super) static INCR: Command = Command {
     name: "incr",
     arity: 2,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.",
     since: "1.0.0",
@@ -23,8 +28,10 @@ pub(super) const INCR: Command = Command {
     }),
 };
 
-pub(super) const DECR: Command = Command {
+pub(super) static DECR: Command = Command {
     name: "decr",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.",
     run: Some(|mut args| {
         let key = args.next_key()?;
@@ -34,9 +41,11 @@ pub(super) const DECR: Command = Command {
     ..INCR
 };
 
-pub(super) const INCRBY: Command = Command {
+pub(super) static INCRBY: Command = Command {
     name: "incrby",
     arity: 3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
     run: Some(|mut args| {
         let (key, increment) = key_and_number(&mut args)?;
@@ -45,9 +54,11 @@ pub(super) const INCRBY: Command = Command {
     ..INCR
 };
 
-pub(super) const DECRBY: Command = Command {
+pub(super) static DECRBY: Command = Command {
     name: "decrby",
     arity: 3,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
     summary: "Decrements a number from the integer value of a key. Uses 0 as initial value if the key doesn't exist.",
     run: Some(|mut args| {
         let (key, decrement) = key_and_number(&mut args)?;

@@ -4,13 +4,16 @@ use bytes::Bytes;
 use tercet_common::Value;
 
 use crate::decimal::{Decimal, Parsed};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const INCRBYFLOAT: Command = Command {
+pub(super) static INCRBYFLOAT: Command = Command {
     name: "incrbyfloat",
     arity: 3,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Increment the floating point value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
     since: "2.6.0",

@@ -6,13 +6,19 @@ use tercet_common::Value;
 
 use crate::decimal::{Decimal, Parsed};
 use crate::ttl::{Deadline, TtlOption};
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply, View, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    parse_i64,
+};
 
-pub(super) const INCREX: Command = Command {
+pub(super) static INCREX: Command = Command {
     name: "increx",
     arity: -2,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Increments the number in a key within bounds, and sets its expiry. Returns the new value and \
               the increment that was applied.",

@@ -5,13 +5,18 @@
 //! subsequences) of `(len1 + 1) × (len2 + 1)` numbers, walked back from its end. Its size is
 //! bounded before it is allocated.
 
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+};
 
-pub(super) const LCS: Command = Command {
+pub(super) static LCS: Command = Command {
     name: "lcs",
     arity: -3,
     flags: &[Flag::ReadOnly],
-    keys: Keys { first: 1, last: 2, step: 1 },
+    keys: Keys(&[KeySpec::range(1, 2, KeyFlags::READ)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Finds the longest common substring.",
     since: "7.0.0",

@@ -1,12 +1,18 @@
 //! `MGET key [key …]`
 
-use crate::{Args, Call, Command, CommandError, Flag, KeyUse, Keys, Reply};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    ResponsePolicy, Tips,
+};
 
-pub(super) const MGET: Command = Command {
+pub(super) static MGET: Command = Command {
     name: "mget",
     arity: -2,
     flags: &[Flag::ReadOnly, Flag::Fast],
-    keys: Keys::ALL,
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
+    tips: Tips::MultiShard(ResponsePolicy::Concatenate),
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Returns the string values of one or more keys.",
     since: "1.0.0",

@@ -2,13 +2,19 @@
 
 use bytes::Bytes;
 
-use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Reply, wrong_arity};
+use crate::{
+    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    ResponsePolicy, Tips, wrong_arity,
+};
 
-pub(super) const MSET: Command = Command {
+pub(super) static MSET: Command = Command {
     name: "mset",
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::PAIRS,
+    keys: Keys(&[KeySpec::every(2, KeyFlags::REPLACE)]),
+    tips: Tips::MultiShard(ResponsePolicy::AllSucceeded),
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Creates or modifies the string values of one or more keys.",
     since: "1.0.1",

@@ -3,13 +3,19 @@
 
 use super::condition::take_presence;
 use crate::ttl::TtlOption;
-use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Part, Reply, parse_i64};
+use crate::{
+    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse,
+    Keys, Part, Reply, Tips, parse_i64,
+};
 
-pub(super) const MSETEX: Command = Command {
+pub(super) static MSETEX: Command = Command {
     name: "msetex",
     arity: -4,
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
-    keys: Keys::NONE,
+    keys: Keys(&[KeySpec::new(KeyPlace::Counted { at: 1, step: 2 }, KeyFlags::REPLACE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Sets the string values of one or more keys, with a shared expiry and condition.",
     since: "8.4.0",

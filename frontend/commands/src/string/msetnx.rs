@@ -2,13 +2,19 @@
 
 use bytes::Bytes;
 
-use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, KeyUse, Keys, Part, Reply, wrong_arity};
+use crate::{
+    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part,
+    Reply, Tips, wrong_arity,
+};
 
-pub(super) const MSETNX: Command = Command {
+pub(super) static MSETNX: Command = Command {
     name: "msetnx",
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::PAIRS,
+    keys: Keys(&[KeySpec::every(2, KeyFlags::CREATE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Modifies the string values of one or more keys only when all keys don't exist.",
     since: "1.0.1",

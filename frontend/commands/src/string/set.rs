@@ -4,15 +4,24 @@
 use bytes::Bytes;
 use tercet_common::Value;
 
-use super::condition::{Comparison, take_presence};
+use super::condition::{COMPARISONS, Comparison, take_presence};
+use crate::spec::mentions;
 use crate::ttl::{Deadline, TtlOption};
-use crate::{Args, Call, Command, CommandError, Entry, Event, Flag, Keys, Part, Reply, View};
+use crate::{
+    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply,
+    Tips, View,
+};
 
-pub(super) const SET: Command = Command {
+pub(super) static SET: Command = Command {
     name: "set",
     arity: -3,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::VARIABLE)
+        .depending_on(key_flags)
+        .noting("RW and ACCESS due to the optional `GET` argument")]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.",
     since: "1.0.0",
@@ -21,6 +30,17 @@ pub(super) const SET: Command = Command {
     subcommands: &[],
     run: Some(parse),
 };
+
+/// Returns the flags of the key in one call of SET. Only the option GET needs the permission to read.
+fn key_flags(words: &[Bytes]) -> KeyFlags {
+    if mentions(words, 3, &["GET"]) {
+        KeyFlags::READ_CHANGE
+    } else if mentions(words, 3, COMPARISONS) {
+        KeyFlags::CHANGE
+    } else {
+        KeyFlags::REPLACE
+    }
+}
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;

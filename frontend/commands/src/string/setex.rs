@@ -3,13 +3,16 @@
 
 use super::set::put;
 use crate::ttl::{Base, Deadline, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, Keys, Part, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips};
 
-pub(super) const SETEX: Command = Command {
+pub(super) static SETEX: Command = Command {
     name: "setex",
     arity: 4,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Sets the string value and expiration time of a key. Creates the key if it doesn't exist.",
     since: "2.0.0",
@@ -19,8 +22,10 @@ pub(super) const SETEX: Command = Command {
     run: Some(|args| set_for(args, Unit::Seconds, SETEX.name)),
 };
 
-pub(super) const PSETEX: Command = Command {
+pub(super) static PSETEX: Command = Command {
     name: "psetex",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
+    tips: Tips::None,
     summary: "Sets both string value and expiration time in milliseconds of a key. The key is created if it \
               doesn't exist.",
     since: "2.6.0",
@@ -28,10 +33,12 @@ pub(super) const PSETEX: Command = Command {
     ..SETEX
 };
 
-pub(super) const SETNX: Command = Command {
+pub(super) static SETNX: Command = Command {
     name: "setnx",
     arity: 3,
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CREATE)]),
+    tips: Tips::None,
     summary: "Set the string value of a key only when the key doesn't exist.",
     since: "1.0.0",
     run: Some(set_if_missing),

@@ -1,13 +1,16 @@
 //! `SETRANGE key offset value`
 
 use super::check_length;
-use crate::{Args, Call, Command, CommandError, Event, Flag, Keys, Reply};
+use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
 
-pub(super) const SETRANGE: Command = Command {
+pub(super) static SETRANGE: Command = Command {
     name: "setrange",
     arity: 4,
     flags: &[Flag::Write, Flag::DenyOom],
-    keys: Keys::FIRST,
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    categories: &[Category::String],
+    properties: &[],
     group: "string",
     summary: "Overwrites a part of a string value with another by an offset. Creates the key if it doesn't exist.",
     since: "2.2.0",

@@ -146,7 +146,7 @@ impl Ledger {
     }
 
     fn touch_names(&mut self, entry: &Entry, words: &[Bytes]) {
-        if entry.name.ends_with("subscribe") || entry.name == "reset" {
+        if entry.changes_subscriptions() || entry.name == "reset" {
             self.touched_all_names |= words.len() == 1;
             self.touched_names.extend_from_slice(&words[1..]);
         }

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use tercet_commands::{CommandError, Flag, Reply};
+use tercet_commands::{CommandError, Flag, Property, Reply};
 use tercet_coordinator::receipts::{CommandId, CommandOutcome, ReceiptLog};
 use tercet_session::Session;
 use tercet_session::command::table::{CommandTable, Entry};
@@ -120,18 +120,7 @@ pub(crate) fn command_id(
 
 /// Returns whether running a command twice could differ from running it once.
 fn has_effect(entry: &Entry) -> bool {
-    const OTHERS: [&str; 7] = [
-        "publish",
-        "spublish",
-        "acl|setuser",
-        "acl|deluser",
-        "script|flush",
-        "client|kill",
-        "sentinel|failover",
-    ];
-    entry.may_write()
-        || entry.has(Flag::ReadOnly) && !entry.is_repeatable_read()
-        || OTHERS.contains(&entry.name)
+    entry.may_write() || entry.is(Property::NotRepeatable)
 }
 
 /// Iterates over the complete commands in `input`, each with the offset at which it ends.

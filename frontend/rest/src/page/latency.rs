@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tercet_commands::Flag;
+use tercet_commands::{Flag, Property};
 use tercet_coordinator::overview::latency;
 use tercet_session::latency::Histogram;
 
@@ -68,7 +68,7 @@ impl Latency {
     pub(super) fn sample(&mut self, app: &App) {
         let entries = app.gateway.table.entries().iter();
         let commands = entries
-            .filter(|entry| !entry.has(Flag::Blocking) && !matches!(entry.name, "wait" | "waitaof"))
+            .filter(|entry| !entry.has(Flag::Blocking) && !entry.is(Property::WaitsForReplicas))
             .filter_map(|entry| app.gateway.stats.command(entry.id).histogram());
         let totals = [Counts::of(commands), Counts::of([&app.requests.latency])];
         for (series, total) in self.0.iter_mut().zip(totals) {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use tercet_commands::{Category, Property};
+
 use super::{RuleError, is_word};
-use crate::command::server::commands::{CATEGORIES, categories};
 use crate::command::table::{Entry, TABLE};
 
 /// The commands of Redis 7.2 that Tercet lacks. A rule may name them, so that users from a Redis setup are accepted
@@ -35,7 +36,7 @@ const MISSING: &[&str] = &[
 /// Whether Redis has subcommands for this command, so that a rule cannot name any other first argument. DEBUG and
 /// the commands of modules, such as JSON.DEBUG, have them only in Tercet.
 fn has_subcommands_in_redis(entry: &Entry) -> bool {
-    !entry.spec.subcommands.is_empty() && entry.name != "debug" && !entry.name.contains('.')
+    !entry.spec.subcommands.is_empty() && !entry.is(Property::OwnSubcommands)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,11 +89,8 @@ impl Commands {
         }
         let set = |entry: &Entry| self.grants[entry.id] = Grant::new(is_allowed);
         if let Some(category) = name.strip_prefix(b"@") {
-            let category = CATEGORIES
-                .iter()
-                .find(|known| known.as_bytes() == category)
-                .ok_or(RuleError::UnknownCommand)?;
-            TABLE.entries().iter().filter(|entry| categories(entry).contains(category)).for_each(set);
+            let category = Category::named(category).ok_or(RuleError::UnknownCommand)?;
+            TABLE.entries().iter().filter(|entry| entry.spec.is_in(category)).for_each(set);
         } else if let Some(entry) = TABLE.find(name) {
             entry.subcommands(&TABLE).chain([entry]).for_each(set);
         } else if !MISSING.iter().any(|missing| missing.as_bytes() == name) {

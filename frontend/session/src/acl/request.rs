@@ -1,7 +1,7 @@
 //! The permissions that a command needs, and the reasons for denial.
 
 use bytes::Bytes;
-use tercet_commands::{CommandError, quoted};
+use tercet_commands::{CommandError, KeyFlags, Property, quoted};
 
 use crate::command::server::commands::keys_of;
 use crate::command::table::Entry;
@@ -25,48 +25,41 @@ impl Rights {
 
 static ALL_PREFIXES: [Bytes; 1] = [Bytes::new()];
 
-/// A single selector has to allow all of this.
+/// The permissions that one call of a command needs. A single selector of the user must grant all of them.
 pub struct Request<'a> {
     pub(crate) entry: &'a Entry,
     pub(super) args: &'a [Bytes],
+    /// The keys that the call names, each with the rights that it needs.
     pub(crate) keys: Vec<(Bytes, Rights)>,
-    /// Set if it reads keys that cannot be named in advance: the denial for who may not read all.
+    /// The denial for a user who may not read all keys. It is set if the call reads keys that it does not name.
     pub(crate) any_key: Option<Denial>,
-    /// It uses all keys that begin with one of these.
+    /// Prefixes of keys, and the rights that the call needs on every key that begins with one of them.
     pub(super) prefixes: (&'a [Bytes], Rights),
 }
 
 impl<'a> Request<'a> {
-    /// For the words of a command, its name first.
+    /// Creates the request for a call of a command, from its row. `words` begins with the command's name.
     pub(crate) fn new(entry: &'a Entry, words: &'a [Bytes]) -> Self {
-        let rights = |flags: &[&str]| Rights {
-            read: flags.contains(&"access"),
-            write: flags.iter().any(|flag| matches!(*flag, "update" | "insert" | "delete")),
-        };
-        // Arguments that cannot be parsed fail before any key is touched. The "keys" of sharded
-        // Pub/Sub are channels.
-        let keys = keys_of(entry, words).into_iter().flatten().filter(|_| entry.spec.group != "pubsub");
+        let rights = |flags: KeyFlags| Rights { read: flags.needs_read(), write: flags.needs_write() };
+        // Arguments that cannot be parsed fail before any key is touched.
+        let keys = keys_of(entry, words).into_iter().flatten();
         let args = words.get(entry.words..).unwrap_or_default();
-        let any_key = match entry.name {
-            "sort" | "sort_ro" => sort_lookup(args).map(Denial::SortOption),
-            "snapshot|begin" | "snapshot|read" | "sync" | "psync" => Some(Denial::ALL_KEYS),
-            _ => None,
+        let any_key = if entry.is(Property::ReadsKeysByPattern) {
+            sort_lookup(args).map(Denial::SortOption)
+        } else {
+            entry.is(Property::ReadsAllKeys).then_some(Denial::ALL_KEYS)
         };
+        let prefixes: &[Bytes] = if entry.is(Property::ChangesAllKeys) { &ALL_PREFIXES } else { &[] };
         Self {
             entry,
             args,
             keys: keys.map(|(key, flags)| (key, rights(flags))).collect(),
             any_key,
-            prefixes: match entry.name {
-                "follow|apply" | "follow|begin" | "follow|finish" | "follow|load" | "follow|take" => {
-                    (&ALL_PREFIXES, Rights::BOTH)
-                }
-                _ => (&[], Rights::READ),
-            },
+            prefixes: (prefixes, Rights::BOTH),
         }
     }
 
-    /// For a command on a search index.
+    /// Creates the request for a command on a search index, which needs `rights` on all keys under its `prefixes`.
     pub(crate) fn of_prefixes(
         entry: &'a Entry,
         args: &'a [Bytes],
@@ -76,18 +69,19 @@ impl<'a> Request<'a> {
         Self { entry, args, keys: Vec::new(), any_key: None, prefixes: (prefixes, rights) }
     }
 
-    /// The channels, and whether they are patterns.
+    /// Returns the channels that the call needs permission for, and whether they are patterns.
     pub(super) fn channels(&self) -> (&[Bytes], bool) {
-        match self.entry.name {
-            "publish" | "spublish" => (self.args.get(..1).unwrap_or_default(), false),
-            "subscribe" | "ssubscribe" => (self.args, false),
-            "psubscribe" => (self.args, true),
-            _ => (&[], false),
+        if self.entry.is(Property::Publishes) {
+            (self.args.get(..1).unwrap_or_default(), false)
+        } else if self.entry.subscribes() {
+            (self.args, self.entry.is(Property::SubscribesToPatterns))
+        } else {
+            (&[], false)
         }
     }
 }
 
-/// The first option of SORT that looks other keys up.
+/// Returns the name of the first option of SORT that looks other keys up, if there is one.
 fn sort_lookup(args: &[Bytes]) -> Option<&'static str> {
     let mut options = args.iter().skip(1);
     while let Some(option) = options.next() {
@@ -105,11 +99,12 @@ fn sort_lookup(args: &[Bytes]) -> Option<&'static str> {
     None
 }
 
-/// Ordered by how close a selector came to allowing the request: the closest one is reported.
+/// The reason why a selector denies a request. Denials are ordered by how close the selector came to allowing the
+/// request, and the closest one is reported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
     Command(&'static str),
-    /// With its position among the keys.
+    /// A key is not allowed. The number is its position among the request's keys.
     Key(usize, Bytes),
     Channel(usize, Bytes),
     SortOption(&'static str),
@@ -118,7 +113,7 @@ pub enum Denial {
 impl Denial {
     pub(crate) const ALL_KEYS: Self = Self::Key(0, Bytes::from_static(b"*"));
 
-    /// The `reason` and `object` of ACL LOG.
+    /// Returns the fields `reason` and `object` with which ACL LOG shows this denial.
     pub(super) fn subject(&self) -> (&'static str, &[u8]) {
         match self {
             Self::Command(name) => ("command", name.as_bytes()),
@@ -128,7 +123,7 @@ impl Denial {
         }
     }
 
-    /// Names the key or channel, which [`Self::brief`] does not.
+    /// Returns a message that names the denied command, key or channel. [`Self::brief`] names no key or channel.
     pub fn detailed(&self, user: &[u8]) -> String {
         let verb = if let Self::Command(_) = self { "run" } else { "access" };
         let (kind, name) = self.subject();
@@ -150,7 +145,7 @@ impl Denial {
         CommandError::text(format!("{code} {}", self.brief(user)))
     }
 
-    /// For a command that was allowed when it was queued.
+    /// Returns the error for a command that was allowed when it was queued, and is denied when EXEC runs it.
     pub(crate) fn error_in_exec(&self) -> CommandError {
         let what = match self {
             Self::Command(_) => "execute the command or subcommand",

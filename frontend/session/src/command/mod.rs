@@ -4,8 +4,8 @@
 //! Most data commands are functions of the crate `tercet_commands`; here are those that need more
 //! than the values of their keys: the coordinator, the connection or the server.
 //!
-//! A row says what can be said without code: name, arity, flags, where the keys are, the help text.
-//! Arity checks, routing of pipelines, metric labels, COMMAND and the documentation derive from it.
+//! A row is the only place that describes a command: see [`tercet_commands::Spec`]. Arity checks,
+//! permissions, routing, metric labels, COMMAND and the documentation derive from it.
 //! The handler parses its arguments first and acts after, so a bad argument never has a side
 //! effect.
 
@@ -30,12 +30,11 @@ use tercet_runner::Pending;
 use super::Session;
 use super::gateway::Gateway;
 
-/// A row of the command table: a command's name, arity, flags, key positions, help text and
-/// [`Handler`].
+/// A row of the command table: the description of a command, with its [`Handler`].
 pub type Spec = tercet_commands::Spec<Handler>;
 
-/// A data command that is no function: parses, submits to the coordinator, and yields what is left
-/// to wait for.
+/// The function that runs a data command which needs the coordinator itself. It parses the arguments,
+/// submits the work, and returns the reply or a future of it.
 ///
 /// It must have submitted its first coordinator operation when it returns (not only when the future
 /// is polled), so that pipelined commands on one key keep their order.
@@ -44,7 +43,7 @@ pub type DataHandler = fn(&Coordinator, Args) -> Result<Pending, CommandError>;
 /// The handler that runs a command.
 #[derive(Debug, Clone, Copy)]
 pub enum Handler {
-    /// A function of its keys' values; [`tercet_runner`] carries it out.
+    /// The parser of a command that is a function of its keys' values. [`tercet_runner`] runs the call.
     Call(Parse),
     /// A handler for a data command that needs the coordinator itself, and not just the values of
     /// its keys.

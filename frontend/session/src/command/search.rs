@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_common::Database;
 use tercet_coordinator::OpError;
 use tercet_coordinator::shards::Neighbour;
@@ -31,11 +31,14 @@ pub const GROUP: &str = "search";
 /// How long a planned failover waits for a search. All other clients wait with it.
 const LEAVING_GRACE: Duration = Duration::from_millis(250);
 
-const QUERY: Spec = Spec {
+static QUERY: Spec = Spec {
     name: "ft.search",
     arity: -3,
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Search],
+    properties: &[],
     group: GROUP,
     summary: "Returns the documents that match a query.",
     since: "1.0.0",
@@ -44,58 +47,122 @@ const QUERY: Spec = Spec {
     subcommands: &[],
     run: Some(Handler::Session(run)),
 };
-const READ: Spec = Spec { flags: &[Flag::ReadOnly, Flag::NoScript], complexity: "O(1)", ..QUERY };
-const WRITE: Spec = Spec { flags: &[Flag::Write, Flag::NoScript], ..READ };
+static READ: Spec = Spec {
+    flags: &[Flag::ReadOnly, Flag::NoScript],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    complexity: "O(1)",
+    ..QUERY
+};
+static WRITE: Spec =
+    Spec { flags: &[Flag::Write, Flag::NoScript], keys: Keys::NONE, tips: Tips::None, ..READ };
 
-pub(super) const COMMANDS: &[Spec] = &[
-    Spec {
+pub(super) static COMMANDS: &[&Spec] = &[
+    &Spec {
+        keys: Keys::NONE,
+        tips: Tips::None,
         notes: "Answers in full or fails, and so waits while its index is built: see [search](search.md).",
         ..QUERY
     },
-    Spec {
+    &Spec {
         name: "ft.aggregate",
+        keys: Keys::NONE,
+        tips: Tips::None,
         summary: "Groups and transforms the documents that match a query.",
         ..QUERY
     },
-    Spec {
+    &Spec {
         name: "ft.hybrid",
         arity: -7,
+        keys: Keys::NONE,
+        tips: Tips::None,
         summary: "Ranks documents by a query and by a vector together.",
         since: "8.4.0",
         ..QUERY
     },
-    Spec { name: "ft.tagvals", arity: 3, summary: "Returns the distinct values of a tag field.", ..QUERY },
-    Spec { name: "ft.cursor", arity: -4, summary: "Reads or deletes a cursor of FT.AGGREGATE.", ..READ },
-    Spec { name: "ft.info", arity: 2, summary: "Returns the definition and the state of an index.", ..READ },
-    Spec { name: "ft._list", arity: 1, summary: "Returns the names of all indexes.", ..READ },
-    Spec {
+    &Spec {
+        name: "ft.tagvals",
+        arity: 3,
+        keys: Keys::NONE,
+        tips: Tips::None,
+        summary: "Returns the distinct values of a tag field.",
+        ..QUERY
+    },
+    &Spec {
+        name: "ft.cursor",
+        arity: -4,
+        keys: Keys::NONE,
+        tips: Tips::None,
+        properties: &[Property::NotRepeatable],
+        summary: "Reads or deletes a cursor of FT.AGGREGATE.",
+        ..READ
+    },
+    &Spec {
+        name: "ft.info",
+        arity: 2,
+        keys: Keys::NONE,
+        tips: Tips::None,
+        summary: "Returns the definition and the state of an index.",
+        ..READ
+    },
+    &Spec {
+        name: "ft._list",
+        arity: 1,
+        keys: Keys::NONE,
+        tips: Tips::None,
+        summary: "Returns the names of all indexes.",
+        ..READ
+    },
+    &Spec {
         name: "ft.create",
         arity: -2,
+        keys: Keys::NONE,
+        tips: Tips::None,
         summary: "Creates an index over hashes or JSON documents.",
         ..WRITE
     },
-    Spec {
+    &Spec {
         name: "ft.alter",
         arity: -2,
+        keys: Keys::NONE,
+        tips: Tips::None,
         summary: "Adds fields to an index.",
         notes: "Builds the whole index again.",
         ..WRITE
     },
-    Spec {
+    &Spec {
         name: "ft.dropindex",
         arity: -2,
+        keys: Keys::NONE,
+        tips: Tips::None,
         summary: "Drops an index, and with DD its documents.",
         notes: "With DD it is not atomic.",
         ..WRITE
     },
-    Spec { name: "ft.aliasadd", arity: 3, summary: "Gives an index a further name.", ..WRITE },
-    Spec {
+    &Spec {
+        name: "ft.aliasadd",
+        arity: 3,
+        keys: Keys::NONE,
+        tips: Tips::None,
+        summary: "Gives an index a further name.",
+        ..WRITE
+    },
+    &Spec {
         name: "ft.aliasupdate",
         arity: 3,
+        keys: Keys::NONE,
+        tips: Tips::None,
         summary: "Adds an alias, or moves it to another index.",
         ..WRITE
     },
-    Spec { name: "ft.aliasdel", arity: 2, summary: "Deletes an alias.", ..WRITE },
+    &Spec {
+        name: "ft.aliasdel",
+        arity: 2,
+        keys: Keys::NONE,
+        tips: Tips::None,
+        summary: "Deletes an alias.",
+        ..WRITE
+    },
 ];
 
 /// Returns whether a command is a search query, the only kind of `FT.*` command that can be part of

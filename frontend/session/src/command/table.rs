@@ -6,14 +6,16 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use tercet_commands::{
-    Args, Call, CommandError, Flag, GROUPS, KeyUse, Keys, QUOTED_BYTES_MAX, quoted, quoted_to, wrong_arity,
+    Args, Call, CommandError, Flag, GROUPS, KeyUse, Positions, Property, QUOTED_BYTES_MAX, quoted, quoted_to,
+    wrong_arity,
 };
 use tercet_common::{Database, UnixMillis};
 
 use super::{Handler, Spec, connection, generic, pubsub, scripting, search, server, transaction};
 
-/// The rows of commands that are no functions. To add a family, add its slice.
-static ROWS: [&[Spec]; 7] = [
+/// The rows of this crate's commands, with one slice for each family. The rows of the commands that are functions
+/// of their keys' values are in [`GROUPS`].
+static ROWS: [&[&Spec]; 7] = [
     generic::COMMANDS,
     connection::COMMANDS,
     pubsub::COMMANDS,
@@ -26,8 +28,8 @@ static ROWS: [&[Spec]; 7] = [
 /// The table of all commands, built on first use from the rows of this crate and of
 /// `tercet_commands`.
 pub static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
-    let functions: Vec<Spec> = GROUPS.iter().copied().flatten().map(|row| row.map(Handler::Call)).collect();
-    let rows: Vec<&'static [Spec]> = ROWS.into_iter().chain([&*functions.leak()]).collect();
+    let functions: Vec<&Spec> = GROUPS.iter().copied().flatten().map(|row| row.map(Handler::Call)).collect();
+    let rows: Vec<&[&Spec]> = ROWS.into_iter().chain([&functions[..]]).collect();
     CommandTable::new(&rows).expect("the rows are tested to make a table")
 });
 
@@ -35,7 +37,7 @@ pub static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
 /// unknown names.
 const NAME_BYTES_MAX: usize = 32;
 
-/// A command or subcommand.
+/// A command or subcommand in the table: its row, and the facts that are derived from the row once.
 pub struct Entry {
     /// The index of this entry in [`CommandTable::entries`], by which counters and permissions are
     /// kept.
@@ -44,8 +46,12 @@ pub struct Entry {
     /// The command's full name in lower case, as Redis writes it: `get` or `client|kill`.
     pub name: &'static str,
     pub overlap: Overlap,
-    /// Words that name the command: 1, or 2 for a subcommand.
+    /// The number of words that name the command: 1, or 2 for a subcommand.
     pub words: usize,
+    /// The fixed positions of the command's keys, joined from its key specifications.
+    pub positions: Positions,
+    /// The properties in the command's row, followed by those of its container if it is a subcommand.
+    pub properties: Vec<Property>,
     subcommands: HashMap<&'static [u8], usize>,
 }
 
@@ -72,6 +78,22 @@ impl Entry {
         self.spec.flags.contains(&flag)
     }
 
+    /// Returns whether the command has a property, in its own row or in that of its container.
+    #[inline]
+    pub fn is(&self, property: Property) -> bool {
+        self.properties.contains(&property)
+    }
+
+    /// Returns whether the command subscribes to channels, shard channels or patterns.
+    pub fn subscribes(&self) -> bool {
+        self.is(Property::Subscribes) || self.is(Property::SubscribesToPatterns)
+    }
+
+    /// Returns whether the command begins or ends subscriptions.
+    pub fn changes_subscriptions(&self) -> bool {
+        self.subscribes() || self.is(Property::Unsubscribes)
+    }
+
     /// Whether this is CLIENT REPLY. A load may send one before each command, so it must not be a barrier.
     pub fn changes_only_reply_mode(&self) -> bool {
         self.name == "client|reply"
@@ -85,7 +107,7 @@ impl Entry {
     /// Returns whether the command is a read that may run again after its reply was lost. FT.CURSOR
     /// is not, because it would skip rows.
     pub fn is_repeatable_read(&self) -> bool {
-        self.has(Flag::ReadOnly) && self.name != "ft.cursor"
+        self.has(Flag::ReadOnly) && !self.is(Property::NotRepeatable)
     }
 
     /// Returns whether the command needs only keys and values, and no session.
@@ -99,7 +121,8 @@ impl Entry {
         matches!(self.spec.run, Some(Handler::Call(_))) || self.has(Flag::NoMandatoryKeys)
     }
 
-    /// Parses these words into a call; `None` for a command that is no function.
+    /// Parses the words of this command into a call. Returns `None` if the command is not a function of its keys'
+    /// values.
     pub fn parse(&self, words: &[Bytes]) -> Option<Result<Call, CommandError>> {
         let Some(Handler::Call(parse)) = self.spec.run else { return None };
         Some(parse(Args::new(self.name, Database::ZERO, words[self.words..].to_vec(), UnixMillis::now)))
@@ -114,17 +137,10 @@ impl Entry {
     /// Iterates over the indexes of the keys in a call of `argc` words, going by the fixed
     /// positions in the command's row. Positions past the last word are left out.
     pub fn key_places(&self, argc: usize) -> impl Iterator<Item = usize> + use<> {
-        let Keys { first, last, step } = self.spec.keys;
-        let place = |at: i16| usize::try_from(at).ok();
-        let end = match last {
-            0 => 0,
-            1.. => place(last).map_or(0, |at| (at + 1).min(argc)),
-            _ => (argc + 1).saturating_sub(usize::from(last.unsigned_abs())),
-        };
-        (place(first).unwrap_or(0)..end).step_by(place(step).unwrap_or(1).max(1))
+        self.positions.within(argc)
     }
 
-    /// The subcommands, in the order of their rows.
+    /// Iterates over the command's subcommands, in the order of their rows.
     pub fn subcommands<'a>(&'a self, table: &'a CommandTable) -> impl Iterator<Item = &'a Entry> {
         self.spec
             .subcommands
@@ -142,7 +158,7 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// Why rows make no table. A mistake in the source, found by a test.
+/// A mistake in a row that keeps the command table from being built. A test finds it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
     #[error("`{0}` is no name for a command: 1 to {NAME_BYTES_MAX} of a-z, 0-9, `-`, `_`")]
@@ -153,6 +169,8 @@ pub enum TableError {
     Arity(String),
     #[error("`{0}` has keys where there can be no arguments, or in no order")]
     Keys(String),
+    #[error("`{0}` has key specifications that contradict its flags")]
+    KeyFlags(String),
     #[error("`{0}` has neither handler nor subcommands, or subcommands of subcommands")]
     Subcommands(String),
 }
@@ -166,17 +184,17 @@ pub struct CommandTable {
 }
 
 impl CommandTable {
-    pub fn new(groups: &[&'static [Spec]]) -> Result<Self, TableError> {
+    pub fn new(groups: &[&[&'static Spec]]) -> Result<Self, TableError> {
         let mut table = Self { entries: Vec::new(), names: HashMap::new() };
-        for spec in groups.iter().copied().flatten() {
-            let id = table.add(spec, spec.name, 1)?;
+        for &spec in groups.iter().copied().flatten() {
+            let id = table.add(spec, spec.name, None)?;
             if table.names.insert(spec.name.as_bytes(), id).is_some() {
                 return Err(TableError::Duplicate(spec.name.to_owned()));
             }
-            for sub in spec.subcommands {
+            for &sub in spec.subcommands {
                 // Names live as long as the table, which lives as long as the process.
                 let full: &'static str = format!("{}|{}", spec.name, sub.name).leak();
-                let sub_id = table.add(sub, full, 2)?;
+                let sub_id = table.add(sub, full, Some(spec))?;
                 if table.entries[id].subcommands.insert(sub.name.as_bytes(), sub_id).is_some() {
                     return Err(TableError::Duplicate(full.to_owned()));
                 }
@@ -185,11 +203,29 @@ impl CommandTable {
         Ok(table)
     }
 
-    fn add(&mut self, spec: &'static Spec, name: &'static str, words: usize) -> Result<usize, TableError> {
+    /// Checks a row and appends its entry, whose index it returns. `container` is given for a subcommand.
+    fn add(
+        &mut self,
+        spec: &'static Spec,
+        name: &'static str,
+        container: Option<&Spec>,
+    ) -> Result<usize, TableError> {
+        let words = if container.is_some() { 2 } else { 1 };
         check(spec, name, words)?;
         let id = self.entries.len();
-        let overlap = overlap(spec);
-        self.entries.push(Entry { id, spec, name, overlap, words, subcommands: HashMap::new() });
+        let (overlap, positions) = (overlap(spec), spec.keys.positions());
+        let inherited: &[Property] = container.map_or(&[], |container| container.properties);
+        let properties = [spec.properties, inherited].concat();
+        self.entries.push(Entry {
+            id,
+            spec,
+            name,
+            overlap,
+            words,
+            positions,
+            properties,
+            subcommands: HashMap::new(),
+        });
         Ok(id)
     }
 
@@ -245,10 +281,10 @@ fn arity_fits(arity: i16, words: usize) -> bool {
 }
 
 fn overlap(spec: &Spec) -> Overlap {
-    let Keys { first, last, .. } = spec.keys;
+    let Positions { first, last, .. } = spec.keys.positions();
     let has = |flag| spec.flags.contains(&flag);
     match spec.run {
-        _ if matches!(spec.name, "xread" | "xreadgroup") => Overlap::MayBlock,
+        _ if spec.properties.contains(&Property::BlocksOnRequest) => Overlap::MayBlock,
         _ if has(Flag::Blocking) => Overlap::Barrier,
         _ if spec.name == "multi" => Overlap::Independent,
         // Scripts and functions.
@@ -269,12 +305,17 @@ fn check(spec: &Spec, name: &str, words: usize) -> Result<(), TableError> {
     if least < words {
         return Err(TableError::Arity(name.to_owned()));
     }
-    let Keys { first, last, step } = spec.keys;
-    let none = spec.keys == Keys::NONE;
+    let Positions { first, last, step } = spec.keys.positions();
+    let none = spec.keys.positions() == Positions::NONE;
     // The last fixed place of a key must be among the words that every call has.
     let reach = |at: i16| usize::try_from(at).is_ok_and(|at| at >= words && at < least);
     if !(none || step > 0 && reach(first) && (last < 0 || last >= first && reach(last))) {
         return Err(TableError::Keys(name.to_owned()));
+    }
+    let has = |flag| spec.flags.contains(&flag);
+    let uses_keys = matches!(spec.run, Some(Handler::Call(_))) && (has(Flag::Write) || has(Flag::ReadOnly));
+    if has(Flag::MovableKeys) != spec.keys.are_movable() || uses_keys && spec.keys.0.is_empty() {
+        return Err(TableError::KeyFlags(name.to_owned()));
     }
     let nested = words == 2 && !spec.subcommands.is_empty();
     // COMMAND may be called bare as well, so a handler beside subcommands is fine.
@@ -306,7 +347,7 @@ fn unknown_subcommand(container: &str, sub: &[u8]) -> CommandError {
 
 #[cfg(test)]
 mod tests {
-    use tercet_commands::Reply;
+    use tercet_commands::{KeyFlags, KeySpec, Keys, Reply, Tips};
     use tercet_runner::Pending;
 
     use super::*;
@@ -321,6 +362,9 @@ mod tests {
         arity: -1,
         flags: &[],
         keys: Keys::NONE,
+        tips: Tips::None,
+        categories: &[],
+        properties: &[],
         group: "generic",
         summary: "",
         since: "1.0.0",
@@ -347,16 +391,33 @@ mod tests {
 
     #[test]
     fn impossible_rows_are_refused() {
-        static TWICE: &[Spec] = &[ROW, ROW];
-        assert_eq!(CommandTable::new(&[TWICE]).unwrap_err(), TableError::Duplicate("test".into()));
-        static ARITY: &[Spec] = &[Spec { arity: 0, ..ROW }];
-        assert_eq!(CommandTable::new(&[ARITY]).unwrap_err(), TableError::Arity("test".into()));
-        static NAME: &[Spec] = &[Spec { name: "Test", ..ROW }];
-        assert_eq!(CommandTable::new(&[NAME]).unwrap_err(), TableError::Name("Test".into()));
-        static KEYS: &[Spec] = &[Spec { keys: Keys::FIRST, ..ROW }];
-        assert_eq!(CommandTable::new(&[KEYS]).unwrap_err(), TableError::Keys("test".into()));
-        static EMPTY: &[Spec] = &[Spec { run: None, ..ROW }];
-        assert_eq!(CommandTable::new(&[EMPTY]).unwrap_err(), TableError::Subcommands("test".into()));
+        let refusal = |row: Spec| CommandTable::new(&[&[Box::leak(Box::new(row))]]).unwrap_err();
+        assert_eq!(CommandTable::new(&[&[&ROW, &ROW]]).unwrap_err(), TableError::Duplicate("test".into()));
+        assert_eq!(refusal(Spec { arity: 0, ..ROW }), TableError::Arity("test".into()));
+        assert_eq!(refusal(Spec { name: "Test", ..ROW }), TableError::Name("Test".into()));
+        assert_eq!(refusal(Spec { run: None, ..ROW }), TableError::Subcommands("test".into()));
+        const FIRST: Keys = Keys(&[KeySpec::at(1, KeyFlags::READ)]);
+        assert_eq!(refusal(Spec { keys: FIRST, ..ROW }), TableError::Keys("test".into()));
+
+        const COUNTED: Keys = Keys(&[KeySpec::counted(1, KeyFlags::READ)]);
+        let function = Some(Handler::Call(|_| Err(CommandError::SYNTAX)));
+        for row in [
+            Spec { keys: COUNTED, ..ROW },
+            Spec { flags: &[Flag::MovableKeys], ..ROW },
+            Spec { flags: &[Flag::Write], run: function, ..ROW },
+        ] {
+            assert_eq!(refusal(row), TableError::KeyFlags("test".into()));
+        }
+    }
+
+    #[test]
+    fn commands_that_write_need_the_permission_to_write_and_others_do_not() {
+        for entry in TABLE.entries().iter().filter(|entry| !entry.spec.keys.0.is_empty()) {
+            // Redis lets a user who may only read run these two.
+            let is_exempt = matches!(entry.name, "xreadgroup" | "pfdebug");
+            let needs_write = entry.spec.keys.0.iter().any(|spec| spec.flags.needs_write());
+            assert_eq!(needs_write, entry.may_write() && !is_exempt, "{}", entry.name);
+        }
     }
 
     #[test]
@@ -383,24 +444,5 @@ mod tests {
             "b",
         ]);
         assert!(long.len() < 220 && !long.contains("'b'"), "{long}");
-    }
-
-    #[test]
-    fn key_places_follow_the_row() {
-        let entry = |keys| Entry {
-            id: 0,
-            spec: Box::leak(Box::new(Spec { keys, arity: -3, ..ROW })),
-            name: "test",
-            overlap: Overlap::Barrier,
-            words: 1,
-            subcommands: HashMap::new(),
-        };
-        let places = |keys, argc| entry(keys).key_places(argc).collect::<Vec<_>>();
-        assert_eq!(places(Keys::NONE, 5), [0_usize; 0]);
-        assert_eq!(places(Keys::FIRST, 5), [1]);
-        assert_eq!(places(Keys::ALL, 4), [1, 2, 3]);
-        assert_eq!(places(Keys::PAIRS, 5), [1, 3]);
-        assert_eq!(places(Keys { first: 1, last: -2, step: 1 }, 4), [1, 2]);
-        assert_eq!(places(Keys::ALL, 1), [0_usize; 0]);
     }
 }

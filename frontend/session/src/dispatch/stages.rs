@@ -96,7 +96,7 @@ impl Dispatcher {
 
     #[inline]
     fn check_port(&self, Attempt { entry, command, .. }: &Attempt<'_>) -> Result<(), Stop> {
-        match self.session.client.peer.port.offers(entry.name) {
+        match self.session.client.peer.port.offers(entry) {
             true => Ok(()),
             false => Err(unknown_command(&command.words).into()),
         }

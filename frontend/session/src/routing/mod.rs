@@ -182,7 +182,7 @@ impl Routing {
             // CLUSTER SLOTS shows a shard on its way as this frontend's, so a client would take it for scanned.
             None if entry.name == "scan" && words[1] == "0" => map.is_served().then_some(None),
             // It may use keys that it has not declared.
-            None if commands().any(|(entry, _)| Form::of(entry.name).is_some()) => {
+            None if commands().any(|(entry, _)| Form::of(entry.spec).is_some()) => {
                 map.enter_own().map(|guards| guards.into_iter().next())
             }
             // While the shards are closed, the outboxes drain before their subscribers move.

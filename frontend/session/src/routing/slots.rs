@@ -1,7 +1,7 @@
 //! The hash slot that a command belongs to.
 
 use bytes::Bytes;
-use tercet_commands::{CommandError, Flag};
+use tercet_commands::{CommandError, Flag, Positions, Property};
 use tercet_common::key::hash_slot;
 
 use crate::command::table::Entry;
@@ -9,18 +9,20 @@ use crate::scripting::invocation::Form;
 
 pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// The slot of a command's keys or shard channels, or CROSSSLOT. `None` if it names none, or is too
-/// malformed to tell: any frontend can answer it then.
+/// Returns the hash slot of a command's keys or shard channels, or CROSSSLOT if they are in several. Returns
+/// `None` if the command names none, or is too malformed to tell: any frontend can answer it then.
 pub fn slot_of(entry: &Entry, words: &[Bytes]) -> Result<Option<u16>, CommandError> {
     let of = |names: &[Bytes]| only(names.iter().map(|name| hash_slot(name)));
-    match (entry.name, Form::of(entry.name)) {
-        ("spublish", _) => of(words.get(1..2).unwrap_or_default()),
-        ("ssubscribe", _) => of(&words[1..]),
-        (_, Some(form)) => of(form.split(words).unwrap_or_default().0),
+    let at = |positions: Positions| only(positions.within(words.len()).map(|at| hash_slot(&words[at])));
+    match Form::of(entry.spec) {
+        Some(form) => of(form.split(words).unwrap_or_default().0),
+        // A client may end its subscriptions on any frontend.
+        _ if entry.is(Property::Unsubscribes) => Ok(None),
+        _ if entry.has(Flag::PubSub) => at(entry.spec.keys.routed_positions()),
         _ if entry.has(Flag::MovableKeys) => {
             only(entry.parsed_keys(words).unwrap_or_default().iter().map(|used| used.key.slot()))
         }
-        _ => only(entry.key_places(words.len()).map(|at| hash_slot(&words[at]))),
+        _ => at(entry.positions),
     }
 }
 

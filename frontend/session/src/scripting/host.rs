@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Notice, Reply};
+use tercet_commands::{Args, CommandError, Flag, Notice, Property, Reply};
 use tercet_common::{Database, UnixMillis};
 use tercet_runner::Pending;
 use tercet_runner::program::{Halt, Scope};
@@ -249,7 +249,7 @@ impl ScriptHost {
 }
 
 fn has_effects(entry: &Entry) -> bool {
-    entry.has(Flag::Write) || matches!(entry.name, "publish" | "spublish")
+    entry.has(Flag::Write) || entry.is(Property::Publishes)
 }
 
 /// An error that the script sees, and may catch.

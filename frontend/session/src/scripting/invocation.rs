@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tercet_commands::{Args, CommandError, Reply, parse_i64};
+use tercet_commands::{Args, CodeSource, CommandError, Flag, Property, Reply, parse_i64};
 use tercet_common::Database;
 use tercet_coordinator::Coordinator;
 use tercet_hub::activity::ACTIVITY;
@@ -21,46 +21,35 @@ use super::pace::Pace;
 use super::running::{Kind, Registration};
 use super::scripts::Stored;
 use crate::Session;
-use crate::command::SessionContext;
 use crate::command::table::Entry;
+use crate::command::{SessionContext, Spec};
 use crate::gateway::Gateway;
 use crate::growth::{self, refuses_code};
-
-/// How a command names its code.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
-    Text,
-    Sha,
-    Function,
-}
 
 /// The differences between the six commands that run code.
 #[derive(Clone, Copy)]
 pub(crate) struct Form {
     name: &'static str,
-    source: Source,
+    pub(super) source: CodeSource,
     pub(crate) is_read_only: bool,
 }
 
 impl Form {
-    /// Returns the form of EVAL, EVALSHA, FCALL or one of their `_RO` variants, by its name in
-    /// lower case. Returns `None` for any other command.
-    pub(crate) fn of(name: &'static str) -> Option<Self> {
-        let source = match name {
-            "eval" | "eval_ro" => Source::Text,
-            "evalsha" | "evalsha_ro" => Source::Sha,
-            "fcall" | "fcall_ro" => Source::Function,
-            _ => return None,
-        };
-        Some(Self { name, source, is_read_only: name.ends_with("_ro") })
+    /// Returns the form of the command that this row describes, or `None` if the command runs no code.
+    pub(crate) fn of(row: &Spec) -> Option<Self> {
+        let source = row.properties.iter().find_map(|property| match *property {
+            Property::Runs(source) => Some(source),
+            _ => None,
+        })?;
+        Some(Self { name: row.name, source, is_read_only: row.flags.contains(&Flag::ReadOnly) })
     }
 
     /// Finds KEYS and ARGV in the words of the command, its name first.
     pub(crate) fn split(self, words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), CommandError> {
         let [_, _, count, rest @ ..] = words else { return Err(tercet_commands::wrong_arity(self.name)) };
         let count = parse_i64(count).ok_or(match self.source {
-            Source::Function => CommandError::text("ERR Bad number of keys provided"),
-            Source::Text | Source::Sha => CommandError::NOT_AN_INTEGER,
+            CodeSource::Function => CommandError::text("ERR Bad number of keys provided"),
+            CodeSource::Text | CodeSource::Sha => CommandError::NOT_AN_INTEGER,
         })?;
         let count =
             usize::try_from(count).map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
@@ -134,7 +123,7 @@ impl Invocation {
     /// Looks the code up and checks the arguments. Nothing runs yet.
     pub(crate) async fn into_program(self) -> Result<Program, Failure> {
         // Redis looks for a function first, and for a script last.
-        if self.form.source != Source::Function {
+        if self.form.source != CodeSource::Function {
             self.form.split(&self.words)?;
         }
         let code = find(&self.gateway, self.form.source, &self.words[1]).await?;
@@ -172,7 +161,7 @@ impl Invocation {
     /// registration on in `kept`, so that SCRIPT KILL does not take its end for the script's.
     fn run(&self, code: &Code, scope: &Arc<Scope>, kept: &mut Option<Registration>) -> Result<Reply, Halt> {
         let scripting = &self.gateway.scripting;
-        let kind = if self.form.source == Source::Function { Kind::Function } else { Kind::Script };
+        let kind = if self.form.source == CodeSource::Function { Kind::Function } else { Kind::Script };
         let (sandboxes, registration) = match scope.is_inline() {
             true => (&scripting.trial_sandboxes, None),
             false => (
@@ -225,11 +214,11 @@ pub(crate) fn fetch<'a>(
 ) -> Option<Pending> {
     let (mut shas, mut needs_functions) = (Vec::new(), false);
     for (entry, words) in commands {
-        match Form::of(entry.name).map(|form| form.source) {
-            Some(Source::Sha) if gateway.scripting.scripts.cached_as(&words[1]).is_none() => {
+        match Form::of(entry.spec).map(|form| form.source) {
+            Some(CodeSource::Sha) if gateway.scripting.scripts.cached_as(&words[1]).is_none() => {
                 shas.push(words[1].clone())
             }
-            Some(Source::Function) => needs_functions = gateway.scripting.functions.known().is_none(),
+            Some(CodeSource::Function) => needs_functions = gateway.scripting.functions.known().is_none(),
             _ => {}
         }
     }
@@ -245,18 +234,18 @@ pub(crate) fn fetch<'a>(
     }))
 }
 
-async fn find(gateway: &Gateway, source: Source, word: &Bytes) -> Result<Code, Failure> {
+async fn find(gateway: &Gateway, source: CodeSource, word: &Bytes) -> Result<Code, Failure> {
     let scripting = &gateway.scripting;
     Ok(match source {
-        Source::Text => Code::Script(scripting.scripts.add(word.clone(), false).await?),
-        Source::Sha => {
+        CodeSource::Text => Code::Script(scripting.scripts.add(word.clone(), false).await?),
+        CodeSource::Sha => {
             let script = match gateway.coordinator.shards() {
                 Some(shards) => scripting.scripts.find_fetched(word, shards).await?,
                 None => scripting.scripts.find(word).await?,
             };
             Code::Script(script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?)
         }
-        Source::Function => {
+        CodeSource::Function => {
             let function = scripting.functions.catalog().await?.find(word);
             Code::Function(function.ok_or(CommandError::text("ERR Function not found"))?)
         }

@@ -14,14 +14,16 @@ pub(crate) mod scripts;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::CommandError;
+use tercet_commands::{CodeSource, CommandError};
 use tercet_coordinator::Coordinator;
 use tercet_runner::Failure;
 use tercet_scripts::{Flags, Limits, Pool, Sandbox, Script};
 
 use self::functions::Functions;
+use self::invocation::Form;
 use self::running::Running;
 use self::scripts::Scripts;
+use crate::command::table::Entry;
 
 const NO_SANDBOX: &str = "ERR not enough memory for a Lua interpreter";
 
@@ -46,13 +48,13 @@ impl Scripting {
         }
     }
 
-    /// The flags of the code that a command runs. `None` also if the code is not in memory.
-    pub(super) fn declared_flags(&self, command: &str, words: &[Bytes]) -> Option<Flags> {
-        match command {
-            "eval" => Script::new(words[1].clone()).ok()?.flags,
-            "evalsha" => self.scripts.cached_as(&words[1])?.script.flags,
-            "fcall" => Some(self.functions.cached(&words[1])?.flags),
-            _ => None,
+    /// Returns the flags that the code of an EVAL, EVALSHA or FCALL declares. Returns `None` if it declares none or
+    /// is not in memory, and for any other command, including the read-only forms of these three.
+    pub(super) fn declared_flags(&self, entry: &Entry, words: &[Bytes]) -> Option<Flags> {
+        match Form::of(entry.spec).filter(|form| !form.is_read_only)?.source {
+            CodeSource::Text => Script::new(words[1].clone()).ok()?.flags,
+            CodeSource::Sha => self.scripts.cached_as(&words[1])?.script.flags,
+            CodeSource::Function => Some(self.functions.cached(&words[1])?.flags),
         }
     }
 }

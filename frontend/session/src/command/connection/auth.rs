@@ -1,16 +1,23 @@
 //! AUTH.
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
 use crate::acl::DEFAULT_USER;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const AUTH: Spec = Spec {
+pub(super) static AUTH: Spec = Spec {
     name: "auth",
     arity: -2,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[
+        Property::GrantsAccess,
+        Property::Secrets { after: &["auth"], count: usize::MAX },
+        Property::OnSentinelPort,
+    ],
     summary: "Authenticates the connection.",
     since: "1.0.0",
     complexity: "O(1)",

@@ -1,6 +1,6 @@
 //! HELLO: version of the protocol, authentication and name in one round trip.
 
-use tercet_commands::{Args, CommandError, Flag, Reply, parse_i64, quoted};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips, parse_i64, quoted};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -10,10 +10,13 @@ use crate::command::{Handler, SessionContext, Spec};
 use crate::roles::Roles;
 use crate::{Version, discovery};
 
-pub(super) const HELLO: Spec = Spec {
+pub(super) static HELLO: Spec = Spec {
     name: "hello",
     arity: -1,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::Secrets { after: &["auth"], count: 2 }, Property::OnSentinelPort],
     summary: "Handshakes with the server.",
     since: "6.0.0",
     run: Some(Handler::Session(run)),

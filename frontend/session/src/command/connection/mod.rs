@@ -7,28 +7,31 @@ mod ping;
 mod quit;
 mod select;
 
-use tercet_commands::{Flag, Keys};
+use tercet_commands::{Category, Flag, Keys, Tips};
 
 pub(crate) use self::client::list::describe as describe_client;
 use super::Spec;
 
-pub const COMMANDS: &[Spec] = &[
-    auth::AUTH,
-    client::CLIENT,
-    hello::HELLO,
-    ping::ECHO,
-    ping::PING,
-    quit::QUIT,
-    quit::RESET,
-    select::SELECT,
+pub static COMMANDS: &[&Spec] = &[
+    &auth::AUTH,
+    &client::CLIENT,
+    &hello::HELLO,
+    &ping::ECHO,
+    &ping::PING,
+    &quit::QUIT,
+    &quit::RESET,
+    &select::SELECT,
 ];
 
 /// The default fields for the table rows of connection commands.
-const ROW: Spec = Spec {
+static ROW: Spec = Spec {
     name: "",
     arity: 1,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Connection],
+    properties: &[],
     group: "connection",
     summary: "",
     since: "",

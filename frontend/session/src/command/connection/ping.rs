@@ -1,25 +1,30 @@
 //! PING, ECHO.
 
-use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, wrong_arity};
 use tercet_runner::Pending;
 
 use super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const PING: Spec = Spec {
+pub(super) static PING: Spec = Spec {
     name: "ping",
     arity: -1,
     flags: &[Flag::Fast],
+    keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
+    properties: &[Property::Probe, Property::AllowedWhileSubscribed, Property::OnSentinelPort],
     summary: "Returns the server's liveliness response.",
     since: "1.0.0",
     run: Some(Handler::Session(ping)),
     ..ROW
 };
 
-pub(super) const ECHO: Spec = Spec {
+pub(super) static ECHO: Spec = Spec {
     name: "echo",
     arity: 2,
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Returns the given string.",
     since: "1.0.0",
     run: Some(Handler::Session(echo)),

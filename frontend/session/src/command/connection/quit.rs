@@ -1,6 +1,6 @@
 //! QUIT, RESET.
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -9,20 +9,26 @@ use crate::command::{Handler, SessionContext, Spec};
 const FLAGS: &[Flag] =
     &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy];
 
-pub(super) const QUIT: Spec = Spec {
+pub(super) static QUIT: Spec = Spec {
     name: "quit",
     arity: -1,
     flags: FLAGS,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::NeverQueued, Property::AllowedWhileSubscribed, Property::OnSentinelPort],
     summary: "Closes the connection.",
     since: "1.0.0",
     run: Some(Handler::Session(quit)),
     ..ROW
 };
 
-pub(super) const RESET: Spec = Spec {
+pub(super) static RESET: Spec = Spec {
     name: "reset",
     arity: 1,
     flags: FLAGS,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::NeverQueued, Property::AllowedWhileSubscribed],
     summary: "Resets the connection.",
     since: "6.2.0",
     run: Some(Handler::Session(reset)),

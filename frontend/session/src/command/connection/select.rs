@@ -1,15 +1,17 @@
 //! SELECT.
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const SELECT: Spec = Spec {
+pub(super) static SELECT: Spec = Spec {
     name: "select",
     arity: 2,
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Changes the selected database.",
     since: "1.0.0",
     run: Some(Handler::Session(run)),

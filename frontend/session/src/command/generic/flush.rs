@@ -1,17 +1,20 @@
 //! `FLUSHALL [ASYNC | SYNC]`, `FLUSHDB [ASYNC | SYNC]`
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips};
 use tercet_common::Databases;
 use tercet_coordinator::Coordinator;
 use tercet_runner::{Pending, atomic};
 
 use crate::command::{Handler, Spec};
 
-pub(super) const FLUSHALL: Spec = Spec {
+pub(super) static FLUSHALL: Spec = Spec {
     name: "flushall",
     arity: -1,
     flags: &[Flag::Write],
     keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
+    categories: &[Category::Keyspace, Category::Dangerous],
+    properties: &[],
     group: "server",
     summary: "Removes all keys from all databases.",
     since: "1.0.0",
@@ -21,8 +24,10 @@ pub(super) const FLUSHALL: Spec = Spec {
     run: Some(Handler::Data(|coordinator, args| flush(coordinator, args, Databases::CLIENTS))),
 };
 
-pub(super) const FLUSHDB: Spec = Spec {
+pub(super) static FLUSHDB: Spec = Spec {
     name: "flushdb",
+    keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
     summary: "Remove all keys from the current database.",
     run: Some(Handler::Data(|coordinator, args| {
         let selected = args.database().into();

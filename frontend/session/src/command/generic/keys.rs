@@ -1,7 +1,7 @@
 //! `KEYS pattern`, `RANDOMKEY`, `DBSIZE`: what is in a database.
 
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips};
 use tercet_common::{Database, KeyFilter, KeyHash, PartitionId};
 use tercet_coordinator::{Accuracy, Coordinator, OpError, RowId};
 use tercet_runner::Pending;
@@ -9,11 +9,14 @@ use tercet_runner::Pending;
 use super::scan::literal_prefix;
 use crate::command::{Handler, Spec};
 
-pub(super) const KEYS: Spec = Spec {
+pub(super) static KEYS: Spec = Spec {
     name: "keys",
     arity: 2,
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::Concatenate),
+    categories: &[Category::Keyspace, Category::Dangerous],
+    properties: &[],
     group: "generic",
     summary: "Returns all key names that match a pattern.",
     since: "1.0.0",
@@ -24,9 +27,12 @@ pub(super) const KEYS: Spec = Spec {
     run: Some(Handler::Data(keys)),
 };
 
-pub(super) const RANDOMKEY: Spec = Spec {
+pub(super) static RANDOMKEY: Spec = Spec {
     name: "randomkey",
     arity: 1,
+    keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::Special),
+    categories: &[Category::Keyspace],
     summary: "Returns a random key name from the database.",
     complexity: "O(1)",
     notes: "The first key behind a random place, so not every key is equally likely.",
@@ -34,10 +40,13 @@ pub(super) const RANDOMKEY: Spec = Spec {
     ..KEYS
 };
 
-pub(super) const DBSIZE: Spec = Spec {
+pub(super) static DBSIZE: Spec = Spec {
     name: "dbsize",
     arity: 1,
     flags: &[Flag::ReadOnly, Flag::Fast],
+    keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::Sum),
+    categories: &[Category::Keyspace],
     group: "server",
     summary: "Returns the number of keys in the database.",
     complexity: "O(N) with N being the number of keys in the database.",

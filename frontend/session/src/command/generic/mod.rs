@@ -8,5 +8,12 @@ pub(crate) mod swapdb;
 use super::Spec;
 
 /// The rows of this family.
-pub const COMMANDS: &[Spec] =
-    &[keys::DBSIZE, flush::FLUSHALL, flush::FLUSHDB, keys::KEYS, keys::RANDOMKEY, scan::SCAN, swapdb::SWAPDB];
+pub static COMMANDS: &[&Spec] = &[
+    &keys::DBSIZE,
+    &flush::FLUSHALL,
+    &flush::FLUSHDB,
+    &keys::KEYS,
+    &keys::RANDOMKEY,
+    &scan::SCAN,
+    &swapdb::SWAPDB,
+];

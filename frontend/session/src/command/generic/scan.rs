@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips};
 use tercet_common::{DataType, Database, KeyFilter, KeyHash, ListedKey, PARTITIONS, PartitionId};
 use tercet_coordinator::read_ahead::{self, Ahead, NUMBER_BITS, ScanNumber};
 use tercet_coordinator::{Coordinator, OpError, RowId};
@@ -29,11 +29,14 @@ use tercet_runner::Pending;
 
 use crate::command::{Handler, Spec};
 
-pub(super) const SCAN: Spec = Spec {
+pub(super) static SCAN: Spec = Spec {
     name: "scan",
     arity: -2,
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
+    tips: Tips::Special,
+    categories: &[Category::Keyspace],
+    properties: &[],
     group: "generic",
     summary: "Iterates over the key names in the database.",
     since: "2.8.0",

@@ -1,17 +1,20 @@
 //! `SWAPDB index1 index2`
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips};
 use tercet_common::Database;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
 
 use crate::command::{Handler, Spec};
 
-pub(super) const SWAPDB: Spec = Spec {
+pub(super) static SWAPDB: Spec = Spec {
     name: "swapdb",
     arity: 3,
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Keyspace, Category::Dangerous],
+    properties: &[],
     group: "server",
     summary: "Swaps two Redis databases.",
     since: "4.0.0",

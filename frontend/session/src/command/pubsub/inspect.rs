@@ -1,7 +1,7 @@
 //! PUBSUB and its subcommands.
 
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Flag, Reply, wrong_subcommand_arity};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Tips, wrong_subcommand_arity};
 use tercet_coordinator::Coordinator;
 use tercet_hub::channels::Kind;
 use tercet_runner::Pending;
@@ -10,9 +10,12 @@ use super::{PUBLISH, check_name};
 use crate::command::help::help;
 use crate::command::{Handler, Spec};
 
-const ROW: Spec = Spec {
+static ROW: Spec = Spec {
     arity: -2,
     flags: &[Flag::PubSub, Flag::Loading, Flag::Stale],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[],
     since: "2.8.0",
     complexity: "O(N) for N channels",
     notes: "",
@@ -20,51 +23,65 @@ const ROW: Spec = Spec {
     ..PUBLISH
 };
 
-pub(super) const PUBSUB: Spec = Spec {
+pub(super) static PUBSUB: Spec = Spec {
     name: "pubsub",
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "A container for commands that inspect subscriptions.",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "channels",
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Lists the channels that have subscribers.",
             run: Some(Handler::Data(|coordinator, args| list(coordinator, args, Kind::Channel))),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "help",
             arity: 2,
             flags: &[Flag::Loading, Flag::Stale],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns helpful text about the different subcommands.",
             since: "6.2.0",
             complexity: "O(1)",
             run: Some(Handler::Session(|context, _| help(context, "pubsub"))),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "numpat",
             arity: 2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Counts the patterns that have subscribers.",
             complexity: "O(1)",
             run: Some(Handler::Data(count_patterns)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "numsub",
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Counts the subscribers of channels.",
             run: Some(Handler::Data(|coordinator, args| count(coordinator, args, Kind::Channel))),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "shardchannels",
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Lists the shard channels that have subscribers.",
             since: "7.0.0",
             run: Some(Handler::Data(|coordinator, args| list(coordinator, args, Kind::Shard))),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "shardnumsub",
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Counts the subscribers of shard channels.",
             since: "7.0.0",
             run: Some(Handler::Data(|coordinator, args| count(coordinator, args, Kind::Shard))),

@@ -3,32 +3,37 @@
 mod inspect;
 mod subscribe;
 
-use tercet_commands::{Args, Call, CommandError, Flag, Keys, Message, Reply};
+use tercet_commands::{
+    Args, Call, CommandError, Flag, KeyFlags, KeySpec, Keys, Message, Property, Reply, Tips,
+};
 use tercet_common::key::KEY_BYTES_MAX;
 
 pub(crate) use self::subscribe::end_shard_subscription;
 use super::{Handler, Spec};
 
-pub const COMMANDS: &[Spec] = &[
-    subscribe::PSUBSCRIBE,
-    PUBLISH,
-    inspect::PUBSUB,
-    subscribe::PUNSUBSCRIBE,
-    SPUBLISH,
-    subscribe::SSUBSCRIBE,
-    subscribe::SUBSCRIBE,
-    subscribe::SUNSUBSCRIBE,
-    subscribe::UNSUBSCRIBE,
+pub static COMMANDS: &[&Spec] = &[
+    &subscribe::PSUBSCRIBE,
+    &PUBLISH,
+    &inspect::PUBSUB,
+    &subscribe::PUNSUBSCRIBE,
+    &SPUBLISH,
+    &subscribe::SSUBSCRIBE,
+    &subscribe::SUBSCRIBE,
+    &subscribe::SUNSUBSCRIBE,
+    &subscribe::UNSUBSCRIBE,
 ];
 
 /// The longest channel or pattern. The keyspace channel of the longest key fits.
 const NAME_BYTES_MAX: usize = KEY_BYTES_MAX + 1024;
 
-const PUBLISH: Spec = Spec {
+static PUBLISH: Spec = Spec {
     name: "publish",
     arity: 3,
     flags: &[Flag::PubSub, Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
+    properties: &[Property::Publishes, Property::PausedWithWrites, Property::NotRepeatable],
     group: "pubsub",
     summary: "Sends a message to the subscribers of a channel.",
     since: "2.0.0",
@@ -39,8 +44,10 @@ const PUBLISH: Spec = Spec {
     run: Some(Handler::Call(|args| publish(args, false))),
 };
 
-const SPUBLISH: Spec = Spec {
+static SPUBLISH: Spec = Spec {
     name: "spublish",
+    keys: Keys(&[KeySpec::at(1, KeyFlags::NOT_KEY)]),
+    tips: Tips::None,
     summary: "Sends a message to the subscribers of a shard channel.",
     since: "7.0.0",
     complexity: "O(N) for N receivers",

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, KeyFlags, KeySpec, Keys, Property, Reply, Tips};
 use tercet_hub::Hub;
 use tercet_hub::channels::{Kind, Subscriptions};
 use tercet_hub::inbox::{Inbox, Push};
@@ -15,10 +15,13 @@ use crate::command::{Handler, SessionContext, Spec};
 /// The memory for the subscriptions of one client: more than a million with usual names.
 const SUBSCRIPTIONS_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-pub(super) const SUBSCRIBE: Spec = Spec {
+pub(super) static SUBSCRIBE: Spec = Spec {
     name: "subscribe",
     arity: -2,
     flags: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::Subscribes, Property::OnSentinelPort],
     summary: "Subscribes to channels.",
     complexity: "O(N) for N names",
     notes: "",
@@ -26,40 +29,55 @@ pub(super) const SUBSCRIBE: Spec = Spec {
     ..PUBLISH
 };
 
-pub(super) const UNSUBSCRIBE: Spec = Spec {
+pub(super) static UNSUBSCRIBE: Spec = Spec {
     name: "unsubscribe",
     arity: -1,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::Unsubscribes, Property::OnSentinelPort],
     summary: "Ends subscriptions to channels.",
     run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Channel, "unsubscribe"))),
     ..SUBSCRIBE
 };
 
-pub(super) const PSUBSCRIBE: Spec = Spec {
+pub(super) static PSUBSCRIBE: Spec = Spec {
     name: "psubscribe",
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::SubscribesToPatterns, Property::OnSentinelPort],
     summary: "Subscribes to patterns of channels.",
     run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Pattern, "psubscribe"))),
     ..SUBSCRIBE
 };
 
-pub(super) const PUNSUBSCRIBE: Spec = Spec {
+pub(super) static PUNSUBSCRIBE: Spec = Spec {
     name: "punsubscribe",
     arity: -1,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::Unsubscribes, Property::OnSentinelPort],
     summary: "Ends subscriptions to patterns of channels.",
     run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Pattern, "punsubscribe"))),
     ..SUBSCRIBE
 };
 
-pub(super) const SSUBSCRIBE: Spec = Spec {
+pub(super) static SSUBSCRIBE: Spec = Spec {
     name: "ssubscribe",
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::NOT_KEY)]),
+    tips: Tips::None,
+    properties: &[Property::Subscribes],
     summary: "Subscribes to shard channels.",
     since: "7.0.0",
     run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Shard, "ssubscribe"))),
     ..SUBSCRIBE
 };
 
-pub(super) const SUNSUBSCRIBE: Spec = Spec {
+pub(super) static SUNSUBSCRIBE: Spec = Spec {
     name: "sunsubscribe",
     arity: -1,
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::NOT_KEY)]),
+    tips: Tips::None,
+    properties: &[Property::Unsubscribes],
     summary: "Ends subscriptions to shard channels.",
     since: "7.0.0",
     run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Shard, "sunsubscribe"))),

@@ -1,6 +1,6 @@
 //! `EVAL script numkeys [key …] [arg …]`, EVALSHA, FCALL, and their read-only forms.
 
-use tercet_commands::{Args, CommandError, Flag};
+use tercet_commands::{Args, CodeSource, CommandError, Flag, KeyFlags, KeySpec, Keys, Property, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -16,63 +16,87 @@ const READ_ONLY: &[Flag] = &[
     Flag::MovableKeys,
 ];
 
-const RUNS_CODE: Spec = Spec {
+const MAY_WRITE: &str = "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
+const MAY_READ: &str = "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";
+
+/// The default fields for the rows of the commands that run code.
+static RUNS_CODE: Spec = Spec {
     arity: -3,
     flags: &[Flag::NoScript, Flag::Stale, Flag::SkipMonitor, Flag::NoMandatoryKeys, Flag::MovableKeys],
+    keys: Keys::NONE,
+    tips: Tips::None,
     complexity: "Depends on the code that runs.",
     ..ROW
 };
 
-pub(super) const EVAL: Spec = Spec {
+pub(super) static EVAL: Spec = Spec {
     name: "eval",
+    keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_CHANGE).noting(MAY_WRITE)]),
+    tips: Tips::None,
+    properties: &[Property::Runs(CodeSource::Text)],
     summary: "Runs a Lua script.",
     since: "2.6.0",
-    run: Some(Handler::Session(|context, args| run(context, "eval", args))),
+    run: Some(Handler::Session(|context, args| run(context, &EVAL, args))),
     ..RUNS_CODE
 };
 
-pub(super) const EVAL_RO: Spec = Spec {
+pub(super) static EVAL_RO: Spec = Spec {
     name: "eval_ro",
     flags: READ_ONLY,
+    keys: Keys(&[KeySpec::counted(2, KeyFlags::READ).noting(MAY_READ)]),
+    tips: Tips::None,
+    properties: &[Property::Runs(CodeSource::Text)],
     summary: "Runs a Lua script, without letting it write.",
-    run: Some(Handler::Session(|context, args| run(context, "eval_ro", args))),
+    run: Some(Handler::Session(|context, args| run(context, &EVAL_RO, args))),
     ..RUNS_CODE
 };
 
-pub(super) const EVALSHA: Spec = Spec {
+pub(super) static EVALSHA: Spec = Spec {
     name: "evalsha",
+    keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_CHANGE)]),
+    tips: Tips::None,
+    properties: &[Property::Runs(CodeSource::Sha)],
     summary: "Runs the Lua script with a given SHA-1.",
     since: "2.6.0",
-    run: Some(Handler::Session(|context, args| run(context, "evalsha", args))),
+    run: Some(Handler::Session(|context, args| run(context, &EVALSHA, args))),
     ..RUNS_CODE
 };
 
-pub(super) const EVALSHA_RO: Spec = Spec {
+pub(super) static EVALSHA_RO: Spec = Spec {
     name: "evalsha_ro",
     flags: READ_ONLY,
+    keys: Keys(&[KeySpec::counted(2, KeyFlags::READ)]),
+    tips: Tips::None,
+    properties: &[Property::Runs(CodeSource::Sha)],
     summary: "Runs the Lua script with a given SHA-1, without letting it write.",
-    run: Some(Handler::Session(|context, args| run(context, "evalsha_ro", args))),
+    run: Some(Handler::Session(|context, args| run(context, &EVALSHA_RO, args))),
     ..RUNS_CODE
 };
 
-pub(super) const FCALL: Spec = Spec {
+pub(super) static FCALL: Spec = Spec {
     name: "fcall",
+    keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_CHANGE).noting(MAY_WRITE)]),
+    tips: Tips::None,
+    properties: &[Property::Runs(CodeSource::Function)],
     summary: "Calls a function.",
     notes: "Variables of a library do not keep their values from one call to the next.",
-    run: Some(Handler::Session(|context, args| run(context, "fcall", args))),
+    run: Some(Handler::Session(|context, args| run(context, &FCALL, args))),
     ..RUNS_CODE
 };
 
-pub(super) const FCALL_RO: Spec = Spec {
+pub(super) static FCALL_RO: Spec = Spec {
     name: "fcall_ro",
     flags: READ_ONLY,
+    keys: Keys(&[KeySpec::counted(2, KeyFlags::READ).noting(MAY_READ)]),
+    tips: Tips::None,
+    properties: &[Property::Runs(CodeSource::Function)],
     summary: "Calls a function, without letting it write.",
-    run: Some(Handler::Session(|context, args| run(context, "fcall_ro", args))),
+    run: Some(Handler::Session(|context, args| run(context, &FCALL_RO, args))),
     ..RUNS_CODE
 };
 
-fn run(context: &mut SessionContext<'_>, name: &'static str, args: Args) -> Result<Pending, CommandError> {
-    let invocation = Invocation::new(context, Form::of(name).ok_or(CommandError::SYNTAX)?, args);
+fn run(context: &mut SessionContext<'_>, row: &Spec, args: Args) -> Result<Pending, CommandError> {
+    let invocation = Invocation::new(context, Form::of(row).ok_or(CommandError::SYNTAX)?, args);
     let executor = context.session.sequence.executor(context.coordinator);
     let keys = if context.session.sequence.must_wait() { invocation.keys().ok() } else { None };
     Ok(context.session.sequence.follow(context.coordinator, keys, async move {

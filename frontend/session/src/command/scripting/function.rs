@@ -1,7 +1,9 @@
 //! FUNCTION and its subcommands.
 
 use tercet_commands::rdb::restore_functions;
-use tercet_commands::{Args, CommandError, Flag, Reply, quoted, wrong_subcommand_arity};
+use tercet_commands::{
+    Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, quoted, wrong_subcommand_arity,
+};
 use tercet_runner::{Failure, Pending};
 use tercet_scripts::{Libraries, Library, RestorePolicy};
 
@@ -13,85 +15,109 @@ use crate::gateway::Gateway;
 use crate::neighbours::documents::enforce;
 use crate::scripting::running::Kind;
 
-pub(super) const FUNCTION: Spec = Spec {
+pub(super) static FUNCTION: Spec = Spec {
     name: "function",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
     summary: "A container for the commands that manage function libraries.",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "delete",
             arity: 3,
             flags: &[Flag::Write, Flag::NoScript],
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
             summary: "Deletes a library.",
             complexity: "O(N) for N bytes of all libraries",
             run: Some(Handler::Session(delete)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "dump",
             arity: 2,
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ShowsFunctions],
             summary: "Returns all libraries as a payload for FUNCTION RESTORE.",
             complexity: "O(N) for N bytes of all libraries",
             run: Some(Handler::Session(dump)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "flush",
             arity: -2,
             flags: &[Flag::Write, Flag::NoScript],
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
             summary: "Deletes all libraries.",
             run: Some(Handler::Session(flush)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "help",
             arity: 2,
             flags: &[Flag::Loading, Flag::Stale],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns helpful text about the different subcommands.",
             run: Some(Handler::Session(|context, _| help(context, "function"))),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "kill",
             arity: 2,
             flags: &[Flag::NoScript, Flag::AllowBusy],
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::OneSucceeded),
+            properties: &[Property::ToleratesStaleUsers],
             summary: "Stops functions that run for too long.",
             notes: "Also stops a function that has written, and discards its changes.",
             run: Some(Handler::Session(|context, _| kill(context, Kind::Function))),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "list",
             arity: -2,
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ShowsFunctions],
             summary: "Describes the libraries and their functions.",
             complexity: "O(N) for N functions",
             run: Some(Handler::Session(list)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "load",
             arity: -3,
             flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript],
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
             summary: "Stores a library.",
             complexity: "O(N) for N bytes of all libraries",
             run: Some(Handler::Session(load)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "restore",
             arity: -3,
             flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript],
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
             summary: "Stores the libraries in a payload of FUNCTION DUMP.",
             complexity: "O(N) for N bytes of all libraries",
             run: Some(Handler::Session(restore)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "stats",
             arity: 2,
             flags: &[Flag::NoScript, Flag::AllowBusy],
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::Special),
             summary: "Shows the longest-running function, and counts libraries and functions.",
             run: Some(Handler::Session(stats)),
             ..ROW

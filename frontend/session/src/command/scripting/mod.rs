@@ -6,30 +6,33 @@ mod script;
 
 use std::sync::Arc;
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips};
 use tercet_runner::{Failure, Pending, atomic};
 
 use super::{SessionContext, Spec};
 use crate::gateway::Gateway;
 use crate::scripting::running::Kind;
 
-pub const COMMANDS: &[Spec] = &[
-    eval::EVAL,
-    eval::EVAL_RO,
-    eval::EVALSHA,
-    eval::EVALSHA_RO,
-    eval::FCALL,
-    eval::FCALL_RO,
-    function::FUNCTION,
-    script::SCRIPT,
+pub static COMMANDS: &[&Spec] = &[
+    &eval::EVAL,
+    &eval::EVAL_RO,
+    &eval::EVALSHA,
+    &eval::EVALSHA_RO,
+    &eval::FCALL,
+    &eval::FCALL_RO,
+    &function::FUNCTION,
+    &script::SCRIPT,
 ];
 
 /// The default fields for the table rows of scripting commands.
-const ROW: Spec = Spec {
+static ROW: Spec = Spec {
     name: "",
     arity: 2,
     flags: &[Flag::NoScript],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Scripting],
+    properties: &[],
     group: "scripting",
     summary: "",
     since: "7.0.0",

@@ -1,6 +1,6 @@
 //! SCRIPT and its subcommands.
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips};
 use tercet_runner::Pending;
 
 use super::{ROW, is_flush_mode, kill, start};
@@ -9,64 +9,81 @@ use crate::command::{Handler, SessionContext, Spec};
 use crate::neighbours::documents::flush_scripts;
 use crate::scripting::running::Kind;
 
-pub(super) const SCRIPT: Spec = Spec {
+pub(super) static SCRIPT: Spec = Spec {
     name: "script",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
     summary: "A container for the commands that manage Lua scripts.",
     since: "2.6.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "debug",
             arity: 3,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Accepts NO.",
             since: "3.2.0",
             notes: "There is no debugger: YES and SYNC are refused.",
             run: Some(Handler::Session(debug)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "exists",
             arity: -3,
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::LogicalAnd),
             summary: "Tells for each SHA-1 whether its script is stored.",
             since: "2.6.0",
             complexity: "O(N) for N digests",
             run: Some(Handler::Session(exists)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "flush",
             arity: -2,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
+            properties: &[Property::NotRepeatable],
             summary: "Deletes all stored scripts.",
             since: "2.6.0",
             complexity: "O(N) for N scripts",
             run: Some(Handler::Session(flush)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "help",
             arity: 2,
             flags: &[Flag::Loading, Flag::Stale],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns helpful text about the different subcommands.",
             since: "5.0.0",
             run: Some(Handler::Session(|context, _| help(context, "script"))),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "kill",
             arity: 2,
             flags: &[Flag::NoScript, Flag::AllowBusy],
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::OneSucceeded),
+            properties: &[Property::ToleratesStaleUsers],
             summary: "Stops scripts that run for too long.",
             since: "2.6.0",
             notes: "Also stops a script that has written, and discards its changes.",
             run: Some(Handler::Session(|context, _| kill(context, Kind::Script))),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "load",
             arity: 3,
             flags: &[Flag::NoScript, Flag::Stale],
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             summary: "Stores a script and returns its SHA-1.",
             since: "2.6.0",
             complexity: "O(N) for N bytes",

@@ -1,10 +1,12 @@
 //! ACL and its subcommands. The rules themselves are in [`crate::acl`].
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Reply, quoted, wrong_subcommand_arity};
+use tercet_commands::{
+    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, quoted,
+    wrong_subcommand_arity,
+};
 use tercet_runner::{Pending, atomic};
 
-use super::commands::{CATEGORIES, categories};
 use super::{HELP, ROW};
 use crate::access::disconnect_revoked;
 use crate::acl::{DEFAULT_USER, Directory, is_word};
@@ -18,70 +20,87 @@ const PASSWORD_BITS_DEFAULT: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4_096;
 const LOG_COUNT_DEFAULT: i64 = 10;
 
-pub(super) const ACL: Spec = Spec {
+pub(super) static ACL: Spec = Spec {
     name: "acl",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "A container for Access List Control commands.",
     since: "6.0.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "cat",
             arity: -2,
             flags: NOT_ADMIN,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Lists the categories, or the commands in one.",
             since: "6.0.0",
             run: Some(Handler::Session(cat)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "deluser",
             arity: -3,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
+            properties: &[Property::GrantsAccess, Property::NotRepeatable],
             summary: "Deletes users and disconnects their clients.",
             since: "6.0.0",
             complexity: "O(N) for N users",
             run: Some(Handler::Session(deluser)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "dryrun",
             arity: -4,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Tells whether a user may run a command.",
             since: "7.0.0",
             run: Some(Handler::Session(dryrun)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "genpass",
             arity: -2,
             flags: NOT_ADMIN,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns a random password.",
             since: "6.0.0",
             run: Some(Handler::Session(genpass)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "getuser",
             arity: 3,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Describes a user.",
             since: "6.0.0",
             run: Some(Handler::Session(getuser)),
             ..ROW
         },
-        Spec { run: Some(Handler::Session(|context, _| help(context, "acl"))), ..HELP },
-        Spec {
+        &Spec { run: Some(Handler::Session(|context, _| help(context, "acl"))), ..HELP },
+        &Spec {
             name: "list",
             arity: 2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the rules of all users.",
             since: "6.0.0",
             complexity: "O(N) for N users",
             run: Some(Handler::Session(list)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "load",
             arity: 2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Reads the stored users again.",
             since: "6.0.0",
             complexity: "O(N) for N users",
@@ -89,45 +108,60 @@ pub(super) const ACL: Spec = Spec {
             run: Some(Handler::Session(load)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "log",
             arity: -2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns or clears the recent denials and failed logins.",
             since: "6.0.0",
             run: Some(Handler::Session(log)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "save",
             arity: 2,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             summary: "Confirms that the users are stored.",
             since: "6.0.0",
             notes: "Does nothing: every change is durable when it is answered.",
             run: Some(Handler::Session(save)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "setuser",
             arity: -3,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
+            properties: &[
+                Property::GrantsAccess,
+                Property::Secrets { after: &["setuser"], count: usize::MAX },
+                Property::NotRepeatable,
+            ],
             summary: "Creates a user or changes its rules.",
             since: "6.0.0",
             complexity: "O(N) for N users",
             run: Some(Handler::Session(setuser)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "users",
             arity: 2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the names of all users.",
             since: "6.0.0",
             complexity: "O(N) for N users",
             run: Some(Handler::Session(users)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "whoami",
             arity: 2,
             flags: NOT_ADMIN,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the authenticated username of the current connection.",
             since: "6.0.0",
             run: Some(Handler::Session(whoami)),
@@ -139,15 +173,12 @@ pub(super) const ACL: Spec = Spec {
 
 fn cat(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let names: Vec<_> = match &args.rest()[..] {
-        [] => CATEGORIES.to_vec(),
+        [] => Category::ALL.iter().map(|(_, name)| *name).collect(),
         [name] => {
             let unknown = || CommandError::text(format!("ERR Unknown category '{}'", quoted(name)));
-            let category = CATEGORIES
-                .iter()
-                .find(|known| name.eq_ignore_ascii_case(known.as_bytes()))
-                .ok_or_else(unknown)?;
+            let category = Category::named(name).ok_or_else(unknown)?;
             let entries = context.gateway.table.entries().iter();
-            entries.filter(|entry| categories(entry).contains(category)).map(|entry| entry.name).collect()
+            entries.filter(|entry| entry.spec.is_in(category)).map(|entry| entry.name).collect()
         }
         _ => return Err(wrong_subcommand_arity("ACL", "CAT")),
     };

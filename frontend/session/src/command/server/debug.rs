@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tercet_commands::{Args, Call, CommandError, Flag, Lookup, Reply};
+use tercet_commands::{Args, Call, CommandError, Flag, Keys, Lookup, Property, Reply, Tips};
 use tercet_config::DebugCommands;
 use tercet_runner::Pending;
 
@@ -13,36 +13,45 @@ use crate::command::{Handler, SessionContext, Spec};
 /// The longest time that DEBUG SLEEP accepts, in seconds.
 const SLEEP_MAX_SECONDS: f64 = 60.0;
 
-pub(super) const DEBUG: Spec = Spec {
+pub(super) static DEBUG: Spec = Spec {
     name: "debug",
     arity: -2,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::OwnSubcommands],
     summary: "A container for debugging commands.",
     since: "1.0.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec { run: Some(Handler::Session(show_help)), ..HELP },
-        Spec {
+        &Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        &Spec {
             name: "jmap",
             arity: 2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns Linux's summary of the frontend's memory mappings.",
             since: "1.0.0",
             notes: "Needs the setting `debug-commands` at `all`.",
             run: Some(Handler::Session(memory_map)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "object",
             arity: 3,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the encoding, stored size and partition of a key.",
             since: "1.0.0",
             notes: "Needs the setting `debug-commands` at `all`. No address and no LRU fields.",
             run: Some(Handler::Session(object)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "sleep",
             arity: 3,
             flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Holds up the connection for this many seconds.",
             since: "1.0.0",
             notes: "At most a minute, and other connections go on: in Redis they do not.",

@@ -10,7 +10,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::{Busy, OpError};
 use tercet_followers::{Applied, Part};
@@ -25,84 +25,123 @@ use crate::growth::DISKS_SHORT;
 
 const NAME_BYTES_MAX: usize = 256;
 
-const OWN: Spec =
-    Spec { since: "7.2.0", flags: &[Flag::Write, Flag::Admin, Flag::NoScript, Flag::NoMulti], ..ROW };
-const STEPS: Spec = Spec { arity: -4, complexity: "O(N) where N is the size of the steps.", ..OWN };
+static OWN: Spec = Spec {
+    since: "7.2.0",
+    flags: &[Flag::Write, Flag::Admin, Flag::NoScript, Flag::NoMulti],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    ..ROW
+};
+static STEPS: Spec = Spec {
+    arity: -4,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    complexity: "O(N) where N is the size of the steps.",
+    ..OWN
+};
 
-pub(super) const FOLLOW: Spec = Spec {
+pub(super) static FOLLOW: Spec = Spec {
     name: "follow",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::AllowedOnFollower],
     summary: "A container for commands that let a cluster follow another one.",
     complexity: "Depends on subcommand.",
     notes: "Not in Redis. The commands for [a second site](followers.md#a-second-site) are built on it.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "apply",
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ChangesAllKeys],
             summary: "Applies transactions of the source.",
             run: Some(Handler::Session(|context, args| apply(context, args, Part::Writes))),
             ..STEPS
         },
-        Spec {
+        &Spec {
             name: "begin",
             arity: 5,
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ChangesAllKeys],
             summary: "Prepares for a snapshot of the source.",
             run: Some(Handler::Session(begin)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "demote",
             arity: -2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Makes the cluster refuse writes.",
             run: Some(Handler::Session(demote)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "finish",
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ChangesAllKeys],
             summary: "Puts the snapshot in the place of the cluster's data.",
             run: Some(Handler::Session(|context, args| apply(context, args, Part::SnapshotEnd))),
             ..STEPS
         },
-        Spec {
+        &Spec {
             name: "forget",
             arity: 3,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Stops keeping changes for the second site with this identity.",
             run: Some(Handler::Session(forget)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "hello",
             arity: 2,
             flags: ROW.flags,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Describes the cluster, so that a source can decide whether it may follow.",
             run: Some(Handler::Session(hello)),
             ..OWN
         },
-        Spec { run: Some(Handler::Session(|context, _| help(context, "follow"))), ..HELP },
-        Spec {
+        &Spec { run: Some(Handler::Session(|context, _| help(context, "follow"))), ..HELP },
+        &Spec {
             name: "load",
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ChangesAllKeys],
             summary: "Stores a part of the snapshot beside the cluster's data.",
             run: Some(Handler::Session(|context, args| apply(context, args, Part::Snapshot))),
             ..STEPS
         },
-        Spec {
+        &Spec {
             name: "promote",
             arity: -2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Lets the cluster take writes. Returns the source's moment that it holds.",
             run: Some(Handler::Session(promote)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "status",
             arity: 2,
             flags: ROW.flags,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the cluster's role, its cursor, and the source's moment that it holds.",
             run: Some(Handler::Session(status)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "take",
             arity: -3,
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ChangesAllKeys],
             summary: "Stores a frame of the source's stream.",
             run: Some(Handler::Session(take)),
             ..STEPS

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips, quoted};
 use tercet_runner::Pending;
 
 use super::{HELP, ROW};
@@ -15,65 +15,79 @@ use crate::latency::{Sample, Series};
 
 const FLAGS: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale];
 
-pub(super) const LATENCY: Spec = Spec {
+pub(super) static LATENCY: Spec = Spec {
     name: "latency",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "A container for latency diagnostics commands.",
     since: "2.8.13",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "doctor",
             arity: 2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::Special),
             summary: "Returns a human-readable latency analysis report.",
             since: "2.8.13",
             run: Some(Handler::Session(doctor)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "graph",
             arity: 3,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::Special),
             summary: "Returns a latency graph for an event.",
             since: "2.8.13",
             run: Some(Handler::Session(graph)),
             ..ROW
         },
-        Spec { run: Some(Handler::Session(show_help)), ..HELP },
-        Spec {
+        &Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        &Spec {
             name: "histogram",
             arity: -2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::Special),
             summary: "Returns the cumulative distribution of latencies of a subset or all commands.",
             since: "7.0.0",
             complexity: "O(N) where N is the number of commands with latency information being retrieved.",
             run: Some(Handler::Session(histogram)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "history",
             arity: 3,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::Special),
             summary: "Returns timestamp-latency samples for an event.",
             since: "2.8.13",
             run: Some(Handler::Session(history)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "latest",
             arity: 2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::Special),
             summary: "Returns the latest latency samples for all events.",
             since: "2.8.13",
             run: Some(Handler::Session(latest)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "reset",
             arity: -2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::Sum),
             summary: "Resets the latency data for one or more events.",
             since: "2.8.13",
             run: Some(Handler::Session(reset)),

@@ -1,16 +1,18 @@
 //! LOLWUT.
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::gateway::REDIS_VERSION;
 
-pub(super) const LOLWUT: Spec = Spec {
+pub(super) static LOLWUT: Spec = Spec {
     name: "lolwut",
     arity: -1,
     flags: &[Flag::ReadOnly, Flag::Fast],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Displays computer art and the version.",
     since: "5.0.0",
     run: Some(Handler::Session(run)),

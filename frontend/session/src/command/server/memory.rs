@@ -1,6 +1,8 @@
 //! MEMORY. The frontend stores no keys, so all but USAGE describe its caches and buffers.
 
-use tercet_commands::{Args, Call, CommandError, Flag, Keys, Lookup, Part, Reply};
+use tercet_commands::{
+    Args, Call, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Part, Reply, ResponsePolicy, Tips,
+};
 use tercet_common::Row;
 use tercet_coordinator::Accuracy;
 use tercet_runner::Pending;
@@ -13,46 +15,58 @@ use crate::command::{Handler, SessionContext, Spec};
 /// MEMORY DOCTOR reports clients that take more than this.
 const LARGE_CLIENT_BYTES: usize = 4 * 1024 * 1024;
 
-const SUBCOMMAND: Spec = Spec { arity: 2, flags: &[], since: "4.0.0", ..ROW };
+static SUBCOMMAND: Spec =
+    Spec { arity: 2, flags: &[], keys: Keys::NONE, tips: Tips::None, since: "4.0.0", ..ROW };
 
-pub(super) const MEMORY: Spec = Spec {
+pub(super) static MEMORY: Spec = Spec {
     name: "memory",
     arity: -2,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "A container for memory diagnostics commands.",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "doctor",
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::Special),
             summary: "Reports clients with large buffers.",
             run: Some(Handler::Session(doctor)),
             ..SUBCOMMAND
         },
-        Spec { run: Some(Handler::Session(|context, _| help(context, "memory"))), ..HELP },
+        &Spec { run: Some(Handler::Session(|context, _| help(context, "memory"))), ..HELP },
         // These two answer like a Redis that is built without jemalloc.
-        Spec {
+        &Spec {
             name: "malloc-stats",
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::Special),
             summary: "Says that the allocator has no statistics.",
             run: Some(Handler::Session(allocator_stats)),
             ..SUBCOMMAND
         },
-        Spec {
+        &Spec {
             name: "purge",
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
             summary: "Does nothing: the allocator releases memory by itself.",
             run: Some(Handler::Session(|_, _| Ok(Pending::Ready(Reply::OK)))),
             ..SUBCOMMAND
         },
-        Spec {
+        &Spec {
             name: "stats",
+            keys: Keys::NONE,
+            tips: Tips::AllShards(ResponsePolicy::Special),
             summary: "Returns details about memory usage.",
             notes: "Describes the frontend, which holds no dataset. No allocator fields.",
             run: Some(Handler::Session(stats)),
             ..SUBCOMMAND
         },
-        Spec {
+        &Spec {
             name: "usage",
             arity: -3,
             flags: &[Flag::ReadOnly],
-            keys: Keys { first: 2, last: 2, step: 1 },
+            keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
+            tips: Tips::None,
             summary: "Estimates the memory usage of a key.",
             notes: "The size of one of the three copies in a worker's cache, not its size on disk.",
             run: Some(Handler::Call(usage)),

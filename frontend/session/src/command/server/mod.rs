@@ -22,53 +22,56 @@ mod sync;
 mod time;
 mod wait;
 
-use tercet_commands::{Flag, Keys};
+use tercet_commands::{Flag, Keys, Tips};
 
 pub use self::config::{changed_parameters, restore_parameter};
 pub use self::sentinel::events::{announce_switch, update_frontends};
 use super::Spec;
 
-pub const COMMANDS: &[Spec] = &[
-    acl::ACL,
-    cluster::ASKING,
-    save::BGREWRITEAOF,
-    save::BGSAVE,
-    cluster::CLUSTER,
-    commands::COMMAND,
-    config::CONFIG,
-    debug::DEBUG,
-    follow::FOLLOW,
-    info::INFO,
-    save::LASTSAVE,
-    latency::LATENCY,
-    lolwut::LOLWUT,
-    memory::MEMORY,
-    module::MODULE,
-    monitor::MONITOR,
-    sync::PSYNC,
-    cluster::READONLY,
-    cluster::READWRITE,
-    sync::REPLCONF,
-    role::REPLICAOF,
-    role::ROLE,
-    save::SAVE,
-    sentinel::SENTINEL,
-    shutdown::SHUTDOWN,
-    role::SLAVEOF,
-    slowlog::SLOWLOG,
-    snapshot::SNAPSHOT,
-    sync::SYNC,
-    time::TIME,
-    wait::WAIT,
-    wait::WAITAOF,
+pub static COMMANDS: &[&Spec] = &[
+    &acl::ACL,
+    &cluster::ASKING,
+    &save::BGREWRITEAOF,
+    &save::BGSAVE,
+    &cluster::CLUSTER,
+    &commands::COMMAND,
+    &config::CONFIG,
+    &debug::DEBUG,
+    &follow::FOLLOW,
+    &info::INFO,
+    &save::LASTSAVE,
+    &latency::LATENCY,
+    &lolwut::LOLWUT,
+    &memory::MEMORY,
+    &module::MODULE,
+    &monitor::MONITOR,
+    &sync::PSYNC,
+    &cluster::READONLY,
+    &cluster::READWRITE,
+    &sync::REPLCONF,
+    &role::REPLICAOF,
+    &role::ROLE,
+    &save::SAVE,
+    &sentinel::SENTINEL,
+    &shutdown::SHUTDOWN,
+    &role::SLAVEOF,
+    &slowlog::SLOWLOG,
+    &snapshot::SNAPSHOT,
+    &sync::SYNC,
+    &time::TIME,
+    &wait::WAIT,
+    &wait::WAITAOF,
 ];
 
 /// The default fields for the table rows of server commands.
-const ROW: Spec = Spec {
+static ROW: Spec = Spec {
     name: "",
     arity: 1,
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
+    properties: &[],
     group: "server",
     summary: "",
     since: "",
@@ -78,11 +81,14 @@ const ROW: Spec = Spec {
     run: None,
 };
 
-/// The row of a container's HELP.
+/// The defaults for the rows of all HELP subcommands. Unlike other rows it is a constant, so that they also
+/// inherit that they have no keys and no tips.
 const HELP: Spec = Spec {
     name: "help",
     arity: 2,
     flags: &[Flag::Loading, Flag::Stale],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Returns helpful text about the different subcommands.",
     since: "5.0.0",
     ..ROW

@@ -1,7 +1,7 @@
 //! MODULE LIST. Tercet loads no modules. It names those of Redis whose commands it has, because clients look
 //! for them there.
 
-use tercet_commands::{Args, CommandError, Flag, Reply, bloom, json};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Tips, bloom, json};
 use tercet_runner::Pending;
 
 use super::{HELP, ROW};
@@ -21,19 +21,23 @@ pub(super) const MODULES: [Module; 3] = [
     Module { name: bloom::MODULE_NAME, version: bloom::MODULE_VERSION, group: bloom::MODULE_NAME },
 ];
 
-pub(super) const MODULE: Spec = Spec {
+pub(super) static MODULE: Spec = Spec {
     name: "module",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "A container for module commands.",
     since: "4.0.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec { run: Some(Handler::Session(module_help)), ..HELP },
-        Spec {
+        &Spec { run: Some(Handler::Session(module_help)), ..HELP },
+        &Spec {
             name: "list",
             arity: 2,
             flags: &[Flag::Admin, Flag::NoScript],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the modules of Redis whose commands are built in.",
             since: "4.0.0",
             run: Some(Handler::Session(module_list)),

@@ -1,13 +1,15 @@
 //! MONITOR.
 
-use tercet_commands::{Args, CommandError, Reply};
+use tercet_commands::{Args, CommandError, Keys, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const MONITOR: Spec = Spec {
+pub(super) static MONITOR: Spec = Spec {
     name: "monitor",
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Streams the commands that clients send.",
     since: "1.0.0",
     notes: "Shows commands as they start, which for different clients need not be the order in which they \

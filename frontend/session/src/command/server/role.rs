@@ -1,6 +1,6 @@
 //! `ROLE`, `REPLICAOF NO ONE`
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -8,9 +8,13 @@ use crate::clients::Port;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::roles::{Link, Roles, Upstream, split};
 
-pub(super) const ROLE: Spec = Spec {
+pub(super) static ROLE: Spec = Spec {
     name: "role",
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Admin, Category::Dangerous],
+    properties: &[Property::NeedsNoUserCheck, Property::Diagnostic, Property::OnSentinelPort],
     summary: "Returns the replication role.",
     since: "2.8.12",
     notes: "A master, unless [the settings or cluster mode](frontends.md#roles) make it a replica. It does not list the workers that keep the copies.",
@@ -18,10 +22,12 @@ pub(super) const ROLE: Spec = Spec {
     ..ROW
 };
 
-pub(super) const REPLICAOF: Spec = Spec {
+pub(super) static REPLICAOF: Spec = Spec {
     name: "replicaof",
     arity: 3,
     flags: &[Flag::Admin, Flag::NoScript, Flag::Stale, Flag::NoAsyncLoading],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Confirms that the server is a master.",
     since: "5.0.0",
     notes: "Only `NO ONE`. [`tercet import --follow`](backup.md#from-a-running-server) follows a Redis.",
@@ -29,8 +35,14 @@ pub(super) const REPLICAOF: Spec = Spec {
     ..ROW
 };
 
-pub(super) const SLAVEOF: Spec =
-    Spec { name: "slaveof", since: "1.0.0", notes: "As REPLICAOF.", ..REPLICAOF };
+pub(super) static SLAVEOF: Spec = Spec {
+    name: "slaveof",
+    keys: Keys::NONE,
+    tips: Tips::None,
+    since: "1.0.0",
+    notes: "As REPLICAOF.",
+    ..REPLICAOF
+};
 
 fn replica_of(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     match args.take_keyword("NO") && args.take_keyword("ONE") {

@@ -1,6 +1,6 @@
 //! `SAVE`, `BGSAVE [SCHEDULE]`, `BGREWRITEAOF`, `LASTSAVE`
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips};
 use tercet_runner::{Pending, atomic};
 use tokio::sync::oneshot;
 
@@ -8,9 +8,11 @@ use super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::saving::{Save, SaveError};
 
-pub(super) const SAVE: Spec = Spec {
+pub(super) static SAVE: Spec = Spec {
     name: "save",
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading, Flag::NoMulti],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Writes a snapshot to a file, and waits until it is complete.",
     since: "1.0.0",
     complexity: "O(N) for N keys",
@@ -19,10 +21,12 @@ pub(super) const SAVE: Spec = Spec {
     ..ROW
 };
 
-pub(super) const BGSAVE: Spec = Spec {
+pub(super) static BGSAVE: Spec = Spec {
     name: "bgsave",
     arity: -1,
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Writes a snapshot to a file in the background.",
     since: "1.0.0",
     notes: "[Writes no file](backup.md#save-and-bgsave) without `snapshot-dir`.",
@@ -30,18 +34,23 @@ pub(super) const BGSAVE: Spec = Spec {
     ..ROW
 };
 
-pub(super) const BGREWRITEAOF: Spec = Spec {
+pub(super) static BGREWRITEAOF: Spec = Spec {
     name: "bgrewriteaof",
     arity: 1,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Does nothing: the logs are compacted all the time.",
     notes: "Succeeds at once and writes no file.",
     run: Some(Handler::Session(rewrite)),
     ..BGSAVE
 };
 
-pub(super) const LASTSAVE: Spec = Spec {
+pub(super) static LASTSAVE: Spec = Spec {
     name: "lastsave",
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Admin, Category::Dangerous],
     summary: "Returns the Unix time of the last successful save.",
     since: "1.0.0",
     notes: "Without `snapshot-dir` it is the present time: every acknowledged write is durable.",

@@ -1,6 +1,8 @@
 //! SLOWLOG.
 
-use tercet_commands::{Args, CommandError, Flag, Reply, parse_i64, wrong_subcommand_arity};
+use tercet_commands::{
+    Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips, parse_i64, wrong_subcommand_arity,
+};
 use tercet_runner::Pending;
 
 use super::{HELP, ROW};
@@ -12,18 +14,22 @@ const FLAGS: &[Flag] = &[Flag::Admin, Flag::Loading, Flag::Stale];
 /// The number of entries that SLOWLOG GET returns by default.
 const GET_DEFAULT: usize = 10;
 
-pub(super) const SLOWLOG: Spec = Spec {
+pub(super) static SLOWLOG: Spec = Spec {
     name: "slowlog",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "A container for slow log commands.",
     since: "2.2.12",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "get",
             arity: -2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::Concatenate),
             summary: "Returns the slow log's entries.",
             since: "2.2.12",
             complexity: "O(N) where N is the number of entries returned",
@@ -33,20 +39,24 @@ pub(super) const SLOWLOG: Spec = Spec {
             run: Some(Handler::Session(get)),
             ..ROW
         },
-        Spec { run: Some(Handler::Session(show_help)), ..HELP },
-        Spec {
+        &Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        &Spec {
             name: "len",
             arity: 2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::Sum),
             summary: "Returns the number of entries in the slow log.",
             since: "2.2.12",
             run: Some(Handler::Session(len)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "reset",
             arity: 2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             summary: "Clears all entries from the slow log.",
             since: "2.2.12",
             complexity: "O(N) where N is the number of entries in the slowlog",

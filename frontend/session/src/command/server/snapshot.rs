@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use tercet_commands::{Args, CommandError, Flag, Reply, rdb};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips, rdb};
 use tercet_coordinator::snapshot::{PART_BYTES, Page, SnapshotError, media_types};
 use tercet_coordinator::{Coordinator, OpError, with_pages};
 use tercet_runner::{Failure, Pending, atomic, check_key_count, rows};
@@ -20,75 +20,95 @@ use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
 
-const OWN: Spec = Spec { since: "7.2.0", ..ROW };
+static OWN: Spec = Spec { keys: Keys::NONE, tips: Tips::None, since: "7.2.0", ..ROW };
 
-pub(super) const SNAPSHOT: Spec = Spec {
+pub(super) static SNAPSHOT: Spec = Spec {
     name: "snapshot",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "A container for commands that read all keys as of one moment.",
     complexity: "Depends on subcommand.",
     notes: "Not in Redis. `tercet backup` and `tercet export` are built on it.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "begin",
             arity: -2,
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ReadsAllKeys],
             summary: "Opens a snapshot. Returns its id and its moment in Unix milliseconds.",
             run: Some(Handler::Session(begin)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "end",
             arity: 3,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Closes a snapshot.",
             run: Some(Handler::Session(end)),
             ..OWN
         },
-        Spec { run: Some(Handler::Session(|context, _| help(context, "snapshot"))), ..HELP },
-        Spec {
+        &Spec { run: Some(Handler::Session(|context, _| help(context, "snapshot"))), ..HELP },
+        &Spec {
             name: "indexes",
             arity: 2,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the definitions of the search indexes.",
             run: Some(Handler::Session(indexes)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "part",
             arity: 6,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the type of a page's value, a part of it, and the next cursor.",
             complexity: "O(N) where N is the size of the part.",
             run: Some(Handler::Session(part)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "read",
             arity: -4,
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ReadsAllKeys],
             summary: "Returns whether a page is the last, its keys with their DUMPs, and its content types.",
             complexity: "O(N) where N is the size of the page.",
             run: Some(Handler::Session(read)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "setindexes",
             arity: 3,
             flags: &[Flag::Write, Flag::Admin, Flag::NoScript],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Restores the definitions that SNAPSHOT INDEXES returned.",
             run: Some(Handler::Session(set_indexes)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "settypes",
             arity: -3,
             flags: &[Flag::Write, Flag::Admin, Flag::NoScript],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Restores the content types that SNAPSHOT READ returned.",
             complexity: "O(N) where N is the number of arguments.",
             run: Some(Handler::Session(set_types)),
             ..OWN
         },
-        Spec {
+        &Spec {
             name: "unordered",
             arity: 2,
             flags: &[Flag::NoScript, Flag::NoMulti, Flag::Loading, Flag::Stale],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Lets the connection's writes to different keys take effect in any order, which loads faster.",
             run: Some(Handler::Session(unordered)),
             ..OWN

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
-use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips, quoted};
 use tercet_followers::{
     Abilities, Dialect, MarkedFile, Peer, Position, Request, SiteRequest, SnapshotEncoder,
 };
@@ -22,10 +22,12 @@ const RDB_VERSION: u16 = 10;
 const HOST_BYTES_MAX: usize = 255;
 const NO_REPLICAS: &str = "ERR Tercet cannot feed a replica this way; it needs PSYNC without a filter";
 
-pub(super) const REPLCONF: Spec = Spec {
+pub(super) static REPLCONF: Spec = Spec {
     name: "replconf",
     arity: -1,
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::AllowBusy],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Says what the next SYNC or PSYNC is to send.",
     since: "3.0.0",
     notes: "Only the options that `redis-cli`, replicas and `tercet import` send.",
@@ -33,9 +35,12 @@ pub(super) const REPLCONF: Spec = Spec {
     ..ROW
 };
 
-pub(super) const SYNC: Spec = Spec {
+pub(super) static SYNC: Spec = Spec {
     name: "sync",
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading, Flag::NoMulti],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::ReadsAllKeys],
     summary: "Sends all keys and functions as an RDB file.",
     since: "1.0.0",
     complexity: "O(N) for N keys",
@@ -44,9 +49,11 @@ pub(super) const SYNC: Spec = Spec {
     ..ROW
 };
 
-pub(super) const PSYNC: Spec = Spec {
+pub(super) static PSYNC: Spec = Spec {
     name: "psync",
     arity: -3,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Sends a snapshot if one is needed, and then every write.",
     since: "2.8.0",
     notes: "For [followers](followers.md). Refused with several shards.",

@@ -1,15 +1,18 @@
 //! TIME.
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_common::time::unix_micros;
 use tercet_runner::Pending;
 
 use super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const TIME: Spec = Spec {
+pub(super) static TIME: Spec = Spec {
     name: "time",
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::NeedsNoUserCheck, Property::Diagnostic],
     summary: "Returns the server time.",
     since: "2.6.0",
     run: Some(Handler::Session(run)),

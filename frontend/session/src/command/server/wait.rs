@@ -6,16 +6,22 @@
 
 use std::time::Duration;
 
-use tercet_commands::{Args, CommandError, Flag, Reply, parse_i64};
+use tercet_commands::{
+    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, parse_i64,
+};
 use tercet_runner::{Failure, Pending};
 
 use super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const WAIT: Spec = Spec {
+pub(super) static WAIT: Spec = Spec {
     name: "wait",
     arity: 3,
     flags: &[Flag::NoScript],
+    keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::Min),
+    categories: &[Category::Connection],
+    properties: &[Property::NeedsNoUserCheck, Property::WaitsForReplicas],
     group: "generic",
     summary: "Blocks until the asynchronous replication of all preceding write commands sent by the \
               connection is completed.",
@@ -26,9 +32,11 @@ pub(super) const WAIT: Spec = Spec {
     ..ROW
 };
 
-pub(super) const WAITAOF: Spec = Spec {
+pub(super) static WAITAOF: Spec = Spec {
     name: "waitaof",
     arity: 4,
+    keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::Min),
     summary: "Blocks until all of the preceding write commands sent by the connection are written to the \
               append-only file of the master and/or replicas.",
     since: "7.2.0",

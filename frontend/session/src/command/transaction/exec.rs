@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_commands::{Args, CommandError, Flag, Reply, wrong_arity};
+use tercet_commands::{Args, CommandError, Flag, Reply, Tips, wrong_arity};
 use tercet_common::UnixMillis;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
@@ -22,9 +22,11 @@ use crate::multi::{Queue, Queued};
 use crate::scripting::invocation::{Form, Invocation};
 use crate::stats::CommandResult;
 
-pub(super) const EXEC: Spec = Spec {
+pub(super) static EXEC: Spec = Spec {
     name: "exec",
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowlog],
+    keys: tercet_commands::Keys::NONE,
+    tips: Tips::None,
     summary: "Executes all commands in a transaction.",
     complexity: "Depends on commands in the transaction",
     run: Some(Handler::Session(exec)),
@@ -59,7 +61,7 @@ fn start(context: &mut SessionContext<'_>, queue: Queue, watched: Vec<Watched>) 
     context.may_wait = false;
     let (mut session, database) = (context.session.fork(), context.session.database());
     let first_write = entries.iter().position(|entry| entry.may_write()).unwrap_or(entries.len());
-    let last_script = entries.iter().rposition(|entry| Form::of(entry.name).is_some()).unwrap_or(0);
+    let last_script = entries.iter().rposition(|entry| Form::of(entry.spec).is_some()).unwrap_or(0);
     let steps = queue.commands.into_iter().enumerate().map(|(at, queued)| {
         let place = Place {
             is_unconditional: watched.is_empty() && at < first_write,
@@ -100,7 +102,7 @@ fn step(
     let args = Args::new(entry.name, context.session.database(), words, UnixMillis::now)
         .within(tercet_runner::limits(context.coordinator))
         .in_resp3(context.session.is_resp3());
-    if let Some(form) = Form::of(entry.name) {
+    if let Some(form) = Form::of(entry.spec) {
         return QueuedCommand::Program(Box::pin(Invocation::new(context, form, args).into_program()));
     }
     match entry.spec.run {

@@ -3,19 +3,22 @@
 mod exec;
 mod watch;
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::{Handler, SessionContext, Spec};
 use crate::multi::Queue;
 
-pub const COMMANDS: &[Spec] = &[DISCARD, exec::EXEC, MULTI, watch::UNWATCH, watch::WATCH];
+pub static COMMANDS: &[&Spec] = &[&DISCARD, &exec::EXEC, &MULTI, &watch::UNWATCH, &watch::WATCH];
 
-const MULTI: Spec = Spec {
+static MULTI: Spec = Spec {
     name: "multi",
     arity: 1,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
     keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Transaction],
+    properties: &[Property::NeverQueued],
     group: "transactions",
     summary: "Starts a transaction.",
     since: "1.2.0",
@@ -25,8 +28,10 @@ const MULTI: Spec = Spec {
     run: Some(Handler::Session(multi)),
 };
 
-const DISCARD: Spec = Spec {
+static DISCARD: Spec = Spec {
     name: "discard",
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Discards a transaction.",
     since: "2.0.0",
     complexity: "O(N), when N is the number of queued commands",

@@ -1,15 +1,16 @@
 //! `WATCH key [key …]`, `UNWATCH`
 
-use tercet_commands::{Args, CommandError, Keys, Reply};
+use tercet_commands::{Args, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips};
 use tercet_runner::{Pending, atomic, check_key_count};
 
 use super::MULTI;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const WATCH: Spec = Spec {
+pub(super) static WATCH: Spec = Spec {
     name: "watch",
     arity: -2,
-    keys: Keys::ALL,
+    keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
+    tips: Tips::None,
     summary: "Monitors changes to keys to determine the execution of a transaction.",
     since: "2.2.0",
     complexity: "O(1) for every key.",
@@ -17,8 +18,11 @@ pub(super) const WATCH: Spec = Spec {
     ..MULTI
 };
 
-pub(super) const UNWATCH: Spec = Spec {
+pub(super) static UNWATCH: Spec = Spec {
     name: "unwatch",
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[],
     summary: "Forgets about watched keys of a transaction.",
     since: "2.2.0",
     run: Some(Handler::Session(unwatch)),

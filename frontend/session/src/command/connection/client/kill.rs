@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_commands::{Args, CommandError, Reply, parse_i64, quoted};
+use tercet_commands::{Args, CommandError, Keys, Property, Reply, Tips, parse_i64, quoted};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -12,10 +12,13 @@ use crate::acl::Users;
 use crate::clients::Client;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const KILL: Spec = Spec {
+pub(super) static KILL: Spec = Spec {
     name: "kill",
     arity: -3,
     flags: ADMIN,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::NotRepeatable],
     summary: "Terminates open connections.",
     since: "2.4.0",
     complexity: "O(N) where N is the number of client connections",

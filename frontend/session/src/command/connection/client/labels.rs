@@ -1,6 +1,6 @@
 //! CLIENT SETNAME, GETNAME, SETINFO: what a client says of itself.
 
-use tercet_commands::{Args, CommandError, Reply, quoted};
+use tercet_commands::{Args, CommandError, Keys, Reply, ResponsePolicy, Tips, quoted};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -10,27 +10,33 @@ use crate::command::{Handler, SessionContext, Spec};
 /// one.
 const LABEL_BYTES_MAX: usize = 1_024;
 
-pub(super) const SETNAME: Spec = Spec {
+pub(super) static SETNAME: Spec = Spec {
     name: "setname",
     arity: 3,
+    keys: Keys::NONE,
+    tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
     summary: "Sets the connection name.",
     since: "2.6.9",
     run: Some(Handler::Session(set_name)),
     ..ROW
 };
 
-pub(super) const GETNAME: Spec = Spec {
+pub(super) static GETNAME: Spec = Spec {
     name: "getname",
     arity: 2,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Returns the name of the connection.",
     since: "2.6.9",
     run: Some(Handler::Session(get_name)),
     ..ROW
 };
 
-pub(super) const SETINFO: Spec = Spec {
+pub(super) static SETINFO: Spec = Spec {
     name: "setinfo",
     arity: 4,
+    keys: Keys::NONE,
+    tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
     summary: "Sets information specific to the client or connection.",
     since: "7.2.0",
     run: Some(Handler::Session(set_info)),

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Reply, parse_i64, quoted};
+use tercet_commands::{Args, CommandError, Keys, Reply, Tips, parse_i64, quoted};
 use tercet_hub::channels::Kind;
 use tercet_hub::tracking::{Mode, Tracker};
 use tercet_runner::Pending;
@@ -14,28 +14,34 @@ use crate::clients::{Buffers, Client};
 use crate::command::{Handler, SessionContext, Spec};
 use crate::gateway::Gateway;
 
-pub(super) const ID: Spec = Spec {
+pub(super) static ID: Spec = Spec {
     name: "id",
     arity: 2,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Returns the unique client ID of the connection.",
     since: "5.0.0",
     run: Some(Handler::Session(id)),
     ..ROW
 };
 
-pub(super) const INFO: Spec = Spec {
+pub(super) static INFO: Spec = Spec {
     name: "info",
     arity: 2,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Returns information about the connection.",
     since: "6.2.0",
     run: Some(Handler::Session(info)),
     ..ROW
 };
 
-pub(super) const LIST: Spec = Spec {
+pub(super) static LIST: Spec = Spec {
     name: "list",
     arity: -2,
     flags: ADMIN,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Lists open connections.",
     since: "2.4.0",
     complexity: "O(N) where N is the number of client connections",

@@ -8,47 +8,53 @@ mod pause;
 mod tracking;
 mod unblock;
 
-use tercet_commands::{Args, CommandError, Flag};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const CLIENT: Spec = Spec {
+pub(super) static CLIENT: Spec = Spec {
     name: "client",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[],
+    properties: &[Property::OnSentinelPort],
     summary: "A container for client connection commands.",
     since: "2.4.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        tracking::CACHING,
-        labels::GETNAME,
-        tracking::GETREDIR,
-        Spec {
+        &tracking::CACHING,
+        &labels::GETNAME,
+        &tracking::GETREDIR,
+        &Spec {
             name: "help",
             arity: 2,
             flags: &[Flag::Loading, Flag::Stale],
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns helpful text about the different subcommands.",
             since: "5.0.0",
             run: Some(Handler::Session(show_help)),
             ..ROW
         },
-        list::ID,
-        list::INFO,
-        kill::KILL,
-        list::LIST,
-        modes::NO_EVICT,
-        modes::NO_TOUCH,
-        pause::PAUSE,
-        modes::REPLY,
-        labels::SETINFO,
-        labels::SETNAME,
-        tracking::TRACKING,
-        tracking::TRACKINGINFO,
-        unblock::UNBLOCK,
-        pause::UNPAUSE,
+        &list::ID,
+        &list::INFO,
+        &kill::KILL,
+        &list::LIST,
+        &modes::NO_EVICT,
+        &modes::NO_TOUCH,
+        &pause::PAUSE,
+        &modes::REPLY,
+        &labels::SETINFO,
+        &labels::SETNAME,
+        &tracking::TRACKING,
+        &tracking::TRACKINGINFO,
+        &unblock::UNBLOCK,
+        &pause::UNPAUSE,
     ],
     ..ROW
 };

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Reply};
+use tercet_commands::{Args, CommandError, Keys, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -10,19 +10,23 @@ use super::ADMIN;
 use crate::ReplyMode;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const REPLY: Spec = Spec {
+pub(super) static REPLY: Spec = Spec {
     name: "reply",
     arity: 3,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Instructs the server whether to reply to commands.",
     since: "3.2.0",
     run: Some(Handler::Session(reply)),
     ..ROW
 };
 
-pub(super) const NO_EVICT: Spec = Spec {
+pub(super) static NO_EVICT: Spec = Spec {
     name: "no-evict",
     arity: 3,
     flags: ADMIN,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Sets the client eviction mode of the connection.",
     since: "7.0.0",
     notes: "Clients are not evicted; the mode is only shown.",
@@ -30,9 +34,11 @@ pub(super) const NO_EVICT: Spec = Spec {
     ..ROW
 };
 
-pub(super) const NO_TOUCH: Spec = Spec {
+pub(super) static NO_TOUCH: Spec = Spec {
     name: "no-touch",
     arity: 3,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.",
     since: "7.2.0",
     run: Some(Handler::Session(no_touch)),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tercet_commands::{Args, CommandError, Reply, parse_i64, wrong_subcommand_arity};
+use tercet_commands::{Args, CommandError, Keys, Reply, Tips, parse_i64, wrong_subcommand_arity};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -10,10 +10,12 @@ use super::ADMIN;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::pause::{PAUSE_MAX, Scope};
 
-pub(super) const PAUSE: Spec = Spec {
+pub(super) static PAUSE: Spec = Spec {
     name: "pause",
     arity: -3,
     flags: ADMIN,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Suspends commands processing.",
     since: "3.0.0",
     notes: "At most a day. Holds up REST requests for keys too, and ends at a failover.",
@@ -21,10 +23,12 @@ pub(super) const PAUSE: Spec = Spec {
     ..ROW
 };
 
-pub(super) const UNPAUSE: Spec = Spec {
+pub(super) static UNPAUSE: Spec = Spec {
     name: "unpause",
     arity: 2,
     flags: ADMIN,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Resumes processing commands from paused clients.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of client connections",

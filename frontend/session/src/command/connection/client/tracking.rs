@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Reply, quoted};
+use tercet_commands::{Args, CommandError, Keys, Reply, Tips, quoted};
 use tercet_hub::inbox::Inbox;
 use tercet_hub::tracking::{Mode, Prefixes, Tracker};
 use tercet_runner::Pending;
@@ -16,9 +16,11 @@ use crate::command::{Handler, SessionContext, Spec};
 /// The maximum total size, in bytes, of the prefixes that one client tracks.
 const PREFIXES_BYTES_MAX: usize = 1024 * 1024;
 
-pub(super) const TRACKING: Spec = Spec {
+pub(super) static TRACKING: Spec = Spec {
     name: "tracking",
     arity: -3,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Turns invalidation messages for a client-side cache on or off.",
     since: "6.0.0",
     notes: "May invalidate more than Redis would: see [client-side caching](messaging.md#client-side-caching).",
@@ -26,27 +28,33 @@ pub(super) const TRACKING: Spec = Spec {
     ..ROW
 };
 
-pub(super) const CACHING: Spec = Spec {
+pub(super) static CACHING: Spec = Spec {
     name: "caching",
     arity: 3,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Says whether the keys of the next command are tracked.",
     since: "6.0.0",
     run: Some(Handler::Session(caching)),
     ..ROW
 };
 
-pub(super) const GETREDIR: Spec = Spec {
+pub(super) static GETREDIR: Spec = Spec {
     name: "getredir",
     arity: 2,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Returns the ID of the client that receives this connection's invalidations.",
     since: "6.0.0",
     run: Some(Handler::Session(get_redirect)),
     ..ROW
 };
 
-pub(super) const TRACKINGINFO: Spec = Spec {
+pub(super) static TRACKINGINFO: Spec = Spec {
     name: "trackinginfo",
     arity: 2,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Returns the tracking options of the connection.",
     since: "6.2.0",
     run: Some(Handler::Session(info)),

@@ -1,6 +1,6 @@
 //! `CLIENT UNBLOCK client-id [TIMEOUT | ERROR]`
 
-use tercet_commands::{Args, CommandError, Reply};
+use tercet_commands::{Args, CommandError, Keys, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -8,10 +8,12 @@ use super::ADMIN;
 use crate::clients::Unblock;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const UNBLOCK: Spec = Spec {
+pub(super) static UNBLOCK: Spec = Spec {
     name: "unblock",
     arity: -3,
     flags: ADMIN,
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "Unblocks a client blocked by a blocking command from a different connection.",
     since: "5.0.0",
     complexity: "O(log N) where N is the number of client connections",

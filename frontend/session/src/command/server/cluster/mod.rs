@@ -5,7 +5,7 @@ mod topology;
 
 use std::ops::RangeInclusive;
 
-use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips, quoted};
 use tercet_common::key::SLOTS;
 use tercet_runner::Pending;
 
@@ -21,52 +21,76 @@ const OF_LISTING: &str = "O(N) for N keys in the slot's partition";
 
 const fn row(name: &'static str, arity: i16, summary: &'static str, run: SessionHandler) -> Spec {
     let (flags, run) = (&[Flag::Stale], Some(Handler::Session(run)));
-    Spec { name, arity, flags, group: "cluster", summary, since: "3.0.0", run, ..ROW }
+    Spec {
+        name,
+        arity,
+        flags,
+        keys: Keys::NONE,
+        tips: Tips::None,
+        group: "cluster",
+        summary,
+        since: "3.0.0",
+        run,
+        ..ROW
+    }
 }
 
-const REPLICAS: Spec = Spec {
+static REPLICAS: Spec = Spec {
     flags: &[Flag::Admin, Flag::Stale],
     since: "5.0.0",
     ..row("replicas", 3, "Lists the standbys.", replicas)
 };
 
-pub(super) const CLUSTER: Spec = Spec {
+pub(super) static CLUSTER: Spec = Spec {
     flags: &[],
     complexity: "Depends on subcommand.",
     notes: "Needs several shards or the setting `cluster-enabled`, and has only what [cluster clients](frontends.md#cluster-clients) ask.",
     subcommands: &[
-        Spec {
+        &Spec {
             complexity: OF_LISTING,
             ..row("countkeysinslot", 3, "Counts the keys in a hash slot.", keys::count)
         },
-        Spec { complexity: OF_LISTING, ..row("getkeysinslot", 4, "Lists keys of a hash slot.", keys::list) },
-        Spec { group: "cluster", run: Some(Handler::Session(|context, _| help(context, "cluster"))), ..HELP },
-        row("info", 2, "Returns the state of the cluster.", info),
-        row("keyslot", 3, "Returns the hash slot of a key.", key_slot),
-        row("myid", 2, "Returns the ID of this frontend.", my_id),
-        Spec {
+        &Spec { complexity: OF_LISTING, ..row("getkeysinslot", 4, "Lists keys of a hash slot.", keys::list) },
+        &Spec {
+            group: "cluster",
+            run: Some(Handler::Session(|context, _| help(context, "cluster"))),
+            ..HELP
+        },
+        &row("info", 2, "Returns the state of the cluster.", info),
+        &row("keyslot", 3, "Returns the hash slot of a key.", key_slot),
+        &row("myid", 2, "Returns the ID of this frontend.", my_id),
+        &Spec {
             since: "7.2.0",
             ..row("myshardid", 2, "Returns the ID of this frontend's shard.", my_shard_id)
         },
-        row("nodes", 2, "Lists the frontends.", nodes),
-        REPLICAS,
-        Spec { since: "7.0.0", ..row("shards", 2, "Describes the shards.", shards) },
-        Spec { name: "slaves", since: "3.0.0", ..REPLICAS },
-        row("slots", 2, "Returns the frontends of each range of hash slots.", slots),
+        &row("nodes", 2, "Lists the frontends.", nodes),
+        &REPLICAS,
+        &Spec { since: "7.0.0", ..row("shards", 2, "Describes the shards.", shards) },
+        &Spec { name: "slaves", keys: Keys::NONE, tips: Tips::None, since: "3.0.0", ..REPLICAS },
+        &row("slots", 2, "Returns the frontends of each range of hash slots.", slots),
     ],
     ..row("cluster", -2, "A container for Redis Cluster commands.", unsupported)
 };
 
-pub(super) const READONLY: Spec = Spec {
+pub(super) static READONLY: Spec = Spec {
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
+    categories: &[Category::Connection],
     ..row("readonly", 1, "Says whether a cluster client reads from standbys.", read_replicas::<true>)
 };
 
-pub(super) const READWRITE: Spec =
-    Spec { name: "readwrite", run: Some(Handler::Session(read_replicas::<false>)), ..READONLY };
+pub(super) static READWRITE: Spec = Spec {
+    name: "readwrite",
+    keys: Keys::NONE,
+    tips: Tips::None,
+    run: Some(Handler::Session(read_replicas::<false>)),
+    ..READONLY
+};
 
-pub(super) const ASKING: Spec =
-    Spec { flags: &[Flag::Fast], ..row("asking", 1, "Does nothing: a slot moves as a whole.", accept) };
+pub(super) static ASKING: Spec = Spec {
+    flags: &[Flag::Fast],
+    categories: &[Category::Connection],
+    ..row("asking", 1, "Does nothing: a slot moves as a whole.", accept)
+};
 
 fn check_enabled(context: &SessionContext<'_>) -> Result<(), CommandError> {
     if context.gateway.is_cluster() { Ok(()) } else { Err(CommandError::text(DISABLED)) }

@@ -1,17 +1,20 @@
 //! COMMAND DOCS. redis-cli asks for it at start and asserts its shape: names and texts are bulk
 //! strings, the documents maps (flat arrays in RESP2).
 
-use tercet_commands::{Args, CommandError, Reply};
+use tercet_commands::{Args, Category, CommandError, Keys, Reply, Tips};
 use tercet_runner::Pending;
 
 use super::{FLAGS, ROW};
 use crate::command::table::{CommandTable, Entry};
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const DOCS: Spec = Spec {
+pub(super) static DOCS: Spec = Spec {
     name: "docs",
     arity: -2,
     flags: FLAGS,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Connection],
     summary: "Returns documentary information about one, multiple or all commands.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of commands to look up",

@@ -1,19 +1,22 @@
 //! COMMAND GETKEYS, GETKEYSANDFLAGS: the keys of a whole command.
 
 use bytes::Bytes;
-use tercet_commands::{Access, Args, CommandError, Flag, Reply};
+use tercet_commands::{Access, Args, Category, CommandError, Flag, KeyFlags, Keys, Reply, Tips};
 use tercet_runner::Pending;
 
-use super::key_specs::{Flags, flag_set, flags_in, flags_of_script, flags_of_use};
+use super::key_specs::flag_set;
 use super::{FLAGS, ROW};
 use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::scripting::invocation::Form;
 
-pub(super) const GETKEYS: Spec = Spec {
+pub(super) static GETKEYS: Spec = Spec {
     name: "getkeys",
     arity: -3,
     flags: FLAGS,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Connection],
     summary: "Extracts the key names from an arbitrary command.",
     since: "2.8.13",
     complexity: "O(N) where N is the number of arguments to the command",
@@ -21,10 +24,13 @@ pub(super) const GETKEYS: Spec = Spec {
     ..ROW
 };
 
-pub(super) const GETKEYSANDFLAGS: Spec = Spec {
+pub(super) static GETKEYSANDFLAGS: Spec = Spec {
     name: "getkeysandflags",
     arity: -3,
     flags: FLAGS,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Connection],
     summary: "Extracts the key names and access flags for an arbitrary command.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of arguments to the command",
@@ -43,8 +49,9 @@ fn keys_and_flags(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pe
     Ok(Pending::Ready(Reply::array(pairs)))
 }
 
-/// The keys among a command's words, and what becomes of them.
-fn find(context: &SessionContext<'_>, words: &[Bytes]) -> Result<Vec<(Bytes, Flags)>, CommandError> {
+/// Looks up the command that `words` name, and returns its keys with their flags. The errors are those of Redis's
+/// COMMAND GETKEYS.
+fn find(context: &SessionContext<'_>, words: &[Bytes]) -> Result<Vec<(Bytes, KeyFlags)>, CommandError> {
     let table = context.gateway.table;
     if words.first().is_none_or(|name| table.find(name).is_none()) {
         return Err(CommandError::text("ERR Invalid command specified"));
@@ -63,26 +70,65 @@ fn find(context: &SessionContext<'_>, words: &[Bytes]) -> Result<Vec<(Bytes, Fla
     Ok(keys)
 }
 
-/// Permissions are checked by this, so it must find every key that the words name.
-pub(crate) fn keys_of(entry: &Entry, words: &[Bytes]) -> Result<Vec<(Bytes, Flags)>, CommandError> {
-    if let Some(form) = Form::of(entry.name) {
+/// Returns the keys that a call of a command names, each with its flags. `words` begins with the command's name.
+///
+/// Users' permissions are checked against the result, so it must have every key that the words name. It fails
+/// if the command has movable keys and its arguments cannot be parsed, in which case the command fails too.
+pub(crate) fn keys_of(entry: &Entry, words: &[Bytes]) -> Result<Vec<(Bytes, KeyFlags)>, CommandError> {
+    let specs = &entry.spec.keys;
+    if let Some(form) = Form::of(entry.spec) {
         let (keys, _) = form.split(words).unwrap_or_default();
-        return Ok(keys.iter().map(|key| (key.clone(), flags_of_script(form.is_read_only))).collect());
-    }
-    let keys: Vec<_> = if entry.has(Flag::MovableKeys) {
+        let flags = specs.flags_of_parsed(Access::Update);
+        Ok(keys.iter().map(|key| (key.clone(), flags)).collect())
+    } else if entry.has(Flag::MovableKeys) {
         let wrong = |_| CommandError::text("ERR Invalid arguments specified for command");
         let keys = entry.parsed_keys(words).map_err(wrong)?;
-        let access = |access| match entry.name {
-            // Redis counts reading from a consumer group as a read, although it changes the group.
-            "xreadgroup" => Access::Read,
-            // Its options look at no value.
-            "msetex" => Access::Overwrite,
-            _ => access,
-        };
-        keys.into_iter().map(|used| (used.key.bytes(), flags_of_use(access(used.access)))).collect()
+        Ok(keys.into_iter().map(|used| (used.key.bytes(), specs.flags_of_parsed(used.access))).collect())
     } else {
-        let places = entry.key_places(words.len());
-        places.map(|place| words[place].clone()).zip(flags_in(entry, words)).collect()
-    };
-    Ok(keys)
+        Ok(specs.fixed(words).map(|(key, flags)| (key.clone(), flags)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_commands::testing::words;
+
+    use super::*;
+    use crate::command::table::TABLE;
+
+    fn flags(line: &str) -> Vec<String> {
+        let words = words(line);
+        let keys = keys_of(TABLE.resolve(&words).unwrap(), &words).unwrap();
+        keys.into_iter().map(|(_, flags)| flags.names().join(" ")).collect()
+    }
+
+    #[test]
+    fn key_flags_follow_the_command_and_its_options() {
+        assert_eq!(flags("SET a 1"), ["OW update"]);
+        assert_eq!(flags("SET get 1"), ["OW update"], "a key is no option");
+        assert_eq!(flags("SET a 1 get"), ["RW access update"]);
+        assert_eq!(flags("SET a 1 IFEQ 0"), ["RW update"]);
+        assert_eq!(flags("DELEX a"), ["RM delete"]);
+        assert_eq!(flags("DELEX a IFNE 0"), ["RW delete"]);
+        assert_eq!(flags("BITFIELD a GET u8 0"), ["RO access"]);
+        assert_eq!(flags("BITFIELD a INCRBY u8 0 1"), ["RW access update"]);
+        assert_eq!(flags("BITOP AND d a b"), ["OW update", "RO access", "RO access"]);
+        assert_eq!(flags("COPY a b"), ["RO access", "OW update"]);
+        assert_eq!(flags("DEL a b"), ["RM delete", "RM delete"]);
+        assert_eq!(flags("OBJECT ENCODING a"), ["RO"]);
+        assert!(flags("SPUBLISH channel message").is_empty());
+    }
+
+    #[test]
+    fn movable_keys_get_the_flags_of_their_specification() {
+        assert_eq!(flags("LMPOP 2 a b LEFT"), ["RW access delete", "RW access delete"]);
+        assert_eq!(flags("ZUNIONSTORE d 1 a"), ["OW update", "RO access"]);
+        assert_eq!(flags("GEORADIUS a 0 0 1 km STORE d"), ["RO access", "OW update"]);
+        assert_eq!(flags("MSETEX 1 a 1 NX"), ["OW update"]);
+        assert_eq!(flags("XREADGROUP GROUP g c STREAMS a >"), ["RO access"]);
+        assert_eq!(flags("SORT a STORE d"), ["RO access", "OW update"]);
+        assert_eq!(flags("SORT a STORE a"), ["RW access delete"]);
+        assert_eq!(flags("EVAL code 1 a"), ["RW access update"]);
+        assert_eq!(flags("FCALL_RO name 1 a"), ["RO access"]);
+    }
 }

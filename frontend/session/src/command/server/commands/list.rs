@@ -2,19 +2,21 @@
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Reply};
+use tercet_commands::{Args, Category, CommandError, Keys, Reply, Tips};
 use tercet_runner::Pending;
 
-use super::info::categories;
 use super::{FLAGS, ROW};
 use crate::command::server::module::MODULES;
 use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, Spec};
 
-pub(super) const LIST: Spec = Spec {
+pub(super) static LIST: Spec = Spec {
     name: "list",
     arity: -2,
     flags: FLAGS,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Connection],
     summary: "Returns a list of command names.",
     since: "7.0.0",
     complexity: "O(N) where N is the total number of commands",
@@ -56,9 +58,7 @@ impl Filter {
             Self::Module(name) => {
                 MODULES.iter().any(|module| name == module.name && entry.spec.group == module.group)
             }
-            Self::Category(name) => {
-                categories(entry).iter().any(|category| name.eq_ignore_ascii_case(category.as_bytes()))
-            }
+            Self::Category(name) => Category::named(name).is_some_and(|category| entry.spec.is_in(category)),
             Self::Pattern(pattern) => glob_match(pattern, entry.name.as_bytes(), true),
         }
     }

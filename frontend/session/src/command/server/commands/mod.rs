@@ -1,46 +1,51 @@
-//! COMMAND: the table, as clients see it.
+//! COMMAND and its subcommands, which show the command table to clients.
 
 mod docs;
 mod get_keys;
 mod info;
 mod key_specs;
 mod list;
-mod tips;
 
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_runner::Pending;
 
 pub(crate) use self::get_keys::keys_of;
-pub(crate) use self::info::{CATEGORIES, categories};
 use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
 
 const FLAGS: &[Flag] = &[Flag::Loading, Flag::Stale];
 
-pub(super) const COMMAND: Spec = Spec {
+pub(super) static COMMAND: Spec = Spec {
     name: "command",
     arity: -1,
     flags: FLAGS,
+    keys: Keys::NONE,
+    tips: Tips::None,
+    categories: &[Category::Connection],
+    properties: &[Property::NeedsNoUserCheck, Property::Diagnostic, Property::OnSentinelPort],
     summary: "Returns detailed information about all commands.",
     since: "2.8.13",
     complexity: "O(N) where N is the total number of commands",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "count",
             arity: 2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::None,
+            categories: &[Category::Connection],
             summary: "Returns a count of commands.",
             since: "2.8.13",
             run: Some(Handler::Session(count)),
             ..ROW
         },
-        docs::DOCS,
-        get_keys::GETKEYS,
-        get_keys::GETKEYSANDFLAGS,
-        Spec { run: Some(Handler::Session(show_help)), ..HELP },
-        info::INFO,
-        list::LIST,
+        &docs::DOCS,
+        &get_keys::GETKEYS,
+        &get_keys::GETKEYSANDFLAGS,
+        &Spec { categories: &[Category::Connection], run: Some(Handler::Session(show_help)), ..HELP },
+        &info::INFO,
+        &list::LIST,
     ],
     run: Some(Handler::Session(info::all)),
     ..ROW

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Flag, Reply, quoted};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, quoted};
 use tercet_runner::{Pending, atomic};
 use tokio::time::timeout;
 
@@ -22,18 +22,22 @@ use crate::neighbours::documents::enforce;
 
 const FLAGS: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale];
 
-pub(super) const CONFIG: Spec = Spec {
+pub(super) static CONFIG: Spec = Spec {
     name: "config",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
     summary: "A container for server configuration commands.",
     since: "2.0.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        Spec {
+        &Spec {
             name: "get",
             arity: -3,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::None,
             summary: "Returns the effective values of configuration parameters.",
             since: "2.0.0",
             complexity: "O(N) when N is the number of configuration parameters provided",
@@ -41,30 +45,37 @@ pub(super) const CONFIG: Spec = Spec {
             run: Some(Handler::Session(get)),
             ..ROW
         },
-        Spec { run: Some(Handler::Session(show_help)), ..HELP },
-        Spec {
+        &Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        &Spec {
             name: "resetstat",
             arity: 2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             summary: "Resets the server's statistics.",
             since: "2.0.0",
             run: Some(Handler::Session(reset_stat)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "rewrite",
             arity: 2,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             summary: "Is refused: settings are kept outside the server.",
             since: "2.8.0",
             notes: "Always an error.",
             run: Some(Handler::Session(rewrite)),
             ..ROW
         },
-        Spec {
+        &Spec {
             name: "set",
             arity: -4,
             flags: FLAGS,
+            keys: Keys::NONE,
+            tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
+            properties: &[Property::GrantsAccess, Property::Secrets { after: SECRET_PARAMETERS, count: 1 }],
             summary: "Sets configuration parameters in-flight.",
             since: "2.0.0",
             complexity: "O(N) when N is the number of configuration parameters provided",
@@ -75,6 +86,10 @@ pub(super) const CONFIG: Spec = Spec {
     ],
     ..ROW
 };
+
+/// The parameters whose values MONITOR and the slow log hide in CONFIG SET.
+const SECRET_PARAMETERS: &[&str] =
+    &["requirepass", "masterauth", "masteruser", "tls-key-file-pass", "tls-client-key-file-pass"];
 
 /// Stands for the passwords of the user `default`. Only their hashes are kept, with the users.
 const PASSWORD: &str = "requirepass";

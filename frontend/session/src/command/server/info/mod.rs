@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use sections::{DISCOVERY_SECTIONS, Facts, SECTIONS, SENTINEL_SECTIONS, Section};
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips};
 use tercet_coordinator::Accuracy;
 use tercet_runner::Pending;
 
@@ -17,10 +17,19 @@ use crate::clients::Port;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::roles::Roles;
 
-pub(super) const INFO: Spec = Spec {
+pub(super) static INFO: Spec = Spec {
     name: "info",
     arity: -1,
     flags: &[Flag::Loading, Flag::Stale],
+    keys: Keys::NONE,
+    tips: Tips::AllShards(ResponsePolicy::Special),
+    categories: &[Category::Dangerous],
+    properties: &[
+        Property::ToleratesStaleUsers,
+        Property::Diagnostic,
+        Property::Probe,
+        Property::OnSentinelPort,
+    ],
     summary: "Returns information and statistics about the server.",
     since: "1.0.0",
     notes: "Of the active frontend, except for the [role](frontends.md#roles). With 1,000 keys or more, the keyspace section is an estimate until a few seconds \

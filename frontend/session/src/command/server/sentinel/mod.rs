@@ -5,7 +5,7 @@ pub(super) mod events;
 use std::time::Instant;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Reply};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
 use tercet_coordinator::status::FrontendStatus;
 use tercet_runner::Pending;
 
@@ -36,30 +36,52 @@ type Run = fn(&mut SessionContext<'_>, Args) -> Result<Pending, CommandError>;
 /// Questions are not administrative, because applications ask them with their own users.
 const fn question(name: &'static str, arity: i16, summary: &'static str, run: Run) -> Spec {
     let flags = &[Flag::NoScript, Flag::Loading, Flag::Stale];
-    Spec { name, arity, flags, summary, since: "2.8.4", run: Some(Handler::Session(run)), ..ROW }
+    Spec {
+        name,
+        arity,
+        flags,
+        keys: Keys::NONE,
+        tips: Tips::None,
+        properties: &[Property::NeedsNoUserCheck],
+        summary,
+        since: "2.8.4",
+        run: Some(Handler::Session(run)),
+        ..ROW
+    }
 }
 
-pub(super) const SENTINEL: Spec = Spec {
+pub(super) static SENTINEL: Spec = Spec {
     name: "sentinel",
     arity: -2,
     flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    properties: &[Property::OnSentinelPort, Property::NotOnDataPort],
     summary: "A container for Redis Sentinel commands.",
     since: "2.8.4",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        question("ckquorum", 3, "Checks that a standby is ready to take over.", check_quorum),
-        Spec { flags: ROW.flags, ..question("failover", 3, "Hands over to a standby.", failover) },
-        Spec {
+        &question("ckquorum", 3, "Checks that a standby is ready to take over.", check_quorum),
+        &Spec {
+            flags: ROW.flags,
+            properties: &[Property::NotRepeatable],
+            ..question("failover", 3, "Hands over to a standby.", failover)
+        },
+        &Spec {
             notes: "Takes any name. See [Sentinel clients](frontends.md#sentinel-clients).",
             ..question("get-master-addr-by-name", 3, "Returns the address of the active frontend.", address)
         },
-        Spec { run: Some(Handler::Session(|context, _| help(context, "sentinel"))), ..HELP },
-        question("master", 3, "Describes the active frontend.", master),
-        question("masters", 2, "Lists the active frontend under each of `sentinel-names`.", masters),
-        question("myid", 2, "Returns the ID of this frontend as a sentinel.", my_id),
-        question("replicas", 3, "Lists the frontends that report themselves as replicas.", replicas),
-        question("sentinels", 3, "Lists the other frontends.", sentinels),
-        question("slaves", 3, "Lists the frontends that report themselves as replicas.", replicas),
+        &Spec {
+            properties: &[Property::NeedsNoUserCheck],
+            run: Some(Handler::Session(|context, _| help(context, "sentinel"))),
+            ..HELP
+        },
+        &question("master", 3, "Describes the active frontend.", master),
+        &question("masters", 2, "Lists the active frontend under each of `sentinel-names`.", masters),
+        &question("myid", 2, "Returns the ID of this frontend as a sentinel.", my_id),
+        &question("replicas", 3, "Lists the frontends that report themselves as replicas.", replicas),
+        &question("sentinels", 3, "Lists the other frontends.", sentinels),
+        &question("slaves", 3, "Lists the frontends that report themselves as replicas.", replicas),
     ],
     ..ROW
 };
