@@ -31,13 +31,14 @@ const LOADING: Failure = Failure::Op(OpError::Loading(Loading::Users));
 /// The state of a connection that was opened before the stored users were read.
 #[derive(Default)]
 pub struct Provisional {
-    /// The password it has logged in with, to be checked again.
+    /// The password with which the client has logged in, kept to be checked again against the stored users.
     pub password: Option<Bytes>,
     loading: Option<BoxFuture<'static, Result<(), Failure>>>,
 }
 
 impl Session {
-    /// AUTH. A failure leaves the connection logged in as it was.
+    /// Logs the session in as the user `name`, as AUTH does. A failure leaves the session logged in as it
+    /// was.
     pub(super) fn log_in(
         &mut self,
         gateway: &Gateway,
@@ -58,14 +59,15 @@ impl Session {
         Ok(())
     }
 
-    /// Makes it what a new connection is: `default`, if that user needs no password.
+    /// Gives the session the login of a new connection: it acts as `default`, and is authenticated only if
+    /// that user needs no password.
     pub(super) fn log_out(&mut self, gateway: &Gateway) {
         self.provisional = (!gateway.users.is_loaded()).then(Box::default);
         self.act_as(gateway.users.default.clone(), !gateway.demands_password());
         self.unconfirmed_since = (self.authenticated && gateway.freshness.is_shared()).then(Instant::now);
     }
 
-    /// Whether its login has yet to be checked against the stored users.
+    /// Returns whether the session's login has yet to be checked against the stored users.
     pub fn is_provisional(&self, gateway: &Gateway) -> bool {
         self.provisional.is_some()
             || self.unconfirmed_since.is_some_and(|since| !gateway.freshness.was_open(since))
@@ -118,7 +120,8 @@ impl Session {
         }))
     }
 
-    /// Ready if the users and functions are current enough for the command.
+    /// Polls the checks of the stored users and functions that a command needs, and is ready once the
+    /// frontend's copies are current enough for it.
     fn poll_demands(
         &self,
         cx: &Context<'_>,

@@ -235,7 +235,7 @@ impl Client {
         self.unblock.lock().as_ref().is_some_and(|waits| !waits.is_closed())
     }
 
-    /// Whether CLIENT PAUSE holds its next command up.
+    /// Returns whether CLIENT PAUSE holds up this client's next command.
     pub fn is_paused(&self) -> bool {
         self.paused.load(Ordering::Relaxed)
     }

@@ -37,7 +37,8 @@ use super::slowlog::Words;
 use super::stats::CommandResult;
 use super::{Session, monitor};
 
-/// Memory is reserved in steps of this size, so most commands of a pipeline need no atomic for it.
+/// The size of the steps in which memory is reserved, in bytes. Most commands of a pipeline fit into the last
+/// step, and need no atomic operation.
 const MEMORY_STEP_BYTES: usize = 4096;
 
 /// The size of a command's arguments, in bytes, above which it runs on a thread of its own.

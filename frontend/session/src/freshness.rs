@@ -166,7 +166,8 @@ pub(super) struct Confirmation {
     arrived_at: Option<Instant>,
     under_way: Option<Pending>,
     has_tried: bool,
-    /// [`Freshness::as_of`] before the permissions were looked at. Another thread may raise it right afterwards.
+    /// The values of [`Freshness::as_of`] from before the command's permissions were evaluated. Another
+    /// thread may raise the originals right afterwards.
     as_of: [u64; 2],
 }
 

@@ -100,8 +100,8 @@ impl Keyspace<'_> {
         Ok(Reply::OK)
     }
 
-    /// Keys that were written before a scan began are on its first page. A later page may repeat
-    /// them, which SCAN is allowed to do.
+    /// Corrects a page of SCAN for the transaction's own changes. The keys that it has written are put on the
+    /// first page. A later page may repeat them, which SCAN is allowed to do.
     fn correct_page(self, keys: &mut Vec<Reply>, is_first: bool, options: &[Bytes]) {
         if !is_first {
             return keys

@@ -40,7 +40,7 @@ impl Version {
     }
 }
 
-/// CLIENT REPLY.
+/// The mode that CLIENT REPLY sets, which decides whether commands are answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReplyMode {
     #[default]
@@ -53,7 +53,7 @@ pub enum ReplyMode {
 }
 
 impl ReplyMode {
-    /// A command begins.
+    /// Advances the mode when a command begins, so that SKIP mutes exactly one command.
     pub fn next_command(&mut self) {
         *self = match *self {
             Self::SkipNext => Self::Skip,
@@ -71,13 +71,13 @@ impl ReplyMode {
 /// The options that the client set with REPLCONF.
 #[derive(Clone, Default)]
 pub struct SyncOptions {
-    /// It can read a file that ends with a mark instead of starting with its length.
+    /// Whether the follower can read an RDB file that ends with a mark instead of starting with its length.
     pub accepts_mark: bool,
     pub file_only: bool,
     pub functions_only: bool,
-    /// It is `tercet import`.
+    /// Whether the follower is `tercet import`.
     pub is_tercet: bool,
-    /// It has named a capability that only Redis 8 and later have.
+    /// Whether the follower has named a capability that only Redis 8 and later have.
     pub is_redis_8: bool,
     pub listening_port: u16,
     /// The host under which a follower wants to be known, because a balancer may hide its address.
@@ -91,32 +91,35 @@ pub struct Session {
     pub account: Arc<Account>,
     pub authenticated: bool,
     pub provisional: Option<Box<Provisional>>,
-    /// When it was let in without a password, until the stored users have confirmed that none was needed.
+    /// The time at which the client was let in without a password. It is kept until the stored users have
+    /// confirmed that none was needed.
     pub(crate) unconfirmed_since: Option<std::time::Instant>,
     pub reply_mode: ReplyMode,
-    /// The connection ends once what has been answered is sent.
+    /// Whether the connection is to be closed once the replies so far are sent.
     pub close: bool,
-    /// Since MULTI.
+    /// The commands that were queued since MULTI, or `None` outside a transaction.
     pub multi: Option<Queue>,
     pub watching: Watching,
     pub client_hints: ClientHints,
     pub(crate) sequence: Sequence,
-    /// Whether it has any subscription.
+    /// Whether the client has any subscription.
     pub is_subscribed: bool,
-    /// The running command answers through the inbox or a download, so its reply is not sent.
+    /// Whether the running command answers through the inbox or a download, so that its own reply is not
+    /// sent.
     pub has_pushed_reply: bool,
-    /// CLIENT TRACKING.
+    /// The mode that CLIENT TRACKING has set, or `None` if tracking is off.
     pub tracking: Option<Mode>,
-    /// CLIENT CACHING has made the next command, or transaction, the exception from the mode.
+    /// Whether CLIENT CACHING has made the next command, or transaction, an exception from the tracking mode.
     pub caching: bool,
     pub sync: SyncOptions,
-    /// The bytes of SYNC or PSYNC, which are sent as they are.
+    /// The channel with the bytes that answer SYNC or PSYNC, which are sent to the client as they are.
     pub download: Option<mpsc::Receiver<Vec<u8>>>,
-    /// Set from PSYNC on. Its commands then go to [`Self::hear_follower`].
+    /// The follower that this client has become with PSYNC. Its further commands go to
+    /// [`Self::hear_follower`].
     pub follower: Option<Arc<dyn tercet_followers::Peer>>,
-    /// The next command was blocked at another gateway.
+    /// The state of the next command's wait, if that command was blocked at another gateway.
     pub interrupted: Option<Interrupted>,
-    /// Set while a blocking command runs.
+    /// The state of the blocking command that is running, if there is one.
     pub blocked: Option<Blocked>,
     version: Version,
 }
@@ -163,7 +166,8 @@ impl Session {
         }
     }
 
-    /// A RESP2 subscriber cannot tell replies from messages, so it may send only a few commands.
+    /// Returns whether the client is a RESP2 subscriber. Such a client cannot tell replies from messages, so
+    /// it may send only a few commands.
     pub fn is_in_subscribed_mode(&self) -> bool {
         self.is_subscribed && self.version == Version::Resp2
     }
@@ -199,7 +203,8 @@ impl Session {
         Caller { tracker: self.tracking.map(|_| self.client.id), caches, no_touch }
     }
 
-    /// Call it when a command has been started or refused. Returns whether its reply is dropped.
+    /// Updates the session after a command has been started or refused, and returns whether the command's
+    /// reply is dropped.
     pub fn end_command(&mut self, entry: Option<&Entry>) -> bool {
         self.interrupted = None;
         if self.caching && self.multi.is_none() {
@@ -256,8 +261,8 @@ impl Session {
         self.queue_of(entry).map_or(0, Queue::bytes)
     }
 
-    /// Call it when the client is given a reply from another frontend. The values in it may be older than
-    /// what this one watches and tracks.
+    /// Fails the client's WATCH and invalidates its cache. It must be called when the client is given a reply
+    /// from another frontend, whose values may be older than those that this one watches and tracks.
     pub(super) fn distrust_reads(&mut self, gateway: &Gateway) {
         if self.watching.is_active() {
             self.watching.assume_changed();
@@ -267,7 +272,7 @@ impl Session {
         }
     }
 
-    /// An EXEC that is refused has ended the transaction all the same.
+    /// Ends the transaction if `entry` is EXEC, because an EXEC that is refused ends it all the same.
     pub fn end_multi(&mut self, entry: &Entry) {
         if entry.name == "exec" {
             self.multi = None;
@@ -309,7 +314,8 @@ impl Session {
         self.client.resp.store(version.number(), Ordering::Relaxed);
     }
 
-    /// RESET: as a new connection would be. Library name and version stay, as in Redis.
+    /// Puts the session into the state of a new connection, as RESET does. The library's name and version
+    /// stay, as in Redis.
     pub fn reset(&mut self, gateway: &Gateway) {
         self.log_out(gateway);
         self.reply_mode = ReplyMode::On;

@@ -181,7 +181,8 @@ fn run(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, CommandE
     })
 }
 
-/// A read that takes long is left to the successor.
+/// Waits for the reply of a search, but gives up [`LEAVING_GRACE`] after the gateway has begun to leave, so
+/// that the next active frontend runs the search instead.
 fn until_leaving(gateway: Arc<Gateway>, reply: BoxFuture<'static, Result<Reply, Failure>>) -> Pending {
     // A gateway that begins to leave wakes its clients.
     let leaving =
@@ -206,6 +207,7 @@ pub(crate) fn step(context: &SessionContext<'_>, entry: &'static Entry, args: Ar
     }))
 }
 
+/// Parses a search command, and binds it to the session's user, whose permissions are checked when it runs.
 /// Denials go to `own_log` if there is one, and otherwise to the ACL log.
 pub(crate) fn parse(
     gateway: &Arc<Gateway>,

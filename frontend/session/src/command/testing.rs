@@ -26,7 +26,7 @@ pub(super) struct Gateway {
 }
 
 impl Gateway {
-    /// When scripts begin: 2023-11-14T22:13:20Z.
+    /// The time on the test clock when a script begins: 2023-11-14T22:13:20Z.
     pub(super) const START: UnixMillis = UnixMillis(1_700_000_000_000);
 
     pub(super) fn new() -> Self {
@@ -43,7 +43,7 @@ impl Gateway {
         Self::new().script(script);
     }
 
-    /// Runs a script on what earlier ones left.
+    /// Runs a test script on the keys that earlier scripts have left.
     #[track_caller]
     pub(super) fn script(&mut self, script: &str) {
         for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -71,7 +71,7 @@ impl Gateway {
         }
     }
 
-    /// The reply to one command.
+    /// Runs one command, and returns its reply.
     pub(super) fn run(&self, command: &[Bytes]) -> Reply {
         let pending = self.start(command);
         self.finish(pending)

@@ -22,7 +22,8 @@ use crate::keyspace::Keyspace;
 
 /// Limits the arguments of all writes and messages of one run, which are in memory until it ends.
 const WRITTEN_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// MONITOR shows the commands of one run up to this size. They too are in memory until it ends.
+/// The maximum size of the commands of one run that MONITOR shows, in bytes. They stay in memory until the
+/// run ends.
 const MONITORED_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LOGGED_BYTES_MAX: usize = 4 * 1024;
 
@@ -50,7 +51,7 @@ pub(super) struct ScriptHost {
     monitored_bytes: usize,
     /// The log of this run's ACL denials, created on first use by [`Self::denials`].
     denials: Option<Arc<log::Log>>,
-    /// The run has called SLOWLOG RESET, which takes effect when it ends.
+    /// Whether the run has called SLOWLOG RESET, which takes effect when the run ends.
     has_reset_slowlog: bool,
     pub(super) confinement: Option<Confinement>,
     /// Why this host stopped the script.
@@ -252,7 +253,7 @@ fn has_effects(entry: &Entry) -> bool {
     entry.has(Flag::Write) || entry.is(Property::Publishes)
 }
 
-/// An error that the script sees, and may catch.
+/// Turns an error into a reply that the script sees, and may catch.
 fn refused(error: CommandError) -> Result<Reply, Halt> {
     Ok(Reply::Error(error.line()))
 }

@@ -27,7 +27,8 @@ use crate::command::table::Entry;
 
 const NO_SANDBOX: &str = "ERR not enough memory for a Lua interpreter";
 
-/// A gateway's state for scripting. What is stored in the cluster is read on first use.
+/// A gateway's state for scripting. Scripts and functions that are stored in the cluster are read on first
+/// use.
 pub struct Scripting {
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) functions: Functions,

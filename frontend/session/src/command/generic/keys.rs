@@ -121,7 +121,8 @@ fn randomkey(coordinator: &Coordinator, args: Args) -> Result<Pending, CommandEr
     }))
 }
 
-/// The first key at or behind `from`, or else the first of all.
+/// Returns the first key at or after `from` in the order of listings, or the very first key if there is none
+/// after it.
 async fn first_key(
     coordinator: &Coordinator,
     database: Database,

@@ -7,7 +7,7 @@ pub(crate) mod swapdb;
 
 use super::Spec;
 
-/// The rows of this family.
+/// The command table's rows for the commands on whole databases.
 pub static COMMANDS: &[&Spec] = &[
     &keys::DBSIZE,
     &flush::FLUSHALL,

@@ -52,11 +52,11 @@ pub(super) static SCAN: Spec = Spec {
 const COUNT_MAX: usize = 10_000;
 const COUNT_DEFAULT: usize = 10;
 
-/// A call that has found nothing yet goes on for so long before it answers an empty page.
+/// How long a SCAN call that has found no key keeps reading before it answers with an empty page.
 const EMPTY_PAGE_TIMEOUT: Duration = Duration::from_millis(100);
 
 const PREFIX_BITS: u32 = 30;
-/// The bits of a hash that a cursor does not hold.
+/// The number of trailing bits of a key hash that a cursor does not hold.
 const TAIL_BITS: u32 = 128 - PREFIX_BITS;
 
 /// A position between two keys in the order of listings: a partition and the first 30 bits of a key
@@ -148,7 +148,7 @@ impl Options {
         Ok(options)
     }
 
-    /// The filter that workers can apply; `None`: there is no such type.
+    /// Returns the part of the scan's options that workers can apply, or `None` if TYPE names no known type.
     fn filter(&self, database: Database) -> Option<KeyFilter> {
         let data_type = match &self.type_name {
             None => None,
@@ -168,7 +168,7 @@ fn data_type(name: &[u8]) -> Option<DataType> {
     all.find(|data_type| name.eq_ignore_ascii_case(data_type.name().as_bytes()))
 }
 
-/// How many bytes at the beginning of a pattern stand for themselves.
+/// Returns the number of bytes at the beginning of a glob pattern that match only themselves.
 pub(super) fn literal_prefix(pattern: &[u8]) -> usize {
     pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len())
 }

@@ -23,7 +23,8 @@ pub static COMMANDS: &[&Spec] = &[
     &subscribe::UNSUBSCRIBE,
 ];
 
-/// The longest channel or pattern. The keyspace channel of the longest key fits.
+/// The maximum length of a channel or pattern, in bytes. It leaves room for the keyspace channel of the
+/// longest key.
 const NAME_BYTES_MAX: usize = KEY_BYTES_MAX + 1024;
 
 static PUBLISH: Spec = Spec {
@@ -55,7 +56,8 @@ static SPUBLISH: Spec = Spec {
     ..PUBLISH
 };
 
-/// A call without keys, so that it takes part in transactions and scripts like any other.
+/// Parses PUBLISH or SPUBLISH into a call without keys, so that it takes part in transactions and scripts
+/// like any other call.
 fn publish(mut args: Args, is_sharded: bool) -> Result<Call, CommandError> {
     let message = Message { channel: args.next_bytes()?, payload: args.next_bytes()?, is_sharded };
     check_name(&message.channel)?;

@@ -12,7 +12,8 @@ use tercet_runner::Pending;
 use super::{PUBLISH, check_name};
 use crate::command::{Handler, SessionContext, Spec};
 
-/// The memory for the subscriptions of one client: more than a million with usual names.
+/// The maximum memory for the subscriptions of one client, in bytes. It holds more than a million with names
+/// of usual length.
 const SUBSCRIPTIONS_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 pub(super) static SUBSCRIBE: Spec = Spec {
@@ -139,7 +140,8 @@ struct Confirmations {
     kind: Kind,
     command: &'static str,
     in_transaction: bool,
-    /// EXEC needs a reply of each command, and gets the first confirmation.
+    /// The first confirmation, if the command runs in a transaction. It becomes the command's reply, because
+    /// EXEC needs one for each command.
     reply: Option<Reply>,
 }
 

@@ -134,7 +134,8 @@ async fn change(
     Ok(enforce(gateway, Cached::Functions).await?)
 }
 
-/// Cluster clients send each change to every master, so with several shards a repetition is no error.
+/// Removes `library` from `all` if the cluster has several shards and the same text is stored already, so
+/// that loading it again is no error. Cluster clients send each change to every master.
 fn allow_repetition(gateway: &Gateway, all: &mut Libraries, library: &Library) {
     if gateway.coordinator.shards().is_some() && all.iter().any(|stored| stored.text == library.text) {
         all.delete(&library.name);

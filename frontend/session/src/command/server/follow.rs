@@ -150,7 +150,8 @@ pub(super) static FOLLOW: Spec = Spec {
     ..OWN
 };
 
-/// An identity or a cursor.
+/// Takes the next argument as the identity of a cluster or as a cursor, which must be short and printable
+/// ASCII.
 fn next_name(args: &mut Args) -> Result<String, CommandError> {
     let name = args.next_bytes()?;
     match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(u8::is_ascii_graphic) {
@@ -159,7 +160,8 @@ fn next_name(args: &mut Args) -> Result<String, CommandError> {
     }
 }
 
-/// Like a Redis replica, a follower leaves `maxmemory` to its source.
+/// Fails if the workers' disks are short of space. It does not check `maxmemory`, which a follower leaves to
+/// its source as a Redis replica does.
 fn check_disks(context: &SessionContext<'_>) -> Result<(), CommandError> {
     let are_short = context.gateway.hub().size_limit().are_disks_short.load(Ordering::Relaxed);
     if are_short { Err(CommandError::text(DISKS_SHORT)) } else { Ok(()) }
@@ -205,7 +207,8 @@ fn forget(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, C
     }))
 }
 
-/// The refusal of steps while the search indexes have yet to take in earlier ones.
+/// Returns a BUSY error for new steps while a search index has yet to take in earlier ones, and `None`
+/// otherwise.
 fn wait_for_indexes(gateway: &Gateway) -> Option<Pending> {
     gateway
         .hub()

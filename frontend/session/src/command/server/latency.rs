@@ -184,7 +184,7 @@ fn doctor(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandE
     Ok(Pending::Ready(Reply::Verbatim(text.into())))
 }
 
-/// Rows of a graph, from high to low.
+/// The height of the graph of LATENCY GRAPH, in lines.
 const GRAPH_ROWS: i64 = 4;
 
 fn graph(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {

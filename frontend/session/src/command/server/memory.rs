@@ -12,7 +12,7 @@ use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
 
-/// MEMORY DOCTOR reports clients that take more than this.
+/// The memory of one client, in bytes, above which MEMORY DOCTOR reports it.
 const LARGE_CLIENT_BYTES: usize = 4 * 1024 * 1024;
 
 static SUBCOMMAND: Spec =

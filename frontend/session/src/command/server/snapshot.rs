@@ -117,7 +117,8 @@ pub(super) static SNAPSHOT: Spec = Spec {
     ..OWN
 };
 
-/// `SNAPSHOT UNORDERED` lasts until RESET or a failover. To lose it costs only speed.
+/// Runs SNAPSHOT UNORDERED, which lets the connection's writes become durable in any order. The mode lasts
+/// until RESET or a failover, and losing it costs only speed.
 fn unordered(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     context.session.sequence.is_unordered = true;
     Ok(Pending::Ready(Reply::OK))

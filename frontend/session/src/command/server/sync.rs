@@ -17,7 +17,8 @@ use crate::command::{Handler, SessionContext, Spec};
 use crate::encode;
 use crate::gateway::Gateway;
 
-/// That of Redis 7.0. The header goes out before it is known whether any hash field expires.
+/// The version in the header of the RDB file for a replica, which is that of Redis 7.0. The header goes out
+/// before it is known whether any hash field expires.
 const RDB_VERSION: u16 = 10;
 const HOST_BYTES_MAX: usize = 255;
 const NO_REPLICAS: &str = "ERR Tercet cannot feed a replica this way; it needs PSYNC without a filter";

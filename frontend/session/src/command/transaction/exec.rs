@@ -82,10 +82,10 @@ fn start(context: &mut SessionContext<'_>, queue: Queue, watched: Vec<Watched>) 
     })
 }
 
-/// A command's context in the queue.
+/// The facts about a queued command's place in its transaction that decide when it may run.
 #[derive(Clone, Copy)]
 struct Place {
-    /// No key is watched, and no earlier command writes.
+    /// Whether no key is watched and no earlier command of the transaction writes.
     is_unconditional: bool,
     precedes_script: bool,
 }

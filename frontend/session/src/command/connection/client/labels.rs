@@ -6,8 +6,7 @@ use tercet_runner::Pending;
 use super::super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
 
-/// The longest name, library name or version. Redis has no limit; what a client may store here has
-/// one.
+/// The maximum length of a client's name, library name or library version, in bytes. Redis has no such limit.
 const LABEL_BYTES_MAX: usize = 1_024;
 
 pub(super) static SETNAME: Spec = Spec {

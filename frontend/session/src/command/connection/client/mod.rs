@@ -59,7 +59,7 @@ pub(super) static CLIENT: Spec = Spec {
     ..ROW
 };
 
-/// Flags of the subcommands for operators.
+/// The flags of the CLIENT subcommands that are meant for operators.
 const ADMIN: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale];
 
 fn show_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {

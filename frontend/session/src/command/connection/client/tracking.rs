@@ -121,7 +121,8 @@ impl Options {
         }
     }
 
-    /// The client's prefixes together with the new ones.
+    /// Returns the prefixes that the client tracks already, given in `all`, together with those of these
+    /// options.
     fn prefixes(&self, mut all: Prefixes) -> Result<Prefixes, CommandError> {
         let mut new = &self.prefixes[..];
         let everything = [Bytes::new()];

@@ -14,7 +14,7 @@ use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, SessionHandler, Spec};
 
-/// Clients ask whether they speak to a Redis Cluster; this text, to the letter, says no.
+/// The error with which Redis says that it is no cluster. Clients compare its text to the letter.
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
 const OF_LISTING: &str = "O(N) for N keys in the slot's partition";
@@ -145,7 +145,8 @@ fn my_id(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandEr
     })
 }
 
-/// To Redis, a shard is a master with all its slots and replicas.
+/// Runs CLUSTER MYSHARDID. To Redis, a shard is a master with all its slots and replicas, so the id follows
+/// the frontend.
 fn my_shard_id(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     check_enabled(context)?;
     let name =

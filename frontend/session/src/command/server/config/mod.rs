@@ -91,14 +91,15 @@ pub(super) static CONFIG: Spec = Spec {
 const SECRET_PARAMETERS: &[&str] =
     &["requirepass", "masterauth", "masteruser", "tls-key-file-pass", "tls-client-key-file-pass"];
 
-/// Stands for the passwords of the user `default`. Only their hashes are kept, with the users.
+/// The parameter that stands for the passwords of the user `default`. Only their hashes are kept, with the
+/// users.
 const PASSWORD: &str = "requirepass";
 /// The longest value that CONFIG SET takes.
 const VALUE_BYTES_MAX: usize = 4_096;
 /// How long CONFIG SET waits for a new `maxmemory` to be met. Below the timeouts of client libraries.
 const ENFORCEMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// The present value of a parameter; empty for an unknown one.
+/// Returns the present value of a parameter, or an empty string for an unknown one.
 pub(super) fn value(gateway: &Gateway, name: &str) -> String {
     Parameter::find(name.as_bytes()).map(|parameter| parameter.value(gateway)).unwrap_or_default()
 }
@@ -129,7 +130,8 @@ fn get(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     Ok(Pending::Ready(Reply::Map(fields)))
 }
 
-/// The name for the reply, if the pattern matches. A plain name keeps the client's spelling.
+/// Returns the name under which CONFIG GET shows a parameter, if `pattern` matches it. A plain name keeps the
+/// client's spelling.
 fn matched(name: &'static str, pattern: &Bytes) -> Option<Bytes> {
     if pattern.eq_ignore_ascii_case(name.as_bytes()) {
         return Some(pattern.clone());
@@ -179,7 +181,8 @@ fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     }))
 }
 
-/// The normalized value, or why the parameter cannot have it.
+/// Returns the normalized form of a new value for a parameter, or the reason why the parameter cannot have
+/// it.
 fn check(gateway: &Gateway, parameter: &Parameter, value: &[u8]) -> Result<String, String> {
     if value.len() > VALUE_BYTES_MAX {
         return Err(format!("argument must be at most {VALUE_BYTES_MAX} bytes long"));

@@ -38,7 +38,7 @@ pub(super) static INFO: Spec = Spec {
     ..ROW
 };
 
-/// INFO answers health checks, so it does not wait long for a count that does not come.
+/// How long INFO waits for the count of keys. It is short, because health checks use INFO.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {

@@ -33,7 +33,8 @@ const LINK_FIELDS: &[&str] = &[
 
 type Run = fn(&mut SessionContext<'_>, Args) -> Result<Pending, CommandError>;
 
-/// Questions are not administrative, because applications ask them with their own users.
+/// Builds the row of a SENTINEL subcommand that only asks a question. It is not administrative, because
+/// applications ask with their own users.
 const fn question(name: &'static str, arity: i16, summary: &'static str, run: Run) -> Spec {
     let flags = &[Flag::NoScript, Flag::Loading, Flag::Stale];
     Spec {
