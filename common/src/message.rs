@@ -11,11 +11,12 @@ use crate::{
 /// The feature level of a worker that can leave up to 16,384 keys out of a count. Each level includes the lower
 /// ones, and release 0.2.0 has 5.
 pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
-/// It stores ring configurations with several shards.
+/// The feature level of a worker that can store ring configurations with several shards.
 pub const KNOWS_SHARDS: u32 = 7;
-/// It stores its cluster's identity, and answers at once when a second process claims its place.
+/// The feature level of a worker that stores its cluster's identity, and answers at once when a second process claims
+/// its place.
 pub const KNOWS_IDENTITY: u32 = 8;
-/// It stores rows of the type [`crate::DataType::Bloom`].
+/// The feature level of a worker that can store rows of the type [`crate::DataType::Bloom`].
 pub const KNOWS_BLOOM_FILTERS: u32 = 9;
 /// The feature level of a worker that can leave up to [`COUNT_EXCEPTIONS_MAX`] keys out of a count.
 pub const KNOWS_LARGE_COUNTS: u32 = 10;
@@ -144,7 +145,7 @@ pub enum ReplicaReply {
     Version(Box<Held>),
     /// The replica cannot vouch for its version. Only one in a hole comes with its row.
     Flawed(Flaw, Box<Held>),
-    /// See [`Promises`].
+    /// The answer to [`ReplicaRequest::Promises`]: the promises that the worker has raised since the requested point.
     Promises(Promises),
     /// The reply to a sync request.
     Synced(Box<SyncReply>),
@@ -157,7 +158,7 @@ pub enum ReplicaReply {
 /// The promises of a worker at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Promises {
-    /// As in the request.
+    /// The request's `since`, echoed: the value of `upto` after which raised promises are listed.
     pub since: u64,
     /// How many times one was raised since the worker's process began.
     pub upto: u64,

@@ -166,7 +166,7 @@ impl Content {
         }
     }
 
-    /// `None`: deleted.
+    /// Returns the type of the value, or `None` for a tombstone.
     pub fn data_type(&self) -> Option<DataType> {
         match self {
             Self::Tombstone => None,
@@ -234,7 +234,8 @@ impl Content {
         Arc::make_mut(open).settle(before.and_then(Self::open).map(|open| &**open))
     }
 
-    /// The same value, encoded whole. This reads all pages of a value that [has some](Self::is_paged).
+    /// Returns this content with an open value encoded whole; other content is unchanged. This reads all pages of a
+    /// value that [has some](Self::is_paged).
     pub fn packed(self) -> Self {
         match self {
             Self::Open { open, expires_at } => {
@@ -245,7 +246,7 @@ impl Content {
         }
     }
 
-    /// The same value with another expiry.
+    /// Returns a copy of this content with its expiry replaced by `expires_at`. A tombstone stays as it is.
     pub fn expiring(&self, expires_at: Option<UnixMillis>) -> Self {
         let mut content = self.clone();
         match &mut content {
@@ -325,7 +326,7 @@ impl DataType {
         }
     }
 
-    /// As TYPE names it.
+    /// Returns the name of the type as the TYPE command reports it.
     pub const fn name(self) -> &'static str {
         match self {
             Self::String | Self::PagedString => "string",

@@ -41,13 +41,14 @@ names! {
 }
 
 impl Name {
-    /// `None` for a name of a later release.
+    /// Parses the name of a symptom. Returns `None` for an unknown name, such as one that a later release has added.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|name| name.as_str() == text)
     }
 }
 
-/// Its texts are shown to everyone who may read the status, so they quote no key or value.
+/// A problem that a process has noticed, with the affected part and the cause. The texts are shown to everyone who may
+/// read the status, so they quote no key or value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Symptom {
     pub name: Name,

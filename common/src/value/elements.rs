@@ -94,7 +94,8 @@ pub(super) fn encode(collection: &dyn Collection) -> Bytes {
     encode_part(collection, 0, usize::MAX).0
 }
 
-/// See [`super::Value::encode_part`].
+/// Encodes about `bytes` bytes of a collection, from the element with index `from` on. Also returns the index at which
+/// the next part starts, if any. Implements [`super::Value::encode_part`].
 pub(super) fn encode_part(collection: &dyn Collection, from: usize, bytes: usize) -> (Bytes, Option<usize>) {
     /// The most bytes to reserve in advance, since a damaged root may claim any length.
     const RESERVED_MAX: usize = 1024 * 1024;
