@@ -26,7 +26,7 @@ const NOBODY: &str = "127.0.0.1:0";
 /// The properties of the new cluster that do not come from the disks.
 pub(super) struct Founding {
     pub(super) identity: ClusterIdentity,
-    /// These workers get these zones, instead of those in the old configuration.
+    /// Workers with the zones that they get in place of their zones in the old configuration.
     pub(super) zones: Vec<(WorkerId, String)>,
 }
 

@@ -71,7 +71,7 @@ async fn listings_and_flushes_see_writes_that_only_the_log_holds() {
     assert_eq!(client.command("EXISTS a b").await, Reply::Integer(0));
 }
 
-/// It takes long enough for checkpoints to begin and end meanwhile.
+/// The test runs long enough for checkpoints to begin and end between its counts.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_count_is_exact_after_each_logged_creation_and_deletion() {
     let cluster = alone().await;

@@ -19,7 +19,7 @@ pub(crate) async fn json(cluster: &Cluster, args: &[&str]) -> Value {
 #[tokio::test]
 async fn a_backup_under_load_stands_for_one_moment() {
     const KEYS: u64 = 20;
-    /// So many counters have a twin, which the same transaction writes.
+    /// The number of counters that have a twin, which the same transaction writes.
     const TWINS: u64 = 10;
     let (cluster, dir) = (alone().await, directory());
     let [backup, rdb, lines] =

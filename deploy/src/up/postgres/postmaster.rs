@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(pid_file(database("-1\n").path()), None, "would signal everything");
     }
 
-    /// As after a reboot or in a new container, and after a power cut.
+    /// Stale lock files are left after a reboot, in a new container, and after a power cut.
     #[tokio::test]
     async fn locks_that_no_server_holds_are_removed() {
         let own = format!("{}\n/d\n", std::process::id());
@@ -235,7 +235,7 @@ mod tests {
         }
     }
 
-    /// For example, a server in another container that shares the files.
+    /// The server that answers may, for example, run in another container that shares the files.
     #[tokio::test]
     async fn lock_files_stay_while_a_server_answers() {
         let dir = database(&format!("{}\n", std::process::id()));
