@@ -41,7 +41,7 @@ pub enum Start {
     Continued(Position),
     /// The history before this position is unknown.
     Fresh(Position),
-    /// The error reply.
+    /// The source has refused to replicate, with this error reply.
     Refused(String),
 }
 
