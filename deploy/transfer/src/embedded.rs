@@ -17,8 +17,8 @@ fn client(address: &str) -> anyhow::Result<Client> {
     Server::parse(address, None).map(Client::new)
 }
 
-/// `tercet import --follow` into a second site. It ends when the cluster is promoted or demoted, when it has caught up
-/// after `stop`, or with a refusal that would not pass. Returns the command's last line.
+/// Runs `tercet import --follow` into a second site. It ends when the cluster is promoted or demoted, when it has
+/// caught up after `stop`, or with a refusal that would not pass. Returns the command's last line.
 pub async fn follow(
     source: &str,
     cluster: &str,
@@ -30,13 +30,13 @@ pub async fn follow(
     spawn_blocking(move || crate::follow::run(source, &mut cluster, &options, &mut report)).await?
 }
 
-/// `tercet demote`. Returns the command's last line.
+/// Runs `tercet demote` on the cluster at this address, and returns the command's last line.
 pub async fn demote(cluster: &str, force: bool, timeout: Duration) -> anyhow::Result<String> {
     let (mut cluster, demotion) = (client(cluster)?, Demotion { force, allow_incomplete: false, timeout });
     spawn_blocking(move || demotion.run(&mut cluster)).await?
 }
 
-/// `tercet promote`. Returns the command's last line.
+/// Runs `tercet promote` on the cluster at this address, and returns the command's last line.
 pub async fn promote(cluster: &str, force: bool) -> anyhow::Result<String> {
     let mut cluster = client(cluster)?;
     spawn_blocking(move || crate::sites::run_promotion(&mut cluster, force)).await?

@@ -21,7 +21,8 @@ use super::verify::{Compared, verify};
 use super::{VALUE_BYTES_MAX, bytes_bar, follow, key_name};
 use crate::client::{Client, ClusterAt, Server};
 
-/// An expiry before this time in January 1970 is more likely a time to live, or a sign for "never".
+/// The earliest plausible expiry time, in January 1970. A smaller number is more likely a time to live, or a sign for
+/// "never".
 const EXPIRY_MIN: UnixMillis = UnixMillis(1_000_000_000);
 const NO_INDEXES: &str = "the source has search indexes, which are not copied; create them with FT.CREATE";
 
@@ -127,7 +128,7 @@ pub(super) fn index_warning(source: &mut Client) -> Option<String> {
 }
 
 impl ImportArgs {
-    /// Also begins to catch signals.
+    /// Returns the options for a live import, and begins to catch the signals that stop it.
     fn options(&self) -> anyhow::Result<live::Options> {
         Ok(live::Options { follow: self.follow, users: self.users, stop: on_signal()? })
     }

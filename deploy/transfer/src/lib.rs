@@ -45,7 +45,7 @@ pub use self::client::dial;
 /// The most that one value may take while it is unpacked: twice a cluster's default limit.
 const VALUE_BYTES_MAX: usize = 128 * 1024 * 1024 * 1024;
 
-/// Further keys that are refused or differ are only counted.
+/// The most keys that are shown by name when they are refused or differ. Further ones are only counted.
 const KEYS_SHOWN_MAX: u64 = 100;
 
 /// A key as messages name it.

@@ -12,7 +12,7 @@ use crate::client::{Client, ClusterAt, Refusal};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A follower may take this long to hear that its source is demoted.
+/// How long a follower may take to hear that its source is demoted.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Stop taking writes, and wait until the followers have the last one

@@ -231,7 +231,8 @@ fn without_cached_count(string: &[u8]) -> [&[u8]; 2] {
     }
 }
 
-/// Each group's name, place and pending entries. Times are left out: even a read changes them.
+/// Returns the name, last delivered id and pending entries of each consumer group, for comparing streams. Times are
+/// left out, because even a read changes them.
 fn groups(stream: &Stream) -> impl Iterator<Item = impl PartialEq + use<>> {
     stream.groups().map(|group| {
         let pending = stream.pending_from(group.number, StreamId::MIN).map(|pending| {

@@ -12,11 +12,11 @@ use tercet_os::blocking::TcpStream;
 use super::Server;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Long enough for a server to encode its largest collection.
+/// The default timeout for reads and writes. It is long enough for a server to encode its largest collection.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(120);
 const WRITE_BYTES: usize = 64 * 1024;
 
-/// An error reply.
+/// An error reply from the server, split into its first word (the code) and the remaining text.
 #[derive(Debug, thiserror::Error)]
 #[error("{code} {text}")]
 pub(crate) struct Refusal {
@@ -25,7 +25,7 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// One that makes [`super::retry`] repeat its work.
+    /// Makes a `TRYAGAIN` refusal, which causes [`super::retry`] to repeat its work.
     pub(crate) fn try_again(text: impl ToString) -> Self {
         Self { code: "TRYAGAIN".to_owned(), text: text.to_string() }
     }
@@ -56,7 +56,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// A `timeout` replaces the usual ones, also for connecting and logging in.
+    /// Connects to `server`, and logs in if it has a user or password. A `timeout` replaces the default timeouts, also
+    /// for connecting and logging in.
     pub(super) fn open(server: &Server, timeout: Option<Duration>) -> anyhow::Result<Self> {
         let socket = TcpStream::connect(&server.address, timeout.unwrap_or(CONNECT_TIMEOUT))?;
         set_timeouts(&socket, timeout.unwrap_or(SILENCE_MAX))?;
@@ -83,7 +84,7 @@ impl Connection {
         set_timeouts(&self.socket, timeout)
     }
 
-    /// The bare stream, for what is not RESP. All replies must have been read.
+    /// Gives up the connection and returns its bare stream, for data that is not RESP. All replies must have been read.
     pub(crate) fn into_stream(self, read_timeout: Duration) -> io::Result<Box<dyn Stream>> {
         self.socket.set_read_timeout(Some(read_timeout))?;
         Ok(self.stream.into_inner()?)

@@ -19,7 +19,7 @@ pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Strea
 pub(crate) use self::server::{ClusterAt, Server};
 pub(crate) use self::shards::{SlotMap, covers_once};
 
-/// How long it keeps trying after a first failure.
+/// How long [`retry`] keeps trying after the first failure.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ const SCAN_COUNT: usize = 1000;
 pub(crate) struct Client {
     server: Server,
     connection: Option<Connection>,
-    /// As of the last [`Self::find_shards`].
+    /// The map from hash slots to frontends, as of the last [`Self::find_shards`].
     slots: SlotMap,
     /// Clients of the frontends in `slots`, by address.
     frontends: HashMap<String, Client>,
@@ -39,7 +39,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// It connects when it is first used.
+    /// Makes a client that connects to `server` when it is first used.
     pub(crate) fn new(server: Server) -> Self {
         Self {
             server,
@@ -51,7 +51,8 @@ impl Client {
         }
     }
 
-    /// Fails at once if the server cannot be reached or refuses the login.
+    /// Makes a client and checks its connection with PING. Fails without a retry if the server cannot be reached or
+    /// refuses the login.
     pub(crate) fn connect(server: Server) -> anyhow::Result<Self> {
         let mut client = Self::new(server);
         let pong = client.connection()?.call::<()>(&cmd("PING"));
@@ -82,7 +83,7 @@ impl Client {
             .map(|first| first.saturating_mul(2u32.saturating_pow(self.losses)).min(SILENCE_MAX))
     }
 
-    /// `host:port`
+    /// Returns the server's address as `host:port`.
     pub(crate) fn address(&self) -> &str {
         &self.server.address
     }
@@ -157,7 +158,7 @@ impl Client {
         })
     }
 
-    /// This server's keys of a database, page by page. It ends after an error.
+    /// Iterates over this server's keys in a database, one SCAN page at a time. The iterator ends after an error.
     pub(crate) fn scan_all(&mut self, database: u64) -> impl Iterator<Item = anyhow::Result<Vec<Bytes>>> {
         let mut cursor = Some(0);
         std::iter::from_fn(move || {
@@ -194,7 +195,8 @@ impl Client {
         Ok(self.info("keyspace")?.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok()).collect())
     }
 
-    /// For progress bars; 0 if the server does not say.
+    /// Estimates the number of keys in all databases from INFO, for progress bars. Returns 0 if the server does not
+    /// say.
     pub(crate) fn key_estimate(&mut self) -> u64 {
         let keys = |line: &String| line.strip_prefix("keys=")?.split(',').next()?.parse().ok();
         self.info("keyspace").unwrap_or_default().values().filter_map(keys).fold(0, u64::saturating_add)
@@ -218,7 +220,7 @@ impl Client {
         self.list(cmd("SNAPSHOT").arg("INDEXES"))
     }
 
-    /// Empty if the server is too old to know the command.
+    /// Runs a command whose reply is a list. Returns an empty list if the server is too old to know the command.
     fn list<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<Vec<T>> {
         self.call(command).or_else(|error| match error.downcast_ref::<Refusal>() {
             Some(refusal) if refusal.text.starts_with("unknown ") => Ok(Vec::new()),

@@ -58,13 +58,13 @@ impl ClusterAt {
 
 #[derive(Clone, Default)]
 pub(crate) struct Server {
-    /// `host:port`
+    /// The server's address as `host:port`.
     pub(super) address: String,
     pub(super) tls: Option<Tls>,
     pub(super) user: Option<Vec<u8>>,
     pub(super) password: Option<Vec<u8>>,
     pub(crate) database: Option<u64>,
-    /// If set, it replaces the usual timeouts: see [`Client::impatient`].
+    /// A timeout that replaces the default timeouts of connections, if set. See [`Client::impatient`].
     pub(super) timeout: Option<Duration>,
 }
 

@@ -11,7 +11,8 @@ use super::{ARGUMENT_BYTES_MAX, Import, Status};
 use crate::shown;
 
 impl Status {
-    /// `None` in the middle of a snapshot.
+    /// Returns the position in the source's stream that the cluster's cursor names. Returns `None` if there is no
+    /// cursor or it names no position, as in the middle of a snapshot.
     pub(super) fn position(&self) -> Option<Position> {
         let (history, offset) = self.cursor.as_ref()?.split_once('@')?;
         Some(Position { history: history.to_owned(), offset: offset.parse().ok()?, database: 0 })
@@ -22,7 +23,7 @@ fn cursor_at(Position { history, offset, .. }: &Position) -> String {
     format!("{history}@{offset}")
 }
 
-/// No other importer, and no other part of a snapshot, has the same one.
+/// Returns a random cursor for one part of a snapshot, so that no other importer and no other part has the same cursor.
 fn cursor_in_snapshot() -> String {
     format!("snapshot-{:032x}", rand::random::<u128>())
 }
@@ -60,7 +61,8 @@ impl Import<'_> {
         }
     }
 
-    /// Returns the cluster's next cursor.
+    /// Sends a run of frames to the cluster, whose cursor is `from`, and advances `position` past any writes. Returns
+    /// the cluster's next cursor.
     fn pass_on(
         &mut self,
         Run { mut name, arguments, len }: Run,

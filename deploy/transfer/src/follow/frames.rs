@@ -13,28 +13,30 @@ use super::refusal_in;
 use crate::client::{Client, Connection};
 use crate::link::{Link, TICK};
 
-/// The thread reads no further once this much waits. It bounds the transactions of the cluster, too.
+/// The number of queued bytes at which the reading thread pauses. This also bounds the size of the cluster's
+/// transactions.
 const WAITING_BYTES_MAX: u64 = 512 * 1024;
 
 /// Neighbouring frames with the same name.
 pub(super) struct Run {
     pub(super) name: Bytes,
     pub(super) arguments: Vec<Bytes>,
-    /// In the stream.
+    /// The number of bytes that the frames took up in the replication stream.
     pub(super) len: u64,
 }
 
 #[derive(Default)]
 struct Shared {
-    /// An error is the last item.
+    /// The runs that were read and not yet taken, in stream order. An error is always the last item.
     waiting: Mutex<Vec<anyhow::Result<Run>>>,
     changed: Condvar,
 }
 
-/// Dropping it closes the connection.
+/// The receiving end of a replication stream that a background thread reads. Dropping it closes the connection.
 pub(super) struct Frames {
     shared: Arc<Shared>,
-    /// The thread holds it weakly.
+    /// The offset up to which the cluster has stored the stream. The reading thread holds only weak references to it,
+    /// and so notices when `Frames` is dropped.
     stored: Arc<AtomicU64>,
 }
 
@@ -46,7 +48,8 @@ pub(super) fn dial(source: &Client) -> anyhow::Result<Connection> {
 }
 
 impl Frames {
-    /// Also returns where the writes begin. A snapshot comes first, unless that is `at`.
+    /// Starts to read the source's stream, continuing from `at` if possible. Also returns the position at which the
+    /// writes begin. A snapshot comes first, unless that position is `at`.
     pub(super) fn open(source: &Client, at: Option<&Position>) -> anyhow::Result<(Self, Position)> {
         let this = Self { shared: Arc::default(), stored: Arc::default() };
         let (shared, alive, stored) =
@@ -77,7 +80,7 @@ impl Frames {
         Ok((this, position))
     }
 
-    /// All that has arrived. It waits a moment if that is nothing.
+    /// Takes all runs that have arrived. If there are none, waits for at most one tick, and may then return none.
     pub(super) fn take(&self) -> Vec<anyhow::Result<Run>> {
         let mut waiting = self.shared.waiting.lock();
         self.shared.changed.wait_while_for(&mut waiting, |waiting| waiting.is_empty(), TICK);

@@ -67,7 +67,8 @@ fn refusal_in(line: &str) -> anyhow::Result<Refusal> {
 /// The reply to FOLLOW STATUS.
 struct Status {
     role: String,
-    /// `None` if the cluster has never followed another, and was never demoted.
+    /// The cursor of the cluster's stored progress as a follower. `None` if the cluster has never followed another, and
+    /// was never demoted.
     cursor: Option<String>,
     /// The source's moment that the cluster holds.
     moment: Option<UnixMillis>,

@@ -17,9 +17,9 @@ use crate::shown;
 
 /// The reply to FOLLOW HELLO.
 pub(super) struct Hello {
-    /// Only the source reads it.
+    /// The cluster's encoded description of itself. The importer passes it on, and only the source decodes it.
     description: Vec<u8>,
-    /// False if the cluster has keys, and has never been a site.
+    /// Whether the cluster may follow a source. It may not if it has keys and has never been a site.
     pub(super) may_follow: bool,
 }
 
@@ -34,7 +34,8 @@ fn if_known<T>(outcome: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
 }
 
 impl Hello {
-    /// `None` if the cluster runs release 0.5.
+    /// Asks the cluster to describe itself with FOLLOW HELLO. Returns `None` if it runs release 0.5, which lacks that
+    /// command.
     pub(super) fn of(cluster: &mut Client) -> anyhow::Result<Option<Self>> {
         let reply = if_known(cluster.attempt(|cluster| cluster.call(cmd("FOLLOW").arg("HELLO"))))?;
         Ok(reply.map(|(description, may_follow)| Self { description, may_follow }))
@@ -114,7 +115,7 @@ impl Import<'_> {
         }
     }
 
-    /// Returns whether the cluster asks to be chosen for a promotion.
+    /// Sends one frame to the cluster with FOLLOW TAKE. Returns whether the cluster asks to be chosen for a promotion.
     fn pass_frame(&mut self, frame: &Bytes) -> anyhow::Result<bool> {
         let pieces = Vec::from_iter(frame.chunks(ARGUMENT_BYTES_MAX));
         let wants_promotion = self.cluster.call(cmd("FOLLOW").arg("TAKE").arg(pieces))?;

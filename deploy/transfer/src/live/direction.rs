@@ -12,7 +12,7 @@ type Info = HashMap<String, String>;
 /// The cluster that an import writes to, as its followers would describe it.
 pub(super) struct Target {
     address: String,
-    /// Its INFO replication when the import began.
+    /// The target's reply to `INFO replication` when the import began.
     info: Info,
 }
 

@@ -20,9 +20,10 @@ use crate::client::Client;
 use crate::keys_bar;
 use crate::loader::{Loaded, Loader};
 
-/// Smaller values are copied whole after each change.
+/// The size, in bytes, from which a value counts as large. Smaller values are copied whole after each change.
 const LARGE_BYTES: usize = 32 * 1024;
-/// An edit must not meet a key that has expired only here. This allows for clocks that differ.
+/// The margin before a key's expiry, in milliseconds, that allows for clocks that differ. An edit must not meet a key
+/// that has expired in the cluster but not at the source.
 const EXPIRY_MARGIN_MILLIS: i64 = 10_000;
 
 pub(super) struct Mirror<'a> {
@@ -45,7 +46,7 @@ pub(super) struct Mirror<'a> {
 
 /// The cluster's version of a large key.
 struct Version {
-    /// It has all changes up to this offset in this history of the replication stream.
+    /// The id of a history of the replication stream. This version has all changes up to `offset` in that history.
     history: String,
     offset: u64,
     expires_at: Option<UnixMillis>,

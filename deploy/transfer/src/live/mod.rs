@@ -63,13 +63,13 @@ pub(super) fn import(source: &mut Source, cluster: &mut Client, options: &Option
 
 struct Import<'a> {
     mirror: Mirror<'a>,
-    /// By the addresses of the primaries.
+    /// The watch on each primary of the source, keyed by the primary's address.
     watches: BTreeMap<String, Watch>,
     follow: bool,
 }
 
 impl Import<'_> {
-    /// Returns their addresses.
+    /// Begins to watch the source's primaries that are not watched yet, and returns their addresses.
     fn watch_new_primaries(&mut self) -> anyhow::Result<Vec<String>> {
         let (source, follow) = (&mut *self.mirror.source, self.follow);
         let nodes =

@@ -11,7 +11,7 @@ use tercet_common::{UnixMillis, Value};
 use crate::Record;
 use crate::client::Reading;
 
-/// While two clocks are no further apart than this many milliseconds, expiry times are copied exactly.
+/// The largest difference between two clocks, in milliseconds, at which expiry times are still copied exactly.
 const TOLERANCE_MILLIS: i64 = 1_000;
 
 /// How many milliseconds the cluster's clock is ahead of a source's. The default is for clocks that agree.

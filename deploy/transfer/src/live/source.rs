@@ -37,7 +37,7 @@ pub(crate) struct Source {
     clients: HashMap<String, Client>,
     topology: Topology,
     is_cluster: bool,
-    /// Present if the source is a whole Tercet cluster.
+    /// The map from hash slots to frontends. Present only if the source is a whole Tercet cluster.
     shards: Option<SlotMap>,
     /// The only database to read, or `None` to read all.
     pub(crate) database: Option<u64>,
