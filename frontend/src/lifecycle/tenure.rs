@@ -46,11 +46,11 @@ pub(super) struct Held {
     pub(super) shard: Shard,
     pub(super) cluster: Arc<Cluster>,
     pub(super) coordinator: Coordinator,
-    /// As of [`Self::refresh`], so that all decisions of one step see the same.
+    /// The cluster's state as of the last [`Self::refresh`], so that all decisions of one step see the same state.
     pub(super) state: State,
     states: watch::Receiver<State>,
     pub(super) ending: watch::Sender<Option<Ending>>,
-    /// It has owned all its partitions, so the workers refuse its predecessors in each.
+    /// Whether this tenure has owned all its partitions, so that the workers refuse its predecessors in each.
     pub(super) has_fenced: bool,
     pub(super) watchdog: Watchdog,
     steps_taken: u64,
