@@ -6,15 +6,16 @@ use anyhow::Context;
 use bytes::Bytes;
 use tercet_common::{Database, Key};
 
-/// Longer data is cut into several records.
+/// The most bytes of data in one record. Longer data is cut into several records.
 pub(crate) const DATA_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Record {
-    /// It never goes back within a log, and is the same throughout a transaction. 0 in a base.
+    /// The time of the change, in Unix milliseconds. It never decreases within a log, and is the same throughout a
+    /// transaction. It is 0 in a base.
     #[prost(int64, tag = "1")]
     pub(crate) time_ms: i64,
-    /// As the workers number it.
+    /// The number of the key's database as the workers store it, which may differ from the number that clients see.
     #[prost(uint32, tag = "2")]
     pub(crate) database: u32,
     #[prost(bytes = "bytes", tag = "3")]
@@ -37,7 +38,7 @@ pub(crate) enum Kind {
     /// The cluster could not read the value. Unknown kinds read as this one.
     Damaged = 0,
     Put = 1,
-    /// Without data, only the expiry changes.
+    /// The record's data are edits of the key's value. Without data, only the expiry changes.
     Edit = 2,
     Delete = 3,
     /// More data of the previous record.

@@ -37,7 +37,7 @@ pub struct Restored {
 
 pub struct Replay {
     moment: UnixMillis,
-    /// For each leg, the names of its shard, and the time from which its base shows no change.
+    /// One entry per leg: the names of its shard, and the time from which its base shows no change.
     legs: Vec<(Names, UnixMillis)>,
     numbering: Numbering,
     /// The stored databases that hold a snapshot which a second site had not loaded whole.
@@ -49,7 +49,7 @@ pub struct Replay {
 
 #[derive(Default)]
 struct Version {
-    /// `None` if the value is damaged, or if there are edits without a value.
+    /// The type of the value. `None` if the value is damaged, or if there are edits without a value.
     data_type: Option<DataType>,
     data: Vec<u8>,
     edits: Vec<u8>,

@@ -21,7 +21,8 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// Without a step, or without its bytes, the key is recorded as damaged.
+    /// Prepares the records for one change of a key. If `redo` is `None`, or is a value without its bytes, the key is
+    /// recorded as damaged.
     pub(super) fn new(key: &Key, redo: Option<Redo>, time: UnixMillis) -> Self {
         let mut unread = None;
         let (kind, data_type, data, expires_at) = match redo {
@@ -57,7 +58,7 @@ impl Pieces {
         Self { next: Some(record), unread }
     }
 
-    /// After an error it may be called again.
+    /// Returns the change's next record, or `None` after the last. It may be called again after an error.
     pub(super) async fn next(&mut self) -> Result<Option<Record>, OpError> {
         let Some(next) = &mut self.next else { return Ok(None) };
         if let (true, Some((open, from))) = (next.data.is_empty(), self.unread.clone()) {

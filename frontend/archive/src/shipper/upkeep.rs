@@ -10,7 +10,8 @@ use crate::objects::{Base, head_name, start_of_part};
 use crate::store::Store;
 use crate::track::{Run, Track};
 
-/// A base is due when the log behind the last one weighs this many times as much, and the minimum.
+/// The ratio of log size to base size at which a new base is due, provided that the log since the last base has also
+/// reached the minimum size.
 const LOG_PER_BASE: u64 = 4;
 const LOG_WEIGHT_MIN: u64 = 256 * 1024 * 1024;
 

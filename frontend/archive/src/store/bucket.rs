@@ -73,8 +73,9 @@ impl Bucket {
         open().map_err(failed("opening", "the bucket"))
     }
 
-    /// Object Lock demands a checksum with each upload, and `Content-MD5` is the one that all servers know. It has to
-    /// be signed, which object_store does only for a client's default headers.
+    /// Returns a client for uploading `payload`, which sends its `Content-MD5` unless another checksum or S3 Express is
+    /// configured. Object Lock demands a checksum with each upload, and this is the one that all servers know. It has
+    /// to be signed, which object_store does only for a client's default headers.
     pub(super) async fn client_for(&self, payload: &PutPayload) -> object_store::Result<AmazonS3> {
         let setting = |key| self.builder.get_config_value(&key);
         // With S3 Express, each client would begin a session.

@@ -4,7 +4,8 @@ use anyhow::anyhow;
 
 const SECRETS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 const TEXT_CHARS_MAX: usize = 700;
-/// A longer word in a server's message may be the token of a role, which no variable holds.
+/// The length, in bytes, of the longest word that is quoted from a server's message. A longer word may be the token of
+/// a role, which no variable holds.
 const WORD_BYTES_MAX: usize = 64;
 
 /// The first row with a sign that the error has applies.

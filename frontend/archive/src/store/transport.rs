@@ -16,8 +16,9 @@ use object_store::client::{
 
 use super::{OBJECT_BYTES_MAX, listing};
 
-/// Socket buffers hide an upload's progress, so the wait for its answer grows by the patience for each such
-/// piece. The kernel does see it: reqwest sets `TCP_USER_TIMEOUT`, which ends an upload that stands still.
+/// The number of uploaded bytes for which the wait for an answer grows by one more timeout, because socket buffers hide
+/// an upload's progress. The kernel does see it: reqwest sets `TCP_USER_TIMEOUT`, which ends an upload that stands
+/// still.
 const BYTES_PER_TIMEOUT: usize = 512 * 1024;
 
 #[derive(Clone, Debug)]

@@ -9,7 +9,8 @@ use super::errors::failed;
 pub struct Trial {
     pub request: &'static str,
     pub outcome: anyhow::Result<()>,
-    /// What happens without it, if the archive works all the same.
+    /// A description of what happens if the store does not support this request, provided that the archive works all
+    /// the same.
     pub fallback: Option<&'static str>,
 }
 

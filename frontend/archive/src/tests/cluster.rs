@@ -28,9 +28,9 @@ pub(super) struct State {
     pub(super) keys: BTreeMap<Key, Content>,
     pub(super) now: i64,
     pub(super) tenure: Tenure,
-    /// `None` if it is this one.
+    /// The state of the first shard, or `None` if this is the first shard.
     pub(super) first_shard: Option<Arc<Mutex<State>>>,
-    /// It is never trimmed, so each successor is offered all batches again.
+    /// The shard's log of changes. It is never trimmed, so each successor is offered all batches again.
     pub(super) log: Vec<(UnixMillis, Key, Redo)>,
     pub(super) taken: usize,
     pub(super) complete_after: Position,
@@ -160,7 +160,7 @@ impl Cluster {
         Self { shipper: Shipper::new(settings, tenure, state.clone()), state, dir: dir.to_owned() }
     }
 
-    /// With one key, in a base.
+    /// Starts a cluster that has one key, which is archived in a base.
     pub(super) async fn start(dir: &Path) -> Self {
         let cluster = Self::with(dir, State::default());
         cluster.push("list", "in the base");

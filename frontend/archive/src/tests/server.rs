@@ -31,7 +31,7 @@ pub(super) enum Quirk {
     /// Gives this status and body to requests with this method or header.
     Refuses(&'static str, u16, &'static str),
     ObjectLock,
-    /// No ETag, no length, and a date in another format.
+    /// The server sends no ETag, no length, and a date in another format.
     OddHeaders,
     EmptyListingIsMissing,
     NoContinuationToken,
@@ -44,7 +44,7 @@ pub(super) enum Quirk {
 #[derive(Default, Debug)]
 pub(super) struct State {
     pub(super) quirk: Quirk,
-    /// By their names as XML has them.
+    /// The stored objects, keyed by their names as they are written in XML.
     pub(super) objects: BTreeMap<String, Bytes>,
     pub(super) requests: usize,
 }

@@ -16,7 +16,7 @@ use super::spans;
 use crate::shipper::Tenure;
 use crate::{Catalog, EventKind, TrackId};
 
-/// Of three shards, each has one of these keys.
+/// Three keys of lists, one in each shard of a cluster of three shards.
 const LISTS: [&str; 3] = ["b", "c", "a"];
 
 struct Shards(Vec<Cluster>);
@@ -47,7 +47,7 @@ impl Shards {
         (UnixMillis(self.advance(1)), self.0.iter().flat_map(|shard| shard.state.lock().mark().1).collect())
     }
 
-    /// Writes no base.
+    /// Advances the time and makes every shard upload its log, without writing a base.
     async fn upload(&self) {
         self.advance(1);
         for shard in &self.0 {
