@@ -21,14 +21,15 @@ use super::{Cluster, scan};
 const PAGE_KEYS: usize = 2_000;
 /// How long a frontend that stops waits for the archive. The rest is uploaded after the next start.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for a shard that moves, whose clients wait meanwhile.
+/// How long a shard that moves to another frontend waits for its last upload to the archive. The wait is short, because
+/// the shard's clients wait meanwhile.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Archive {
     settings: Settings,
     /// Set when the tenure begins, whose configuration names the track.
     shipper: OnceLock<Arc<Shipper>>,
-    /// See [`Source::longest_retention`].
+    /// The longest archive retention of any frontend. Nothing younger is deleted. See [`Source::longest_retention`].
     longest_retention: parking_lot::Mutex<Duration>,
 }
 
@@ -46,12 +47,12 @@ impl Archive {
         Self { settings, shipper: OnceLock::new(), longest_retention: Duration::MAX.into() }
     }
 
-    /// See [`Shipper::hurry`].
+    /// Tells the shipper, if there is one, that a checkpoint waits for the spool. See [`Shipper::hurry`].
     pub(super) fn hurry(&self) {
         self.shipper.get().inspect(|shipper| shipper.hurry());
     }
 
-    /// `None` unless an archive is configured.
+    /// Returns the status of the archive, or `None` if no archive is configured.
     pub(super) fn status(&self) -> Option<ArchiveStatus> {
         let location = self.settings.location.as_ref()?;
         let idle = || ArchiveStatus { location: location.to_string(), ..ArchiveStatus::default() };

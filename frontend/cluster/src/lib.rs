@@ -76,7 +76,7 @@ fn page_bytes(config: &Config) -> usize {
 }
 
 struct CoreCell {
-    /// `None` once the tenure has ended, so that no operation can wait in a core without timers.
+    /// The core, or `None` once the tenure has ended, so that no operation can wait in a core without timers.
     core: Mutex<Option<Core>>,
     /// Microseconds since the origin; `u64::MAX`: no timer.
     next_timer: AtomicU64,
@@ -217,7 +217,7 @@ impl Cluster {
         self.features.load(Ordering::Relaxed)
     }
 
-    /// See [`Self::recovered`].
+    /// Returns whether the transactor is ready for transactions, without waiting for that as [`Self::recovered`] does.
     pub(crate) fn is_recovered(&self) -> bool {
         self.transactor.check_ready().is_ok()
     }

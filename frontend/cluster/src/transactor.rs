@@ -128,17 +128,18 @@ impl Transactor {
         self.transactions.lock().is_some()
     }
 
-    /// See [`Transactions::in_flight`].
+    /// Returns roughly the number of transactions that have not been answered. See [`Transactions::in_flight`].
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// See [`Transactions::has_tap`].
+    /// Returns whether the tap is open, so that single writes have to go through the log. See
+    /// [`Transactions::has_tap`].
     pub(super) fn has_tap(&self) -> bool {
         self.has_tap.load(Ordering::SeqCst)
     }
 
-    /// See [`Event::Parked`].
+    /// Tells the transactor that operations on single keys wait at these pinned keys. See [`Event::Parked`].
     pub(super) fn parked(&self, keys: Vec<Key>) {
         self.events.send(Event::Parked(keys));
     }
@@ -153,23 +154,26 @@ impl Transactor {
         self.barrier(Event::AwaitApplied).await
     }
 
+    /// Returns the selected logged keys whose latest state their replicas may lack, without waiting for a checkpoint.
     /// See [`Event::Unapplied`].
     pub(super) async fn unapplied(&self, selection: Selection) -> Result<Unapplied, OpError> {
         self.check_ready()?;
         ask(OpError::MOVING, |done| self.events.send(Event::Unapplied(selection, done))).await
     }
 
-    /// See [`Event::ProveActive`].
+    /// Waits until it is proven that this frontend was still active when this was called. See [`Event::ProveActive`].
     pub(super) async fn prove_active(&self) -> Result<(), OpError> {
         self.barrier(Event::ProveActive).await
     }
 
-    /// See [`Event::Peek`]. `None` if the key has to be read.
+    /// Returns a pinned key's version if that is loaded and durable, or `None` if the key has to be read. See
+    /// [`Event::Peek`].
     pub(super) async fn peek(&self, key: Key) -> Option<Option<Arc<Row>>> {
         ask((), |done| self.events.send(Event::Peek(key, done))).await.ok()
     }
 
-    /// See [`Event::Pause`].
+    /// Holds new transactions back from database 0, and waits until no key is pinned there. The pause lasts until the
+    /// result is dropped. See [`Event::Pause`].
     pub(super) async fn pause(&self) -> Result<Paused, OpError> {
         self.check_ready()?;
         let paused = Paused(self.events.clone());
@@ -184,7 +188,8 @@ struct LockedCores<'a> {
     cluster: &'a Cluster,
     formed: &'a Formed,
     time: (Duration, UnixMillis),
-    /// See [`Core::expire_by`].
+    /// The time by which the expiry of clients' keys is judged, which may differ from the time of day. See
+    /// [`Core::expire_by`].
     expiry_time: UnixMillis,
     locked: SmallVec<[(usize, MappedMutexGuard<'a, Core>); 4]>,
     keeps_locks: bool,
@@ -249,7 +254,8 @@ impl Cores for LockedCores<'_> {
 }
 
 impl Cluster {
-    /// `None` unless the task runs.
+    /// Runs `work` with the transactions locked and with access to the cores. Returns `None`, without running it,
+    /// unless the transactor's task runs.
     fn with_transactions<T>(
         &self,
         work: impl FnOnce(&mut Transactions, &mut LockedCores<'_>) -> T,
@@ -289,17 +295,19 @@ impl Cluster {
         }
     }
 
-    /// See [`Transactions::debt`].
+    /// Returns how far checkpoints are behind, from 0 to 1. Bulk writers should have stopped at 1. See
+    /// [`Transactions::debt`].
     pub fn checkpoint_debt(&self) -> f64 {
         self.transactor.transactions.lock().as_ref().map_or(0.0, Transactions::debt)
     }
 
-    /// See [`Transactions::is_log_up`].
+    /// Returns whether the next transaction can be expected to become durable. See [`Transactions::is_log_up`].
     pub fn is_log_up(&self) -> bool {
         self.with_transactions(|transactions, cores| transactions.is_log_up(cores)) == Some(true)
     }
 
-    /// See [`Transactions::is_in_memory`].
+    /// Returns, for each key, whether a transaction that has its lock could use the whole value without asking a
+    /// worker. See [`Transactions::is_in_memory`].
     pub(super) fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
         self.with_transactions(|transactions, cores| {
             keys.iter().map(|key| transactions.is_in_memory(cores, key)).collect()
@@ -307,13 +315,15 @@ impl Cluster {
         .unwrap_or_else(|| vec![false; keys.len()])
     }
 
-    /// See [`Transactions::observe_expiry`].
+    /// Returns the times by which an observer without locks, such as a listing, judges expiry. See
+    /// [`Transactions::observe_expiry`].
     pub(super) fn observe_expiry(&self) -> ExpiryTimes {
         self.with_transactions(|transactions, _| transactions.observe_expiry())
             .unwrap_or_else(|| ExpiryTimes::at(UnixMillis::now()))
     }
 
-    /// See [`Transactions::holder_time`].
+    /// Returns, for each key, the time of the running transaction that holds it, if any. See
+    /// [`Transactions::holder_time`].
     pub(super) fn holder_times(&self, keys: &[Key]) -> Vec<Option<UnixMillis>> {
         let look_up = |keys: &[Key]| -> Vec<_> {
             self.with_transactions(|transactions, _| {
@@ -348,7 +358,8 @@ impl Cluster {
         self.transactor.is_stopped.store(true, Ordering::Release);
     }
 
-    /// See [`Transactions::want_tap`].
+    /// Asks for the tap on the log to be opened or closed, and returns whether it is open. See
+    /// [`Transactions::want_tap`].
     pub(super) fn want_tap(&self, is_wanted: bool) -> bool {
         let is_open =
             self.with_transactions(|transactions, _| transactions.want_tap(is_wanted)) == Some(true);

@@ -35,9 +35,11 @@ struct Group {
     partitions: Vec<PartitionId>,
     /// One or two members, each of which counts them all.
     counters: Members,
-    /// Beside a single counter, a replica that may be behind. It only caps the bytes.
+    /// A replica that may be behind, and is asked in addition if `counters` has a single member. Its count only caps
+    /// the bytes.
     second_opinion: Option<usize>,
-    /// Other members, whose shares add up to a third count. It may be empty.
+    /// The members that are asked if the two counters disagree, each with its share of the partitions. The shares add
+    /// up to a third count. The map may be empty.
     tie_breakers: BTreeMap<usize, Vec<PartitionId>>,
 }
 
@@ -48,8 +50,9 @@ struct Lagging {
     behind: HashSet<(PartitionId, WorkerIx)>,
 }
 
-/// Without concurrent writes the count is exact, but [`Accuracy::Any`] takes one replica's estimate. A slow
-/// worker is soon skipped; the full timeout applies only when a partition has no other replica.
+/// Counts the keys of each database at the workers. Without concurrent writes the count is exact, but [`Accuracy::Any`]
+/// takes one replica's estimate. A slow worker is soon skipped; the full timeout applies only when a partition has no
+/// other replica.
 ///
 /// The workers leave out the keys of `logged`, which count as their states say.
 pub(crate) async fn at_workers(
@@ -177,7 +180,8 @@ fn split(mut members: Members) -> (Members, Option<usize>) {
 }
 
 impl Group {
-    /// The error is a member that has given no count.
+    /// Counts the keys in the group's partitions, and asks the tie breakers if two counters disagree. The error is the
+    /// index of a member that has given no count.
     async fn count<F>(&self, ask: &impl Fn(usize, &[PartitionId]) -> F) -> Result<KeyCounts, usize>
     where
         F: Future<Output = Result<KeyCounts, usize>>,
@@ -196,7 +200,8 @@ impl Group {
     }
 }
 
-/// No key is evicted for a size that one replica alone states.
+/// Limits the bytes of each database in `counts` to those in `second_opinion`, so that no key is evicted for a size
+/// that one replica alone states.
 fn capped(mut counts: KeyCounts, second_opinion: &KeyCounts) -> KeyCounts {
     for (database, count) in &mut counts {
         let other = second_opinion.get(database).map_or(0, |other| other.bytes);
@@ -205,8 +210,9 @@ fn capped(mut counts: KeyCounts, second_opinion: &KeyCounts) -> KeyCounts {
     counts
 }
 
-/// Of two counts it takes the higher number of keys, because rows get lost more easily than they appear. But it takes
-/// the lower size, because too high a one would evict keys.
+/// Returns the median of several replicas' counts for each database. Given two counts, it takes the higher number of
+/// keys, because rows get lost more easily than they appear, and the lower size, because too high a size would evict
+/// keys.
 fn median(counts: &[KeyCounts]) -> KeyCounts {
     let of_database = |database: &Database| {
         let mut all: Vec<_> =

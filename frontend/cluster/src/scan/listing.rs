@@ -28,18 +28,19 @@ use crate::scan::pages::{self, Plan, View};
 
 /// The most keys asked of a worker at once.
 pub(super) const PAGE_KEYS_MAX: usize = 10_000;
-/// With more keys in doubt than this, one worker is far behind, so more replicas are asked before
-/// any key is read.
+/// The most keys in doubt that are read straight away. More than this means that one worker is far behind, so more
+/// replicas are asked before any key is read.
 const IN_DOUBT_MAX: usize = 64;
 
-/// Concurrent page reads, kept below the limit at which workers refuse them.
+/// The most pages that are read concurrently, kept below the limit at which workers refuse them.
 const PAGES_AT_ONCE: usize = 16;
 
 static PLACES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
 /// Rotates which workers are asked.
 static TURN: AtomicUsize = AtomicUsize::new(0);
 
-/// See [`tercet_coordinator::engine::Listings::keys`].
+/// Returns a page of about `limit` live keys at or after `from`, including changes that are only in the log. The page
+/// may be short or empty although more follow. Implements [`tercet_coordinator::engine::Listings::keys`].
 pub(crate) async fn page(
     cluster: &Arc<Cluster>,
     from: RowId,
@@ -178,8 +179,8 @@ impl Merged {
     }
 }
 
-/// Keys past the end of the shortest unfinished page are not known yet, so the merged page ends
-/// there.
+/// Merges the workers' pages of one range, and separates the keys on which a quorum agrees from the keys in doubt. Keys
+/// past the end of the shortest unfinished page are not known yet, so the merged page ends there.
 fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -> &'a Assignment) -> Merged {
     let next = pages.iter().filter_map(|(_, page)| page.next).min();
     let end = next.map(|next| (next.partition, next.hash));

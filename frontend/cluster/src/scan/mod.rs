@@ -45,7 +45,8 @@ pub(super) async fn scan(
     Ok(merge(pages.into_iter().map(|(_, page)| page).collect(), filter, now))
 }
 
-/// See [`tercet_coordinator::engine::Flushes::copies`].
+/// Returns a page of rows without their data, with every key that may have a value on the workers, even an outdated or
+/// expired one. `level` says how many replicas must answer. Implements [`tercet_coordinator::engine::Flushes::copies`].
 pub(super) async fn copies(
     cluster: &Cluster,
     from: RowId,
@@ -80,7 +81,8 @@ pub(super) async fn copies(
     Ok(ScanPage { rows: keys.into_values().filter_map(|mut copies| Some(copies.pop()?.1)).collect(), next })
 }
 
-/// The page of each member that answers.
+/// Asks all available members of the ring for a page from `from` on. Returns the index and the page of each member that
+/// answers.
 async fn pages_of_all(
     cluster: &Cluster,
     view: &View,
@@ -129,7 +131,8 @@ fn merge(pages: Vec<ScanPage>, filter: ScanFilter, now: UnixMillis) -> ScanPage 
     ScanPage { rows: newest.into_values().filter(wanted).collect(), next }
 }
 
-/// Damaged rows come as quarantined values at ballot zero, so that a flush deletes their keys.
+/// Decodes a worker's reply to a scan, and fails if a row does not match its checksum. Rows that the worker reports as
+/// damaged come as quarantined values at ballot zero, so that a flush deletes their keys.
 fn page(reply: v1::ScanReply) -> Result<ScanPage, String> {
     let (has_damage, next) = (!reply.damaged.is_empty(), reply.next.map(pages::position).transpose()?);
     let rows = reply.rows.into_iter().chain(reply.damaged).map(Row::try_from);
@@ -145,7 +148,8 @@ fn page(reply: v1::ScanReply) -> Result<ScanPage, String> {
     Ok(ScanPage { rows, next })
 }
 
-/// See [`tercet_coordinator::engine::Admin::worker_page`].
+/// Returns a page of the live rows, with data, that one worker holds of a database, whether they are current or not.
+/// Implements [`tercet_coordinator::engine::Admin::worker_page`].
 pub(super) async fn worker_page(
     cluster: &Arc<Cluster>,
     worker: String,

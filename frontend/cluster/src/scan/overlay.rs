@@ -11,7 +11,7 @@ use super::listing::Merged;
 
 /// The keys of one page whose state counts instead of the workers'.
 pub(super) struct Overlay<'a> {
-    /// None of these keys lies before the start of the page.
+    /// The logged keys whose state overrides the workers' listing. None of them lies before the start of the page.
     pub(super) logged: Vec<LoggedKey>,
     /// The first logged key that `logged` lacks. The page must end there at the latest.
     pub(super) next: Option<RowId>,

@@ -14,7 +14,8 @@ use super::PAGE_ROWS_MAX;
 use super::pages::{self, Plan, View};
 use crate::Cluster;
 
-/// See [`tercet_coordinator::engine::Listings::current_rows`].
+/// Returns a page of about `limit` rows at or after `from`, each as a linearizable read would return it. Any key may be
+/// left out, so the caller has to read the others. Implements [`tercet_coordinator::engine::Listings::current_rows`].
 pub(crate) async fn current_rows(
     cluster: &Cluster,
     from: RowId,
