@@ -36,7 +36,7 @@ pub(super) struct Match {
 /// A path as the client sent it. Its syntax is checked when it is used, as in Redis.
 pub(super) struct Path(Bytes);
 
-/// A parsed path.
+/// A parsed JSON path, as the sequence of its segments.
 pub(super) struct Query(Vec<Segment>);
 
 /// A path that is parsed once and applied to many documents, each time within the default limits.
