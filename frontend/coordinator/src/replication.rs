@@ -11,7 +11,7 @@ pub struct ReplicationStatus {
     pub is_demoted: bool,
     /// Present if this cluster follows another one.
     pub source: Option<SourceStatus>,
-    /// Those that are connected.
+    /// The followers that are connected to this cluster.
     pub followers: Vec<FollowerStatus>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent_sites: Vec<AbsentSite>,

@@ -80,7 +80,8 @@ impl Numbering {
         self.moved().map(|(shown, stored)| format!("{shown}={stored}")).collect::<Vec<_>>().join(" ")
     }
 
-    /// `None` unless the text is a permutation of clients' databases.
+    /// Parses a numbering from `shown=stored` pairs separated by white space. Returns `None` unless the text is a
+    /// permutation of clients' databases.
     pub fn decode(text: &[u8]) -> Option<Self> {
         let pair =
             |text: &str| text.split_once('=').and_then(|(shown, stored)| number(shown).zip(number(stored)));
@@ -156,12 +157,13 @@ struct Current {
     changes: AtomicU64,
     /// Whether `layout` has a retired database. It spares most commands the lock.
     has_retired: AtomicBool,
-    /// The same for its role.
+    /// Whether the role in `layout` refuses clients' writes. This copy spares most commands the lock.
     is_read_only: AtomicBool,
 }
 
 impl CurrentNumbering {
-    /// For one of several shards. They share a fixed numbering, and each retires its part of a database alone.
+    /// Makes the numbering for one of several shards. The shards share a fixed numbering, and each retires its part of
+    /// a database alone.
     pub fn of_shard(partitions: Partitions, resharding: Resharding) -> Self {
         Self(Arc::new(Current {
             names: Names { partitions },
@@ -174,7 +176,8 @@ impl CurrentNumbering {
         self.0.names
     }
 
-    /// `None` unless it is that of one shard among several.
+    /// Returns the resharding that this numbering was made with, or `None` unless it belongs to one shard among
+    /// several.
     pub fn resharding(&self) -> Option<Resharding> {
         self.0.resharding
     }

@@ -11,7 +11,7 @@ use crate::{Accuracy, Coordinator, Loading, OpError, Transaction};
 pub enum Role {
     #[default]
     Primary,
-    /// It takes no writes, and may begin to follow another cluster.
+    /// The cluster takes no writes, and may begin to follow another cluster.
     Demoted,
     Follower {
         /// The identity of the cluster that it follows. It has no white space.
@@ -72,9 +72,10 @@ impl Coordinator {
     }
 }
 
-/// For transactions that hold [`Databases::CLIENTS`] exclusively.
+/// Methods that change the cluster's role and its staged databases. The transaction must hold [`Databases::CLIENTS`]
+/// exclusively.
 impl Transaction {
-    /// Gives up a snapshot that has not arrived whole.
+    /// Sets the cluster's role. The staged databases of a snapshot that has not arrived whole are retired.
     pub async fn set_role(&mut self, role: Role) -> Result<(), OpError> {
         self.lock_layout().await?;
         let renaming = self.renaming()?;
