@@ -37,7 +37,7 @@ pub(super) struct OwnerCache {
 #[derive(Clone)]
 struct Cached {
     generation: u64,
-    /// `None`: there is none, or it is below a flush.
+    /// The key's row, or `None` if the key has no row or its row is older than a flush.
     row: Option<Arc<Row>>,
     /// A quorum that holds it.
     holders: Replicas,
@@ -78,7 +78,8 @@ impl OwnerCache {
         self.arrived.len()
     }
 
-    /// See [`Cache::warm`].
+    /// Prefetches the cache entries of these keys into the processor's cache, which is faster than waiting for them one
+    /// after the other. See [`Cache::warm`].
     pub(super) fn warm<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
         self.keys.warm(keys, look);
     }

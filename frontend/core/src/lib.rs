@@ -451,7 +451,7 @@ pub struct Core {
     /// Pinned keys, and the operations that are parked at each.
     pins: HashMap<Key, VecDeque<Queued>>,
     reads: Arena<Read>,
-    /// For each key, the read whose answer may be cached. A put of the key removes the entry.
+    /// The read of each key whose answer may be cached. A put of the key removes the entry.
     cacheable: HashMap<Key, Id>,
     cache: OwnerCache,
     expired: ExpiredKeys,

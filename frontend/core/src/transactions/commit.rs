@@ -28,9 +28,9 @@ const RECORD_BYTES: usize = 256;
 pub struct KeyChange {
     pub key: Key,
     pub content: Content,
-    /// How it follows from the previous version, if it does.
+    /// The encoded edits that turn the previous version into `content`, if it can be derived that way.
     edits: Option<Vec<u8>>,
-    /// It has the very bytes of the previous version.
+    /// Whether `content` has exactly the bytes of the previous version.
     keeps_bytes: bool,
 }
 
@@ -51,8 +51,9 @@ impl KeyChange {
         self.edits.as_deref()
     }
 
-    /// Its form for the archive, which has no in-doubt writes to beware of and so takes edits wherever there
-    /// are some. A value up to `whole_max` is no longer than those.
+    /// Returns the change in the form that the archive stores. The archive has no in-doubt writes to beware of, so it
+    /// takes edits wherever there are some. A value of up to `whole_max` bytes is stored whole, since it is no longer
+    /// than edits.
     fn archived(&self, whole_max: usize) -> (Key, Redo) {
         let is_short = self.content.data_len() <= whole_max && self.content.body().is_none();
         let redo = if is_short || self.edits.is_none() && !self.keeps_bytes {
@@ -75,11 +76,12 @@ impl KeyChange {
 /// A commit that is being prepared.
 pub(super) struct Commit {
     rest: VecDeque<KeyChange>,
-    /// Its only change is put straight to its key, and not logged.
+    /// Whether the commit's only change is put straight to its key, and not logged.
     is_direct: bool,
-    /// See [`super::Lock::optional`].
+    /// Whether this is the commit of a squashed pipeline, which never waits with its locks held. See
+    /// [`super::Lock::optional`].
     is_squashed: bool,
-    /// See [`Order::unplaced`].
+    /// A guard that is dropped once no later commit can overtake this one. See [`Order::unplaced`].
     _unplaced: Option<Box<dyn Send>>,
     staged: Vec<Staged>,
     /// The changes for the archive.

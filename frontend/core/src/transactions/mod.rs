@@ -150,7 +150,7 @@ pub enum Event {
 /// Where a commit stands among others: `docs/protocol/transactions.md#the-order-of-a-connection`.
 #[derive(Default)]
 pub struct Order {
-    /// It is answered in the order of all commits even if it has no changes.
+    /// Whether the commit is answered in the order of all commits even if it has no changes.
     pub is_announced: bool,
     /// An earlier write of its client is not durable yet, so it must not bypass the log.
     pub follows_write: bool,
@@ -229,7 +229,7 @@ enum Phase {
     /// Holds the keys before index `from`, waits for `missing` of the others, and has yet to queue
     /// at the `rest`.
     Locking { from: usize, missing: usize, rest: std::vec::IntoIter<Key>, rank: Rank },
-    /// The caller computes.
+    /// The transaction holds its locks, and the caller computes its changes.
     Running,
     /// Waits for the puts that have to precede its entry in the log, or that take its place.
     Committing(Box<Commit>),
@@ -246,7 +246,8 @@ enum Caller {
     Single(Box<Queued>),
 }
 
-/// See the module.
+/// The state machine of all transactions of a shard: their locks, the working set, the write-ahead log and its
+/// checkpoints. The module's documentation describes how these work together.
 pub struct Transactions {
     me: Incarnation,
     /// Every key that is locked or logged lies in its partitions.

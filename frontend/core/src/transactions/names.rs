@@ -124,7 +124,7 @@ pub fn users() -> Key {
 /// The name of [`functions`].
 pub const FUNCTIONS: &str = "functions";
 
-/// All function libraries.
+/// Returns the hidden key that stores all function libraries.
 pub fn functions() -> Key {
     key(Database::SCRIPTS, FUNCTIONS.to_owned())
 }
@@ -159,7 +159,7 @@ pub fn receipts(id: u128) -> Key {
     key(Database::RECEIPTS, format!("{TAG}{id:x}"))
 }
 
-/// What the names of all [`receipts`] begin with.
+/// The common prefix of the names of all [`receipts`].
 pub const RECEIPTS_PREFIX: &str = TAG;
 
 /// The receipt of an HTTP request that writes in this partition, once the cluster has had shards.

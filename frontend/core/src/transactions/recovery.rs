@@ -32,7 +32,8 @@ pub(super) struct Recovery {
     read: HashMap<Key, Result<Option<Stored>, Damaged>>,
     reading: usize,
     has_failed: bool,
-    /// It waits for the put of the head, or for ever if the log is damaged.
+    /// Whether recovery has finished reading the log. It then waits for the put of the head, or for ever if the log is
+    /// damaged.
     has_read_all: bool,
     /// The log does not decode, has a gap before its seal, or has a row with too few intact copies.
     is_damaged: bool,

@@ -67,7 +67,7 @@ pub(super) struct Tap {
 }
 
 impl Tap {
-    /// Returns `time`.
+    /// Closes the open batch, if it has changes, and queues it with this position and time. Returns `time` unchanged.
     pub(super) fn close_batch(&mut self, position: Position, time: UnixMillis) -> UnixMillis {
         self.open_bytes = 0;
         if !self.open.is_empty() {
