@@ -16,11 +16,11 @@ use crate::wire::{KeyStep, Received};
 /// How the steps of one frame are to be applied.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Rules {
-    /// The edit of an absent key is skipped, because a copy has yet to bring that key, or has left it out.
+    /// Whether the edit of an absent key is skipped, because a copy has yet to bring that key, or has left it out.
     pub(crate) skips_absent: bool,
-    /// A flush also drops the search indexes. The stream of release 0.5 has no step for that.
+    /// Whether a flush also drops the search indexes. The stream of release 0.5 has no separate step for that.
     pub(crate) flushes_indexes: bool,
-    /// The steps cause keyspace events.
+    /// Whether the steps cause keyspace events.
     pub(crate) has_events: bool,
 }
 
@@ -135,7 +135,8 @@ impl Draft {
     }
 }
 
-/// The stream has effects and no commands, so each type has one event for all its changes.
+/// Returns the keyspace event for a change of a value of this type. The stream has effects and no commands, so each
+/// collection type has one event for all its changes.
 fn event_of(data_type: DataType, is_edit: bool) -> Event {
     match data_type {
         DataType::String | DataType::PagedString if is_edit => Event::string("setrange"),

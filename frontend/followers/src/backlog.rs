@@ -33,7 +33,7 @@ struct Chunk {
 
 pub(crate) struct Backlog {
     history: String,
-    /// Holds the bytes from `start` to `end`, without a gap.
+    /// The chunks that hold the stream's bytes from `start` to `end`, without a gap.
     chunks: VecDeque<Chunk>,
     start: u64,
     end: u64,

@@ -11,7 +11,7 @@ use tercet_runner::rows::entry_of;
 use crate::backlog::Moment;
 use crate::wire;
 
-/// A chunk takes no further transaction once it has this much.
+/// The size, in bytes, at which a chunk of the stream takes no further transaction.
 pub(crate) const CHUNK_BYTES: usize = 512 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Dialect {
 
 #[derive(Default)]
 pub(crate) struct Encoded {
-    /// Each has whole transactions, and depends on no earlier SELECT.
+    /// The encoded chunks. Each holds whole transactions, and depends on no earlier SELECT.
     pub(crate) chunks: Vec<Bytes>,
     pub(crate) omissions: Vec<(Key, Omission)>,
 }
@@ -85,7 +85,8 @@ impl Chunk<'_> {
         }
     }
 
-    /// Even one step may take several commands.
+    /// Appends a transaction's steps as Redis commands in a MULTI block. The block is needed even for one step, which
+    /// may take several commands.
     fn push_transaction(&mut self, steps: &[ChangeStep], abilities: Abilities) -> Result<(), Damaged> {
         self.push(&[b"MULTI"]);
         for step in steps {

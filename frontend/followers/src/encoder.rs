@@ -42,7 +42,7 @@ pub(crate) enum Format {
 /// Some keys of a snapshot. A chunk does not depend on the database that an earlier one has selected.
 pub struct Chunk {
     pub bytes: Vec<u8>,
-    /// For a file: the oldest version of RDB that can hold these keys.
+    /// The oldest version of RDB that can hold the chunk's keys. It is meaningful only if the chunk is part of a file.
     pub version: u16,
     /// The database that `bytes` have selected last.
     selected: Option<Database>,
@@ -99,7 +99,8 @@ impl SnapshotEncoder {
     }
 }
 
-/// Outlasts a short outage, since a new snapshot may take long.
+/// Repeats `attempt` while it fails with an operation error, for up to `SILENCE_MAX`. This outlasts a short outage,
+/// which is worthwhile because a new snapshot may take long.
 async fn patiently<T, F: Future<Output = Result<T, SnapshotError>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, SnapshotError> {

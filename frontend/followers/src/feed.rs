@@ -1,4 +1,5 @@
-//! What one follower of the backlog is sent: a snapshot if it needs one, and then the backlog.
+//! Feeds one follower of the backlog: sends it a snapshot if it needs one, and then the backlog as it grows. The
+//! follower is disconnected if it stops acknowledging, or falls behind the start of the backlog.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -21,17 +22,18 @@ use crate::rdb::TemporaryFile;
 use crate::snapshot::Snapshot;
 use crate::stream::{Channel, Stream};
 
-/// Redis's default for `repl-timeout`.
+/// How long a follower may acknowledge nothing before it is disconnected. This is Redis's default for `repl-timeout`.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// A follower's PSYNC, with what it has said about itself before.
 pub struct Request {
     pub dialect: Dialect,
-    /// How far it has come in some history.
+    /// The position from which the follower asks to continue, if it has one.
     pub from: Option<Position>,
     pub host: String,
     pub port: u16,
-    /// Set if the follower needs the length of its RDB file in advance. The file is then made in this directory.
+    /// The directory in which the follower's RDB file is made first. Set only if the follower needs the file's length
+    /// in advance.
     pub temporary_dir: Option<PathBuf>,
 }
 
@@ -74,7 +76,8 @@ impl Peer for Follower {
 
 pub struct Follower {
     request: Request,
-    /// Its backlog, and the offset at which it begins to read that.
+    /// The backlog that the follower reads, and the offset at which it begins. Set once it is known where the follower
+    /// starts.
     start: OnceLock<(watch::Receiver<Backlog>, u64)>,
     acknowledged: watch::Sender<u64>,
 }
@@ -106,7 +109,7 @@ impl Follower {
     }
 }
 
-/// The way to a follower's connection.
+/// The sending end of the channel whose bytes are written to a follower's connection.
 pub(crate) struct Out(pub(crate) mpsc::Sender<Vec<u8>>);
 
 impl Out {

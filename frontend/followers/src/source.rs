@@ -17,15 +17,18 @@ use crate::site::Site;
 use crate::spool::{self, SiteLink, SiteRequest};
 use crate::stream::Stream;
 
-/// Each takes a share of the frontend's network. Further ones can follow a follower.
+/// The most followers that may read the backlog at once. Each takes a share of the frontend's network; further ones can
+/// follow a follower.
 const FOLLOWERS_MAX: usize = 16;
-/// A second site may have several connections: those of other importers, and some that have yet to time out.
+/// The most connections of second sites at once. One site may have several: those of other importers, and some that
+/// have yet to time out.
 const SITE_LINKS_MAX: usize = 64;
 const NOT_SERVED: &str = "LOADING this frontend does not serve the keys yet";
 const SHARDED: &str = "ERR a cluster of several shards cannot be followed, because its slots move between frontends; \
                        merge them with `tercet shards 1`, or use `tercet export`";
 
-/// It lasts for one tenure.
+/// This cluster as a source of replication: accepts followers, and runs the stream that feeds them. A `Source` lasts
+/// for one tenure.
 pub struct Source {
     coordinator: Coordinator,
     backlog_bytes: usize,
@@ -44,14 +47,14 @@ struct State {
     counts: Overview,
 }
 
-/// The figures of INFO.
+/// The figures about replication that INFO shows.
 #[derive(Clone, Default)]
 pub struct Overview {
     /// The end and the length of one backlog: the oldest of the Redis kind, if there is one.
     pub backlog: Option<(Position, u64)>,
     /// The replication offset that clients are shown: the end of `backlog`, or the frontend's own count without one.
     pub offset: u64,
-    /// Of all backlogs.
+    /// The total length of all backlogs, in bytes.
     pub bytes: u64,
     pub snapshots: u64,
     pub continuations: u64,

@@ -38,7 +38,7 @@ const DAMAGED: &str = "a key that was written is damaged";
 /// The stream in one dialect.
 pub(crate) struct Channel {
     pub(crate) dialect: Dialect,
-    /// Each follower holds a receiver.
+    /// The channel's backlog. Each follower holds a receiver, through which it learns of new bytes.
     pub(crate) backlog: watch::Sender<Backlog>,
     named: Mutex<Vec<Key>>,
     used_at: Mutex<Instant>,
@@ -71,7 +71,7 @@ pub(crate) struct Stream {
     pub(crate) writes: Arc<Reader>,
     /// The reader of the keys that have expired.
     expiries: Arc<Reader>,
-    /// Only the task adds and removes them, between two transactions.
+    /// The open channels, one per dialect. Only the stream's task adds and removes them, between two transactions.
     channels: Mutex<Vec<Arc<Channel>>>,
     backlog_bytes: usize,
 }
@@ -100,7 +100,8 @@ impl Stream {
         self.channels().into_iter().find(|channel| channel.dialect == dialect)
     }
 
-    /// Only for a [cut](Event::Cut).
+    /// Returns the channel of this dialect, and opens it if there is none. It may be called only from a
+    /// [cut](Event::Cut).
     pub(crate) fn open_channel(&self, dialect: Dialect) -> Arc<Channel> {
         self.channel(dialect).unwrap_or_else(|| {
             let source =

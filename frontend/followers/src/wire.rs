@@ -11,7 +11,7 @@ use tercet_proto::frontends::{FollowerMoment, FollowerStep};
 use crate::backlog::Moment;
 use crate::dialect::CHUNK_BYTES;
 
-/// Four times the keys of the largest transaction.
+/// The most steps that are decoded at once: four times the number of keys in the largest transaction.
 const STEPS_MAX: usize = 4 * tercet_runner::KEYS_MAX;
 pub(crate) const DAMAGED: &str = "the steps are damaged, or come from a later release";
 
@@ -71,7 +71,7 @@ pub(crate) fn push_part(
     next
 }
 
-/// It reads all pages of a whole value.
+/// Appends the encoding of one step to `out`. A step that puts a whole value reads all pages of that value.
 pub(crate) fn push_step(out: &mut Vec<u8>, step: &ChangeStep) {
     match step {
         ChangeStep::Put { key, content } => match content.clone().packed() {

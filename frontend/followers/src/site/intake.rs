@@ -26,11 +26,11 @@ use crate::wire::{self, KeyStep, Received, followed_by_writes};
 const TOO_FEW_SPARES: &str =
     "there are too few spare databases for a snapshot; lower the setting `databases`";
 
-/// Which part of the stream some steps are.
+/// The part of the source's stream to which a frame's steps belong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     Snapshot,
-    /// It puts the snapshot in the place of the cluster's data.
+    /// The end of a snapshot, which replaces the cluster's data with the staged snapshot.
     SnapshotEnd,
     Writes,
 }
@@ -42,7 +42,7 @@ pub struct Applied {
     pub indexes: bool,
 }
 
-/// The importer has to ask for the cursor, and to connect to the source again.
+/// Makes an `OUTOFSTEP` error, which tells the importer to ask for the cursor and to connect to the source again.
 fn out_of_step(text: &str) -> Failure {
     CommandError::text(format!("OUTOFSTEP {text}")).into()
 }
@@ -132,7 +132,8 @@ impl Site {
         self.check_blank_or_read_only(progress).await
     }
 
-    /// Clients' writes do not change the cursor, so a cluster that takes them has to be checked by itself.
+    /// Fails if the cluster takes writes and either was promoted or has keys, since following would discard its data.
+    /// Clients' writes do not change the cursor, so comparing cursors does not cover this case.
     async fn check_blank_or_read_only(&self, progress: Option<&FollowerProgress>) -> Result<(), Failure> {
         match self.coordinator.role() {
             Role::Primary if progress.is_some() => Err(refusal(keeps_data("this cluster was promoted"))),
@@ -159,7 +160,8 @@ impl Site {
         Ok(self.commit(transaction, Vec::new(), progress_after(&frame, before.unwrap_or_default())).await?)
     }
 
-    /// The part of [`crate::lineage::admit`] that the stream of release 0.5 allows.
+    /// Fails unless this cluster may load a snapshot of `source`. This is the part of [`crate::lineage::admit`] that
+    /// the stream of release 0.5 allows.
     async fn check_source(
         &self,
         source: &str,
@@ -241,7 +243,8 @@ impl Site {
             .await
     }
 
-    /// The role and the staged databases change only together with the cursor.
+    /// Applies a frame's steps and stores its progress in one transaction. A frame that is stored already changes
+    /// nothing. The role and the staged databases change only together with the cursor.
     async fn store_steps(
         &self,
         part: Part,

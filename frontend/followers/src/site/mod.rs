@@ -32,7 +32,8 @@ use crate::stream::RETRY_AFTER;
 /// The cursor of progress that is damaged, or was made before a recovery. No importer continues from it.
 const VOID_CURSOR: &str = "void";
 
-/// It lasts for one tenure. Clones share their state.
+/// This cluster as one of several sites: stores the stream of its source, and carries out promotion and demotion. A
+/// `Site` lasts for one tenure, and its clones share their state.
 #[derive(Clone)]
 pub struct Site {
     coordinator: Coordinator,
@@ -44,17 +45,18 @@ struct Shared {
     identity: OnceLock<String>,
     /// The stored progress as it was last read or written, for the status.
     known: Mutex<FollowerProgress>,
-    /// Present while [`Site::serve`] runs.
+    /// The shipper whose spool second sites read. Present only while [`Site::serve`] runs.
     spool: watch::Sender<Option<Arc<Shipper>>>,
     /// The latest `horizon_ms` that has come with the copy that is loading, or 0.
     copy_horizon_ms: AtomicI64,
-    /// A promotion waits for the source to choose this site. The importer takes that wish along.
+    /// Whether a promotion waits for the source to choose this site. The importer passes that request on to the source.
     wants_promotion: AtomicBool,
     /// Whether the cluster is known to have the key [`names::field_expiry`].
     has_field_expiry: AtomicBool,
 }
 
-/// A cluster that is being upgraded from release 0.4 has only its name.
+/// Returns the cluster's identity. A cluster that is being upgraded from release 0.4 has none yet, so its name is
+/// returned.
 pub(crate) fn identity(coordinator: &Coordinator) -> String {
     let status = coordinator.status();
     status.identity.unwrap_or(status.cluster_id)
@@ -77,7 +79,8 @@ impl Site {
         Self { coordinator, shared: Arc::default() }
     }
 
-    /// All memory engines have the same identity, so tests give their clusters others.
+    /// Makes a site with the given identity. All memory engines have the same identity, so tests need this to tell
+    /// their clusters apart.
     #[cfg(test)]
     pub(crate) fn named(coordinator: Coordinator, identity: &str) -> Self {
         Self {
@@ -90,7 +93,8 @@ impl Site {
         &self.coordinator
     }
 
-    /// The cluster must be serving, or the identity may not be known yet.
+    /// Returns this cluster's identity, which is cached at the first call. The cluster must be serving, or the identity
+    /// may not be known yet.
     fn identity(&self) -> &str {
         self.shared.identity.get_or_init(|| identity(&self.coordinator))
     }
@@ -160,7 +164,8 @@ impl Site {
         }
     }
 
-    /// `None` if the cluster has never followed another, and was never demoted.
+    /// Reads the cluster's stored progress as a follower, and remembers it for the status. Returns `None` if the
+    /// cluster has never followed another, and was never demoted.
     pub async fn progress(&self) -> Result<Option<FollowerProgress>, OpError> {
         let progress = self.coordinator.get(names::progress()).await?.map(|row| self.decode(&row));
         *self.shared.known.lock() = progress.clone().unwrap_or_default();
@@ -196,8 +201,9 @@ impl Site {
         Ok(self.coordinator.count(Accuracy::ExactKeys).await?.values().all(|count| count.live == 0))
     }
 
-    /// A recovered cluster may lack any write, so it continues no stream and vouches for no data. Its mark still
-    /// shows which writes it may have.
+    /// Decodes the stored progress, and voids its cursor if it is damaged or was written before a recovery. A recovered
+    /// cluster may lack any write, so it continues no stream and vouches for no data. Its mark still shows which writes
+    /// it may have.
     fn decode(&self, row: &Row) -> FollowerProgress {
         let mut progress = FollowerProgress::decode(row.content.inline_data()).unwrap_or_default();
         if progress.cluster != self.identity() {

@@ -26,7 +26,7 @@ pub(super) struct Page {
     pub(super) next: RowId,
     /// Whether it ends the copy. Its keys are then the [`documents`].
     pub(super) is_last: bool,
-    /// The spool has all writes that were acknowledged by this time before the watermark.
+    /// A time such that every write acknowledged by then lies in the spool before the page's watermark.
     pub(super) time: UnixMillis,
 }
 
@@ -37,7 +37,7 @@ pub(super) fn documents() -> [Key; 2] {
 
 /// Reads all keys once, in the order of the workers' listings.
 pub(super) struct Pages {
-    /// It names databases as the workers do, so that a swap does not disturb the order.
+    /// A coordinator that numbers databases as the workers do, so that a swap does not disturb the order of the keys.
     coordinator: Coordinator,
     /// The keys that are listed and in no page yet.
     listed: VecDeque<Key>,
@@ -52,7 +52,8 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// The workers must hold all keys that the site has not got through the stream.
+    /// Prepares to read all keys from `from` on. The workers must hold all keys that the site has not got through the
+    /// stream.
     pub(super) fn new(coordinator: &Coordinator, from: RowId, page_keys_max: usize) -> Self {
         Self {
             coordinator: coordinator.as_stored(),
