@@ -67,7 +67,7 @@ pub struct InboxLimits {
 }
 
 impl Default for InboxLimits {
-    /// Redis's defaults.
+    /// Returns Redis's default limits for the output buffer of a subscriber.
     fn default() -> Self {
         Self { hard_bytes: (32 << 20).into(), soft_bytes: (8 << 20).into(), soft_seconds: 60.into() }
     }
