@@ -24,7 +24,7 @@ use crate::search::{KEYS_AT_ONCE, Limit, key, search};
 use crate::shard::Shard;
 use crate::work::{self, SEARCHES};
 
-/// FT.CREATE waits this long for the build, so that a small index is complete when it answers.
+/// How long FT.CREATE waits for the index to be built, so that a small index is complete when it answers.
 const BUILD_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(1);
 
