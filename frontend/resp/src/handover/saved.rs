@@ -82,7 +82,7 @@ pub(crate) struct SavedSession {
     interrupted: Option<Interrupted>,
     #[prost(message, optional, tag = "18")]
     client_hints: Option<ClientHints>,
-    /// What the client has said with REPLCONF, or `None` if that is nothing.
+    /// The options that the client has set with REPLCONF, or `None` if it has set none.
     #[prost(message, optional, tag = "19")]
     sync: Option<SavedSyncOptions>,
 }
@@ -105,7 +105,8 @@ struct SavedSyncOptions {
     listening_port: u32,
     #[prost(string, optional, tag = "7")]
     announced_host: Option<String>,
-    /// It is empty if it exceeds [`SITE_BYTES_MAX`], so that PSYNC is refused.
+    /// The description that a second site has sent of itself. It is saved as empty if it exceeds [`SITE_BYTES_MAX`], so
+    /// that PSYNC is refused.
     #[prost(bytes = "vec", optional, tag = "8")]
     site: Option<Vec<u8>>,
 }

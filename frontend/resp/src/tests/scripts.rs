@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use super::support::TestServer;
 
-/// Of `return 1`.
+/// The SHA-1 digest of the script `return 1`.
 const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 const LIBRARY: &str =
     r##""#!lua name=lib\nredis.register_function('bump', function(k) return redis.call('incr', k[1]) end)""##;

@@ -20,7 +20,7 @@ use super::support::TestServer;
 const MOVED: &str = "-MOVED 15495 127.0.0.1:2";
 
 impl TestServer {
-    /// Its commands would wait for a shard longer than a test waits for them.
+    /// Makes a sharded server whose commands would wait for a shard longer than a test waits for them.
     fn sharded() -> Self {
         Self::with_patience(2 * HANG)
     }
@@ -38,7 +38,7 @@ impl TestServer {
         OwnShard::new(self.gateway.coordinator.for_shard(self.engine.engine()))
     }
 
-    /// Nothing calls it.
+    /// Makes a neighbouring frontend with a placeholder address, which the tests never call.
     fn neighbour(&self) -> Neighbour {
         let resp_address = "127.0.0.1:2".to_owned();
         Neighbour {

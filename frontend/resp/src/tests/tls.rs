@@ -28,7 +28,7 @@ impl Certificates {
         Self { dir, authority, host, client }
     }
 
-    /// For a server that asks for no client certificates.
+    /// Returns the TLS configuration of a server that asks for no client certificates.
     fn server(&self) -> Tls {
         Tls::load(Files { ca: None, ..self.host.clone() }).unwrap()
     }
