@@ -93,7 +93,8 @@ pub(super) async fn reply_in(id: &CommandId, row: Option<Arc<Row>>) -> Result<Op
     Ok(id.find_receipt(entry.as_ref())?)
 }
 
-/// Fails if the `Idempotency-Key` came with another request, whose receipt may be in any partition.
+/// Claims an `Idempotency-Key` for the request with this fingerprint. Fails if the key came with another request, whose
+/// receipt may be in any partition.
 async fn claim(caller: &Caller, name: Key, fingerprint: &Bytes) -> Result<(), Problem> {
     let write = || {
         let fingerprint = fingerprint.clone();
