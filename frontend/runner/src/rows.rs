@@ -63,7 +63,8 @@ fn outline(row: &Row) -> Option<Outline> {
     row.content.data_type().map(|data_type| Outline { data_type, len, expires_at })
 }
 
-/// Which bytes of a string a call wants to see, if it does not want all.
+/// Returns the range of a string's bytes that a call wants to see, or `None` if it does not ask for a slice of a
+/// string.
 pub(super) fn slice(used: &KeyUse, row: &Row) -> Option<Range<usize>> {
     let outline = outline(row).filter(|outline| outline.data_type == DataType::String)?;
     match used.part {
