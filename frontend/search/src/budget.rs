@@ -6,7 +6,7 @@ use crate::errors::{TIMEOUT, out_of_memory};
 /// The number of steps between cancellation checks. A step takes about as long as visiting one document, so
 /// this is some tens of microseconds.
 pub(crate) const STEPS_PER_CHECK: usize = 2048;
-/// Scanning or copying this many bytes counts as a step.
+/// The number of scanned or copied bytes that count as one step of a query's budget.
 const BYTES_PER_STEP: usize = 64;
 /// The maximum number of bytes that one query may allocate for sets of documents, rows and its reply.
 pub const QUERY_BYTES_MAX: usize = if cfg!(test) { 1 << 24 } else { 1 << 30 };

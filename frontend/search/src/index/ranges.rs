@@ -12,7 +12,7 @@ use crate::budget::Budget;
 use crate::collections::{PagedMap, Sorted};
 
 const SIGN: u64 = 1 << 63;
-/// Reading this many entries in order takes as long as looking at the values of one document.
+/// The number of entries that can be read in order in the time that it takes to look at the values of one document.
 const ENTRIES_PER_STEP: usize = 4;
 
 pub(crate) trait Ranked: Copy + PartialEq {

@@ -16,7 +16,7 @@ use crate::text::Language;
 
 /// The memory that a query keeps for each word that it names or expands to, in bytes.
 const WORD_BYTES: usize = 256;
-/// Testing this many tags in their order takes as long as looking at the tags of one document.
+/// The number of tags that can be tested in order in the time that it takes to look at the tags of one document.
 const TAGS_PER_DOCUMENT: usize = 4;
 /// The number of budget steps that one lookup in a table costs, including the allocations around it.
 const STEPS_PER_LOOKUP: usize = 16;
