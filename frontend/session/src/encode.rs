@@ -11,7 +11,7 @@ use tercet_commands::{Message, Reply, double};
 
 use crate::Version;
 
-/// Appends one reply.
+/// Appends one reply, with all its nested items, to `out` in the given version of RESP.
 pub fn encode(reply: &Reply, version: Version, out: &mut BytesMut) {
     head(reply, version, out);
     match reply {

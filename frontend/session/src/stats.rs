@@ -140,7 +140,7 @@ struct Rate {
     rates: Rates,
 }
 
-/// Per second.
+/// The numbers of operations, bytes received and bytes sent per second.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rates {
     pub ops: f64,

@@ -55,7 +55,7 @@ const SENTINEL: Section = section("sentinel", "Sentinel", true, sentinel);
 
 pub(super) const SENTINEL_SECTIONS: &[Section] = &[SERVER, CLIENTS, STATS, CPU, SENTINEL];
 
-/// For a client that has not logged in: see [`crate::discovery`].
+/// The sections of INFO that are shown to a client that has not logged in. See [`crate::discovery`].
 pub(super) const DISCOVERY_SECTIONS: &[Section] = &[Section { write: identity, ..SERVER }, SENTINEL];
 
 /// Programs take a server with the section `sentinel` for one that has no keys, so it is not among these.
