@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
-/// As [`std::thread::sleep`].
+/// Blocks the calling thread like [`std::thread::sleep`]. In a simulation, it waits for simulated time.
 pub fn sleep(time: Duration) {
     #[cfg(feature = "simulation")]
     if crate::simulation::installed().is_some() {
@@ -15,8 +15,8 @@ pub fn sleep(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// As [`std::thread::spawn`], for a thread that nobody joins. It may wait only in the functions of this module, and in
-/// [`crate::thread::recv_timeout`].
+/// Starts a thread that nobody joins, like [`std::thread::spawn`]. So that a simulation can run it, `work` may wait
+/// only in the functions of this module and in [`crate::thread::recv_timeout`].
 pub fn spawn(work: impl FnOnce() + Send + 'static) {
     #[cfg(feature = "simulation")]
     if crate::simulation::installed().is_some() {

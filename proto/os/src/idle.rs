@@ -13,14 +13,14 @@ use tokio::sync::Notify;
 /// How long a sender waits for all other threads to run out of work. After that, any one thread that runs out ends the
 /// wait. If none does, a timer ends it, which may take 2 ms.
 const WAIT_MAX: Duration = Duration::from_micros(250);
-/// How long [`wait_for_idle_threads`] stops waiting after a wait that the timer had to end, unless all threads become idle earlier. Some
-/// thread may be busy with long work, and other clients should not pay for that with each command.
+/// How long [`wait_for_idle_threads`] stops waiting after a wait that the timer had to end, unless all threads become
+/// idle earlier. Some thread may be busy with long work, and other clients should not pay for that with each command.
 const PAUSE: Duration = Duration::from_millis(20);
 
 static THREADS: Threads = Threads::new(WAIT_MAX, PAUSE);
 
-/// Installs hooks on a runtime with `threads` worker threads, so that [`wait_for_idle_threads`] can wait for them to become idle. A
-/// process may call it only once.
+/// Installs hooks on a runtime with `threads` worker threads, so that [`wait_for_idle_threads`] can wait for them to
+/// become idle. A process may call it only once.
 pub fn watch(runtime: &mut Builder, threads: usize) {
     THREADS.awake.store(threads, Ordering::SeqCst);
     runtime.on_thread_unpark(|| _ = THREADS.awake.fetch_add(1, Ordering::SeqCst));
