@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::figure::Spread;
 
 const SYNCS: usize = 200;
-/// PostgreSQL's page.
+/// The size of a write when syncs are timed, in bytes: one page of PostgreSQL.
 const SYNC_BYTES: usize = 8192;
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -96,12 +96,12 @@ fn version(program: &Path) -> Option<String> {
     String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned)
 }
 
-/// `name : value`
+/// Returns the value from the first line of `text` that has the form `name : value`.
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim_start().strip_prefix(':')?.trim()))
 }
 
-/// `name:   value kB`
+/// Returns the number from the first line of `text` that has the form `name:   value kB`.
 pub(crate) fn kibibytes(text: &str, name: &str) -> Option<f64> {
     field(text, name)?.split(' ').next()?.parse().ok()
 }

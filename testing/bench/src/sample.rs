@@ -17,9 +17,9 @@ pub(crate) struct Span {
 pub(crate) struct Sample {
     /// The length of the measurement.
     pub(crate) seconds: f64,
-    /// Operations that succeeded.
+    /// The number of successful operations per second.
     pub(crate) per_second: f64,
-    /// `None`: it was not recorded.
+    /// The percentiles of the operations' latency, or `None` if it was not recorded.
     pub(crate) latency: Option<Latency>,
     /// Failed operations. Must be zero unless the server is overloaded on purpose.
     pub(crate) failures: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    /// For a number of operations that were timed together.
+    /// Makes a sample, without latencies, from a number of operations that were timed together.
     pub(crate) fn of(operations: u64, took: Duration) -> Self {
         let seconds = took.as_secs_f64();
         Self { seconds, per_second: operations as f64 / seconds, ..Self::default() }
@@ -52,13 +52,13 @@ pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("the bounds are sound")
 }
 
-/// Records a latency.
+/// Records a latency in a histogram of microseconds, as at least one microsecond.
 pub(crate) fn record(histogram: &mut Histogram<u64>, latency: Duration) {
     let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
     histogram.saturating_record(us.max(1));
 }
 
-/// Microseconds.
+/// Percentiles and the maximum of a latency, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Latency {
     pub(crate) p50_us: u64,
@@ -68,7 +68,7 @@ pub(crate) struct Latency {
 }
 
 impl Latency {
-    /// Of a histogram of microseconds.
+    /// Reads the percentiles and the maximum from a histogram of microseconds.
     pub(crate) fn of(histogram: &Histogram<u64>) -> Self {
         Self {
             p50_us: histogram.value_at_quantile(0.5),

@@ -61,7 +61,7 @@ impl Shared {
 /// Client observations in one section.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
-    /// Microseconds.
+    /// The histogram of latencies, in microseconds.
     pub(crate) latency: Histogram<u64>,
     pub(crate) failures: u64,
     /// The error text of one failure.
@@ -136,12 +136,12 @@ impl Load {
         Self::spawn(at, work.clients, work.pipeline, Source::endless(work))
     }
 
-    /// The same, on the keys with these numbers.
+    /// Starts the clients like [`Load::start`], but only on the keys with these numbers.
     pub(crate) fn start_among(at: SocketAddr, work: Work, numbers: Vec<u64>) -> anyhow::Result<Self> {
         Self::spawn(at, work.clients, work.pipeline, Source::among(work, numbers))
     }
 
-    /// The same, on one key after another.
+    /// Starts the clients like [`Load::start`], but on one key after another.
     pub(crate) fn start_in_order(at: SocketAddr, work: Work) -> anyhow::Result<Self> {
         Self::spawn(at, work.clients, work.pipeline, Source::filling(work))
     }

@@ -38,7 +38,7 @@ const NAP_MAX: Duration = Duration::from_millis(5);
 /// How long to wait before retrying a full socket. The server's unread input lasts longer than
 /// this, and busy polling would take CPU from it.
 const RETRY: Duration = Duration::from_millis(10);
-/// So that everything is set up when the first command is due.
+/// The delay before the first command is due, so that everything is set up by then.
 const LEAD: Duration = Duration::from_millis(50);
 
 /// The load that an open loop offers.

@@ -34,7 +34,7 @@ pub(crate) enum Command {
         reads_percent: u8,
         popularity: Popularity,
     },
-    /// See [`super::template`].
+    /// A command that is made from this template. See [`super::template`].
     Template(&'static str),
     Documents(Operation),
 }
@@ -74,7 +74,7 @@ impl Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Work {
     pub(crate) command: Command,
-    /// Connections.
+    /// The number of client connections.
     pub(crate) clients: usize,
     /// Commands that each of them keeps under way.
     pub(crate) pipeline: usize,
@@ -124,7 +124,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Commands without end.
+    /// Makes a source that generates the commands of `work` without end.
     pub(crate) fn endless(work: Work) -> Self {
         let mut rng: SmallRng = rand::make_rng();
         let text = random_text(&mut rng, work.value_bytes + SLACK_BYTES);

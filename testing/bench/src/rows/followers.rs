@@ -73,7 +73,8 @@ async fn record_lags(at: SocketAddr, lags: &mut Vec<f64>) -> anyhow::Result<()> 
     }
 }
 
-/// `None` until the first snapshot is complete.
+/// Returns how far the follower at this address lags behind its source, in milliseconds, or `None` until its first
+/// snapshot is complete.
 async fn lag_ms(at: SocketAddr) -> anyhow::Result<Option<u32>> {
     Ok(load::info(at, "replication", "tercet_source_lag_ms").await?.and_then(|lag| lag.parse().ok()))
 }

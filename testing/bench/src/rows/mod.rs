@@ -121,7 +121,7 @@ const fn search(name: &'static str, says: &'static str, row: Search) -> Row {
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Settings {
     pub(crate) rounds: usize,
-    /// Of each measurement.
+    /// The time span of each measurement.
     #[serde(flatten)]
     pub(crate) span: Span,
     /// Stored before anything is measured.

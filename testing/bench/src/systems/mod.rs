@@ -49,7 +49,7 @@ pub(crate) enum Kind {
     Variant,
     /// One redis-server that syncs before it answers.
     Redis,
-    /// The same with two replicas. Clients wait for one of them with WAITAOF.
+    /// A redis-server that syncs before it answers, with two replicas. Clients wait for one of them with WAITAOF.
     RedisTrio,
 }
 
@@ -72,7 +72,7 @@ impl Kind {
 /// Where systems are started, and with which programs.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
-    /// Their data go into directories of their own in here.
+    /// The directory in which the systems under test get their own data directories.
     pub(crate) dir: PathBuf,
     pub(crate) tercet: Binary,
     /// Another build to compare it with.
@@ -81,7 +81,7 @@ pub(crate) struct Place {
     pub(crate) variant: Option<Binary>,
     /// The setting `read-lease` of [`Kind::Leasing`].
     pub(crate) read_lease: Option<String>,
-    /// PostgreSQL's programs.
+    /// The directory of PostgreSQL's programs.
     pub(crate) postgres: PathBuf,
     /// Added to the round trip to Tercet's workers and to Redis's replicas.
     pub(crate) delay: Duration,
@@ -97,7 +97,7 @@ pub(crate) enum System {
 }
 
 impl System {
-    /// `None`: it is not installed, or was not asked for.
+    /// Starts a system of this kind. Returns `None` if it is not installed, or was not asked for.
     pub(crate) async fn start(kind: Kind, place: &Place) -> anyhow::Result<Option<Self>> {
         Ok(match kind {
             Kind::Tercet4 => Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?)),

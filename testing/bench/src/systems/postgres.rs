@@ -36,7 +36,7 @@ pub(crate) struct Postgres {
     password: String,
     account: Account,
     at: SocketAddr,
-    /// `None` until the server has been started.
+    /// The server's process, or `None` until it has been started.
     server: Option<Child>,
     dir: tempfile::TempDir,
 }

@@ -22,7 +22,8 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// `None`: it is not installed, or it has replicas and is too old for WAITAOF.
+    /// Starts a durable Redis with this many replicas. Returns `None` if Redis is not installed, or if replicas are
+    /// wanted and it is too old for WAITAOF.
     pub(crate) fn start(place: &Place, replicas: u8) -> anyhow::Result<Option<Self>> {
         if !is_installed(PROGRAM) {
             return Ok(None);

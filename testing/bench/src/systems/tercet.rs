@@ -26,7 +26,7 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 const LONG_HTTP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long [`Tercet::rest`] waits for each kind of background work. A million new keys leave minutes of it.
 const REST_DEADLINE: Duration = Duration::from_secs(600);
-/// For `--patient`.
+/// The environment variables that lengthen the cluster's timeouts when `--patient` is given.
 const LONG_DEADLINES: &[(&str, &str)] = &[
     ("TERCET_REPLICA_TIMEOUT", "10s"),
     ("TERCET_REQUEST_TIMEOUT", "20s"),
@@ -255,7 +255,7 @@ impl Tercet {
         self.sum_over("frontend", parts, figure).await
     }
 
-    /// The same over the parts of any one kind.
+    /// Returns the sum of a figure from `/metrics` over those of `parts` that are of this kind.
     pub(crate) async fn sum_over(
         &self,
         kind: &str,

@@ -27,7 +27,7 @@ impl Pids {
         Self { frontend: kind("frontend"), workers: kind("worker"), databases: kind("database") }
     }
 
-    /// Their processor time since they were started.
+    /// Returns the processor time that these processes have used since they were started.
     pub(crate) fn cpu(&self) -> anyhow::Result<Cpu> {
         let mut backends = Duration::ZERO;
         for entry in std::fs::read_dir("/proc")?.flatten() {
@@ -91,7 +91,7 @@ impl Cpu {
 struct Stat {
     parent: i32,
     own: Duration,
-    /// Of children that have ended.
+    /// The processor time of the process's children that have ended.
     children: Duration,
 }
 
@@ -102,7 +102,8 @@ impl Stat {
         Self::parse(&text).with_context(|| path)
     }
 
-    /// As proc(5) numbers the fields. The name of the program, in brackets, may hold anything.
+    /// Parses the text of `/proc/PID/stat`, with the fields numbered as in proc(5). The name of the program, in
+    /// brackets, may hold anything.
     fn parse(text: &str) -> Option<Self> {
         let (_, fields) = text.rsplit_once(") ")?;
         let fields: Vec<&str> = fields.split(' ').collect();
