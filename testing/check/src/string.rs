@@ -40,7 +40,7 @@ pub enum Command {
 /// The server's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// OK to SET.
+    /// The reply OK to a SET.
     Done,
     /// The answer to GET.
     Value(Option<Vec<u8>>),
