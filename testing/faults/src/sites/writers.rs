@@ -215,7 +215,7 @@ impl Client {
     }
 }
 
-/// What a writer knows of a counter that nobody else raises.
+/// A writer's knowledge of a counter that nobody else raises.
 #[derive(Default)]
 struct Counter {
     acknowledged: i64,
