@@ -111,7 +111,7 @@ pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     out
 }
 
-/// Appends a command.
+/// Appends a command to `out`, encoded as a RESP array of bulk strings.
 pub fn append<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
     header(out, b'*', args.len());
     args.iter().for_each(|arg| bulk(out, arg.as_ref()));

@@ -45,7 +45,7 @@ pub struct Up {
     pub binary: Binary,
     child: KillOnDrop,
     ready: Ready,
-    /// Variables for [`Self::start_again`].
+    /// The environment variables for [`Self::start_again`].
     pub env: Vec<(String, String)>,
     /// The cluster's temporary directory, if it owns one. Dropping the cluster then kills its processes and removes the
     /// directory.
