@@ -17,7 +17,8 @@ use crate::trace::note;
 pub(crate) const TAGS: [&str; 10] = ["b", "c", "d", "a", "f", "g", "h", "e", "j", "i"];
 /// The groups before this one hold strings, and the next ones lists.
 pub(crate) const FIRST_QUEUE: usize = 4;
-/// These hold hashes, whose one number is used like a string, and have a search index.
+/// The indexes of the groups that hold hashes and have a search index. The one number in each hash is used like a
+/// string.
 pub(crate) const DOCUMENTS: Range<usize> = 8..TAGS.len();
 
 /// After a long fault, dozens of commands end at once.
@@ -26,7 +27,7 @@ const BUDGET: usize = 5_000_000;
 const SHORT_SPANS: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(100), Duration::from_millis(200)];
 const OPEN_MAX: usize = 8;
-/// So many operations of clients pay for one sample of the follower.
+/// The number of clients' operations that allow one sample of the follower.
 const OPERATIONS_PER_SAMPLE: usize = 3;
 /// Samples count as reads of this connection, so that none may show an earlier state than the one before.
 const FOLLOWER_CONNECTION: u64 = u64::MAX;
@@ -36,7 +37,7 @@ type History = Vec<Operation<Command, Vec<Numbers>>>;
 #[derive(Default)]
 pub(crate) struct Histories {
     groups: Mutex<[History; TAGS.len()]>,
-    /// What the follower has held of each group.
+    /// The samples of what the follower has held, as one history per group.
     samples: Mutex<[History; TAGS.len()]>,
     last_time: AtomicU64,
 }
@@ -178,7 +179,8 @@ fn is_explained_in_call_order(history: &History) -> bool {
     check(&InCallOrder(Group { excuses_flushes: false }), history, BUDGET / 10).is_linearizable()
 }
 
-/// For a history that can be explained without its samples. They get the benefit of the doubt if the search is long.
+/// Reports a violation if the follower's samples cannot be explained, in a history that can be explained without them.
+/// The samples get the benefit of the doubt if the search is long.
 fn judge_samples(tag: &str, history: &mut History, report: &impl Fn(Violation, String)) {
     narrow(history);
     if let Verdict::Violation { order, next } = check(&Group { excuses_flushes: false }, history, BUDGET / 10)

@@ -45,9 +45,9 @@ pub(crate) enum Violation {
     WrongReply,
     /// No order of the commands on some strings explains the replies.
     Strings,
-    /// Likewise for lists: a job was lost, or came twice.
+    /// No order of the commands on some lists explains the replies: a job was lost, or came twice.
     Jobs,
-    /// Likewise for documents and the searches for them.
+    /// No order of the commands on some documents, and of the searches for them, explains the replies.
     Searches,
     /// The replies can be explained only if a flush that answered OK has left keys.
     Flush,
@@ -98,7 +98,7 @@ pub(crate) struct Run {
     pub(crate) scenario: Scenario,
     pub(crate) histories: Histories,
     pub(crate) victim: Victim,
-    /// Those of the cluster's own workers.
+    /// The disks of the cluster's own workers.
     pub(crate) disks: Vec<Disk>,
     pub(crate) foreigner: OnceLock<Foreigner>,
     pub(crate) lifetimes: Lifetimes,
@@ -287,7 +287,7 @@ pub(crate) async fn eventually(time: Duration, condition: impl Fn() -> bool) -> 
 
 pub(crate) struct RunOutcome {
     pub(crate) violations: BTreeMap<Violation, String>,
-    /// Of all traffic: equal for two runs that went the same way.
+    /// A digest of all traffic, which is equal for two runs that went the same way.
     pub(crate) digest: u64,
     /// How many in the histories were answered.
     pub(crate) operations: usize,

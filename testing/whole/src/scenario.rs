@@ -19,7 +19,7 @@ use crate::sites::plan::{Layout, Plan, Story};
 const CLUSTER_SECRET: &str = "simulated";
 const VIRTUAL_NODES: u32 = 8;
 
-/// What the command line decides in the place of the seed.
+/// The parts of a scenario that the command line fixes, and that the seed would otherwise decide.
 pub(crate) struct Choices {
     pub(crate) faults: Option<Vec<Fault>>,
     pub(crate) story: Option<Story>,
@@ -35,7 +35,7 @@ pub(crate) struct Scenario {
     leavers: usize,
     pub(crate) shards: u16,
     pub(crate) faults: Vec<Fault>,
-    /// For how long faults begin.
+    /// The length of the period in which faults may begin.
     pub(crate) length: Duration,
     /// After the faults, the workers get the time to drop their leftovers.
     pub(crate) has_long_rest: bool,
@@ -58,7 +58,7 @@ pub(crate) struct Scenario {
     pub(crate) has_follower: bool,
     /// The further sites, if the seed has any. Then each site has one shard.
     pub(crate) sites: Option<Plan>,
-    /// `None`: the defaults.
+    /// The scarce limits that replace the frontends' default settings, or `None` to keep the defaults.
     scarcity: Option<Scarcity>,
 }
 
@@ -108,7 +108,7 @@ pub(crate) struct Clients {
     pub(crate) flush: bool,
     /// There are so many keys that a flush does not delete them one by one.
     pub(crate) fill: bool,
-    /// They use two databases, and swap them. Never with several shards.
+    /// Whether the clients use two databases, and swap them. Never set with several shards.
     pub(crate) swap: bool,
     pub(crate) change_users: bool,
     pub(crate) change_functions: bool,
@@ -184,7 +184,7 @@ impl Scenario {
         }
     }
 
-    /// For how long clients work before the first fault. A standby needs that time to mirror their indexes.
+    /// Returns how long clients work before the first fault. A standby needs that time to mirror their indexes.
     pub(crate) fn lead_time(&self) -> Duration {
         let fails_over =
             [Fault::Failover, Fault::Crash, Fault::Pause].into_iter().any(|fault| self.has(fault));

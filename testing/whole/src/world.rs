@@ -18,11 +18,11 @@ use crate::run::Run;
 use crate::sites::importer::Import;
 use crate::trace::{self, note};
 
-/// What a machine runs when it is started.
+/// The program that a simulated machine runs when it is started.
 #[derive(Clone)]
 pub(crate) enum Program {
     Frontend(Box<Config>),
-    /// It listens at its machine's address, whatever the settings say.
+    /// A worker with its disk. It listens at its machine's address, whatever the settings say.
     Worker(Box<WorkerConfig>, Disk),
     Importer(Import),
 }
@@ -37,7 +37,7 @@ impl Program {
     }
 }
 
-/// What a fault does to a machine, or to the wire from it to another one.
+/// An effect of a fault on a machine, or on the wire from it to another machine.
 #[derive(Clone)]
 pub(crate) enum Action {
     Install(Program),
@@ -73,7 +73,7 @@ pub(crate) enum Action {
 struct Machine {
     name: Arc<str>,
     process: Option<Process>,
-    /// Cancelled by SIGTERM.
+    /// The token that is cancelled when the machine's process gets SIGTERM.
     shutdown: CancellationToken,
     is_paused: bool,
     should_start: bool,

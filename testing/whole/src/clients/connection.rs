@@ -28,11 +28,11 @@ pub(crate) enum Reply {
     /// A string of any kind, or a number.
     Text(String),
     Array(Vec<Reply>),
-    /// One of [`REFUSALS`].
+    /// An error reply that is one of [`REFUSALS`].
     Refused(String),
     /// `-UNCERTAIN`, or the connection has closed.
     Uncertain,
-    /// Any other error.
+    /// An error reply that is neither a refusal nor `-UNCERTAIN`.
     Error(String),
 }
 
@@ -91,7 +91,7 @@ pub(crate) struct Connection {
     run: Arc<Run>,
     pub(super) id: u64,
     pub(super) frontend: usize,
-    /// `None` once it has closed.
+    /// The stream to the frontend, or `None` once the connection has closed.
     stream: Option<Box<dyn Stream>>,
     decoder: Decoder,
     /// The commands without a reply, and when they were sent.

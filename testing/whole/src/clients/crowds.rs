@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(33);
 
 /// LCS counts as slow, so it needs a thread.
 const COMPUTE: &str = "redis.call('LCS', '{p}x', '{p}y')";
-/// It holds the database, whether or not the index exists.
+/// A Lua call of FT.SEARCH, which holds the database whether or not the index exists.
 const SEARCH: &str = "redis.pcall('FT.SEARCH', 'none', '*')";
 /// The two fields are always equal, whatever fails or is flushed.
 const COUNT: &str = "return {redis.call('HINCRBY', KEYS[1], 'a', 1), redis.call('HINCRBY', KEYS[1], 'z', 1)}";

@@ -54,7 +54,7 @@ pub(super) struct Request {
     pub(super) steps: Vec<KeyCommand>,
 }
 
-/// What a client sends.
+/// The kind of requests that a client sends.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Role {
     Anything,

@@ -18,7 +18,7 @@ use crate::run::Run;
 
 /// More than a flush deletes one by one.
 const FILL_KEYS: usize = 1_050;
-/// For how long a client relies on the slots that a frontend has named.
+/// How long a client relies on the slots that a frontend has named.
 const SLOTS_TRUSTED: Duration = Duration::from_millis(300);
 
 pub(super) async fn keep_flushing(run: Arc<Run>) {

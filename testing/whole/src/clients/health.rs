@@ -20,7 +20,8 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 /// A worker that has flapped waits before it gets its share again.
 const FADING_TIME: Duration = Duration::from_secs(150);
 
-/// `None` if the frontend does not answer, which monitoring notices by itself.
+/// Fetches a frontend's `/admin/status`. Returns `None` if the frontend does not answer, which monitoring notices by
+/// itself.
 pub(crate) async fn status(frontend: usize) -> Option<Status> {
     let (_, body) = timeout(PROBE_TIMEOUT, http::request(frontend, "GET", "/admin/status")).await.ok()??;
     serde_json::from_str(&body).ok()

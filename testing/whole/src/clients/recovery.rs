@@ -143,7 +143,7 @@ fn unreachable(frontend: usize) -> String {
     format!("{} takes no client", frontend_name(frontend))
 }
 
-/// Follows one MOVED.
+/// Sends a request to a frontend in a new session, and follows at most one MOVED redirection.
 async fn send(run: &Arc<Run>, mut frontend: usize, database: usize, request: &Request) -> Result<(), String> {
     let mut reply = Reply::Nil;
     for _ in 0..2 {

@@ -41,7 +41,8 @@ impl Shelters {
         guards
     }
 
-    /// Likewise for a fault that takes no time, and follows at once.
+    /// Waits until a fault may hit this machine, for a fault that takes no time. The caller must cause the fault at
+    /// once.
     pub(super) async fn strike(&self, machine: usize) {
         let victims = BTreeSet::from([machine]);
         let _exposed = self.expose(&victims).await;

@@ -14,9 +14,10 @@ use nix::libc::{self, c_int, c_uint, c_void};
 
 use super::{clock, process, random};
 
-/// What the wall clock shows when a simulation begins: a day in January 2027.
+/// The reading of the wall clock when a simulation begins: a day in January 2027.
 const WALL_CLOCK_START: Duration = Duration::from_secs(1_800_000_000);
-/// Likewise for the other clocks, far enough from zero for code that looks back.
+/// The reading of all clocks but the wall clock when a simulation begins. It is far enough from zero for code that
+/// looks back.
 const UPTIME_START: Duration = Duration::from_secs(1_000_000);
 
 /// False in the process that starts the simulations.

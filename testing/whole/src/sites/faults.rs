@@ -36,7 +36,7 @@ pub(super) enum SiteFault {
     SwappedAddresses,
 }
 
-/// For a machine, what a fault does to it at its beginning and at its end.
+/// A machine's index, with the actions that a fault applies to it when the fault begins and when it ends.
 type Change = (usize, Action, Action);
 
 impl SiteFault {

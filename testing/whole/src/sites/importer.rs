@@ -27,10 +27,10 @@ pub(crate) struct Import {
     output: UnboundedSender<Output>,
 }
 
-/// What a process tells its service.
+/// A message from an importer's process to the service that runs it.
 enum Output {
     Event(Event),
-    /// It has ended, with this error if it was refused.
+    /// The process has ended, with this error if it was refused.
     End(Option<String>),
 }
 
@@ -48,7 +48,7 @@ impl Import {
     }
 }
 
-/// What the processes of an importer have said so far.
+/// A record of what the processes of an importer have reported so far.
 #[derive(Default)]
 struct Record {
     /// Whether one has begun or resumed a copy, or has followed.

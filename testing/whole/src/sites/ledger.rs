@@ -32,7 +32,7 @@ struct Receipt {
 
 pub(super) struct Ledger {
     run: Arc<Run>,
-    /// By entry.
+    /// The acknowledged transactions, keyed by their entry in the ledger.
     receipts: Mutex<BTreeMap<i64, Receipt>>,
     /// By site, the number below which the entries that it has acknowledged may be lost.
     written_off: Mutex<BTreeMap<usize, i64>>,

@@ -23,7 +23,7 @@ use crate::run::Run;
 use crate::trace::note;
 use crate::world::{Action, Program};
 
-/// So many keys make the first copy last long enough for faults to meet it.
+/// The number of filler keys, which make the first copy last long enough for faults to meet it.
 const FILL_KEYS: usize = 40;
 /// The lists to which a drill may push without a pause during the first copy.
 pub(super) const BUSY_LISTS: [&str; 3] = ["busy0", "busy1", "busy2"];

@@ -38,7 +38,7 @@ pub(crate) struct Follower {
 
 struct State {
     keys: Keys,
-    /// They hold every write that was acknowledged before this time.
+    /// The time before which every acknowledged write is reflected in `keys`.
     complete_at: Duration,
     /// Why it is not following at present.
     obstacle: Option<String>,
@@ -168,7 +168,7 @@ fn sample(run: &Run) {
 struct Link {
     stream: Box<dyn Stream>,
     decoder: Decoder,
-    /// For how long the frontend may be silent.
+    /// How long the frontend may be silent on this link.
     patience: Duration,
 }
 
