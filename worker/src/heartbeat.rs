@@ -184,7 +184,7 @@ pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatReque
     }
 }
 
-/// What the heartbeat streams to all frontends share.
+/// The state that is shared by the worker's heartbeat streams to all frontends.
 #[derive(Clone)]
 pub(crate) struct Streams {
     pub(crate) engine: Arc<Engine>,

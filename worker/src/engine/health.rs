@@ -69,7 +69,8 @@ impl Engine {
         self.health.reopening.lock().clone()
     }
 
-    /// See [`crate::store::Store::ran_short`].
+    /// Waits until the disk has become short of space, which must be reported before the next regular heartbeat. See
+    /// [`crate::store::Store::ran_short`].
     pub(crate) async fn ran_short(&self) {
         self.store.ran_short().await;
     }

@@ -14,7 +14,7 @@ use crate::store::{Damage, StoreError};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ReadId(u64);
 
-/// A reader's request.
+/// A request to read one key's row, or only its digest, which the replica has admitted.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     /// The epoch in which it was admitted.
