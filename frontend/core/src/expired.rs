@@ -118,6 +118,8 @@ impl Core {
             Some((_, Announcer::PendingCollection)) => {
                 self.expired.assign(&row.key, at, Announcer::Collection);
                 self.cache.forget(&row.key);
+                // A decoded collection would keep its pages from being deleted.
+                self.opened.forget(&row.key);
                 let now = self.now;
                 if let Some(partition) = self.partition_mut(row.key.partition()) {
                     partition.filter.key_deleted(&row.key, now);

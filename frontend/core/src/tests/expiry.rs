@@ -1,6 +1,9 @@
 //! The core's part in deleting expired keys that nobody reads.
 
-use tercet_common::{Content, Row, UnixMillis};
+use std::sync::Arc;
+
+use tercet_common::value::Set;
+use tercet_common::{Content, DataType, Row, UnixMillis, Value};
 
 use super::cached::{asked, seen};
 use super::world::{Answer, START, World, key};
@@ -94,6 +97,21 @@ fn an_expiry_is_announced_once_whenever_a_read_meets_the_collection() {
         let out = &world.cores[0].out;
         assert_eq!((out.side_effects.expired.len(), out.counts.expired), (1, 1), "{read_at}");
     }
+}
+
+#[test]
+fn a_collected_version_leaves_the_cache_of_decoded_collections() {
+    let mut world = World::new(1);
+    let string = write_and_outlive(&mut world);
+    let (data, expires_at) = (
+        Value::Set(["a"].into_iter().map(Into::into).collect::<Set>()).encode(),
+        string.content.expires_at(),
+    );
+    let row = Row { content: Content::Value { data_type: DataType::Set, data, expires_at }, ..string };
+    let decoded = world.cores[0].opened(&row).unwrap();
+    assert!(Arc::ptr_eq(&decoded, &world.cores[0].opened(&row).unwrap()));
+    assert!(begin_collecting(&mut world, &row) && finish_collecting(&mut world, &row));
+    assert_eq!(Arc::strong_count(&decoded), 1);
 }
 
 #[test]
