@@ -94,7 +94,6 @@ impl Inspect for Cluster {
     }
 
     fn journal_end(&self, worker: &Member) -> Option<u64> {
-        *self.feed_polled_at.lock() = Some(Instant::now());
         let link = self.formed()?.roster.get(self.find_worker(&worker.id, &worker.uuid)?)?.link;
         let members = self.membership.members_now();
         let seen = members.get(&worker.id)?.seen.as_ref().filter(|seen| seen.identity.uuid == worker.uuid)?;
@@ -104,6 +103,10 @@ impl Inspect for Cluster {
     fn answered_end(&self, worker: &Member) -> Option<u64> {
         let link = self.formed()?.roster.get(self.find_worker(&worker.id, &worker.uuid)?)?.link;
         Some(link.journal_seq()).filter(|seq| *seq > 0)
+    }
+
+    fn note_feed(&self) {
+        *self.feed_polled_at.lock() = Some(Instant::now());
     }
 
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>> {

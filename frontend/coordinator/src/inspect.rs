@@ -25,6 +25,9 @@ pub trait Inspect: Send + Sync {
     /// The last seq of a worker's journal that was durable at the worker's latest answer on the present
     /// connection.
     fn answered_end(&self, worker: &Member) -> Option<u64>;
+    /// Notes that a change feed is open. A feed learns of an expiry only when the key's row is deleted, so that must not
+    /// be put off.
+    fn note_feed(&self) {}
     /// One page of a worker's journal after `since`.
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>>;
     /// Fetches the worker's rows for a prefix of these key hashes: at least one, and few if values are large.

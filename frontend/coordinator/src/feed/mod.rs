@@ -123,6 +123,7 @@ impl Feed {
     /// Does a bounded piece of the feed's work, and returns its events, which may be none. An error loses
     /// nothing: call it again later.
     pub async fn step(&mut self) -> Result<Vec<Event>, OpError> {
+        self.workers.note_feed();
         if !self.unread.is_empty() {
             return self.read_keys().await;
         }
