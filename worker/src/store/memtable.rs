@@ -37,7 +37,7 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 /// The age from which a round that applies old rows takes a row along. Younger rows stay, because they may still be
 /// overwritten.
 const AGE_MIN: Duration = Duration::from_secs(22);
-/// The time without a commit after which all rows of the memtable are applied to the table.
+/// The time without a new row after which all rows of the memtable are applied to the table.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// About how many rows a batch may examine. Commits are blocked meanwhile.
@@ -146,6 +146,10 @@ impl Memtable {
         if rows.len() > 1 {
             self.approach(&rows);
         }
+        // A collection adds no row. Collections go on long after a load, and must not keep its rows from the table.
+        if !rows.is_empty() {
+            self.last_insert = Some(now);
+        }
         for (place, row) in rows {
             let partition = &mut self.partitions[place.0.index()];
             let (expires, weight) = (row.content.expires_at().is_some(), row.weight());
@@ -172,7 +176,6 @@ impl Memtable {
         }
         // Commits end in any order, so the round may have passed these rows' partitions.
         self.round.take_if(|round| seq <= round.last_seq);
-        self.last_insert = Some(now);
         self.log_bytes += bytes;
         self.log.insert(seq, Logged { bytes, at: now });
         empty || !pressed && self.is_pressed()
@@ -544,5 +547,14 @@ mod tests {
         assert!(!view.has_expiring(id));
         assert_eq!(view.newest_from((id, KeyHash([0; 16]))).count(), 1);
         assert_eq!(view.newest_from((id, KeyHash([0xff; 16]))).count(), 0);
+    }
+
+    #[test]
+    fn a_commit_without_new_rows_does_not_put_off_applying_the_others() {
+        let (mut table, now) = (Memtable::new(), Instant::now());
+        table.insert(1, [row("a", 1)], 10, now);
+        table.insert(2, [], 10, now + QUIET / 2);
+        assert_eq!(table.due_at(), Some(now + QUIET));
+        assert_eq!(keys(&table.next_batch(usize::MAX, now + QUIET)), named(&[("a", 1)]));
     }
 }
