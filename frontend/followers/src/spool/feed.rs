@@ -34,8 +34,11 @@ use crate::site::{Site, new_cursor};
 use crate::stream::RETRY_AFTER;
 use crate::wire::{self, KeyStep};
 
-/// Writes gather for this long, so that a busy cluster spools few and large frames.
+/// Writes gather for this long between two rounds.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// Writes gather for this long while the source is busy: see [`pause_after`].
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const BUSY_BYTES: usize = 4 * 1024;
 /// A site that has acknowledged a frame this recently is being fed.
 const ACTIVE_WITHIN: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
@@ -48,6 +51,14 @@ const FRAMES_IN_FLIGHT_MAX: usize = 4;
 const SPOOL_FRAMES_MAX: u64 = 32;
 
 const DAMAGED_LAYOUT: Unreadable = Unreadable("the table of databases in the spool is damaged");
+
+/// Returns for how long writes gather after a round that ends with `step_bytes` to send, and has read `spool_bytes`.
+/// A round costs the source two commits at each replica whatever its size, so a busy source makes fewer. Large rounds
+/// gain nothing by that, and would bring the site closer to the limit of its backlog.
+fn pause_after(step_bytes: usize, spool_bytes: u64) -> Duration {
+    let is_busy = step_bytes >= BUSY_BYTES && spool_bytes < CHUNK_BYTES as u64;
+    if is_busy { BUSY_POLL_INTERVAL } else { POLL_INTERVAL }
+}
 
 fn cursor_of(place: &SpoolPlace) -> Cursor {
     Cursor { stream: place.stream, frame: place.frame, offset: place.offset, record: place.record }
@@ -230,7 +241,10 @@ impl<'a> Feed<'a> {
             let moment = moment.map_err(|_| {
                 Stop::Stream("this frontend cannot reach the spool, or an earlier write does not end")
             })??;
+            let read_before = self.reading.cursor().offset;
             self.send_changes(page).await?;
+            let pause =
+                pause_after(self.steps.len(), self.reading.cursor().offset.saturating_sub(read_before));
             self.reached = (UnixMillis(moment.time_ms), offset);
             let is_due = heartbeat_due <= Instant::now() || !self.steps.is_empty();
             if self.pages.is_some() {
@@ -254,7 +268,7 @@ impl<'a> Feed<'a> {
             if wants_end {
                 self.sender.lock().await.send(command(&[b"END"])).await?;
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(pause).await;
         }
     }
 
@@ -523,4 +537,16 @@ fn encode(
         at = rest.ok().flatten().flatten().map_or((at.0 + 1, 0), |element| (at.0, element));
     }
     (out, damaged, at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rounds_of_medium_size_are_followed_by_the_long_pause() {
+        let pauses = [(0, 0), (200, 300), (20_000, 9_000), (20_000, 5_000_000)]
+            .map(|(steps, read)| pause_after(steps, read));
+        assert_eq!(pauses, [POLL_INTERVAL, POLL_INTERVAL, BUSY_POLL_INTERVAL, POLL_INTERVAL]);
+    }
 }
