@@ -189,7 +189,8 @@ impl Origin {
         Part::open_all(path).map(Self::Files)
     }
 
-    /// Gives all entries to `take`, but none of a damaged file. Returns where an AOF is cut off.
+    /// Passes each entry of the files or the live source to `take`. Files are checked first, so a damaged one yields
+    /// nothing. Returns a description of an AOF's unfinished end, if it has one.
     /// Times to live count from the time of `cluster`.
     pub(super) fn read(
         self,

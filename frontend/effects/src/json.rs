@@ -75,7 +75,8 @@ impl Comparison<'_, '_> {
         }
     }
 
-    /// The follower's array has `following` items behind those at the indexes `old`.
+    /// Emits the commands that replace the items at the indexes `old`, in the array at `path`, with `new`. The
+    /// follower's array has `following` items after the old ones.
     fn replace_items(&mut self, path: &str, old: Range<usize>, following: usize, new: &[Node]) {
         if old.len() == new.len() {
             return old.zip(new).for_each(|(index, item)| self.set(&format!("{path}[{index}]"), item));

@@ -30,7 +30,8 @@ pub(super) struct OldRecords {
 }
 
 impl OldRecords {
-    /// Lists the old records, but only once a request has asked for one.
+    /// Waits until a request needs it, and then lists the content types and receipts that were stored before the
+    /// cluster had shards.
     pub(super) async fn list(&self, coordinator: &Coordinator) {
         self.wanted.notified().await;
         let is_old =

@@ -227,7 +227,8 @@ impl World {
         self.machines[number].host = other.expect("a worker has two hosts");
     }
 
-    /// A cut follows a worker that moves.
+    /// Applies `change` to the links between all hosts on which the two machines may run, so that a cut still holds
+    /// after a worker has moved.
     fn change_wires(&mut self, from: usize, to: usize, change: fn(&mut Network, usize, usize)) {
         for from in self.run.scenario.hosts_of(from) {
             self.run.scenario.hosts_of(to).for_each(|to| change(&mut self.network, from, to));

@@ -46,7 +46,8 @@ const CLUSTER_ID_ATTEMPTS: usize = 50;
 pub(super) struct Index {
     /// See [`crate::objects::Owner`]. Only that of the unsharded index counts.
     pub(super) id: u64,
-    /// The run of all frames in the spool; 0 before the first.
+    /// The number of the *run* to which the spool's frames belong, or 0 before the first. A run is a stretch of
+    /// archived writes without a gap.
     pub(super) run: u64,
     pub(super) run_id: u64,
     pub(super) began: UnixMillis,

@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// Ends the tenures of a process that is dying.
+    /// Simulates the crash of a process: stops each frontend that it runs for a shard, and usually silences its host.
     pub(crate) fn crash_host(&mut self, process: usize) {
         let tenures = self.tenures_of(process);
         if !self.running_tenures(process).is_empty() {

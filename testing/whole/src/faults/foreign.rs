@@ -31,8 +31,8 @@ pub(crate) struct Foreigner {
     rows: Vec<Row>,
 }
 
-/// Runs the earlier cluster on the machines of the later one, with a further frontend that is left paused. Returns the
-/// worker whose disk is kept.
+/// Runs the earlier cluster on the machines of the later one, with a further frontend. That frontend is left paused
+/// under `Fault::ForeignFrontend`, and is otherwise switched off. Returns the worker whose disk is kept.
 pub(crate) async fn run_earlier_cluster(run: &Arc<Run>) -> Result<Foreigner, String> {
     let scenario = &run.scenario;
     let (kept, forgotten) = (within(scenario.worker_machines()), scenario.foreign_frontend_machine());
