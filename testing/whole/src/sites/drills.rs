@@ -137,7 +137,7 @@ impl Drill {
             one.map(|()| rivals).or(other.map(|()| [rivals[1], rivals[0]]))
         };
         let [winner, loser] = self.insist(promote_both).await?;
-        if !self.insist(|| knows_of_its_defeat(loser)).await? {
+        if !self.insist(|| knows_of_its_defeat(loser, source)).await? {
             return Err(Failure(Violation::Promotion, format!("{loser} was promoted beside {winner}")));
         }
         let old_importers = chance(0.5).then_some(importers);
@@ -339,11 +339,14 @@ async fn keep_pushing(site: Arc<Site>, list: &'static str) {
 }
 
 /// Tries to promote a site whose rival has won. Returns false if that succeeds, and an error until the site has heard of
-/// the source's choice.
-async fn knows_of_its_defeat(site: &Site) -> Result<bool, String> {
+/// the source's choice. A source that already follows the winner is no longer demoted, and the site hears that
+/// instead.
+async fn knows_of_its_defeat(site: &Site, source: &Site) -> Result<bool, String> {
+    let is_reversed = source.info().await?.get("tercet_role").is_some_and(|role| role == "follower");
     match site.promote(false).await {
         Ok(()) => Ok(false),
         Err(why) if why.contains("has chosen another") => Ok(true),
+        Err(why) if is_reversed && why.contains("the source takes writes") => Ok(true),
         Err(why) => Err(why),
     }
 }
