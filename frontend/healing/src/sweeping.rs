@@ -5,9 +5,14 @@
 //! version itself saves the put, but is possible only some seconds after the expiry, and is cheap only for many keys of
 //! one partition. So the sweeper is *patient* unless somebody depends on timely deletions: the more keys it finds, the
 //! longer it takes for a round, until each partition has a batch for it.
+//!
+//! A patient sweeper follows a schedule, and takes whatever share of the machine that needs. Its rate is then the mean
+//! rate of expiries over a round. A share that followed the backlog would come a minute after the writes that caused it,
+//! and on a busy machine, writers and sweeper would take turns.
 
 use std::time::Duration;
 
+use tercet_common::message::EXPIRED_ROWS_MAX;
 use tercet_common::{Row, UnixMillis};
 
 use super::expired::Clocks;
@@ -18,9 +23,11 @@ const BATCH_MIN: usize = 32;
 /// A patient sweeper takes this long for as many keys as its shard has partitions. Its rounds stay short while keys
 /// expire more slowly than that, and otherwise grow to [`PATIENT_ROUND_MAX`].
 const PATIENT_PACE: Duration = Duration::from_secs(1);
-/// The longest round of a patient sweeper that keeps up. Keys that expire at [`PATIENT_PACE`] or faster fill a batch in
-/// this time.
-pub const PATIENT_ROUND_MAX: Duration = Duration::from_secs(32);
+/// The longest round of a patient sweeper that keeps up. A round must be about twice as long as a short-lived key waits
+/// to become collectable, or it passes a swing of the writers' rate back to them undamped.
+pub const PATIENT_ROUND_MAX: Duration = Duration::from_secs(64);
+/// The number of deletions in one partition from which the workers may have left further keys out of their listings.
+const CROWDED_KEYS: usize = EXPIRED_ROWS_MAX / 2;
 /// The fewest expired keys that a page must have for its lag to count. A few keys are no backlog, however old they
 /// are.
 const BACKLOG_KEYS_MIN: usize = 128;
@@ -30,6 +37,8 @@ const PUTS_AT_ONCE_MIN: usize = 128;
 const PUTS_AT_ONCE_MAX: usize = 1_024;
 /// One collection loads the workers about as much as this many puts that are under way.
 const PUTS_PER_COLLECTION: usize = 64;
+/// The most collections that a patient sweeper has under way to keep its schedule.
+const PATIENT_COLLECTIONS_AT_ONCE: usize = 8;
 /// The sweeper's concurrency doubles each time that its lag grows by this much.
 const DOUBLING_LAG: Duration = Duration::from_secs(4);
 
@@ -50,6 +59,20 @@ pub struct Triage {
     pub singles: Vec<Row>,
     /// The number of versions that are left to a later round, which can collect them.
     pub postponed: usize,
+    /// The most versions of one partition that are deleted, in either way.
+    fullest: usize,
+}
+
+impl Triage {
+    /// The number of versions that are deleted in this round.
+    pub fn deletions(&self) -> usize {
+        self.batches.iter().map(Vec::len).sum::<usize>() + self.singles.len()
+    }
+
+    /// Whether some partition has so many versions to delete that it may have more than the workers have listed.
+    pub fn is_crowded(&self) -> bool {
+        self.fullest >= CROWDED_KEYS
+    }
 }
 
 impl Urgency {
@@ -63,10 +86,10 @@ impl Urgency {
                 true => triage.batches.push(old),
                 false => others.extend(old),
             }
-            match self == Self::Patient && rows.len() >= BATCH_MIN {
-                true => triage.postponed += others.len(),
-                false => triage.singles.extend(others),
-            }
+            let postponed = if self == Self::Patient && rows.len() >= BATCH_MIN { others.len() } else { 0 };
+            triage.singles.extend(others.into_iter().skip(postponed));
+            triage.postponed += postponed;
+            triage.fullest = triage.fullest.max(rows.len() - postponed);
         }
         triage
     }
@@ -87,31 +110,32 @@ impl Urgency {
         }
     }
 
-    /// Returns the least time that a sweeper without a lag takes for a page of `keys` keys, which covers `partitions`
-    /// of the shard's `shard_partitions`.
-    pub fn page_time(self, keys: usize, partitions: usize, shard_partitions: usize) -> Duration {
-        let share = |count: usize| count as f64 / shard_partitions as f64;
-        match self {
-            Self::Timely => Duration::ZERO,
-            Self::Patient => {
-                PATIENT_PACE.mul_f64(share(keys)).min(PATIENT_ROUND_MAX.mul_f64(share(partitions)))
-            }
+    /// Returns the time over which a sweeper without a lag spreads the deletions of a page, which covers `partitions` of
+    /// the shard's `shard_partitions`. The time shrinks to zero as a partition becomes [crowded](Triage::is_crowded).
+    pub fn page_time(self, triage: &Triage, partitions: usize, shard_partitions: usize) -> Duration {
+        if self == Self::Timely {
+            return Duration::ZERO;
         }
+        let share = |count: usize| count as f64 / shard_partitions as f64;
+        let by_keys = PATIENT_PACE.mul_f64(share(triage.deletions() + triage.postponed));
+        let room = 2.0 * (1.0 - triage.fullest as f64 / CROWDED_KEYS as f64);
+        by_keys.min(PATIENT_ROUND_MAX.mul_f64(share(partitions))).mul_f64(room.clamp(0.0, 1.0))
+    }
+
+    /// Returns the most batches that a sweeper that is `lag` behind collects at once.
+    pub fn collections_at_once(self, lag: Duration) -> usize {
+        let by_lag = puts_at_once(lag) / PUTS_PER_COLLECTION;
+        if self == Self::Patient { by_lag.max(PATIENT_COLLECTIONS_AT_ONCE) } else { by_lag }
     }
 }
 
-pub fn is_same_partition(one: &Row, other: &Row) -> bool {
+fn is_same_partition(one: &Row, other: &Row) -> bool {
     one.key.partition() == other.key.partition()
 }
 
 /// Returns how many tombstones a sweeper that is `lag` behind puts at once.
 pub fn puts_at_once(lag: Duration) -> usize {
     ((PUTS_AT_ONCE_MIN as f64 * lag.div_duration_f64(DOUBLING_LAG).exp2()) as usize).min(PUTS_AT_ONCE_MAX)
-}
-
-/// Returns how many batches a sweeper that is `lag` behind collects at once.
-pub fn collections_at_once(lag: Duration) -> usize {
-    puts_at_once(lag) / PUTS_PER_COLLECTION
 }
 
 #[cfg(test)]
@@ -148,7 +172,7 @@ mod tests {
         while now < 600_000 {
             let expired = &table[..table.partition_point(|row| row.content.is_expired(UnixMillis(now)))];
             let triage = urgency.triage(expired, Clocks { now: UnixMillis(now), spread: SPREAD });
-            let (collected, pause) = (triage.batches.concat().len(), urgency.page_time(expired.len(), 1, 1));
+            let (collected, pause) = (triage.batches.concat().len(), urgency.page_time(&triage, 1, 1));
             assert_eq!(collected + triage.singles.len() + triage.postponed, expired.len());
             if let Some(oldest) = expired.first().and_then(|row| row.content.expires_at())
                 && now > 300_000
@@ -169,8 +193,50 @@ mod tests {
         for per_second in [1.5, 2.0, 10.0, 50.0] {
             let swept = sweep(Urgency::Patient, per_second);
             assert!(swept.tombstones == 0 && swept.collected > 0, "{per_second}: {swept:?}");
-            assert!(swept.longest_wait <= Duration::from_secs(45), "{per_second}: {swept:?}");
+            assert!(
+                swept.longest_wait <= PATIENT_ROUND_MAX + SPREAD + 2 * PATIENT_PACE,
+                "{per_second}: {swept:?}"
+            );
             assert_eq!(swept.highest_lag, Duration::ZERO, "{per_second}");
+        }
+    }
+
+    /// Writers take whatever time the sweeper leaves of a machine, and a deletion costs as much as a write.
+    #[test]
+    fn writers_on_a_saturated_machine_settle_at_one_rate() {
+        const PARTITIONS: usize = 16;
+        const KEYS_PER_SECOND: f64 = 120.0;
+        for lifetime_ms in [1_000, 10_000, 20_000] {
+            let (mut tables, mut now) = (vec![Vec::<Row>::new(); PARTITIONS], 0);
+            let mut written_by_minute = [0; 10];
+            for partition in (0..PARTITIONS).cycle() {
+                let table = &mut tables[partition];
+                let expired = table.partition_point(|row| row.content.is_expired(UnixMillis(now)));
+                let clocks = Clocks { now: UnixMillis(now), spread: SPREAD };
+                let triage = Urgency::Patient.triage(&table[..expired], clocks);
+                table.drain(..triage.deletions());
+                let time = Urgency::Patient.page_time(&triage, 1, PARTITIONS) + Duration::from_millis(150);
+                let written = (KEYS_PER_SECOND * time.as_secs_f64() - triage.deletions() as f64).max(0.0);
+                let each = (written / PARTITIONS as f64).round() as usize;
+                now += time.as_millis() as i64;
+                let Some(minute) = written_by_minute.get_mut(now as usize / 60_000) else { break };
+                *minute += each * PARTITIONS;
+                tables.iter_mut().for_each(|table| table.extend(vec![row(now + lifetime_ms); each]));
+            }
+            for written in &written_by_minute[5..] {
+                let share = *written as f64 / 60.0 / KEYS_PER_SECOND;
+                assert!((0.45..0.55).contains(&share), "{lifetime_ms} ms: {written_by_minute:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_crowded_partition_is_swept_without_a_pause_unless_its_keys_are_too_young() {
+        for (age_ms, is_crowded) in [(20_000, true), (1_000, false)] {
+            let clocks = Clocks { now: UnixMillis(0), spread: SPREAD };
+            let triage = Urgency::Patient.triage(&vec![row(-age_ms); EXPIRED_ROWS_MAX], clocks);
+            let time = Urgency::Patient.page_time(&triage, 1_024, 1_024);
+            assert_eq!((triage.is_crowded(), time.is_zero()), (is_crowded, is_crowded));
         }
     }
 
@@ -200,7 +266,10 @@ mod tests {
         let rows = [vec![row(-20_000); BATCH_MIN], vec![row(-1_000); 5]].concat();
         let triage = Urgency::Timely.triage(&rows, Clocks { now: UnixMillis(0), spread: SPREAD });
         let (old, young) = rows.split_at(BATCH_MIN);
-        assert_eq!(triage, Triage { batches: vec![old.to_vec()], singles: young.to_vec(), postponed: 0 });
+        assert_eq!(
+            (triage.batches, triage.singles, triage.postponed),
+            (vec![old.to_vec()], young.to_vec(), 0)
+        );
     }
 
     #[test]
@@ -211,7 +280,7 @@ mod tests {
             let rows = [vec![row(-1_000 * age_seconds); keys], vec![row(-1_000_000); 10]].concat();
             let lag = Urgency::Timely.lag(&rows, UnixMillis(0));
             assert_eq!(
-                (puts_at_once(lag), collections_at_once(lag)),
+                (puts_at_once(lag), Urgency::Timely.collections_at_once(lag)),
                 expected,
                 "{keys} keys, {age_seconds} s"
             );

@@ -11,16 +11,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{OptionFuture, join};
 use futures_util::{StreamExt, stream};
-use tercet_common::message::EXPIRED_ROWS_MAX;
 use tercet_common::{Database, Databases, Key, Row, RowId, UnixMillis, time};
 use tercet_coordinator::api::ReadLevel;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_healing::Peers;
 use tercet_healing::expired::{Clocks, collect_expired};
-use tercet_healing::sweeping::{
-    PATIENT_ROUND_MAX, Triage, Urgency, collections_at_once, is_same_partition, puts_at_once,
-};
-use tokio::time::sleep;
+use tercet_healing::sweeping::{PATIENT_ROUND_MAX, Triage, Urgency, puts_at_once};
+use tokio::time::{sleep, sleep_until};
 
 use crate::Cluster;
 use crate::scan::expired::{self, ExpiredPage};
@@ -47,6 +44,18 @@ struct Sweeper<'a> {
     has_left_rows: bool,
     /// When a page was last swept with [`Urgency::Patient`].
     patient_at: Option<Instant>,
+}
+
+/// The sweeper's decisions about one page of expired rows.
+struct Plan {
+    urgency: Urgency,
+    triage: Triage,
+    /// The keys on whose versions the replicas do not agree.
+    disputed: Vec<Key>,
+    /// The page's own [lag](Urgency::lag).
+    lag: Duration,
+    /// The time over which the page's collections are spread, and after which the next page is listed.
+    time: Duration,
 }
 
 /// Deletes the shard's expired keys in repeated rounds, until the future is dropped.
@@ -97,20 +106,31 @@ impl Sweeper<'_> {
 
     /// Decides whether expired keys may wait. They may not if somebody is told of each deletion, or if `maxmemory` is set,
     /// whose counts are exact and so read every expired row.
-    fn urgency(&mut self) -> Urgency {
+    fn urgency(&self) -> Urgency {
         let hub = &self.cluster.hub;
-        if hub.reports_expiries() || self.cluster.has_change_feed() || hub.size_limit().is_set() {
-            return Urgency::Timely;
+        match hub.reports_expiries() || self.cluster.has_change_feed() || hub.size_limit().is_set() {
+            true => Urgency::Timely,
+            false => Urgency::Patient,
         }
-        self.patient_at = Some(Instant::now());
-        Urgency::Patient
     }
 
-    /// Returns the lag of a page. Keys that were left to wait are no backlog, even if that is no longer wanted.
-    fn lag_of(&self, page: &ExpiredPage) -> Duration {
+    /// Decides how and how fast to delete the keys of a page that covers so many partitions.
+    fn plan(&mut self, ExpiredPage { agreed, disputed, .. }: ExpiredPage, partitions: usize) -> Plan {
+        let (cluster, urgency, now) = (self.cluster, self.urgency(), UnixMillis::now());
+        if urgency == Urgency::Patient {
+            self.patient_at = Some(Instant::now());
+        }
+        // Keys that were left to wait are no backlog, even if waiting is no longer wanted.
         let was_patient = self.patient_at.is_some_and(|at| at.elapsed() < PATIENT_ROUND_MAX);
-        let urgency = if was_patient { Urgency::Patient } else { Urgency::Timely };
-        urgency.lag(&page.agreed, UnixMillis::now()).saturating_sub(self.cluster.config.sweep_interval)
+        let lag = if was_patient { Urgency::Patient } else { Urgency::Timely }.lag(&agreed, now);
+        let lag = lag.saturating_sub(cluster.config.sweep_interval);
+        let triage = urgency.triage(&agreed, Clocks { now, spread: CLOCK_SPREAD });
+        // While the throttle hears of a lag, it takes the sweeper's rate for all that the sweeper can do.
+        let time = match self.lag().max(lag).is_zero() {
+            true => urgency.page_time(&triage, partitions, cluster.partitions.count()),
+            false => Duration::ZERO,
+        };
+        Plan { urgency, triage, disputed, lag, time }
     }
 
     /// Sweeps from `from` to the end of the shard, and moves `from` along. Each page is listed once the time for the
@@ -123,45 +143,33 @@ impl Sweeper<'_> {
             |from| expired::list(cluster, from, Databases { first, ..Databases::ALL }, UnixMillis::now());
         let mut listed = Some(list(*from).await);
         while let Some(page) = listed.transpose()?.filter(|_| !time::is_disputed()) {
-            let (urgency, next) = (self.urgency(), page.next);
-            let lag = self.lag_of(&page);
+            let next = page.next;
             let end = next.map_or(cluster.partitions.last.index() + 1, |next| next.partition.index());
-            let partitions = end.saturating_sub(from.partition.index()).max(1);
-            let time = urgency.page_time(page.agreed.len(), partitions, cluster.partitions.count());
-            // While the throttle still hears of a lag, it takes the sweeper's rate for all that the sweeper can do.
-            let is_paced = self.lag().max(lag).is_zero() && !time.is_zero();
+            let plan = self.plan(page, end.saturating_sub(from.partition.index()).max(1));
+            let time = plan.time;
             let list_next = async {
-                if is_paced {
+                if !time.is_zero() {
                     sleep(time).await;
                 }
                 OptionFuture::from(next.map(list)).await
             };
             *from = next.unwrap_or(*from);
-            listed = join(list_next, self.delete(page, urgency, lag)).await.0;
+            listed = join(list_next, self.delete(plan)).await.0;
         }
         Ok(())
     }
 
     /// Deletes the keys of a page that have really expired. Those that fail or are postponed are found again in the next
-    /// round. `lag` is the page's own.
-    async fn delete(
-        &mut self,
-        ExpiredPage { agreed, disputed, .. }: ExpiredPage,
-        urgency: Urgency,
-        lag: Duration,
-    ) {
-        let clocks = Clocks { now: UnixMillis::now(), spread: CLOCK_SPREAD };
-        let Triage { batches, mut singles, postponed } = urgency.triage(&agreed, clocks);
-        let attempted = agreed.len() + disputed.len() - postponed;
+    /// round.
+    async fn delete(&mut self, Plan { urgency, triage, disputed, lag, time }: Plan) {
+        let (attempted, is_crowded) = (triage.deletions() + disputed.len(), triage.is_crowded());
         if attempted == 0 {
             return;
         }
-        let is_crowded = agreed.chunk_by(is_same_partition).any(|rows| rows.len() >= EXPIRED_ROWS_MAX / 2);
+        let Triage { batches, mut singles, .. } = triage;
         let (deleted_before, highest_lag) = (self.cluster.expired_keys(), self.lag().max(lag));
         if !batches.is_empty() {
-            let clocks = Clocks { now: self.cluster.observe_expiry().now, ..clocks };
-            let collections = stream::iter(batches).map(|rows| self.collect_partition(rows, clocks));
-            singles.extend(collections.buffer_unordered(collections_at_once(highest_lag)).concat().await);
+            singles.extend(self.collect(batches, time, urgency.collections_at_once(highest_lag)).await);
         }
 
         // A read of all replicas repairs one that has missed the deletion.
@@ -178,6 +186,20 @@ impl Sweeper<'_> {
             self.has_left_rows |= is_crowded;
             self.report_lag();
         }
+    }
+
+    /// Collects batches of old versions, which begin at even intervals within `time`. Returns the versions that need a
+    /// tombstone after all.
+    async fn collect(&self, batches: Vec<Vec<Row>>, time: Duration, at_once: usize) -> Vec<Row> {
+        let clocks = Clocks { now: self.cluster.observe_expiry().now, spread: CLOCK_SPREAD };
+        let (began, interval) = (tokio::time::Instant::now(), time / batches.len() as u32);
+        let collections = stream::iter((0..).zip(batches)).map(|(nth, rows)| async move {
+            if !interval.is_zero() {
+                sleep_until(began + interval * nth).await;
+            }
+            self.collect_partition(rows, clocks).await
+        });
+        collections.buffer_unordered(at_once).concat().await
     }
 
     /// Collects old versions of one partition, and returns those that need a tombstone after all.
