@@ -60,10 +60,10 @@ impl Barriers {
 }
 
 /// Returns the [debt](Transactions::debt) for an open segment that weighs `segments` times its limit, while the
-/// checkpoint has made this `progress`. Bulk writers get their last half segment only as the checkpoint advances. With a
-/// fixed bound, they would reach it early and then stand still until the checkpoint ends.
+/// checkpoint has made this `progress`. Bulk writers may fill one segment at once, and a second one as the checkpoint
+/// advances. With a fixed bound, they would reach it early and then stand still until the checkpoint ends.
 fn debt_of(segments: f64, progress: f64) -> f64 {
-    (2.0 * (segments - 1.0) - progress).clamp(0.0, 1.0)
+    (2.0 * (segments - progress) - 1.0).clamp(0.0, 1.0)
 }
 
 impl Transactions {
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn stopped_writers_go_on_as_the_checkpoint_advances() {
-        assert_eq!([0.0, 0.5, 1.0].map(|progress| debt_of(1.5, progress)), [1.0, 0.5, 0.0]);
-        assert_eq!([debt_of(1.0, 0.0), debt_of(2.0, 1.0)], [0.0, 1.0]);
+        assert_eq!([0.0, 0.5, 1.0].map(|progress| debt_of(1.25, progress)), [1.0, 0.5, 0.0]);
+        assert_eq!([debt_of(0.5, 0.0), debt_of(2.0, 1.0)], [0.0, 1.0]);
     }
 }

@@ -18,8 +18,8 @@ use crate::rare::Branch;
 
 /// The bytes of values that a checkpoint has in flight. Clients' puts wait behind them.
 const WINDOW_BYTES: usize = 512 * 1024;
-/// The bytes of values that a checkpoint has in flight while clients wait for it, or while the next one is
-/// due already. Larger commits cost the workers less for each key.
+/// The bytes of values that a checkpoint has in flight while clients wait for it, or while the next
+/// segment is half full already. Larger commits cost the workers less for each key.
 const HURRIED_WINDOW_BYTES: usize = 4 * WINDOW_BYTES;
 
 /// The fewest bytes of a checkpoint's window that one key's put counts for. [`SHARE_MAX`] is the most.
@@ -144,8 +144,8 @@ impl Transactions {
     }
 
     fn window_bytes(&self) -> usize {
-        let is_next_due = self.segment.weight >= self.limits.segment_max;
-        if is_next_due || self.barriers.want_checkpoint() { HURRIED_WINDOW_BYTES } else { WINDOW_BYTES }
+        let is_next_near = 2 * self.segment.weight >= self.limits.segment_max;
+        if is_next_near || self.barriers.want_checkpoint() { HURRIED_WINDOW_BYTES } else { WINDOW_BYTES }
     }
 
     /// Whether [`Self::drive_checkpoint`] can begin or advance a checkpoint at once.
