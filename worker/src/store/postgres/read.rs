@@ -29,9 +29,8 @@ const AT_ONCE_BYTES_MAX: i32 = 32 * 1024;
 const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most rows that one page of a scan returns.
 const SCAN_ROWS_MAX: usize = 10_000;
-/// Rows that one page may look at for each that it may return. A page over a stretch of tombstones
-/// comes back short or empty, but soon, and says where to go on.
-const EXAMINED_PER_ROW: usize = 4;
+/// The fewest rows that one page looks at. A page over a stretch of tombstones comes back short or empty, but soon, and
+/// says where to go on.
 const EXAMINED_MIN: usize = 1_000;
 
 /// The SQL condition that no flush of partition `p` has deleted the row `e`. It is the negation of
@@ -158,7 +157,8 @@ pub(super) async fn scan(session: &Session, from: RowId, options: ScanOptions) -
 
 async fn scan_table(session: &Session, from: RowId, options: ScanOptions) -> Result<Page, StoreError> {
     let limit = options.limit.clamp(1, SCAN_ROWS_MAX);
-    let examine = (limit * EXAMINED_PER_ROW).max(EXAMINED_MIN) as i64;
+    // The statement weighs every row that it examines, even after the page is full, so it gets few spare ones.
+    let examine = (limit + limit / 8).max(EXAMINED_MIN) as i64;
     let limit = limit as i64;
     let (first, last) = (smallint(from.partition), smallint(options.last_partition));
     let hash = HashColumn(from.hash.0);
