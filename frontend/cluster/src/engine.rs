@@ -121,11 +121,12 @@ impl Listings for ClusterEngine {
     fn current_rows(
         &self,
         from: RowId,
+        last: PartitionId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { scan::values::current_rows(&cluster, from, limit, database).await })
+        Box::pin(async move { scan::values::current_rows(&cluster, from, last, limit, database).await })
     }
 
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {

@@ -424,10 +424,11 @@ impl Coordinator {
     pub(crate) async fn current_rows(
         &self,
         from: RowId,
+        last: PartitionId,
         limit: usize,
         database: Database,
     ) -> Result<ScanPage, OpError> {
-        self.engine.current_rows(from, limit, database).await
+        self.engine.current_rows(from, last, limit, database).await
     }
 
     /// Each change of a key is shown by the listings and reads that are made while the fence holds, or else

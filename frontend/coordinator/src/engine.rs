@@ -107,11 +107,13 @@ pub trait Listings: Send + Sync {
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
-    /// A page of about `limit` rows at or after `from`, each as a linearizable read would return it. It is much
-    /// cheaper than those reads, but may leave out any key, so the caller has to read the others.
+    /// Returns a page of about `limit` rows from `from` to the end of the partition `last`, each as a linearizable read
+    /// would return it. That is much cheaper than those reads, but may leave out any key, so the caller has to read the
+    /// others.
     fn current_rows(
         &self,
         from: RowId,
+        last: PartitionId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>>;

@@ -311,12 +311,14 @@ impl Listings for MemoryEngine {
     fn current_rows(
         &self,
         from: RowId,
+        last: PartitionId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let filter = ScanFilter { limit, with_data: true, expired_by: None, databases: database.into() };
         let mut page = self.page(from, filter);
         page.rows.retain(|row| row.key.slot().is_multiple_of(2) && row.content.is_plain());
+        page.rows.retain(|row| row.key.partition() <= last);
         Box::pin(async move { Ok(page) })
     }
 

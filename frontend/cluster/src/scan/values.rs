@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
-use tercet_common::{Assignment, Database, PartitionId, UnixMillis};
+use tercet_common::{Assignment, Database, PartitionId, Partitions, UnixMillis};
 use tercet_coordinator::api::{OpError, RowId, ScanPage};
 use tercet_core::transactions::{Changes, Selection, Unapplied};
 use tercet_proto::v1;
@@ -14,16 +14,20 @@ use super::PAGE_ROWS_MAX;
 use super::pages::{self, Plan, View};
 use crate::Cluster;
 
-/// Returns a page of about `limit` rows at or after `from`, each as a linearizable read would return it. Any key may be
-/// left out, so the caller has to read the others. Implements [`tercet_coordinator::engine::Listings::current_rows`].
+/// Returns a page of about `limit` rows from `from` to the end of the partition `last`, each as a linearizable read would
+/// return it. Any key may be left out, so the caller has to read the others. Implements
+/// [`tercet_coordinator::engine::Listings::current_rows`].
 pub(crate) async fn current_rows(
     cluster: &Cluster,
     from: RowId,
+    last: PartitionId,
     limit: usize,
     database: Database,
 ) -> Result<ScanPage, OpError> {
     let limit = limit.clamp(1, PAGE_ROWS_MAX);
     let (from, partitions) = pages::rest_of(cluster.partitions, from);
+    // Without this bound, a worker that lacks the partitions in question would fill its page from later ones.
+    let partitions = Partitions { last: last.clamp(partitions.first, partitions.last), ..partitions };
     let selection = Selection { from, limit, ..Selection::all(Changes::Unapplied, database.into()) };
     let logged = cluster.transactor.unapplied(selection).await?;
     let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);

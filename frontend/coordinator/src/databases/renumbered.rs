@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use tercet_common::{Database, Key, KeyFilter, Row, UnixMillis};
+use tercet_common::{Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
 
 use crate::api::{
     Accuracy, Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
@@ -181,11 +181,12 @@ impl Renumbered {
     pub(crate) fn current_rows(
         &self,
         from: RowId,
+        last: PartitionId,
         limit: usize,
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let numbering = self.numbering.get();
-        let page = self.stored.listings.current_rows(from, limit, numbering.stored(database));
+        let page = self.stored.listings.current_rows(from, last, limit, numbering.stored(database));
         Box::pin(page.map_ok(move |page| shown_page(&numbering, page)))
     }
 

@@ -150,8 +150,14 @@ impl Listings for Router {
         self.page(from, move |engine| engine.keys(from, limit, filter), |page| &mut page.next)
     }
 
-    fn current_rows(&self, from: RowId, limit: usize, database: Database) -> Answer<ScanPage> {
-        self.page(from, move |engine| engine.current_rows(from, limit, database), |page| &mut page.next)
+    fn current_rows(
+        &self,
+        from: RowId,
+        last: PartitionId,
+        limit: usize,
+        database: Database,
+    ) -> Answer<ScanPage> {
+        self.page(from, move |engine| engine.current_rows(from, last, limit, database), |page| &mut page.next)
     }
 
     fn fence(&self) -> Answer<Fence> {

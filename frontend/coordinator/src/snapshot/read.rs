@@ -167,8 +167,10 @@ async fn scan_values(
 ) -> HashMap<Key, Row> {
     let (mut rows, mut bytes) = (HashMap::new(), 0);
     while let Some(&ListedKey { place: (partition, hash), .. }) = listed.first()
+        && let Some(&ListedKey { place: (last, _), .. }) = listed.last()
         && bytes < PAGE_BYTES
-        && let Ok(page) = coordinator.current_rows(RowId { partition, hash }, listed.len(), database).await
+        && let Ok(page) =
+            coordinator.current_rows(RowId { partition, hash }, last, listed.len(), database).await
     {
         let next = page.next.filter(|_| page.rows.len() >= SCANNED_ROWS_MIN);
         bytes += page.rows.iter().map(Row::weight).sum::<usize>();

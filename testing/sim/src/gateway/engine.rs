@@ -89,7 +89,7 @@ impl Listings for SimEngine {
         unreachable!("simulated clients do not list keys")
     }
 
-    fn current_rows(&self, _: RowId, _: usize, _: Database) -> Asked<ScanPage> {
+    fn current_rows(&self, _: RowId, _: PartitionId, _: usize, _: Database) -> Asked<ScanPage> {
         unreachable!("simulated clients do not list keys")
     }
 
