@@ -19,14 +19,18 @@ use crate::store::Store;
 use crate::track::{CLOCK_STEP_MAX_MS, Overlap, Run, Span, Track};
 
 const HEAD_POLL: Duration = Duration::from_secs(2);
-/// Unless a cluster is idle, a head that it keeps writing is never older than this.
+/// The greatest age that the newest head of a run can have while the cluster is running and not idle.
 const HEAD_AGE_MAX: Duration = Duration::from_secs(5);
 
+/// The table of contents of an archive: its periods, tracks, runs and base backups. It is built from the
+/// store's listings and small documents, without reading any log object or part.
 pub struct Catalog {
-    /// Names the cluster that writes the archive. A restore can do without it.
+    /// The random id of the cluster that writes the archive. `None` if the object that holds the id is
+    /// missing or damaged, which does not prevent a restore.
     pub id: Option<u64>,
     pub format: u32,
-    /// Whether the cluster was resharded, and no track covers the time after that.
+    /// Whether the archive's format says that the cluster was resharded, but no track covers the time after
+    /// the resharding.
     has_lost_end: bool,
     /// The archive's periods between reshardings, oldest first.
     pub(crate) periods: Vec<Period>,
@@ -86,6 +90,9 @@ impl Period {
         })
     }
 
+    /// Connects this period to the following one, if the heads prove that no write lies between them. This
+    /// period's runs are extended to their common end. If that end can be restored, each run of `next` that
+    /// reaches back to the resharding gets a bridge, which replaces a base backup.
     fn bridge_to(&mut self, next: &mut Self) {
         let Some(end) = self.end_before(next).filter(|_| self.overlap(next).is_none()) else { return };
         let heads = self.tracks.iter_mut().filter_map(|track| track.runs.last_mut()?.head.as_mut());
@@ -117,8 +124,9 @@ impl Catalog {
         Ok(Self { id, format, has_lost_end: format == SHARDED_FORMAT && !is_resharded, periods })
     }
 
-    /// Reads the archive again until it has `moment`, if an idle cluster's next head would bring that. Calls `tell`
-    /// before it waits.
+    /// Waits until the archive can restore `moment`, if that moment is past and is only missing because an
+    /// idle cluster has not written its next head yet. Rereads the catalog meanwhile, and calls `tell` once
+    /// before it waits. Returns `Ok` without the moment if that head is overdue.
     pub async fn wait_for(
         &mut self,
         store: &Store,
@@ -140,9 +148,10 @@ impl Catalog {
         Ok(())
     }
 
-    /// The cluster's time, for a tool that has only the archive. `own` is the time of the tool's machine, which counts
-    /// if the newest head fits it. Otherwise either that clock is wrong or the archive has stopped, so this waits a few
-    /// seconds for another head, and reads the archive again meanwhile.
+    /// Estimates the cluster's present time, for a tool that has only the archive. `own` is the time of the
+    /// tool's machine, and is returned if the newest head is close to it. Otherwise either that clock is
+    /// wrong or the archive has stopped. The function then rereads the archive for a few seconds, and returns
+    /// the time of the next head if one appears, or else `own`.
     pub async fn cluster_time(&mut self, store: &Store, own: UnixMillis) -> anyhow::Result<UnixMillis> {
         let Some(first) = self.newest_head() else { return Ok(own) };
         let age = |time: UnixMillis| Duration::from_millis(time.0.abs_diff(first.0));
@@ -162,7 +171,7 @@ impl Catalog {
         Ok(own)
     }
 
-    /// The cluster's time when it last wrote a head.
+    /// Returns the time, by the cluster's clock, of the newest head in the archive's last period.
     fn newest_head(&self) -> Option<UnixMillis> {
         self.periods.last()?.tracks.iter().filter_map(|track| Some(track.runs.last()?.head?.until)).max()
     }
@@ -171,7 +180,7 @@ impl Catalog {
         self.periods.iter().flat_map(|period| &period.tracks)
     }
 
-    /// The number of shards in the last period.
+    /// Returns the number of shards in the archive's last period, or 1 if the archive has no period yet.
     pub fn shards(&self) -> usize {
         self.periods.last().map_or(1, |period| period.tracks.len())
     }
@@ -191,8 +200,9 @@ impl Catalog {
         self.tracks().flat_map(Track::overlaps).chain(across).collect()
     }
 
-    /// Forgets the other runs of these runs' tracks, and the other periods. If none is named, it keeps the last
-    /// run of each shard.
+    /// Resolves a time that came twice by restricting the catalog to the given runs. It forgets the other
+    /// runs of their tracks, all other periods, and all bridges. If `runs` is empty, it keeps the last run of
+    /// each shard in the last period. The store is not changed.
     pub fn keep_runs(&mut self, runs: &[RunId]) {
         let number =
             runs.first().map(|run| run.track.period).or(self.periods.last().map(|period| period.number));
@@ -206,8 +216,9 @@ impl Catalog {
         }
     }
 
-    /// The last moment of the archive: the end of the track that is furthest behind. `None` if that is
-    /// unknown or cannot be restored, so that an earlier one never passes for it.
+    /// Returns the archive's latest moment, which is the end of the track that is furthest behind. Returns
+    /// `None` if that moment is unknown or cannot be restored, so that an earlier moment is never mistaken
+    /// for it.
     pub fn latest(&self) -> Option<UnixMillis> {
         let period = self.periods.last().filter(|_| !self.has_lost_end)?;
         let ends = period.tracks.iter().map(|track| Vec::from_iter(track.last_span()));

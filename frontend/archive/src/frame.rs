@@ -1,5 +1,6 @@
-//! Frames: compressed records. Each names the hash of the one before it, so a reader notices any frame
-//! that is changed, missing or from another history.
+//! Frames, the unit in which records are stored in the spool and in the archive. A frame is a compressed
+//! group of records. Each frame names the hash of the previous one, so a reader notices any frame that is
+//! changed, missing or from another history.
 
 use anyhow::{Context, ensure};
 use bytes::{Buf, BufMut, Bytes};
@@ -11,8 +12,8 @@ use crate::record::{DATA_BYTES_MAX, Record};
 
 const HEADER_BYTES: usize = 40;
 const HASH_BYTES: usize = 16;
-/// The size of a frame's uncompressed records, in bytes, at which it takes no further record. So a
-/// frame always fits into a row.
+/// The size of a frame's uncompressed records, in bytes, at which the frame takes no further record. This
+/// ensures that a frame always fits into one row of a worker.
 const RECORDS_BYTES: usize = DATA_BYTES_MAX;
 const RECORDS_BYTES_MAX: usize = 1024 * 1024;
 
@@ -42,7 +43,8 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Takes the first frame off an object.
+    /// Removes the first frame from the bytes of a stored object, and returns it. Fails if the frame is cut
+    /// off, is too long, or has a wrong checksum.
     pub(crate) fn split(object: &mut Bytes) -> anyhow::Result<Self> {
         let mut header = object.get(..HEADER_BYTES).context("it is cut off")?;
         let start = Link { number: header.get_u64(), hash: header.get_u128() };
@@ -64,7 +66,7 @@ impl Frame {
     }
 }
 
-/// Packs records into frames.
+/// Packs a sequence of records into compressed frames, each chained to the previous frame by its hash.
 pub(crate) struct Framer {
     pub(crate) end: Link,
     records: Vec<u8>,

@@ -1,4 +1,5 @@
-//! The changes of one key, as clients name it.
+//! Lists the archived changes of one key, so that an operator can find the moment to restore. The key is
+//! named as clients see it, so its database is followed through swaps and flushes.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +15,11 @@ use crate::track::{Run, Track};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// The last moment that can be restored without this change.
+    /// The time of the change, which is also the last moment that can be restored without it.
     pub at: UnixMillis,
     pub kind: EventKind,
-    /// The size of the value or of the edits.
+    /// The size of the new value or of the edits, in bytes. It is 0 for a deletion, an expiry, a flush or a
+    /// swap.
     pub bytes: usize,
 }
 
@@ -44,15 +46,19 @@ impl EventKind {
     }
 }
 
-/// Follows a key's database through swaps and flushes. The records of one time are judged together,
-/// because those of a transaction have no order.
+/// Turns the archive's records into the history of one key, and follows the key's database through swaps and
+/// flushes. Records with the same time are evaluated together, because the records of a transaction have no
+/// order.
 struct Follower<'a> {
     key: &'a Key,
-    /// The keys of the numbering, of the retired databases, and of the mark of a small flush.
+    /// The three hidden keys whose changes affect whole databases: the table of database numbers, the list of
+    /// retired databases, and the marker of a flush that deletes keys one by one.
     layout: [Key; 3],
+    /// The number under which the workers store the key's database, at the point that the history has
+    /// reached.
     stored: u32,
     retired: BTreeSet<u32>,
-    /// The records of the latest time that may concern the key.
+    /// The records that may concern the key and have not been evaluated yet. They all have the same time.
     pending: Vec<Record>,
     tell: &'a mut dyn FnMut(Event),
 }
@@ -68,6 +74,7 @@ impl Follower<'_> {
         Ok(())
     }
 
+    /// Evaluates the pending records, which share one time, and reports the resulting events.
     fn settle(&mut self) -> anyhow::Result<()> {
         let (records, [numbering, retired, flushed]) = (std::mem::take(&mut self.pending), &self.layout);
         let Some(at) = records.first().map(|first| UnixMillis(first.time_ms)) else { return Ok(()) };
@@ -104,7 +111,8 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Takes the numbering from a base of the first shard, which begins with it.
+    /// Finds the stored number of the key's database in a base backup of the first shard. Only the first part
+    /// is read, because such a backup begins with the table of database numbers.
     async fn renumber(
         &mut self,
         track: &Track,
@@ -157,7 +165,8 @@ impl Catalog {
             tell,
         };
         for period in self.periods.iter().filter(|period| !period.spans().is_empty()) {
-            // Several shards keep one numbering. If no base has it, a bridge leads here.
+            // A cluster with several shards cannot change its numbering of databases. If no base backup has
+            // the numbering, a bridge leads here, and the previous period's numbering still holds.
             if let [first, _, ..] = &period.tracks[..]
                 && let Some(base) = first
                     .runs

@@ -1,13 +1,17 @@
-//! The continuous archive. `docs/archive.md` describes its use and its format, and
-//! `docs/protocol/archive.md#the-archive` its rules.
+//! The continuous archive, from which the keys of any recent moment can be restored. The [`shipper`] copies
+//! the transaction log and occasional scans of all keys (*base backups*) into a directory or an S3 bucket. A
+//! [`Catalog`] reads such an archive, and replays it up to a chosen moment.
+//!
+//! `docs/archive.md` describes the archive's use and its format, and `docs/protocol/archive.md#the-archive`
+//! its rules.
 //!
 //! ```text
 //! transaction log ─▶ spool on the workers ─▶ log objects ─┐
 //! scan of all keys ────────────────────────▶ a base ──────┴─▶ replay ─▶ the keys at one moment
 //! ```
 //!
-//! With several shards, each does this for its own keys, in a *track*. Second sites read the same spool, also where
-//! there is no archive.
+//! With several shards, each shard archives its own keys in a separate *track*. Second sites read the same
+//! spool, even in a cluster that has no archive.
 
 mod catalog;
 mod frame;

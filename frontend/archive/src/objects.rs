@@ -1,4 +1,5 @@
-//! The names of an archive's objects, and the objects that are documents.
+//! Defines the names of an archive's objects, and the *documents* among them: the small JSON objects that
+//! identify the archive ([`Owner`]), record a run's progress ([`Head`]) or describe a base backup ([`Base`]).
 
 use std::fmt;
 use std::path::Path;
@@ -15,10 +16,11 @@ use tercet_core::transactions::names::Names;
 use crate::frame::{Link, hash};
 
 pub(crate) const UNSHARDED_FORMAT: u32 = 1;
-/// The format from the first resharding on. Releases without shards must refuse it: they would take the
-/// end of the first track for the latest moment.
+/// The archive's format number from the first resharding on. Releases without shards must refuse this format,
+/// because they would mistake the end of the first track for the latest moment.
 pub(crate) const SHARDED_FORMAT: u32 = 2;
-/// The directory of all tracks but the first.
+/// The name of the archive's directory that contains all tracks except the one from before the first
+/// resharding.
 pub(crate) const TRACKS: &str = "shards";
 /// The name of the object that marks a location as an archive, and holds its format and id.
 pub(crate) const OWNER: &str = "archive";
@@ -93,7 +95,8 @@ impl TrackId {
     }
 }
 
-/// A run, as `--run` names it.
+/// Identifies a run, which is a stretch of archived writes without a gap, by its track and its number. The
+/// text form is the argument of `--run`, such as `2` or `shards/000007-1-of-3/2`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RunId {
     pub(crate) track: TrackId,
@@ -131,11 +134,12 @@ pub(crate) struct Head {
     /// The time up to which the log is complete: the frames before `end` hold every change before
     /// it.
     pub(crate) until: UnixMillis,
-    /// The start of the run's log, if that has every change since the period began.
+    /// The position at which the run's log starts, if the log has every change since its period began. Only
+    /// such a run can continue from the previous period without a base backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<Link>,
-    /// The number of the ring configuration in which the transaction log was closed at `end`. That is the
-    /// end of the period only if the very next configuration is the resharding.
+    /// The number of the ring configuration in which the shard's transaction log was closed at `end`, if it
+    /// was. The closing marks the end of the period only if the very next configuration is the resharding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) closed_in: Option<u64>,
 }
@@ -148,7 +152,8 @@ pub(crate) struct Base {
     pub(crate) start: Link,
     /// The earliest moment that can be restored from this base backup.
     pub(crate) from: UnixMillis,
-    /// The hash of each part's last frame. The first part begins at the default link.
+    /// The hash of the last frame of each *part*, in order. Parts are the objects that hold the base backup's
+    /// frames, and the hashes name them. The first part begins at the default link.
     pub(crate) parts: Vec<u128>,
 }
 
@@ -173,7 +178,8 @@ impl Base {
     }
 }
 
-/// The number of the frame at which a part's base starts. `None` for a foreign object.
+/// Parses the object name of a base backup's part, and returns the number of the log frame from which that
+/// backup is replayed. Returns `None` if the name is not that of a part.
 pub(crate) fn start_of_part(name: &str) -> Option<u64> {
     let rest = name.splitn(3, '/').nth(2)?;
     let (start, hash) = rest.split_once('/')?;
@@ -181,13 +187,14 @@ pub(crate) fn start_of_part(name: &str) -> Option<u64> {
     (rest == format!("{start:012}/{hash:032x}")).then_some(start)
 }
 
-/// Whether an archive may have a file or a directory of this name.
+/// Whether a file or directory with this name could belong to an archive. Listings skip all other names.
 pub(crate) fn may_be_own(name: &str) -> bool {
     [OWNER, TRACKS, "head", "log", "bases", "parts"].contains(&name)
         || name.split('-').all(|word| word == "of" || word.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// The number of the run that has this directory.
+/// Parses the name of a run's directory, such as `000002`, and returns the run's number. Returns `None` for
+/// any other name.
 pub(crate) fn run_of(directory: &str) -> Option<u64> {
     directory.parse().ok().filter(|run| format!("{run:06}") == directory)
 }
@@ -202,7 +209,8 @@ pub(crate) fn head_name(run: u64) -> String {
     format!("{run:06}/head")
 }
 
-/// An object of the log: the numbers of its frames, and the time of the last one.
+/// The facts that the name of an archived log object states: the numbers of its first and its last frame, and
+/// the time up to which the last frame makes the log complete.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LogObject {
     pub(crate) first: u64,

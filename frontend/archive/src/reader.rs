@@ -1,4 +1,5 @@
-//! Reads bases and logs, and checks every link between their frames.
+//! Reads the frames of base backups and logs from the store, and checks every hash link between them.
+//! Restores, the history of a key and the verification of an archive all read through this module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ const OBJECTS_AT_ONCE: usize = 16;
 pub(crate) type Progress<'a> = &'a dyn Fn(u64);
 type Visit<'a> = &'a mut dyn FnMut(Record) -> anyhow::Result<()>;
 
-/// The frames of a log object or a part, if they are the ones that its name promises.
+/// Splits a log object, or a part of a base backup, into its frames. Fails unless the frames are intact,
+/// follow each other, and are the ones that the object's `name` states.
 fn parse(name: &str, mut bytes: bytes::Bytes) -> anyhow::Result<Vec<Frame>> {
     let first = Frame::split(&mut bytes)?;
     let (start, mut end, mut until) = (first.start, first.end, first.until);
@@ -42,14 +44,16 @@ fn foreign(name: &str) -> String {
 }
 
 impl Run {
-    /// The log objects that a replay of `base` needs for a moment.
+    /// Returns the log objects, in order, that must be replayed on top of the base backup `base` to reach
+    /// `moment`.
     pub(crate) fn log_until(&self, base: &Base, moment: UnixMillis) -> Vec<&LogObject> {
         let mut objects: Vec<_> = self.log_from(base.start.number).collect();
         objects.truncate(objects.partition_point(|object| object.until < moment) + 1);
         objects
     }
 
-    /// The starts of bases that are gone although their parts are there.
+    /// Finds base backups whose document is gone although parts of them exist. Returns the number of the log
+    /// frame at which each one starts.
     fn lost_bases(&self) -> BTreeSet<u64> {
         // After the newest base, one may be under way or may have been given up.
         let newest = self.bases.last().map_or(0, |base| base.start.number);
@@ -61,7 +65,8 @@ impl Run {
 }
 
 impl Catalog {
-    /// Reads every object, and names those that are damaged or missing.
+    /// Reads every object of the archive, and returns a message for each one that is damaged or missing.
+    /// `progress` is called with the size in bytes of each frame that was read.
     pub async fn verify(&self, progress: &dyn Fn(u64)) -> Vec<String> {
         let mut problems = self.problems();
         for track in self.tracks() {
@@ -83,7 +88,9 @@ impl Track {
         stream::iter(names).map(fetch).buffered(OBJECTS_AT_ONCE)
     }
 
-    /// Visits the records behind `link`, and returns the link at the end.
+    /// Reads the named objects in order, and calls `visit` with each record that follows the position `link`.
+    /// Returns the position after the last frame. Fails if an object is missing or damaged, or does not
+    /// continue the chain of hashes.
     pub(crate) async fn read_chain(
         &self,
         names: Vec<String>,
@@ -106,7 +113,8 @@ impl Track {
         Ok(link)
     }
 
-    /// Visits the changes from the start of a base up to a moment within its span.
+    /// Calls `visit` with each logged change from the start of the base backup `base` up to `moment`,
+    /// excluding changes made at `moment` itself. The backup must be able to restore that moment.
     pub(crate) async fn read_log(
         &self,
         (run, base): (&Run, &Base),

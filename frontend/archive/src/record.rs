@@ -1,4 +1,6 @@
-//! Records: the changes in the log, and the keys in a base.
+//! Records, the entries inside the archive's frames. A record is a change of one key in a log, or one key in
+//! a base backup. This module also parses the two hidden values that say how databases are numbered and which
+//! of them are retired.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,20 +30,21 @@ pub(crate) struct Record {
     pub(crate) expires_at_ms: Option<i64>,
     #[prost(bytes = "bytes", tag = "7")]
     pub(crate) data: Bytes,
-    /// Whether it is the first record of a batch of the log. Only second sites need that.
+    /// Whether this record is the first of a batch of the transaction log. Only second sites need the flag,
+    /// so it is set only while they read the spool.
     #[prost(bool, tag = "8")]
     pub(crate) begins_batch: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 pub(crate) enum Kind {
-    /// The cluster could not read the value. Unknown kinds read as this one.
+    /// The record stands for a value that the cluster could not read. Unknown kinds decode as this one.
     Damaged = 0,
     Put = 1,
     /// The record's data are edits of the key's value. Without data, only the expiry changes.
     Edit = 2,
     Delete = 3,
-    /// More data of the previous record.
+    /// The record continues the data of the previous record, which was too long for one.
     More = 4,
 }
 
@@ -60,12 +63,14 @@ fn parse_words<T, C: FromIterator<T>>(text: &[u8], parse: impl Fn(&str) -> Optio
     words.context("the table of databases is damaged")
 }
 
-/// The stored databases in the value of `Names::retired`.
+/// Parses the value of the hidden key `Names::retired`, and returns the stored numbers of the databases that
+/// were flushed and are not empty yet.
 pub(crate) fn retired(text: &[u8]) -> anyhow::Result<BTreeSet<u32>> {
     parse_words(text, |word| word.parse().ok())
 }
 
-/// The value of `Names::numbering`, from stored databases to those of clients.
+/// The table of swapped databases, parsed from the hidden key `Names::numbering`. It maps the number under
+/// which the workers store a database to the number that clients see. Absent numbers map to themselves.
 #[derive(Default)]
 pub(crate) struct Numbering(BTreeMap<u32, u32>);
 

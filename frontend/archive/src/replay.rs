@@ -1,4 +1,4 @@
-//! Computes the keys of one moment from a base and the log behind it, for each shard.
+//! Computes the keys of one moment by replaying each shard's log on top of a base backup.
 //!
 //! The records are first sorted by key into temporary files, the *buckets*. So all of the input is
 //! checked before any key is given out, and only one bucket's keys are in memory at a time.
@@ -24,29 +24,36 @@ use crate::track::{Overlap, Run, Track};
 /// The number of temporary files into which a replay sorts the keys. A key is in the same one in
 /// every replay, so that a restore can resume.
 pub const BUCKETS: usize = 128;
-/// Edits are applied once they are longer than this and than their value.
+/// The size, in bytes, up to which a replay collects a key's edits without applying them. Edits are applied
+/// early once they exceed both this size and that of the value.
 const EDITS_BYTES: usize = 64 * 1024;
 const MEDIA_TYPES: u32 = Database::MEDIA_TYPES.get() as u32;
 
-/// A key that was live at the moment. Its database is numbered as clients saw it, or is a hidden one.
+/// A key that was live at the restored moment, with its value and expiry. Its database is numbered as clients
+/// saw it, or is a hidden one.
 pub struct Restored {
     pub key: Key,
     pub value: Result<Value, Damaged>,
     pub expires_at: Option<UnixMillis>,
 }
 
+/// The verified records for restoring one moment, sorted by key into temporary files. [`Self::bucket`]
+/// computes the keys of one file at a time.
 pub struct Replay {
     moment: UnixMillis,
-    /// One entry per leg: the names of its shard, and the time from which its base shows no change.
+    /// One entry for each track that has been read, in order: the names of its shard's hidden keys, and the
+    /// time from which its base backup reflects no further change.
     legs: Vec<(Names, UnixMillis)>,
     numbering: Numbering,
-    /// The stored databases that hold a snapshot which a second site had not loaded whole.
+    /// The stored numbers of the databases into which a second site was still loading a copy of its source.
+    /// Their keys are incomplete, and are not restored.
     staging: Vec<u32>,
     /// The temporary files into which the records are sorted by key. Each record is preceded by the
     /// index of its leg and by its length.
     buckets: Vec<BufWriter<File>>,
 }
 
+/// The state of one key during a replay: its last whole value, and the edits that are not applied to it yet.
 #[derive(Default)]
 struct Version {
     /// The type of the value. `None` if the value is damaged, or if there are edits without a value.
@@ -101,14 +108,14 @@ fn in_temporary_files() -> String {
     format!("writing to {} (set TMPDIR to use another directory)", std::env::temp_dir().display())
 }
 
-/// The part of a replay that one track gives.
+/// One track's share of a replay: a base backup, and the log from there up to a moment.
 struct Leg<'a> {
     track: &'a Track,
     run: &'a Run,
     base: &'a Base,
     moment: UnixMillis,
-    /// The partitions whose keys this leg restores. Those of the track's other partitions come from
-    /// a base of a later period.
+    /// The partitions whose keys are read from this track. The keys of the track's other partitions come from
+    /// a base backup of a later period.
     partitions: BTreeSet<PartitionId>,
 }
 
@@ -121,7 +128,8 @@ impl Leg<'_> {
 }
 
 impl Track {
-    /// The bases to try for a moment, nearest first.
+    /// Returns the base backups from which `moment` can be restored, each with its run, newest first. At most
+    /// two of each run are offered.
     fn bases_for(&self, moment: UnixMillis) -> impl Iterator<Item = (&Run, &Base)> {
         self.runs.iter().rev().flat_map(move |run| {
             let spans = run.spans().into_iter().rev().filter(move |(_, span)| span.contains(moment));
@@ -131,8 +139,9 @@ impl Track {
 }
 
 impl Catalog {
-    /// Reads what a moment needs. `is_wanted` chooses among clients' keys by name. `progress` is told
-    /// the bytes read so far, and their total. If the nearest base fails, the one before it is tried.
+    /// Reads and checks the base backups and logs that are needed to restore `moment`. `is_wanted` selects
+    /// clients' keys by name. `progress` is called with the number of bytes read so far, and the total. If
+    /// the nearest base backup fails, the previous one is tried.
     pub async fn replay(
         &self,
         moment: UnixMillis,
@@ -167,8 +176,9 @@ impl Catalog {
         Err(failure.unwrap_or_else(|| anyhow!("the archive does not have that moment")))
     }
 
-    /// Legs that lead each partition from a base to the moment, oldest period first. It skips one base of a
-    /// track for each time that this has `failed`.
+    /// Chooses the base backups and logs that bring every partition to `moment`, oldest period first. Each
+    /// occurrence of a track in `failed` skips one of that track's base backups. Returns `None` if some
+    /// partition cannot be restored.
     fn plan(&self, mut moment: UnixMillis, failed: &[TrackId]) -> Option<Vec<Leg<'_>>> {
         let last = self
             .periods
@@ -222,14 +232,15 @@ impl Replay {
             } else if record.is_of(&numbering) {
                 self.numbering = Numbering::parse(&record.data)?;
             } else if record.is_of(&role) {
-                // They come after the role's name and the source's identity.
+                // The staging databases follow the role's name and the source's identity.
                 self.staging = str::from_utf8(&record.data)?
                     .split(' ')
                     .skip(2)
                     .map(str::parse)
                     .collect::<Result<_, _>>()?;
             } else if record.is_of(&indexes()) {
-                // They are loaded last, so a resumed restore must not have passed them.
+                // Definitions of search indexes are loaded last, so a resumed restore must not have passed
+                // them.
                 self.append(BUCKETS - 1, &record)?;
             } else if record.database == MEDIA_TYPES {
                 self.append(hash(described_hash(&record.key)) as usize % BUCKETS, &record)?;

@@ -1,4 +1,6 @@
-//! A track's contents and restorable states, judged from its listing and its documents.
+//! Works out the contents of one track, and the moments that it can restore, from the store's listing and the
+//! track's documents. A track is one shard's archive between two reshardings. It consists of *runs*, each an
+//! unbroken log with its base backups.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,7 @@ const DOCUMENTS_AT_ONCE: usize = 16;
 /// dated later than they were made until the clock has caught up. A longer step makes a gap.
 pub(crate) const CLOCK_STEP_MAX_MS: i64 = 10_000;
 
-/// Moments that can be restored, both ends included.
+/// An interval of time in an archive, such as one whose moments can all be restored. Both ends are included.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Span {
     pub from: UnixMillis,
@@ -48,13 +50,14 @@ impl Span {
     }
 }
 
-/// A time that came twice because a clock was set back, and the runs that had it.
+/// An interval of time that came twice because a clock was set back, and the two runs that cover it.
 pub struct Overlap {
     pub first: RunId,
     pub second: RunId,
     pub span: Span,
 }
 
+/// The archive of one shard for one period between reshardings, as read from the store.
 pub(crate) struct Track {
     pub(crate) id: TrackId,
     pub(crate) store: Store,
@@ -62,7 +65,8 @@ pub(crate) struct Track {
     pub(crate) runs: Vec<Run>,
 }
 
-/// A stretch of history in which the archive got every write.
+/// A stretch of a shard's history in which the archive got every write, with its log objects and base
+/// backups.
 #[derive(Default)]
 pub(crate) struct Run {
     pub(crate) number: u64,
@@ -70,7 +74,8 @@ pub(crate) struct Run {
     /// The time at which a later run of the track began, if one did. This run reaches past it only
     /// if a clock was wrong.
     superseded_at: Option<UnixMillis>,
-    /// A base without parts, which stands for the end of the previous period. Only a catalog sets it.
+    /// A stand-in for a base backup, without parts, by which this run continues from the end of the previous
+    /// period. Only a catalog sets it, since that needs the other tracks.
     pub(crate) bridge: Option<Base>,
     /// The run's base backups, oldest first.
     pub(crate) bases: Vec<Base>,
@@ -78,14 +83,15 @@ pub(crate) struct Run {
     /// sends again any frames that it does not know to have arrived.
     pub(crate) log: BTreeMap<LogObject, u64>,
     pub(crate) parts: BTreeMap<String, u64>,
-    /// The documents that do not decode, each with its error.
+    /// The run's documents (head and base backups) that do not decode: the error message for each object
+    /// name.
     pub(crate) damaged: BTreeMap<String, String>,
 }
 
 /// The extent of an unbroken sequence of frames in a run's log.
 #[derive(Clone, Copy)]
 pub(crate) struct Reach {
-    /// The number of the first frame that is not there.
+    /// The number of the first frame after the unbroken sequence, which the archive does not have.
     pub(crate) end: u64,
     pub(crate) until: UnixMillis,
 }
@@ -117,7 +123,8 @@ impl Run {
         Ok(run)
     }
 
-    /// The objects with the frames from `next` on, up to the first hole.
+    /// Iterates in order over the log objects that hold the frames from number `next` on, up to the first
+    /// missing frame.
     pub(crate) fn log_from(&self, mut next: u64) -> impl Iterator<Item = &LogObject> {
         self.log.keys().filter(move |object| {
             let continues = (object.first..=object.last).contains(&next);
@@ -144,7 +151,8 @@ impl Run {
         self.bridge.as_ref().is_some_and(|bridge| std::ptr::eq(bridge, base))
     }
 
-    /// The bases that can restore anything, oldest first.
+    /// Returns each base backup that can restore any moment, with the span that it can restore, oldest first.
+    /// The bridge from the previous period counts as one.
     pub(crate) fn spans(&self) -> Vec<(&Base, Span)> {
         let (mut spans, mut known) = (Vec::new(), None::<Reach>);
         for base in self.bridge.iter().chain(&self.bases).filter(|base| self.has_parts(base)) {
@@ -220,7 +228,8 @@ impl Track {
         })
     }
 
-    /// Forgets all runs but one, by default the last.
+    /// Forgets all runs of the track except the one with this number, or except the last if `number` is
+    /// `None`.
     pub(crate) fn keep_run(&mut self, number: Option<u64>) {
         let number = number.or(self.runs.last().map(|run| run.number));
         self.runs.retain(|run| Some(run.number) == number);

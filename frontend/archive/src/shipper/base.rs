@@ -1,5 +1,5 @@
-//! Writes a base while clients go on. It needs no snapshot, because replaying a key's changes gives the
-//! same result however many of them the base has.
+//! Writes a base backup while clients go on writing. The scan needs no snapshot, because replaying a key's
+//! changes gives the same result however many of them the backup already contains.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ const RESUME_POINT_INTERVAL: Duration = if cfg!(test) { Duration::ZERO } else { 
 /// The number of keys that a base backup reads concurrently. Each read brings at most a megabyte;
 /// larger values are read one at a time.
 const READS_AT_ONCE: usize = 128;
-/// The pause after each page of keys, as a multiple of its duration, while an earlier base serves.
+/// The length of the pause after each page of keys, as a multiple of the time that the page took. A base
+/// backup pauses only while an earlier one is available for restores.
 const PAUSE_FACTOR: u32 = 4;
 const NO_TIME: UnixMillis = UnixMillis(0);
 
@@ -45,7 +46,7 @@ struct Writer<'a> {
     run: u64,
     base: Base,
     framer: Framer,
-    /// The frames of the next part.
+    /// The finished frames that are not uploaded yet. They become the base backup's next part.
     frames: Vec<Frame>,
 }
 
@@ -99,7 +100,7 @@ impl Shipper {
                 let abandoned = run.parts.keys().filter(|name| objects::start_of_part(name) > newest);
                 let _ = store.delete(abandoned.cloned().collect()).await;
                 self.source.checkpoint().await?;
-                // Several shards keep the numbering that the only one had.
+                // A cluster with several shards keeps the numbering of databases that it had with one.
                 let mut hidden = vec![
                     Names::UNSHARDED.numbering(),
                     Names::UNSHARDED.role(),

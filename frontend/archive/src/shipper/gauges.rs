@@ -1,4 +1,5 @@
-//! The archive's gauges. All shards of a process share them, so they show the worst.
+//! Exports the archive's lag, backlog and failure as gauges. All shards of a process share these gauges, so
+//! each shows the worst value among the shards.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use tercet_common::status::ArchiveStatus;
 
 static SHOWN: Mutex<BTreeMap<u64, ArchiveStatus>> = Mutex::new(BTreeMap::new());
 
-/// Sets the gauges. While no shipper runs they are 0.
+/// Sets the archive's gauges from the worst status of this process's shippers, and registers its counters.
+/// The gauges are 0 while no shipper runs.
 pub fn export_metrics() {
     let shown = SHOWN.lock();
     let status = shown.values().cloned().reduce(ArchiveStatus::worst).unwrap_or_default();
@@ -19,13 +21,13 @@ pub fn export_metrics() {
     ARCHIVE_GAPS.counter(&[]).increment(0);
 }
 
-/// Counts and logs a gap, for which the alert ArchiveGap fires.
+/// Logs a gap in the archive, and counts it in the metric for which the alert ArchiveGap fires.
 pub(super) fn report_gap(reason: &str) {
     ARCHIVE_GAPS.counter(&[]).increment(1);
     tracing::error!(reason, "the archive has a gap from here to the end of its next base");
 }
 
-/// One shipper's part in the gauges, until it is dropped.
+/// A shipper's registration with the archive's gauges. Its status counts in them until this value is dropped.
 pub(super) struct Gauges(u64);
 
 impl Gauges {

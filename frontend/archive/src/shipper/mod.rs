@@ -7,7 +7,8 @@
 //! upkeep    new bases; deleting what is past the retention
 //! ```
 //!
-//! The last two run only if there is an archive. All state that a successor needs is on the workers, which refuse a deposed frontend.
+//! The last two loops run only if there is an archive. All state that a successor needs is on the workers,
+//! which refuse a deposed frontend.
 
 mod base;
 mod gauges;
@@ -51,23 +52,29 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const UPKEEP_RETRY_MAX: Duration = Duration::from_secs(60);
 const GAUGES_INTERVAL: Duration = Duration::from_secs(1);
-/// A longer lag is a problem even if nothing has failed.
+/// The time by which the archive may lag behind the cluster. The status reports a longer lag as a problem,
+/// even if no upload has failed.
 const LAG_MAX: Duration = Duration::from_secs(30);
 
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, OpError>>;
 
-/// The shard, with its databases numbered as they are stored.
+/// The shipper's access to its shard: the transaction log, the spool's hidden keys, and the clients' keys.
+/// Databases are numbered as the workers store them.
 pub trait Source: Send + Sync {
-    /// See `Transactions::want_tap`.
+    /// Asks for the *tap*, which copies the transaction log's batches for the spool, to be opened or closed.
+    /// Returns whether it is open. See `Transactions::want_tap`.
     fn want_tap(&self, is_wanted: bool) -> bool;
 
-    /// See `Transactions::take_tapped`.
+    /// Returns the batches of the transaction log that have become durable since the last call, or `None` if
+    /// the log is not ready to be read. See `Transactions::take_tapped`.
     fn take(&self) -> Option<Taken>;
 
+    /// Allows the transaction log to be trimmed up to the batch `upto`, because the spool no longer needs it.
     /// See `Transactions::release_tapped`.
     fn release(&self, upto: Position);
 
-    /// The longest retention of any frontend. Nothing younger is deleted, whatever [`Settings::retention`] says.
+    /// Returns the longest retention period that any frontend is configured with. No younger history is
+    /// deleted from the archive, whatever [`Settings::retention`] says.
     fn longest_retention(&self) -> Duration {
         Duration::ZERO
     }
@@ -83,74 +90,90 @@ pub trait Source: Send + Sync {
     /// one. Fails unless a quorum has the same version.
     fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>>;
 
-    /// Writes a key of the spool.
+    /// Writes one of the spool's hidden keys to the workers. A tombstone deletes the key.
     fn put(&self, key: Key, content: Content) -> Answer<'_, ()>;
 
-    /// Waits until the replicas of their keys hold all durable changes.
+    /// Waits for a checkpoint of the transaction log, after which every durable change is stored at the
+    /// replicas of its own key.
     fn checkpoint(&self) -> Answer<'_, ()>;
 
-    /// A page of the keys of which any replica has a value, and the start of the next page.
+    /// Lists one page of the shard's keys from position `from` on, including keys that only one replica has a
+    /// value for. Also returns the start of the next page, or `None` after the last.
     fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)>;
 
-    /// A key's live version. Without `whole`, a large value may come without its bytes. While a replica
-    /// is away, any level means a quorum.
+    /// Reads the live version of a key, or `None` if the key does not exist. Unless `whole` is set, a large
+    /// value may come without its bytes. While a replica is away, every `level` reads from a quorum.
     fn read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<'_, Option<Content>>;
 }
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// `None` if there is no archive. The spool is then written only while second sites read it.
+    /// The directory or bucket of the archive, or `None` if there is no archive. The spool is then written
+    /// only while second sites read it.
     pub location: Option<Location>,
     pub retention: Duration,
-    /// How far any reader of the spool may fall behind.
+    /// The most bytes of frames by which the archive or a second site may fall behind. Beyond that, the
+    /// archive gets a gap, or the site is dropped.
     pub backlog_bytes_max: u64,
 }
 
-/// The tenure that a shipper serves.
+/// Describes the tenure that a shipper serves, which is one frontend's time as the active one of a shard.
 #[derive(Clone, Copy, Default)]
 pub struct Tenure {
     pub track: TrackId,
-    /// The resharding itself gave the shard to this frontend, so its log began empty.
+    /// Whether the resharding itself gave the shard to this frontend, so that its transaction log began
+    /// empty.
     pub begins_period: bool,
 }
 
+/// The progress and the errors that the shipper's loops publish, for its status and for callers that wait.
 #[derive(Default)]
 struct Observed {
-    /// `None` until the spool has been read.
+    /// The time up to which all changes are in the archive. `None` until the spool's index has been read.
     uploaded_until: Option<UnixMillis>,
-    /// Nothing has changed from `uploaded_until` to this time.
+    /// The time up to which the shard is known to have had no change since `uploaded_until`. It is set when
+    /// an idle shard skips an upload.
     quiet_until: Option<UnixMillis>,
     backlog_bytes: u64,
     has_base: bool,
-    /// The archive has lost its base or a part of its log, and that gap has been counted.
+    /// Whether the archive has lost its base backup or a part of its log, and that gap has been counted in
+    /// the metric already.
     has_counted_loss: bool,
+    /// Whether new writes miss the archive, because the run has ended and its backlog is not uploaded yet.
     is_dropping: bool,
-    /// All that was spooled before [`Shipper::close`] is uploaded, and the head names this configuration.
+    /// The ring configuration that the uploaded head names as the one in which the log was closed. Once it is
+    /// set, every change that was spooled before [`Shipper::close`] is in the archive.
     closed_in: Option<u64>,
-    /// The weight of log objects after which a base is due.
+    /// The weight of log objects, in bytes, that may still be uploaded before a new base backup is due.
+    /// `None` if one is due, or the upkeep has not run yet.
     base_due_in: Option<u64>,
     upload_error: Option<String>,
     upkeep_error: Option<String>,
 }
 
-/// It serves one tenure of one frontend.
+/// Copies one shard's writes from the transaction log to the spool, and from there to the archive and to
+/// second sites. A shipper serves one tenure of one frontend, and works while [`Self::run`] is polled.
 pub struct Shipper {
     settings: Settings,
     tenure: Tenure,
     names: Names,
     source: Arc<dyn Source>,
-    /// The whole archive.
+    /// The store of the whole archive, not only of this shard's track. It is opened at its first use.
     pub(crate) store: OnceCell<Store>,
     cluster_id: OnceCell<u64>,
-    /// The highest argument of [`Self::close`].
+    /// The highest ring configuration that has been passed to [`Self::close`], or `None` before the first
+    /// call.
     closing_in: parking_lot::Mutex<Option<u64>>,
-    /// Its holder is the only one to take batches or to write the index.
+    /// The spool's index, loaded at its first use. Only the holder of this lock may take batches from the log
+    /// or store the index.
     index: OnceCell<Mutex<Index>>,
-    /// The second sites, once they are loaded. Only the holder of `index` stores them.
+    /// The second sites that read the spool, loaded at their first use. Only the holder of the lock on
+    /// `index` may store them.
     readers: OnceCell<parking_lot::Mutex<Readers>>,
     /// Counts the calls of [`Self::refresh`].
     refreshes: AtomicU64,
-    /// The number of those calls before the last round of the spool, and the spool's end after that round.
+    /// The result of the spool loop's last round: the number of calls of [`Self::refresh`] that preceded the
+    /// round, and the spool's end after it.
     refreshed: watch::Sender<(u64, SpoolEnd)>,
     observed: watch::Sender<Observed>,
     spool_due: Notify,
@@ -179,7 +202,8 @@ impl Shipper {
         }
     }
 
-    /// Works for as long as it is polled. The transaction log must have been taken over.
+    /// Runs the shipper's loops for as long as the returned future is polled; it never completes. This
+    /// frontend must have taken over the transaction log.
     pub fn run(&self) -> BoxFuture<'_, ()> {
         let spool = async {
             loop {
@@ -238,7 +262,7 @@ impl Shipper {
             .boxed()
     }
 
-    /// Says that a checkpoint waits for the spool.
+    /// Makes the shipper spool the log's durable batches at once, because a checkpoint is waiting for that.
     pub fn hurry(&self) {
         self.spool_due.notify_one();
     }
@@ -255,9 +279,10 @@ impl Shipper {
         let _ = self.observed.subscribe().wait_for(is_over).await;
     }
 
-    /// Ends the track for a resharding, and waits until the archive has all of it. The transaction log must be
-    /// closed, and `configuration` is the number of a ring configuration that holds this tenure. Call it again for each later
-    /// one: the next period continues only from heads that name the configuration just before it.
+    /// Ends the track for a resharding, and waits until the archive has all of it, or an upload has failed.
+    /// The transaction log must be closed, and `configuration` is the number of a ring configuration that
+    /// holds this tenure. Call it again for each later configuration: the next period continues only from
+    /// heads that name the configuration just before the resharding.
     pub async fn close(&self, configuration: u64) -> Result<(), String> {
         // The loops do the work, because the caller may give up at any point.
         let configuration = Some(configuration);
@@ -292,8 +317,9 @@ impl Shipper {
         }
     }
 
-    /// Returns whether the work succeeded. Not even a panic in the store's client may end the spool's
-    /// loop, which clients depend on.
+    /// Runs one round of uploading or upkeep, records or clears its error in the field that `slot` selects,
+    /// and returns whether it succeeded. A panic counts as an error: not even a panic in the store's client
+    /// may end the spool's loop, which clients depend on.
     async fn attempt(
         &self,
         work: BoxFuture<'_, anyhow::Result<()>>,

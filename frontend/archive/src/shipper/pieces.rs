@@ -1,4 +1,5 @@
-//! Turns a change into records. A collection in pages is read part by part.
+//! Turns the change of one key into archive records of limited size. A collection that is stored in pages is
+//! read a few megabytes at a time.
 
 use std::sync::Arc;
 
@@ -13,10 +14,12 @@ use crate::record::{DATA_BYTES_MAX, Kind, Record};
 
 const PART_BYTES: usize = 4 * 1024 * 1024;
 
+/// Yields the archive records for one change of a key. Long data is spread over several records.
 pub(super) struct Pieces {
-    /// The next record, with all data that has been read. `None` after the last.
+    /// The next record to return, with all data that has been read but not returned yet. `None` after the
+    /// last.
     next: Option<Record>,
-    /// A value in pages, and the index of its first unread element.
+    /// The collection in pages that is still being read, and the index of its first unread element.
     unread: Option<(Arc<Open>, usize)>,
 }
 

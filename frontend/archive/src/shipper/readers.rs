@@ -1,5 +1,6 @@
-//! The second sites that read the spool, and the history of its positions. The rules:
-//! `docs/protocol/followers.md#the-spool-and-its-readers`.
+//! The cluster's record of the second sites that read the spool: how far each has come, and which positions
+//! the spool has had under earlier frontends. It decides which frames must be kept, and whether a site can
+//! continue. The rules are in `docs/protocol/followers.md#the-spool-and-its-readers`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,28 +12,32 @@ use crate::frame::Frame;
 
 /// The most second sites that a cluster remembers.
 const READERS_MAX: usize = 16;
-/// The history forgets older epochs. A site that has missed this many needs an operator's consent to go on.
+/// The number of earlier epochs (tenures that wrote the spool) whose ends are remembered. A second site that
+/// has missed this many needs an operator's consent to go on.
 const EPOCHS_MAX: usize = 256;
-/// The most sites about which evidence is kept, including those that an operator has given up.
+/// The most second sites for which the cluster keeps evidence of the frames that they have received,
+/// including sites that an operator has given up.
 const EVIDENCE_MAX: usize = 2 * READERS_MAX;
 
-/// The end of the spool as second sites see it. It is a part of the index.
+/// The end of the spool as second sites see it. It is stored as a part of the spool's index.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Tail {
     /// A random name for the tenure that writes the spool.
     pub(super) epoch: u64,
-    /// The number of the next frame.
+    /// The number that the next frame appended to the spool will get.
     pub(super) frame: u64,
-    /// Grows by the size of each frame, and never goes back.
+    /// The spool's end as a position in bytes. It grows by the size of each frame, and never goes back.
     pub(super) offset: u64,
-    /// The frames from the end of the archive's run up to this one are deleted.
+    /// The number of the first frame after the end of the archive's run that has not been deleted. During a
+    /// gap of the archive, those frames are deleted separately from the archive's backlog.
     pub(super) deleted: u64,
     /// The hash of the last frame, from which the next one continues the chain.
     #[serde(default)]
     pub(super) hash: u128,
 }
 
-/// A point in the history of a spool. A restored cluster uses its offsets again, but never in the same epoch.
+/// A point in the history of a spool, given by an epoch (a random name for the writing tenure) and an offset
+/// in bytes. A restored cluster uses its offsets again, but never in the same epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Mark {
     pub epoch: u64,
@@ -43,9 +48,10 @@ pub struct Mark {
 /// memory uses its offsets again in the same epoch, and may even draw the same random numbers, but its frames differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fingerprint {
-    /// The number of the frame.
+    /// The sequence number of the identified frame in the spool.
     pub frame: u64,
-    /// It is 0 only in the default value, which stands for no frame.
+    /// The low 64 bits of the frame's chained hash, raised to at least 1. The hash is 0 only in the default
+    /// fingerprint, which stands for no frame.
     pub hash: u64,
 }
 
@@ -58,12 +64,13 @@ impl Fingerprint {
 /// The place of a record in the spool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cursor {
-    /// Names a stretch of the spool that misses no write.
+    /// A random id for the stretch of the spool that the cursor points into. No write is missing within one
+    /// such stream, and a cursor is useless in any other.
     pub stream: u64,
     pub frame: u64,
-    /// The offset at which that frame begins.
+    /// The spool's offset, in bytes, at which the cursor's frame begins.
     pub offset: u64,
-    /// The number of the frame's records that come before the place.
+    /// The number of records in the cursor's frame that precede the cursor.
     pub record: u32,
 }
 
@@ -71,58 +78,68 @@ pub struct Cursor {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReaderStatus {
     pub identity: String,
-    /// The address from which it last connected.
+    /// The network address from which the second site last connected.
     pub name: String,
-    /// The time since it last acknowledged anything, or since this tenure began.
+    /// The time since the second site last acknowledged anything, or since this tenure began.
     pub silence: Duration,
-    /// Whether the spool has stopped keeping changes for it.
+    /// Whether the spool has stopped keeping changes for the second site, which then needs a new copy.
     pub is_dropped: bool,
-    /// The highest offset of a mark that it is known to have got from this cluster.
+    /// The highest spool offset, in bytes, up to which the second site's data is known to come from this
+    /// cluster.
     pub confirmed: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Reader {
     name: String,
-    /// The number and the offset of the first frame that it needs. `None` once it is dropped.
+    /// The number and the offset of the first frame that the second site still needs. `None` once the site is
+    /// dropped.
     from: Option<(u64, u64)>,
     #[serde(skip, default = "Instant::now")]
     heard_at: Instant,
 }
 
-/// Shows that a site's mark comes from this cluster when the mark's frame has been deleted.
+/// The facts by which the cluster recognizes a second site's mark as its own after the mark's frame has been
+/// deleted.
 #[derive(Default, Serialize, Deserialize)]
 struct Evidence {
-    /// See [`ReaderStatus::confirmed`].
+    /// The highest spool offset, in bytes, up to which the site's data is known to come from this cluster.
     confirmed: u64,
     /// The hashes of the first frames that the site had not acknowledged when it was dropped or given up. It may have
     /// stored some of those frames.
     hashes: Vec<u64>,
-    /// The first of those frames, until their hashes have been read. No frame may be deleted meanwhile.
+    /// The number of the first frame that a dropped site had not acknowledged, while `hashes` has yet to be
+    /// filled from there on. No frame may be deleted until that is done.
     unhashed_from: Option<u64>,
 }
 
+/// The second sites that read the spool, and the history of the spool's epochs. It is stored in one hidden
+/// key.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Readers {
-    /// See [`Cursor::stream`]. It is replaced when a site is added while no other is kept.
+    /// The random id of the present stream, a stretch of the spool that misses no write (see
+    /// [`Cursor::stream`]). It is replaced when a site is added while changes are kept for no other, and is 0
+    /// before the first.
     stream: u64,
     /// The end of each earlier epoch that has advanced the offset, oldest first.
     history: Vec<Mark>,
-    /// By their identities.
+    /// The second sites that the cluster remembers, including dropped ones, keyed by their identities.
     sites: BTreeMap<String, Reader>,
-    /// By the sites' identities. A frontend that does not know this field drops it.
+    /// The evidence of which frames each second site has received, keyed by the site's identity. A frontend
+    /// that does not know this field drops it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     evidence: BTreeMap<String, Evidence>,
-    /// Whether it differs from its stored form.
+    /// Whether the readers have changed since they were last stored on the workers.
     #[serde(skip)]
     pub(super) is_changed: bool,
-    /// The number of sites that are about to be added, for which the tap has to stay open.
+    /// The number of second sites that are about to be added. The log's tap has to stay open for them.
     #[serde(skip)]
     pub(super) arriving: usize,
 }
 
 impl Readers {
-    /// Whether a second site has ever read the spool, or is about to.
+    /// Whether the spool needs periodic trimming for second sites, which is so if one has ever read it or is
+    /// about to.
     pub(super) fn needs_tidying(&self) -> bool {
         self.stream != 0 || self.arriving > 0
     }
@@ -136,7 +153,7 @@ impl Readers {
         self.sites.values().filter_map(|site| Some(site.from?.0)).min()
     }
 
-    /// The stream whose frames are kept, if any are.
+    /// Returns the id of the spool's present stream, or `None` if the spool keeps changes for no second site.
     pub(super) fn stream(&self) -> Option<u64> {
         self.are_any_kept().then_some(self.stream)
     }
@@ -149,12 +166,13 @@ impl Readers {
         self.sites.len() < READERS_MAX || self.sites.contains_key(identity)
     }
 
-    /// The offset at which a spool begins that has lost its tail. It lies past the whole history.
+    /// Returns the offset at which the last remembered epoch ended. A spool whose index has no tail continues
+    /// from there, so that its offsets lie past the whole history.
     pub(super) fn next_offset(&self) -> u64 {
         self.history.last().map_or(0, |end| end.offset)
     }
 
-    /// Notes where a predecessor's epoch has ended.
+    /// Adds the end of a predecessor's epoch to the history, unless that epoch has not advanced the offset.
     pub(super) fn end_epoch(&mut self, tail: Tail) {
         if tail.offset > self.next_offset() {
             self.history.push(Mark { epoch: tail.epoch, offset: tail.offset });
@@ -163,20 +181,22 @@ impl Readers {
         self.is_changed = true;
     }
 
-    /// Whether the cluster has had all writes up to this mark.
+    /// Whether this cluster's history includes all writes up to `mark`. `tail` is the end of the present
+    /// epoch.
     pub(super) fn has(&self, mark: Mark, tail: Option<Tail>) -> bool {
         let present = tail.map(|tail| Mark { epoch: tail.epoch, offset: tail.offset });
         self.history.iter().chain(&present).any(|end| end.epoch == mark.epoch && mark.offset <= end.offset)
     }
 
-    /// See [`ReaderStatus::confirmed`]. Without evidence, it is the offset of the first frame that the site needs.
+    /// Returns the highest offset up to which a second site's data is known to come from this cluster. If no
+    /// evidence is stored, that is the offset of the first frame that the site needs, or 0.
     fn confirmed(&self, identity: &str) -> u64 {
         let stored = self.evidence.get(identity).map(|evidence| evidence.confirmed);
         stored.or_else(|| Some(self.sites.get(identity)?.from?.1)).unwrap_or(0)
     }
 
-    /// The evidence about a site, which is created if there is none. That may displace the oldest evidence about a
-    /// site that was given up.
+    /// Returns the evidence of which frames a second site has received, and creates it if there is none. That
+    /// may displace the oldest evidence about a site that was given up.
     fn evidence_mut(&mut self, identity: &str) -> &mut Evidence {
         if self.evidence.len() >= EVIDENCE_MAX && !self.evidence.contains_key(identity) {
             let given_up = self.evidence.iter().filter(|(other, _)| !self.sites.contains_key(*other));
@@ -201,7 +221,8 @@ impl Readers {
             || self.evidence.get(identity).is_some_and(|it| it.hashes.contains(&fingerprint.hash))
     }
 
-    /// The sites that wait for [`Self::set_hashes`], each with the first frame that it has not acknowledged.
+    /// Returns the dropped sites that wait for [`Self::set_hashes`], each with the number of the first frame
+    /// that it has not acknowledged.
     pub(super) fn unhashed(&self) -> Vec<(String, u64)> {
         self.evidence.iter().filter_map(|(site, it)| Some((site.clone(), it.unhashed_from?))).collect()
     }
@@ -213,24 +234,27 @@ impl Readers {
         }
     }
 
-    /// The mark of a site that has read up to this cursor. It names the earliest epoch that has all those records.
+    /// Returns the mark of a second site that has read up to `cursor`. The mark names the earliest epoch that
+    /// has all records before the cursor.
     pub(super) fn mark_at(&self, cursor: Cursor, present_epoch: u64) -> Mark {
         let offset = cursor.offset.saturating_add(u64::from(cursor.record > 0));
         let earlier = self.history.iter().find(|end| offset <= end.offset);
         Mark { epoch: earlier.map_or(present_epoch, |end| end.epoch), offset }
     }
 
-    /// Begins a stream that no earlier cursor continues. No site may be kept.
+    /// Gives the spool a new stream id, so that no earlier cursor can be continued. Call it only while the
+    /// spool keeps changes for no site.
     pub(super) fn begin_stream(&mut self, random: u64) {
         (self.stream, self.is_changed) = (random.max(1), true);
     }
 
-    /// Whether all frames from this cursor on are kept.
+    /// Whether `cursor` belongs to the present stream, and the spool still keeps all frames from there on.
     pub(super) fn can_continue(&self, cursor: Cursor) -> bool {
         cursor.stream == self.stream && self.oldest_frame().is_some_and(|oldest| oldest <= cursor.frame)
     }
 
-    /// Keeps the frames from this place on for a site. Its earlier ones stay, since another importer may need them.
+    /// Registers a second site, and keeps the frames from `from` (a frame's number and offset) on for it. If
+    /// the site is registered at an earlier frame, that position stays, since another importer may need it.
     pub(super) fn keep(&mut self, identity: &str, name: &str, from: (u64, u64)) {
         // The site has not confirmed the frames before this place.
         self.evidence_mut(identity);
@@ -276,7 +300,8 @@ impl Readers {
         self.drop_before(u64::MAX, reason);
     }
 
-    /// Returns whether the site was known.
+    /// Removes a second site from the list, and stops keeping changes for it. Returns whether the site was
+    /// known.
     pub(super) fn forget(&mut self, identity: &str) -> bool {
         self.release(identity);
         let was_known = self.sites.remove(identity).is_some();
@@ -284,7 +309,8 @@ impl Readers {
         was_known
     }
 
-    /// Forgets all earlier epochs, so that no earlier mark counts. The present one must be replaced too.
+    /// Forgets all earlier epochs, so that no earlier mark is accepted. `offset` is the spool's present end.
+    /// The caller must also replace the present epoch.
     pub(super) fn forget_history(&mut self, offset: u64) {
         (self.history, self.is_changed) = (vec![Mark { epoch: 0, offset }], true);
     }
@@ -343,7 +369,8 @@ mod tests {
         assert!(readers.evidence.len() == EVIDENCE_MAX && !has_sent(&readers, 50, 1));
     }
 
-    /// A release that cannot read this makes each second site wait for an operator.
+    /// Pins the stored form of the list of second sites. A release that cannot read that list makes each
+    /// second site wait for an operator.
     #[test]
     fn the_readers_keep_their_stored_form() {
         let mut readers = Readers::default();

@@ -10,25 +10,26 @@ use super::Shipper;
 use super::readers::{Cursor, Fingerprint};
 use crate::record::{Kind, Record};
 
-/// A change of a key, by its stored name. It has no step if the cluster could not read the value.
+/// A change read from the spool: the key, with its database numbered as the workers store it, and its redo
+/// step. The step is `None` if the cluster could not read the value.
 pub type Change = (Key, Option<Redo>);
 
-/// Why a site cannot read on, and needs a new copy.
+/// The reason why a second site cannot continue to read the spool, and needs a new copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unreadable(pub &'static str);
 
 const DAMAGED: Unreadable = Unreadable("a frame of the spool is damaged or deleted");
 
-/// One site's way through the spool.
+/// Reads the spool's changes in order for one second site, and holds its position and its present frame.
 pub struct Reading {
     cursor: Cursor,
     /// The unread records of the cursor's frame. Empty until that frame is loaded.
     records: VecDeque<Record>,
-    /// The stored size of that frame, in bytes.
+    /// The stored size of the most recently loaded frame, in bytes.
     frame_bytes: u64,
-    /// The fingerprint of that frame.
+    /// The fingerprint of the most recently loaded frame.
     loaded: Fingerprint,
-    /// See [`Self::fingerprint`].
+    /// The fingerprint of the frame from which the last change was returned.
     read: Fingerprint,
 }
 
@@ -43,13 +44,15 @@ impl Reading {
         self.read
     }
 
-    /// The place of the next record.
+    /// Returns the position in the spool of the next record to be read.
     pub fn cursor(&self) -> Cursor {
         self.cursor
     }
 
-    /// The changes up to the next batch of the log or the next [watermark](names::watermark), in their order. They
-    /// are whole transactions, and none at the frame `end`. Fails if their data is longer than `bytes_max`.
+    /// Returns the next changes in order, up to the next batch of the log or the next
+    /// [watermark](names::watermark). They make up whole transactions. The result is empty once the cursor
+    /// has reached the frame number `end`. Fails if the keys and data exceed `bytes_max` bytes, or if a frame
+    /// is damaged or deleted.
     pub async fn next(
         &mut self,
         shipper: &Shipper,

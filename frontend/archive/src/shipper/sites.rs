@@ -21,20 +21,23 @@ const TAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// its acknowledgements that become durable. A site that has got further needs an operator's consent to go on.
 const HASHES_MAX: usize = 256;
 
-/// The end of the spool at some moment.
+/// A snapshot of where the spool ends, which tells a second site how far it may read.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct SpoolEnd {
-    /// See [`Cursor::stream`]. `None` if the spool keeps changes for no site.
+    /// The id of the spool's present stretch without a missed write (see [`Cursor::stream`]). `None` if the
+    /// spool keeps changes for no site.
     pub stream: Option<u64>,
-    /// The number of the next frame. The earlier ones hold whole transactions.
+    /// The number that the spool's next frame will get. The frames before it hold only whole transactions.
     pub frame: u64,
-    /// The epoch of this tenure, for [`Shipper::mark_at`].
+    /// The random name under which this tenure writes the spool. [`Shipper::mark_at`] needs it.
     pub epoch: u64,
-    /// No later frame of this tenure renews a key that has expired by this time.
+    /// The time up to which expiries are final: no later frame of this tenure renews a key that has expired
+    /// by then.
     pub horizon: UnixMillis,
 }
 
-/// Keeps the log's tap open, so that a second site can be added.
+/// A guard that keeps the transaction log's batches flowing into the spool, so that a second site can be
+/// added or resumed. [`Shipper::open`] returns it.
 pub struct OpenSpool<'a> {
     shipper: &'a Shipper,
     readers: &'a Mutex<Readers>,
@@ -48,9 +51,10 @@ impl Drop for OpenSpool<'_> {
 }
 
 impl OpenSpool<'_> {
-    /// Keeps all changes for a site that become durable from now on. Returns the place of the first, and its mark.
-    /// `None` if the cluster remembers too many other sites. The same changes are kept for the sites in `others`, as
-    /// far as there is room for them.
+    /// Registers a second site, so that the spool keeps all changes for it that become durable from now on.
+    /// Returns the cursor and the mark of the first such change, or `None` if the cluster remembers too many
+    /// other sites. The sites in `others` are registered at the same position, as far as there is room for
+    /// them.
     pub async fn add(&self, identity: &str, name: &str, others: &[String]) -> Option<(Cursor, Mark)> {
         let Self { shipper, readers } = *self;
         shipper.refresh().await;
@@ -84,7 +88,9 @@ impl OpenSpool<'_> {
         Some(shipper.change_readers(add).await)
     }
 
-    /// Keeps all changes from this cursor on for a site. Returns false if the spool lacks some of them.
+    /// Registers a returning second site, so that the spool keeps all changes from `cursor` on for it.
+    /// Returns false if the spool lacks some of them, `mark` is not from this cluster's history, or the
+    /// cluster remembers too many other sites.
     pub async fn resume(&self, identity: &str, name: &str, cursor: Cursor, mark: Mark) -> bool {
         // The first round of a tenure notices whether writes have gone past the spool.
         self.shipper.refresh().await;
@@ -104,7 +110,9 @@ impl OpenSpool<'_> {
 }
 
 impl Shipper {
-    /// Loads the readers at the first call. If they are damaged, no mark counts, so no site loses a write unasked.
+    /// Returns the list of second sites, and loads it from the workers at the first call. A damaged list is
+    /// replaced by an empty one. No earlier mark is accepted then, so no site loses a write without an
+    /// operator's consent.
     pub(super) async fn readers(&self) -> &Mutex<Readers> {
         let load = || async {
             let stored = self.get(self.names.spool(READERS)).await.and_then(|bytes| {
@@ -116,7 +124,8 @@ impl Shipper {
         self.readers.get_or_init(load).await
     }
 
-    /// Changes the readers, and stores them if they differ. The caller must hold the index.
+    /// Applies `change` to the list of second sites, and stores the list if it has unsaved changes. The
+    /// caller must hold the lock on the spool's index.
     pub(super) async fn change_readers<T>(&self, change: impl FnOnce(&mut Readers) -> T) -> T {
         let readers = self.readers().await;
         let (result, changed) = {
@@ -133,7 +142,8 @@ impl Shipper {
         result
     }
 
-    /// Ends the predecessor's epoch in the history, and names this tenure's in the index.
+    /// Records the end of the predecessor's epoch in the spool's history, and gives this tenure a new random
+    /// epoch in `index`. If the index has no tail, all second sites are dropped instead.
     pub(super) async fn begin_epoch(&self, index: &mut Index) {
         let previous = index.tail;
         self.change_readers(|readers| match previous {
@@ -144,14 +154,15 @@ impl Shipper {
         index.tail = previous.map(|tail| Tail { epoch: rand::random(), ..tail });
     }
 
-    /// Asks for the tap if the spool has a reader, and otherwise for its end. Returns whether it is wanted and open.
+    /// Opens the transaction log's tap if the archive or a second site reads the spool, and otherwise asks to
+    /// close it. Returns whether the tap is both wanted and open.
     pub(super) async fn adjust_tap(&self) -> bool {
         let readers = self.readers().await.lock();
         let is_wanted = self.settings.location.is_some() || readers.are_any_kept() || readers.arriving > 0;
         self.source.want_tap(is_wanted) && is_wanted
     }
 
-    /// Runs one round of the spool, and returns its end after that.
+    /// Moves the log's durable batches to the spool, and returns the spool's new end as second sites see it.
     pub(super) async fn spool_for_sites(&self) -> SpoolEnd {
         let index = self.spool().await;
         SpoolEnd {
@@ -176,7 +187,8 @@ impl Shipper {
         self.readers().await.lock().drop_before(tail.offset.saturating_sub(max), reason);
     }
 
-    /// Opens the log's tap. Writes that are under way when this returns may still bypass it.
+    /// Opens the tap through which the transaction log feeds the spool, and returns a guard that keeps it
+    /// open. Writes that are under way when this returns may still bypass the tap.
     pub async fn open(&self) -> OpenSpool<'_> {
         let readers = self.readers().await;
         readers.lock().arriving += 1;
@@ -198,8 +210,9 @@ impl Shipper {
         answer.map(|answer| answer.1).unwrap_or_default()
     }
 
-    /// Whether the cluster has had all writes up to the mark of this site. A cluster that was restored may not. A mark
-    /// without a fingerprint is judged by its epoch and its offset alone.
+    /// Whether this cluster's history includes all writes up to `mark`, the position of the second site
+    /// `identity`. A cluster that was restored may lack some. A mark without a fingerprint is judged by its
+    /// epoch and its offset alone.
     pub async fn has(&self, identity: &str, mark: Mark, fingerprint: Option<Fingerprint>) -> bool {
         let is_in_history = {
             let index = self.index().await;
@@ -227,13 +240,15 @@ impl Shipper {
         self.stored_frame(fingerprint.frame).await.map(|frame| Fingerprint::of(&frame) == fingerprint)
     }
 
-    /// Stores that a site's data comes from this cluster up to this offset, so that its mark outlasts the mark's frame.
+    /// Stores that a second site's data comes from this cluster up to `offset`, so that the site's mark is
+    /// still recognized after the mark's frame has been deleted.
     pub async fn confirm(&self, identity: &str, offset: u64) {
         let _index = self.index().await;
         self.change_readers(|readers| readers.confirm(identity, offset)).await;
     }
 
-    /// Stores the hashes of the first of these frames, which a site had not acknowledged when it was dropped.
+    /// Stores the hashes of `frames`, which a second site had not acknowledged when it was dropped, so that
+    /// its mark can be recognized later. Only the first [`HASHES_MAX`] frames are covered.
     pub(super) async fn keep_hashes(&self, identity: &str, frames: Range<u64>) {
         let first = frames.start;
         let read = |number| async move { Some(Fingerprint::of(&self.stored_frame(number).await?).hash) };
@@ -244,7 +259,8 @@ impl Shipper {
         self.change_readers(|readers| readers.set_hashes(identity, first, hashes)).await;
     }
 
-    /// The mark of a site that has read up to this cursor.
+    /// Returns the mark, a point in the spool's history, of a second site that has read up to `cursor`. `end`
+    /// supplies this tenure's epoch.
     pub async fn mark_at(&self, cursor: Cursor, end: SpoolEnd) -> Mark {
         self.readers().await.lock().mark_at(cursor, end.epoch)
     }
@@ -265,7 +281,8 @@ impl Shipper {
         self.readers.get().map(|readers| readers.lock().statuses()).unwrap_or_default()
     }
 
-    /// Stops keeping changes for a site, and stops missing it. Returns whether it was known.
+    /// Removes a second site at an operator's request: the spool stops keeping changes for it, and it is no
+    /// longer reported as missing. Returns whether the site was known.
     pub async fn forget(&self, identity: &str) -> bool {
         self.change_sites(|readers, _| readers.forget(identity)).await
     }
@@ -275,7 +292,8 @@ impl Shipper {
         self.change_sites(|readers, _| readers.drop_all(reason)).await;
     }
 
-    /// Makes all earlier marks void. Call it before the cluster gives up writes that its sites may have.
+    /// Drops all second sites, and invalidates every position (mark) that they have stored. Call it before
+    /// the cluster gives up writes that its sites may have.
     pub async fn forget_history(&self) {
         self.change_sites(|readers, tail| {
             readers.drop_all("this cluster's data is being replaced");
@@ -286,7 +304,8 @@ impl Shipper {
         .await;
     }
 
-    /// Changes and stores the readers and the tail, unless the cluster has never had a second site.
+    /// Applies `change` to the list of second sites and to the spool's tail, and stores both. If the cluster
+    /// has never had a second site, it does nothing and returns the default value.
     async fn change_sites<T: Default>(&self, change: impl FnOnce(&mut Readers, &mut Option<Tail>) -> T) -> T {
         if !self.readers().await.lock().needs_tidying() {
             return T::default();
@@ -298,12 +317,14 @@ impl Shipper {
         result
     }
 
-    /// See [`super::Source::checkpoint`].
+    /// Waits until every durable change is stored at the replicas of its own key. See
+    /// [`super::Source::checkpoint`].
     pub fn checkpoint(&self) -> Answer<'_, ()> {
         self.source.checkpoint()
     }
 
-    /// See [`super::Source::list`].
+    /// Lists one page of the shard's keys from position `from` on, and returns the start of the next page
+    /// with it. See [`super::Source::list`].
     pub fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
         self.source.list(from)
     }

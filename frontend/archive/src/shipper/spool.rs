@@ -1,5 +1,7 @@
-//! The spool: the frames that the archive or a second site has yet to read, each in a hidden key, and an index that says which
-//! of them count.
+//! The spool, which holds the frames that the archive or a second site has yet to read. Each frame is a
+//! hidden key on the workers. Another hidden key, the *index*, says which frames belong to the spool, so one
+//! put of the index commits any number of frames. This module appends the log's batches, and deletes the
+//! frames that all readers have passed.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -30,68 +32,87 @@ use crate::track::CLOCK_STEP_MAX_MS;
 const INDEX: &str = "index";
 const INDEX_TITLE: &str = "the index of the spool";
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// The log's own batches wait behind these.
+/// The number of spool frames that are written or read concurrently. It is small, because the transaction
+/// log's own batches wait behind these requests.
 pub(super) const FRAMES_AT_ONCE: usize = 4;
 const DELETED_AT_ONCE: usize = 64;
-/// Checkpoints wait while the pages of a new value cannot be read, so that is soon given up.
+/// The number of attempts to read the pages of a new value for the spool, before its readers get a gap. It is
+/// small, because checkpoints wait meanwhile.
 const PAGE_ATTEMPTS: usize = 4;
 const PAGE_RETRY_AFTER: Duration = Duration::from_secs(1);
-/// While the workers' disks are short and uploads fail, the backlog is limited to one in this many parts of its
-/// usual limit. Deletions go on and are spooled too, and they must not use up the reserve that they need.
+/// The divisor that lowers the limit on a reader's backlog while the workers' disks are short of space. For
+/// the archive, it applies only while uploads fail. Deletions go on and are spooled too, and they must not
+/// use up the reserve that they need.
 pub(super) const SHORT_BACKLOG_PARTS: u64 = 64;
-/// After a resharding, the first shard may be served a little later than the others.
+/// The number of attempts to read the cluster's id from the first shard's spool. Several are needed because,
+/// after a resharding, the first shard may be served a little later than the others.
 const CLUSTER_ID_ATTEMPTS: usize = 50;
 
+/// The spool's stored table of contents: which frames belong to it, and how far they are uploaded and
+/// deleted. A successor continues from it.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Index {
-    /// See [`crate::objects::Owner`]. Only that of the unsharded index counts.
+    /// The cluster's random id, which its archive records in [`crate::objects::Owner`]. Only the id in the
+    /// index of the unsharded spool counts.
     pub(super) id: u64,
     /// The number of the *run* to which the spool's frames belong, or 0 before the first. A run is a stretch of
     /// archived writes without a gap.
     pub(super) run: u64,
     pub(super) run_id: u64,
     pub(super) began: UnixMillis,
-    /// The run has every write so far. If not, the next one begins once the spool is empty.
+    /// Whether the archive's present run has every write so far. If not, the next run begins once the backlog
+    /// is uploaded.
     pub(super) is_open: bool,
-    /// The tenure and number of the last batch in the frames.
+    /// The transaction log's position (tenure and batch number) of the last batch that the spool has taken.
     position: (u64, u64),
-    /// The frames before `end` hold every change of the run before this time, and none after it.
+    /// The time up to which the run is complete: the frames before `end` hold every change before this time,
+    /// and none after it.
     pub(super) until: UnixMillis,
     pub(super) end: Link,
-    /// The frames before it are in the archive. Never past `end`.
+    /// The position up to which the spool's frames are in the archive. It is never past `end`.
     pub(super) uploaded: Link,
     pub(super) uploaded_until: UnixMillis,
-    /// The keys of the frames before this one are deleted. No reader needs those frames.
+    /// The number of the first frame that may still be stored. The keys of all earlier frames are deleted,
+    /// and no reader needs them.
     pub(super) deleted: u64,
-    /// The size of the frames from `uploaded` to `end`.
+    /// The total size, in bytes, of the frames that await upload: those from `uploaded` to `end`.
     pub(super) backlog_bytes: u64,
-    /// That of its track, unless that is 0. Later periods use the same keys again.
+    /// The number of the period (the time between two reshardings) in which the index was written, or `None`
+    /// for period 0. It is needed because later periods use the same keys again.
     #[serde(skip_serializing_if = "Option::is_none")]
     period: Option<u64>,
-    /// See [`crate::objects::Head`].
+    /// The position at which the run starts, if the run has every change since its period began. It is copied
+    /// to [`crate::objects::Head`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Link>,
-    /// Likewise. It is not stored: if the resharding fails, a successor continues the run.
+    /// The number of the ring configuration in which the log was closed for a resharding, if it was. It is
+    /// copied to the archive's head, but not stored with the index: if the resharding fails, a successor
+    /// continues the run.
     #[serde(skip)]
     pub(super) closed_in: Option<u64>,
-    /// Present once a second site has read the spool in this period. Release 0.5 drops it.
+    /// The spool's end as second sites see it. It is present once a second site has read the spool in this
+    /// period. Release 0.5 drops this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) tail: Option<Tail>,
-    /// [`Taken::horizon`] for the frames so far.
+    /// The time up to which expiries are final: no later frame renews a key that has expired by then. It is
+    /// the last [`Taken::horizon`].
     #[serde(skip)]
     pub(super) horizon: UnixMillis,
 }
 
-/// Counts the frames that [`Shipper::append`] has stored, before the index names them.
+/// The size and the consequences of the frames that one call of [`Shipper::append`] has stored, and that the
+/// index does not name yet.
 #[derive(Default)]
 struct Appended {
     bytes: u64,
-    /// Why the archive's run has to end before these frames, which only second sites will read.
+    /// The reason why the archive's run has to end before the appended frames, if it must. Only second sites
+    /// will read those frames then.
     archive_gap: Option<&'static str>,
 }
 
 impl Appended {
-    /// Notes that the archive cannot take these frames. Fails if nobody else needs them.
+    /// Notes that the archive's run must end before the appended frames. Fails with `reason` if no second
+    /// site needs the frames either, so that the append stops.
     fn end_run(&mut self, reason: &'static str, has_sites: bool) -> anyhow::Result<()> {
         ensure!(has_sites, reason);
         self.archive_gap.get_or_insert(reason);
@@ -100,18 +121,21 @@ impl Appended {
 }
 
 impl Index {
-    /// The number of the next frame. It is past `end` if second sites have read on during a gap of the archive.
+    /// Returns the number that the spool's next frame will get. It is past `end` if second sites have read on
+    /// during a gap of the archive.
     pub(super) fn next_frame(&self) -> u64 {
         self.tail.map_or(self.end.number, |tail| tail.frame)
     }
 
-    /// An index without a run. Frames that are left over are deleted after the next upload.
+    /// Returns the index with which a new period begins: it has no run, and keeps the cluster's id and the
+    /// numbering of frames. Frames that are left over are deleted after the next upload.
     fn for_period(self, period: Option<u64>) -> Self {
         let (Self { id, deleted, .. }, end) = (self, Link { number: self.next_frame(), ..self.end });
         Self { id, period, end, uploaded: end, deleted, uploaded_until: UnixMillis::now(), ..Self::default() }
     }
 
-    /// The spool must be empty.
+    /// Returns the index with which the archive's next run begins at the time `began`. All frames of the
+    /// previous run must have been uploaded.
     fn next_run(self, began: UnixMillis) -> Self {
         let (run, run_id, end) =
             (self.run + 1, rand::random(), Link { number: self.next_frame(), hash: rand::random() });
@@ -124,7 +148,8 @@ fn pair(Position { tenure, batch }: Position) -> (u64, u64) {
 }
 
 impl Shipper {
-    /// Waits for the workers as long as it takes: without them there is no log either.
+    /// Reads a hidden key, and returns `None` if it is absent or damaged. Other errors are retried for as
+    /// long as it takes, because without the workers there is no log either.
     async fn get_content(&self, key: Key) -> Option<Content> {
         loop {
             match self.source.get(key.clone()).await {
@@ -146,7 +171,8 @@ impl Shipper {
         Frame::split(&mut bytes).ok().filter(|frame| frame.start.number == number)
     }
 
-    /// `None` deletes the key.
+    /// Stores `bytes` under one of the spool's keys, or deletes the key if `bytes` is `None`. Retries until
+    /// the workers have accepted the write.
     pub(super) async fn put(&self, key: Key, bytes: Option<Bytes>) {
         let content = bytes.map_or(Content::Tombstone, |bytes| Content::string(bytes, None));
         while self.source.put(key.clone(), content.clone()).await.is_err() {
@@ -154,7 +180,8 @@ impl Shipper {
         }
     }
 
-    /// No run continues from another period, since other logs may have had writes in between.
+    /// Reads a spool's index from the workers, or creates one with a new cluster id if it is missing or
+    /// damaged. An index from another period loses its run, since other logs may have had writes in between.
     async fn load_index(&self, names: Names) -> Index {
         let period = Some(self.tenure.track.period).filter(|period| *period > 0);
         let stored = self.get(names.spool(INDEX)).await.and_then(|bytes| {
@@ -184,12 +211,15 @@ impl Shipper {
         bail!("the frontend of the first shard does not have the setting `archive`")
     }
 
-    /// When a shard last saved its index, as it does for each change. `None` if that is unknown.
+    /// Returns the time in the stored spool index of the shard `names`. The shard saves its index for each
+    /// change, so it has spooled none after that time. Returns `None` if the index cannot be read.
     pub(super) async fn last_change(&self, names: Names) -> Option<UnixMillis> {
         let content = self.source.get_anywhere(names.spool(INDEX)).await.ok()??;
         Some(objects::decode::<Index>(INDEX_TITLE, content.inline_data()).ok()?.until)
     }
 
+    /// Locks the spool's index. The first call loads it from the workers, begins this tenure's epoch, and
+    /// stores the index again.
     pub(super) async fn index(&self) -> MutexGuard<'_, Index> {
         let load = || async {
             // This gives the cluster an id if it has none.
@@ -269,7 +299,7 @@ impl Shipper {
         *index
     }
 
-    /// Tells all readers that the spool misses writes from here on.
+    /// Handles writes that miss the spool: drops all second sites, and ends the archive's run with a gap.
     async fn drop_all(&self, index: &mut Index, reason: &str) {
         if !mutants::on(Mutant::SpoolGapUnnoticed) {
             self.change_readers(|readers| readers.drop_all(reason)).await;
@@ -309,14 +339,16 @@ impl Shipper {
         }
     }
 
-    /// Whether the log still has every write of the period. The tenures of a period have at least its number, so
-    /// a trimmed batch or a predecessor without the archive would have left a later position.
+    /// Whether the transaction log still has every write since the last resharding. The tenures of a period
+    /// have at least the period's number, so a trimmed batch or a predecessor without the archive would have
+    /// left a later position in `taken.after`.
     fn has_whole_period(&self, taken: &Taken) -> bool {
         let period = self.tenure.track.period;
         self.tenure.begins_period || period > 0 && taken.after <= Position { tenure: period, batch: 0 }
     }
 
-    /// Stores frames, and then the index that makes all of them count. An error means a gap for all readers.
+    /// Packs the taken batches into frames and stores them, and then stores the index that adds all of them
+    /// to the spool. Returns the new index. An error means a gap for all readers.
     async fn append(&self, mut index: Index, taken: Taken, has_sites: bool) -> anyhow::Result<Index> {
         let Taken { after, mut batches, until, .. } = taken;
         ensure!(pair(after) <= index.position, "a frontend without the archive was active");
@@ -428,7 +460,8 @@ mod tests {
     use super::*;
     use crate::tests::assert_stored_as;
 
-    /// A release that cannot find or read its predecessor's index needs a new archive.
+    /// Pins the key and the stored form of the spool's index. A release that cannot find or read its
+    /// predecessor's index needs a new archive.
     #[test]
     fn the_index_keeps_its_stored_form() {
         let index = Index {

@@ -1,5 +1,5 @@
-//! Decides from the archive's own listing when a base is due, and which objects can go. So an archive
-//! that has lost objects gets a new base.
+//! Writes base backups when they are due, and deletes objects that are past the retention. Both decisions
+//! rest on the archive's own listing, so an archive that has lost objects gets a new base backup.
 
 use tercet_common::UnixMillis;
 
@@ -15,20 +15,24 @@ use crate::track::{Run, Track};
 const LOG_PER_BASE: u64 = 4;
 const LOG_WEIGHT_MIN: u64 = 256 * 1024 * 1024;
 
-/// The cost of restoring a log object: its bytes, and a request.
+/// Estimates the cost of restoring a log object of `size` bytes. The result is in bytes, and includes a fixed
+/// amount for the request.
 pub(super) fn weight(size: u64) -> u64 {
     size + 16 * 1024
 }
 
 impl Run {
-    /// The weight that the log may gain before the next base. `None` if one is due.
+    /// Returns the weight of log objects that may still follow the base backup `last` before a new backup is
+    /// due, or `None` if one is due already. If `last` is old, any log object after it makes one due.
     fn base_due_in(&self, last: &Base, is_old: bool) -> Option<u64> {
         let size: u64 = last.part_names(self.number).map(|name| self.parts[&name]).sum();
         let log: u64 = self.log_from(last.start.number).map(|object| weight(self.log[object])).sum();
         if is_old { 0 } else { LOG_WEIGHT_MIN.max(size * LOG_PER_BASE) }.checked_sub(log)
     }
 
-    /// Deletes what no moment from `cutoff` on needs. Bases go first, so that none is left incomplete.
+    /// Deletes the run's objects that are not needed to restore any moment from `cutoff` on. The run keeps a
+    /// base backup unless it is superseded and ended before `cutoff`. The documents of base backups are
+    /// deleted first, so that no backup is left incomplete.
     async fn trim(&self, store: &Store, cutoff: UnixMillis, is_superseded: bool) -> anyhow::Result<()> {
         let is_over = is_superseded && self.until() < cutoff;
         let kept = self.spans().into_iter().rfind(|(_, span)| span.from <= cutoff).map(|(base, _)| base);
@@ -46,7 +50,9 @@ impl Run {
 }
 
 impl Track {
-    /// Trims the runs up to `last`. `is_superseded`: not even that one has to keep a base.
+    /// Deletes the objects that no moment from `cutoff` on needs, in all runs up to and including `last`.
+    /// `is_superseded` says that a later period replaces this track, so that not even `last` has to keep a
+    /// base backup.
     async fn trim(&self, last: &Run, cutoff: UnixMillis, is_superseded: bool) -> anyhow::Result<()> {
         let (can_restore, mut trimmed) = (!last.spans().is_empty(), Ok(()));
         for run in &self.runs[..self.runs.partition_point(|run| run.number <= last.number)] {
@@ -57,8 +63,9 @@ impl Track {
     }
 }
 
-/// Periods that have ended have no shipper, so the first shard trims them. A bridge needs the end of one
-/// until each shard of a later one has a base from before the cutoff.
+/// Deletes the objects that are past `cutoff` in all periods before `current`. Ended periods have no shipper,
+/// so the first shard does this for them. A period's end is kept, since a bridge needs it, until each shard
+/// of a later period has a base backup from before the cutoff.
 async fn trim_periods_before(archive: &Store, current: u64, cutoff: UnixMillis) -> anyhow::Result<()> {
     let has_earlier = archive.tracks().await?.first().is_some_and(|first| first.period < current);
     if !has_earlier && archive.runs().await?.is_empty() {
@@ -80,6 +87,8 @@ async fn trim_periods_before(archive: &Store, current: u64, cutoff: UnixMillis) 
 }
 
 impl Shipper {
+    /// Runs one round of upkeep: deletes the objects that are past the retention, and writes a base backup if
+    /// one is due.
     pub(crate) async fn upkeep(&self) -> anyhow::Result<()> {
         let index = self.spool().await;
         // The first upload calls for the upkeep.

@@ -1,4 +1,5 @@
-//! Moves frames from the spool to the archive.
+//! Uploads the spool's frames to the archive as log objects, and then writes the head that says how far the
+//! run has come. Each upload first checks that no other cluster writes to the same location.
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -15,10 +16,11 @@ use crate::objects::{
 };
 use crate::store::Store;
 
-/// Uploads go on for this long after a change, so that an idle shard keeps step with one that has steady writes.
+/// The time, in milliseconds, for which uploads go on after the last change in any shard. It lets an idle
+/// shard keep step with one that has steady writes.
 const QUIET_AFTER_MS: i64 = 4_000;
 
-/// Returns the object's size.
+/// Uploads `frames` as one object called `name`, and returns the object's size in bytes.
 pub(super) async fn put_frames(store: &Store, name: &str, frames: Vec<Frame>) -> anyhow::Result<u64> {
     let pieces: Vec<Bytes> = frames.into_iter().map(|frame| frame.bytes).collect();
     let size = pieces.iter().map(|piece| piece.len() as u64).sum();
@@ -28,7 +30,8 @@ pub(super) async fn put_frames(store: &Store, name: &str, frames: Vec<Frame>) ->
 }
 
 impl Shipper {
-    /// Makes sure that the archive is this cluster's, and has not gone on to another period.
+    /// Returns the archive's store, after checking that the archive belongs to this cluster and has no
+    /// resharding that this tenure does not know of. An empty location is marked as this cluster's.
     async fn claim_archive(&self) -> anyhow::Result<&Store> {
         let (store, own) = (self.store().await?, self.tenure.track);
         let id = *self.cluster_id.get_or_try_init(|| self.read_cluster_id()).await?;
@@ -52,8 +55,8 @@ impl Shipper {
         Ok(store)
     }
 
-    /// Makes sure that no other cluster writes the track, not even one from a copy of these disks.
-    /// Returns the track's objects, and the run's head if it has an intact one.
+    /// Checks that no other cluster writes this shard's track, not even one that runs on a copy of these
+    /// disks. Returns the store for the track's directory, and the run's head if it has an intact one.
     pub(super) async fn claim(&self, index: &Index) -> anyhow::Result<(Store, Option<Head>)> {
         ensure!(index.run > 0, "there is no transaction log yet");
         let store = self.claim_archive().await?.of(self.tenure.track);
@@ -80,8 +83,9 @@ impl Shipper {
         Ok((store, head.filter(|_| newest == index.run)))
     }
 
-    /// Leaves the archive alone if its head is recent, and no shard has changed since. The other shards count
-    /// because their changes can be restored only up to this one's head. The last upload must have succeeded.
+    /// Uploads the spool and a new head, unless the last head is recent and no shard has changed since.
+    /// Changes in other shards count because they can be restored only up to this shard's head. Call it only
+    /// if the last upload has succeeded.
     pub(crate) async fn upload_unless_quiet(&self) -> anyhow::Result<()> {
         let (index, interval) = (self.spool().await, self.store().await?.quiet_interval());
         let uploaded = index.uploaded_until.0;
@@ -98,7 +102,7 @@ impl Shipper {
         self.upload_up_to(index).await
     }
 
-    /// Brings the archive up to the present.
+    /// Spools the log's durable batches, uploads all frames that the archive lacks, and writes a new head.
     pub(crate) async fn upload(&self) -> anyhow::Result<()> {
         self.upload_up_to(self.spool().await).await
     }
@@ -126,7 +130,8 @@ impl Shipper {
         Ok(())
     }
 
-    /// Advances `index.uploaded`, in the caller's copy and in the spool.
+    /// Uploads the next frames of the backlog as one log object, and advances `uploaded` both in the caller's
+    /// `index` and in the stored one. A damaged frame ends the run with a gap.
     async fn upload_object(&self, store: &Store, index: &mut Index) -> anyhow::Result<()> {
         let (first, mut frames, mut size) = (index.uploaded.number, Vec::new(), 0);
         let reads = stream::iter(first..index.end.number).map(|number| self.get(self.names.spool(number)));

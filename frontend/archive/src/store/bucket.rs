@@ -1,4 +1,4 @@
-//! The clients of an S3 bucket, as the variables named `AWS_…` describe them.
+//! Builds the clients of an S3 bucket from the environment variables named `AWS_…`, and checks their values.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -26,13 +26,14 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Errors quote no variable's value, which may hold a password.
+    /// Builds the client for the bucket `name` from the `AWS_…` entries of `variables`. Errors quote no
+    /// variable's value, because it may hold a password.
     pub(crate) fn new(
         name: &str,
         variables: impl Iterator<Item = (OsString, OsString)>,
         connector: &dyn HttpConnector,
     ) -> anyhow::Result<Self> {
-        // It fails if there is a provider already.
+        // The call fails harmlessly if a provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: 12, retry_timeout: Duration::from_secs(40) };
@@ -107,7 +108,8 @@ fn certificates(path: &str) -> anyhow::Result<Vec<Certificate>> {
     Ok(certificates)
 }
 
-/// The client panics on a header or a URL that it cannot build, and its errors quote the URL.
+/// Validates the value of the environment variable `name` before the S3 client sees it. The client panics on
+/// a header or a URL that it cannot build, and its errors quote the URL.
 fn check(name: &str, key: Key, value: &str) -> anyhow::Result<()> {
     ensure!(!value.contains(char::is_control), "{name} has a control character");
     match key {

@@ -1,4 +1,5 @@
-//! Errors of the store, for people: the server's words without any credentials, and the setting that helps.
+//! Turns errors of the store into messages for operators. A message quotes the server without any
+//! credentials, and names the setting that helps.
 
 use anyhow::anyhow;
 
@@ -8,7 +9,8 @@ const TEXT_CHARS_MAX: usize = 700;
 /// a role, which no variable holds.
 const WORD_BYTES_MAX: usize = 64;
 
-/// The first row with a sign that the error has applies.
+/// Advice for known errors of S3 servers. Each row has some fragments of error texts, and the advice to
+/// append. The first row with a fragment that occurs in the error applies.
 const ADVICE: [(&[&str], &str); 13] = [
     (
         &["invalid peer certificate"],
@@ -46,6 +48,8 @@ const ADVICE: [(&[&str], &str); 13] = [
     (&["no S3 listing", "error sending request"], "check the scheme, host and port in AWS_ENDPOINT_URL"),
 ];
 
+/// Returns a function that turns an error of the store into a message which names the action and the object,
+/// hides credentials, and adds advice if there is any.
 pub(super) fn failed<E: Into<anyhow::Error>>(action: &str, name: &str) -> impl FnOnce(E) -> anyhow::Error {
     move |error| {
         let error = error.into();

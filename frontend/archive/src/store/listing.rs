@@ -1,5 +1,6 @@
-//! Cuts a page of an S3 listing down to what the archive uses. object_store refuses the whole page for one name such
-//! as `a//b`, and takes any other document, or a page without a way to the next, for the end.
+//! Cuts a page of an S3 listing down to the fields and names that the archive uses, before object_store
+//! parses it. That library refuses the whole page for one name such as `a//b`. It also mistakes any other XML
+//! document, or a truncated page without a continuation token, for the end of the listing.
 
 use anyhow::{Context, ensure};
 use object_store::path::Path;

@@ -1,4 +1,5 @@
-//! The objects of an archive, in a directory or in an S3 bucket.
+//! Reads, writes, lists and deletes the objects of an archive, in a directory or in an S3 bucket. [`Store`]
+//! hides the difference between the two, and the quirks of S3 servers.
 
 pub(crate) mod bucket;
 mod directory;
@@ -35,7 +36,8 @@ enum Backend {
     Bucket(Box<Bucket>),
 }
 
-/// The objects of one archive. A put is whole and durable, or has no effect.
+/// Access to the objects of one archive, in a directory or an S3 bucket. A put is whole and durable, or has
+/// no effect.
 #[derive(Clone)]
 pub struct Store {
     backend: Arc<Backend>,
@@ -79,7 +81,8 @@ impl Store {
         Self { backend: self.backend.clone(), prefix: self.path(&track.directory().unwrap_or_default()) }
     }
 
-    /// The time between two heads while nothing changes. S3 bills each request.
+    /// Returns the time between two uploads of the head while no key changes. It is zero for a directory, and
+    /// longer for a bucket, because S3 bills each request.
     pub(crate) fn quiet_interval(&self) -> Duration {
         match *self.backend {
             Backend::Directory(..) => Duration::ZERO,
@@ -102,7 +105,8 @@ impl Store {
         Some(Path::from_iter(path.prefix_match(&self.prefix)?).into())
     }
 
-    /// A download that breaks off is resumed for as long as each attempt brings something.
+    /// Downloads a whole object, or returns `None` if it does not exist. A download that breaks off is
+    /// resumed for as long as each attempt brings more bytes.
     pub(crate) async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         let (mut bytes, mut first) = (Vec::new(), None);
         loop {
@@ -136,8 +140,8 @@ impl Store {
             .map_err(failed("writing", name))
     }
 
-    /// Leaves an existing object as it is. Servers and file systems that cannot do that in one step refuse
-    /// in many ways, so any error leads to two steps.
+    /// Writes an object unless it exists already. Servers and file systems that lack a conditional write
+    /// refuse it in many ways, so after any error this falls back to a read followed by a plain write.
     pub(crate) async fn put_if_absent(&self, name: &str, bytes: Bytes) -> anyhow::Result<()> {
         if self.write(name, bytes.clone().into(), PutMode::Create).await.is_err()
             && self.get(name).await?.is_none()
@@ -155,7 +159,8 @@ impl Store {
         objects.put_opts(&self.path(name), payload, mode.into()).await.map(drop)
     }
 
-    /// The names and sizes of the objects below a directory. Foreign ones may be among them.
+    /// Returns the names and the sizes, in bytes, of all objects below `directory`. Objects that do not
+    /// belong to the archive may be among them.
     pub(crate) async fn list(&self, directory: &str) -> anyhow::Result<BTreeMap<String, u64>> {
         let path = self.path(directory);
         let objects = match &*self.backend {
@@ -190,12 +195,13 @@ impl Store {
             .collect())
     }
 
-    /// The tracks that have a directory.
+    /// Lists the tracks that have a directory of their own, which are all those after the first resharding.
     pub(crate) async fn tracks(&self) -> anyhow::Result<BTreeSet<TrackId>> {
         Ok(self.directories(TRACKS).await?.iter().filter_map(|name| TrackId::parse(name)).collect())
     }
 
-    /// The numbers of all runs, and of foreign directories that are named like one.
+    /// Lists the numbers of the runs directly under this store's prefix. Foreign directories that are named
+    /// like a run are included.
     pub(crate) async fn runs(&self) -> anyhow::Result<BTreeSet<u64>> {
         Ok(self.directories("").await?.iter().filter_map(|name| run_of(name)).collect())
     }

@@ -1,5 +1,5 @@
-//! Lies between object_store and the network. It gives slow transfers their time, and mends the answers that
-//! object_store would refuse although the archive can use them.
+//! The HTTP layer between object_store and the network. It lets slow transfers go on while they make
+//! progress, and repairs answers that object_store would refuse although the archive can use them.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const BYTES_PER_TIMEOUT: usize = 512 * 1024;
 pub(super) struct Transport {
     /// The underlying HTTP client, which sets no time limit for a whole request.
     pub(super) client: HttpClient,
-    /// How long the server may be silent.
+    /// The time for which the S3 server may be silent before a request fails.
     pub(super) patience: Duration,
 }
 
@@ -44,7 +44,8 @@ impl HttpService for Transport {
         let answer = within(self.patience.saturating_mul(pieces as u32), self.client.execute(request));
         let (mut head, body) = answer.await??.into_parts();
         let mut body = watched(body, self.patience);
-        // The archive needs neither, but object_store wants the one well-formed and the other present.
+        // The archive needs neither header, but object_store wants a well-formed Last-Modified, and an ETag
+        // after each upload.
         head.headers.remove(LAST_MODIFIED);
         if is_upload {
             head.headers.insert(ETAG, HeaderValue::from_static("unused"));
@@ -91,7 +92,7 @@ async fn within<T>(time: Duration, work: impl Future<Output = T>) -> Result<T, H
     tokio::time::timeout(time, work).await.map_err(silent)
 }
 
-/// An error after which the request is not repeated.
+/// Wraps `error` as a permanent HTTP error, after which object_store does not retry the request.
 fn lasting(error: impl std::fmt::Display) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Unknown, format!("{error:#}").into())
 }

@@ -6,16 +6,18 @@ use object_store::{Error, ObjectStoreExt, PutMode};
 use super::Store;
 use super::errors::failed;
 
+/// The result of trying one kind of request on an archive's store.
 pub struct Trial {
     pub request: &'static str,
     pub outcome: anyhow::Result<()>,
-    /// A description of what happens if the store does not support this request, provided that the archive works all
-    /// the same.
+    /// The consequence for the operator if the store does not support this kind of request. `None` if the
+    /// archive cannot work without it.
     pub fallback: Option<&'static str>,
 }
 
 impl Store {
-    /// Stops early if it cannot list or write. It deletes what it has written.
+    /// Tries each kind of request that an archive needs on a temporary object, and returns the results in
+    /// order. It stops early if it cannot list or write, and deletes the object at the end.
     pub async fn try_requests(&self) -> Vec<Trial> {
         let mut trials = Vec::new();
         let mut note = |request, fallback, outcome: anyhow::Result<()>| {

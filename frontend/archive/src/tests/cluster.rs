@@ -1,4 +1,5 @@
-//! A cluster in a map, with a clock of its own, and its archive in a directory.
+//! A stand-in for one shard of a cluster, for tests of the shipper. It keeps its keys in a map, has a clock
+//! of its own, and writes its archive to a directory.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -35,7 +36,7 @@ pub(super) struct State {
     pub(super) taken: usize,
     pub(super) complete_after: Position,
     pub(super) listings: usize,
-    /// Runs before each listing, which fails if it returns `false`.
+    /// A hook that runs before each listing of keys. The listing fails if the hook returns `false`.
     pub(super) before_listing: Option<fn(&mut Self) -> bool>,
     pub(super) next_put_panics: bool,
     pub(super) are_disks_short: bool,
@@ -50,7 +51,7 @@ impl State {
         self.keys.insert(key, content);
     }
 
-    /// Appends to a list, which keeps its last three items.
+    /// Appends `item` to the list `name`, and trims the list to its last three items.
     pub(super) fn push(&mut self, name: &str, item: impl Into<Bytes>) {
         let value = self.keys.get(&key(name)).and_then(Content::open).map(|open| open.value().clone());
         let mut list = if let Some(Value::List(list)) = value { list } else { List::default() };
@@ -59,7 +60,7 @@ impl State {
         self.write(key(name), Content::Open { open: Open::made(Value::List(list)).into(), expires_at: None });
     }
 
-    /// The present moment, and the keys that a restore of it must give.
+    /// Returns the test cluster's present time, and the keys that a restore of that moment must give.
     pub(super) fn mark(&self) -> (UnixMillis, Keys) {
         let live = self
             .keys
@@ -160,7 +161,7 @@ impl Cluster {
         Self { shipper: Shipper::new(settings, tenure, state.clone()), state, dir: dir.to_owned() }
     }
 
-    /// Starts a cluster that has one key, which is archived in a base.
+    /// Starts a test cluster with one key, and archives that key in a base backup in `dir`.
     pub(super) async fn start(dir: &Path) -> Self {
         let cluster = Self::with(dir, State::default());
         cluster.push("list", "in the base");
@@ -168,7 +169,8 @@ impl Cluster {
         cluster
     }
 
-    /// A new frontend, over a copy of the workers' disks.
+    /// Simulates a failover: returns a cluster with a new shipper, over a copy of this cluster's stored
+    /// state.
     pub(super) fn successor(&self) -> Self {
         let mut state = self.state.lock().clone();
         state.tenure.begins_period = false;

@@ -1,3 +1,6 @@
+//! Tests of the archive. A shipper runs over a cluster in memory, and each test compares restored moments
+//! with the keys that the cluster had then.
+
 mod cluster;
 mod s3;
 mod server;
@@ -21,7 +24,7 @@ use crate::shipper::Reading;
 use crate::store::errors::without_secrets;
 use crate::{Catalog, EventKind, Location};
 
-/// Bytes that do not compress.
+/// Returns `len` pseudo-random bytes, which do not compress. They are the same in every call.
 fn noise(len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
@@ -40,7 +43,8 @@ async fn spans(dir: &Path) -> usize {
     Catalog::read(&store(dir)).await.unwrap().spans().len()
 }
 
-/// Spools the log while the archive cannot be used.
+/// Attempts an upload while the archive cannot be used, so that the log's batches reach the spool and stay
+/// there.
 async fn fail_upload(cluster: &Cluster) {
     let path = cluster.dir.join(OWNER);
     let owner = fs::read(&path).unwrap();
@@ -289,7 +293,7 @@ async fn an_archive_tells_the_clusters_time_while_it_is_written() {
 }
 
 #[tokio::test]
-async fn a_moment_that_came_twice_needs_its_run() {
+async fn restoring_a_moment_that_came_twice_requires_choosing_a_run() {
     let dir = tempdir().unwrap();
     let cluster = Cluster::start(dir.path()).await;
     let (moment, keys) = cluster.push("list", "good");
@@ -308,7 +312,7 @@ async fn a_moment_that_came_twice_needs_its_run() {
 }
 
 #[tokio::test]
-async fn the_retention_is_kept_and_no_more() {
+async fn history_is_kept_for_the_retention_period_and_then_deleted() {
     let dir = tempdir().unwrap();
     let (cluster, mut marks) = (Cluster::start(dir.path()).await, Vec::new());
     for n in 0..10 {
@@ -322,7 +326,8 @@ async fn the_retention_is_kept_and_no_more() {
     assert_eq!(verify(dir.path()).await, "");
 }
 
-/// The cluster's clock is in 1970, so by the wall clock all of its moments are past the retention.
+/// Checks that a run which has ended is trimmed by the wall clock, but keeps its newest base backup. The test
+/// cluster's clock is in 1970, so by the wall clock all of its moments are past the retention.
 #[tokio::test]
 async fn a_closed_run_ages_by_the_wall_clock_and_keeps_its_newest_base() {
     let dir = tempdir().unwrap();
@@ -377,7 +382,7 @@ async fn damage_to_any_object_is_named_and_refused() {
 }
 
 #[tokio::test]
-async fn neither_another_cluster_nor_a_copy_of_this_one_writes() {
+async fn another_cluster_or_a_copy_of_this_one_cannot_write_to_the_archive() {
     let dir = tempdir().unwrap();
     let cluster = Cluster::start(dir.path()).await;
     let rivals = [cluster.successor(), cluster.successor(), Cluster::with(dir.path(), State::default())];
@@ -396,7 +401,7 @@ async fn neither_another_cluster_nor_a_copy_of_this_one_writes() {
 }
 
 #[tokio::test]
-async fn a_retired_database_is_empty_whenever_its_rows_go() {
+async fn a_retired_database_is_restored_empty_even_if_its_deletions_are_not_logged() {
     for is_before_base in [false, true] {
         let dir = tempdir().unwrap();
         let cluster = Cluster::with(dir.path(), State::default());
@@ -414,7 +419,8 @@ async fn a_retired_database_is_empty_whenever_its_rows_go() {
     }
 }
 
-/// A real cluster wrote it. It must never be changed.
+/// Restores the archive in `testdata/format-1`, which a real cluster wrote. Those files must never be
+/// changed.
 #[tokio::test]
 async fn format_1_stays_readable() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/format-1");
@@ -480,7 +486,7 @@ fn an_endpoint_with_a_password_is_refused_and_not_quoted() {
 }
 
 #[test]
-fn a_mistyped_url_is_no_directory() {
+fn a_mistyped_url_is_not_taken_for_a_directory() {
     let wrong = r"s3:/b/p s3:b/p s3:12 S3:/b s3//b/p s3;//b s3:\\b s3:///b s3://../p s3://host:9000/b gs:/b https:/host/b
         file:/srv host:/srv 10.0.0.12:9000/b arn:aws:s3:::b b.s3.amazonaws.com/p ~/archive $HOME/archive '/srv'";
     for text in wrong.split_whitespace().chain([" s3://b/p", " /srv", ""]) {

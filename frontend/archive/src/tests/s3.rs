@@ -1,4 +1,4 @@
-//! Archives on S3 servers that differ from Amazon's.
+//! Tests of archives on S3 servers, including servers that behave differently from Amazon's.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::objects::OBJECT_BYTES;
 use crate::store::errors::without_secrets;
 use crate::{Catalog, Store};
 
-/// Where foreign objects may lie.
+/// The directories of an archive in which tests put foreign objects, which the archive must ignore and keep.
 pub(super) const PLACES: [&str; 8] = [
     "",
     "shards/",
@@ -34,7 +34,8 @@ pub(super) fn cluster_in(store: &Store) -> Cluster {
     cluster
 }
 
-/// Writes for so long that objects are deleted, and restores and verifies on the way.
+/// Archives writes in `store` over several retention periods, so that old objects are deleted. Restores and
+/// verifies the archive after each period, and finally checks that another cluster is refused.
 async fn use_archive(store: &Store) {
     let cluster = cluster_in(store);
     for _ in 0..5 {
@@ -51,7 +52,7 @@ async fn use_archive(store: &Store) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quirks_need_no_setting() {
+async fn server_quirks_are_handled_without_any_setting() {
     for quirk in [
         Quirk::Refuses("if-none-match", 501, ""),
         Quirk::Refuses("if-none-match", 400, ""),
@@ -111,7 +112,7 @@ async fn a_transfer_that_stands_still_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_quotes_the_server_and_names_the_way_out() {
+async fn an_error_quotes_the_server_and_gives_advice() {
     for (status, body, quoted, advice) in [
         (
             400,
@@ -135,7 +136,7 @@ async fn an_error_quotes_the_server_and_names_the_way_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn half_a_listing_does_not_pass_for_all() {
+async fn a_truncated_listing_without_a_continuation_token_is_an_error() {
     let (server, store) = Server::start(Quirk::NoContinuationToken);
     server.0.lock().objects.extend((0..9).map(|n| (format!("p/{n}"), Bytes::new())));
     assert!(store.list("").await.unwrap_err().to_string().contains("ListObjectsV2"));

@@ -1,4 +1,5 @@
-//! An S3 server in a map, with the quirks of real ones. It stands in for the network, so time can be paused.
+//! An S3 server in memory, with the quirks of real ones. It replaces the HTTP client, so tests need no
+//! network and can pause time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +22,15 @@ use crate::Store;
 use crate::store::bucket::Bucket;
 
 const PAGE_NAMES: usize = 3;
-/// A slow line carries this much in a second.
+/// The size, in bytes, of the pieces in which the test server sends a body. A slow server transfers one piece
+/// per second.
 const PIECE_BYTES: usize = 32 * 1024;
 
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub(super) enum Quirk {
     #[default]
     None,
-    /// Gives this status and body to requests with this method or header.
+    /// The server answers each request that has the given method or header with the given status and body.
     Refuses(&'static str, u16, &'static str),
     ObjectLock,
     /// The server sends no ETag, no length, and a date in another format.
@@ -37,7 +39,7 @@ pub(super) enum Quirk {
     NoContinuationToken,
     Slow,
     Silent,
-    /// Each download stands still after this many pieces.
+    /// Each download from the server hangs forever after this many pieces of its body.
     Stalls(usize),
 }
 
@@ -52,7 +54,8 @@ pub(super) struct State {
 #[derive(Clone, Default, Debug)]
 pub(super) struct Server(pub(super) Arc<Mutex<State>>);
 
-/// The prefix `p` in a bucket.
+/// Opens a store under the prefix `p` of a test bucket, with dummy credentials. `variables` adds to or
+/// overrides the default `AWS_…` variables.
 pub(super) fn open(variables: &[(&str, &str)], connector: &dyn HttpConnector) -> anyhow::Result<Store> {
     let login = [
         ("AWS_ENDPOINT_URL", "http://store.invalid"),

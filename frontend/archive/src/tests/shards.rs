@@ -1,4 +1,4 @@
-//! Archives of clusters that change their number of shards.
+//! Tests of archives whose clusters change their number of shards.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use super::spans;
 use crate::shipper::Tenure;
 use crate::{Catalog, EventKind, TrackId};
 
-/// Three keys of lists, one in each shard of a cluster of three shards.
+/// The names of three lists, one in each shard of a cluster of three shards.
 const LISTS: [&str; 3] = ["b", "c", "a"];
 
 struct Shards(Vec<Cluster>);
@@ -33,14 +33,14 @@ impl Shards {
             .unwrap()
     }
 
-    /// Sets all clocks to the latest one, and then moves them.
+    /// Sets every shard's clock to the latest of their times plus `millis`, and returns that time.
     fn advance(&self, millis: i64) -> i64 {
         let now = self.0.iter().map(|shard| shard.state.lock().now).max().unwrap() + millis;
         self.0.iter().for_each(|shard| shard.state.lock().now = now);
         now
     }
 
-    /// Edits a list in each shard. Returns the moment after that, and its keys.
+    /// Appends to each list of [`LISTS`]. Returns the moment after that, and all keys as they are then.
     fn write(&self) -> (UnixMillis, Keys) {
         let item = self.advance(1).to_string().repeat(100);
         LISTS.iter().for_each(|name| _ = self.owner(&key(name)).push(name, item.clone()));
@@ -159,7 +159,7 @@ async fn a_configuration_between_the_close_and_the_resharding_leaves_no_gap() {
 }
 
 #[tokio::test]
-async fn no_bridge_leads_over_writes_that_the_archive_has_missed() {
+async fn no_bridge_connects_periods_if_the_archive_missed_writes_between_them() {
     for cause in ["a tenure after the close", "a whole period", "the first tenure"] {
         let dir = tempdir().unwrap();
         let shards = Shards::start(dir.path()).await;
@@ -204,7 +204,7 @@ async fn a_closed_track_claims_no_later_moment_and_goes_on_if_the_resharding_fai
 }
 
 #[tokio::test]
-async fn a_moment_needs_every_shard() {
+async fn a_moment_is_restorable_only_if_every_shard_has_archived_it() {
     let dir = tempdir().unwrap();
     let shards = Shards::start(dir.path()).await.close_and_reshard(10, 3).await;
     let (_, keys) = shards.write();
@@ -265,7 +265,7 @@ async fn a_period_is_deleted_once_no_bridge_needs_it() {
 }
 
 #[tokio::test]
-async fn no_shard_of_another_cluster_or_of_a_copy_writes() {
+async fn shards_of_another_cluster_or_of_a_copy_cannot_write_to_the_archive() {
     let dir = tempdir().unwrap();
     let unsharded = Shards::start(dir.path()).await;
     let earlier = unsharded.close_and_reshard(10, 3).await;
@@ -287,7 +287,7 @@ async fn no_shard_of_another_cluster_or_of_a_copy_writes() {
 }
 
 #[tokio::test]
-async fn a_moment_that_two_periods_had_needs_its_run() {
+async fn restoring_a_moment_that_two_periods_had_requires_choosing_a_run() {
     let dir = tempdir().unwrap();
     let shards = Shards::start(dir.path()).await;
     let (moment, _) = shards.write();
