@@ -1,7 +1,8 @@
-//! Bounds the memory of all queries together.
+//! Bounds the memory of all running queries together, by admitting only so many of each size.
 //!
-//! A query's size is not known in advance. It begins in the smallest size class, and begins again in the next
-//! if it outgrows that. It holds one permit at most, so waits cannot form a circle.
+//! A query's size is not known in advance. The query begins in the smallest size class, and begins again in
+//! the next if it outgrows that class. It holds at most one permit at a time, so waiting queries cannot
+//! deadlock.
 
 use tercet_search::QUERY_BYTES_MAX;
 use tokio::sync::Semaphore;

@@ -1,4 +1,6 @@
-//! The definitions and aliases of all indexes. They are stored in one key, so every change is atomic.
+//! The *catalog*: the definitions and aliases of all search indexes. It is stored in one hidden key, so every
+//! change is atomic. This module encodes it, changes it by compare-and-set, and checks that each index lies
+//! within one shard.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +21,8 @@ use tokio::time::timeout;
 /// of all indexes.
 const INDEXES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1024 * 1024;
-/// How long a flush waits for the catalog if its frontend knows of no index.
+/// The time for which a flush tries to read the catalog of search indexes, if its frontend knows of no index.
+/// After that, the flush assumes that there is none.
 const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The definitions and aliases of all search indexes, decoded from the key that stores them.
@@ -74,7 +77,7 @@ impl Catalog {
         Ok(if bytes.is_empty() { Content::Tombstone } else { Content::string(bytes, None) })
     }
 
-    /// Finds the definition of an index by its name or an alias.
+    /// Returns the definition of the index that has `name` as its name or as an alias.
     pub(crate) fn find(&self, name: &[u8]) -> Option<&Definition> {
         self.definitions.get(name).or_else(|| self.definitions.get(self.aliases.get(name)?))
     }
@@ -83,7 +86,7 @@ impl Catalog {
         self.definitions.insert(definition.name().clone(), definition);
     }
 
-    /// Drops indexes, and their aliases with them.
+    /// Removes the indexes for which `is_dropped` returns true from the catalog, together with their aliases.
     pub(crate) fn drop_if(&mut self, is_dropped: impl Fn(&Definition) -> bool) {
         self.definitions.retain(|_, definition| !is_dropped(definition));
         self.aliases.retain(|_, name| self.definitions.contains_key(name));
@@ -136,17 +139,19 @@ pub(crate) fn slot_of(definition: &Definition) -> Result<u16, CommandError> {
     })
 }
 
-/// Whether a shard has all keys of an index.
+/// Whether every key that the index can cover lies in the partitions of `shard`.
 pub(crate) fn is_within(definition: &Definition, shard: Partitions) -> bool {
     shard == Partitions::ALL || slot_of(definition).is_ok_and(|slot| shard.has(PartitionId::of_slot(slot)))
 }
 
-/// The stored catalog, as backups have it. It is empty if there is no index.
+/// Reads the encoded catalog of search indexes, in the form in which backups keep it. The result is empty if
+/// there is no index.
 pub async fn dump(coordinator: &Coordinator) -> Result<Bytes, OpError> {
     Ok(coordinator.get(names::indexes()).await?.as_deref().map(data_of).unwrap_or_default())
 }
 
-/// Applies `edit` to the stored catalog, again if somebody else changes that meanwhile.
+/// Applies `edit` to the stored catalog of search indexes, by compare-and-set. If somebody else changes the
+/// catalog meanwhile, `edit` runs again on the new one.
 pub(crate) async fn change(
     coordinator: &Coordinator,
     edit: impl Fn(&mut Catalog) -> Result<(), Failure>,
@@ -169,19 +174,21 @@ pub(crate) async fn change(
     }
 }
 
-/// Refuses to divide the only shard while an index would span several.
+/// Checks that the cluster can be divided into several shards. Fails if the keys of any search index could
+/// span several shards, because its prefixes do not share one hash tag.
 pub async fn check_resharding(coordinator: &Coordinator) -> Result<(), Failure> {
     Ok(Catalog::decode(&dump(coordinator).await?)?.check_slots()?)
 }
 
-/// Drops the indexes of the shards that this handle has flushed. The only shard does that in the flush's own
-/// transaction.
+/// Drops the definitions of the search indexes in the shards that `coordinator` has just flushed. It does
+/// nothing in a cluster of one shard, where the flush's own transaction drops them.
 pub async fn drop_flushed(coordinator: &Coordinator) -> Result<(), Failure> {
     let Some(shards) = coordinator.shards() else { return Ok(()) };
     let mut flushed = Vec::from_iter(shards.map().own().map(|(shard, _)| shard));
     flushed.retain(|shard| coordinator.partitions().has(shard.first));
     let (frontend, changes) = (coordinator.for_frontend(), coordinator.hub().changes());
-    // A shard that has just arrived may have an index all the same. But no flush may fail on that suspicion.
+    // This frontend knows of no index, but a shard that has just arrived may have one all the same. No flush
+    // may fail on that suspicion alone.
     if changes.index_statuses(coordinator.partitions()).is_empty()
         && !matches!(timeout(LOOK_TIMEOUT, frontend.outline(names::indexes())).await, Ok(Ok(Some(_))))
     {
@@ -192,7 +199,7 @@ pub async fn drop_flushed(coordinator: &Coordinator) -> Result<(), Failure> {
         Ok(())
     };
     change(&frontend, edit).await.map_err(|_| OpError::Uncertain)?;
-    // Their tenures then read the catalog again.
+    // Closing the indexes makes the shards' tenures read the catalog again.
     changes.close_indexes(coordinator.partitions());
     Ok(())
 }

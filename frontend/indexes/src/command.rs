@@ -1,4 +1,6 @@
-//! Runs one `FT.*` command.
+//! Runs one `FT.*` command outside a transaction. A command finds its index in the cached catalog, checks the
+//! client's permissions and the shard, and does its work. A read then confirms that the stored catalog still
+//! agrees, and begins again if it does not.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -28,15 +30,17 @@ use crate::work::{self, SEARCHES};
 const BUILD_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(1);
 
-/// The session that has sent a command.
+/// The session that has sent an `FT.*` command, which supplies the protocol version, permissions and
+/// redirections.
 pub trait Client: Send + Sync {
     fn is_resp3(&self) -> bool;
-    /// Checks that its user may run the command on all keys with these prefixes.
+    /// Checks that the session's user may run the command on all keys with these prefixes.
     fn permit(&self, prefixes: &[Bytes]) -> Result<(), CommandError>;
     /// Returns the error that redirects the client to the frontend `to`, which serves `slot`.
     fn redirect(&self, slot: u16, to: &Neighbour) -> CommandError;
 }
 
+/// A parsed `FT.*` command, together with the client that sent it and the indexes that it runs on.
 pub struct Command {
     pub indexes: Arc<Indexes>,
     pub client: Box<dyn Client>,
@@ -70,7 +74,8 @@ impl Command {
         self.client.permit(definition.prefixes()).map(|()| definition.clone())
     }
 
-    /// Finds the index's shard, or redirects the client.
+    /// Returns the shard that holds the index's keys, if this frontend serves it. Otherwise it fails with the
+    /// error that redirects the client.
     async fn shard_of(&self, definition: &Definition) -> Result<Shard<'_>, Failure> {
         let frontend = &self.indexes.coordinator;
         let Some(shards) = frontend.shards() else { return Ok(Shard::Only(frontend)) };
@@ -91,8 +96,9 @@ impl Command {
         Ok((self.indexes.live(&definition, shard.coordinator()).await?, shard))
     }
 
-    /// Lets `read` use an index that the cached catalog names. Its outcome counts only if the stored catalog
-    /// agrees afterwards, and this frontend is still active.
+    /// Runs `read` on the live index that the cached catalog has under `name`. The outcome is returned only
+    /// if the stored catalog has the same definition afterwards, and this frontend is still active. A changed
+    /// definition gives [`OUTDATED`].
     async fn read<T, F>(&self, name: &[u8], read: impl FnOnce(Arc<LiveIndex>) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Failure>>,
@@ -132,7 +138,9 @@ impl Command {
         Ok(reply)
     }
 
-    /// The reply, and a function to call if the client is to get it. That counts the search, and keeps its cursor.
+    /// Turns a query's answer into its reply. Also returns a function that must be called once the client is
+    /// sure to get the reply: it counts the search, and keeps the query's cursor open. Dropping the function
+    /// closes the cursor.
     pub(crate) fn reply(
         &self,
         live: Arc<LiveIndex>,
@@ -194,9 +202,9 @@ impl Command {
         Ok(Reply::OK)
     }
 
-    /// Answers FT.INFO. During an index's first build it reports the progress, for which clients
-    /// poll. It waits for any later build, which they do not expect: some number their new keys by
-    /// its count, and would overwrite documents.
+    /// Answers FT.INFO. During an index's first build it reports the progress, for which clients poll. It
+    /// waits for any later build, which clients do not expect: some number their new keys by the index's
+    /// count of documents, and would overwrite documents.
     async fn info(&self, live: Arc<LiveIndex>, deadline: Instant) -> Result<Reply, Failure> {
         let (index, now, progress) = match live.first_build().await {
             Some((index, progress)) => (index, UnixMillis::now(), Some(progress)),
@@ -212,7 +220,8 @@ impl Command {
         Ok(info.await?)
     }
 
-    /// Stores a definition in the place of `old`, and builds its index.
+    /// Stores the definition `new` in the catalog in place of `old`, starts the build of its index, and waits
+    /// for that for up to [`BUILD_WAIT`]. Fails if the catalog's definition of that name is not `old`.
     async fn define(
         &self,
         old: Option<&Definition>,
@@ -266,7 +275,8 @@ impl Command {
     ) -> Result<(), Failure> {
         let catalog = self.indexes.confirm().await?;
         let definition = self.find(&catalog, name)?;
-        // Its frontend has to free it. One without a slot has none, if an earlier release has divided the cluster.
+        // Redirect to the index's frontend, which has to free it. An index without a slot has no frontend; it
+        // can exist if an earlier release has divided the cluster.
         if slot_of(&definition).is_ok() {
             self.shard_of(&definition).await?;
         }

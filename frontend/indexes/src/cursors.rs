@@ -1,4 +1,5 @@
-//! The open cursors of FT.AGGREGATE. Each holds the remaining rows of its moment, in this frontend's memory.
+//! The open cursors of FT.AGGREGATE. Each holds the unread rows of its query's result in this frontend's
+//! memory, until they are read, or the cursor is deleted or has been idle for too long.
 
 use std::sync::{Arc, Weak};
 
@@ -29,14 +30,14 @@ struct Open {
     _expiry: AbortOnDropHandle<()>,
 }
 
-/// A cursor whose id no client knows yet. Dropping it closes the cursor.
+/// A guard for a new FT.AGGREGATE cursor whose id no client knows yet. Dropping the guard closes the cursor.
 pub(crate) struct Unannounced {
     cursors: Arc<Cursors>,
     id: Option<u64>,
 }
 
 impl Unannounced {
-    /// Leaves the cursor open for its client.
+    /// Consumes the guard without closing the cursor, because the client is going to get its id.
     pub(crate) fn keep(mut self) {
         self.id = None;
     }
@@ -49,7 +50,8 @@ impl Drop for Unannounced {
 }
 
 impl Cursors {
-    /// Returns the first rows, with the cursor for the others.
+    /// Gives an FT.AGGREGATE cursor a random id. Returns the reply with its first rows, and a guard that
+    /// closes the cursor unless it is kept. Fails if too many cursors are open, or they are too large.
     pub(crate) fn open(
         self: &Arc<Self>,
         definition: &Definition,
@@ -68,7 +70,8 @@ impl Cursors {
         Ok((reply, Unannounced { cursors: self.clone(), id: Some(id) }))
     }
 
-    /// Returns the next rows, and keeps the cursor if it has more.
+    /// Returns the reply with a cursor's next rows. If rows remain, the cursor is stored under `id` until it
+    /// is read again or has been idle for too long.
     pub(crate) fn read(
         self: &Arc<Self>,
         definition: &Definition,

@@ -1,5 +1,5 @@
-//! Keeps search indexes in step with the keys, and runs `FT.*` on them. The rules and their reasons:
-//! `docs/protocol/search.md#search`.
+//! Keeps search indexes in step with the keys, and runs `FT.*` commands on them. The rules and their reasons
+//! are in `docs/protocol/search.md#search`. The main modules are:
 //!
 //! ```text
 //! catalog       the stored definitions and aliases
@@ -12,7 +12,8 @@
 //! transaction   a search inside MULTI or a script
 //! ```
 //!
-//! A live index is only a cache. Whenever it may have missed a change, it is thrown away and built again.
+//! A live index is only a cache of the keys. Whenever it may have missed a change, it is thrown away and
+//! built again.
 
 mod admission;
 pub mod catalog;

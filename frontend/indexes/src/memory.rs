@@ -1,4 +1,5 @@
-//! The memory of all indexes of a frontend, against `search-memory-bytes`.
+//! Accounts for the memory of all search indexes and mirrors of a frontend, and compares it with the setting
+//! `search-memory-bytes`.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -6,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tercet_common::metrics::SEARCH_LIMIT_BYTES;
 
-/// The refusal of a write that would make an index grow.
+/// The error for a write that would add to a search index while the indexes exceed their memory limit.
 pub const FULL: &str = "OOM command not allowed when search indexes use more than 'search-memory-bytes'";
 
 /// The least number of bytes by which the indexes may exceed their memory limit before one is given
@@ -34,8 +35,8 @@ impl Memory {
         self.used.load(Relaxed).saturating_add(bytes) <= self.limit
     }
 
-    /// Whether an index that grows has to be given up. The margin lets full indexes be built again after a
-    /// failover.
+    /// Whether the indexes exceed their memory limit by so much that one which grows further must be given
+    /// up. The margin above the limit lets full indexes be built again after a failover.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.used.load(Relaxed) > self.limit.saturating_add(MARGIN_MIN.max(self.limit / 4))
     }

@@ -1,4 +1,6 @@
-//! The live indexes of a frontend, which follow the stored catalog and the frontend's tenures.
+//! The registry of a frontend's search indexes. It caches the stored catalog, keeps one live index for each
+//! definition in the shards that the frontend serves, and ends a live index when its definition changes or
+//! its tenure ends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,9 +41,11 @@ pub struct Indexes {
     pub(crate) size_classes: SizeClasses,
     pub(crate) cursors: Arc<Cursors>,
     known: Mutex<Known>,
-    /// Makes catalogs reach `known` in the order in which they were stored.
+    /// The lock that is held while the catalog is read or changed, so that its versions reach `known` in the
+    /// order in which they were stored.
     refreshing: tokio::sync::Mutex<()>,
-    /// Tells the tenures that they may lack an index.
+    /// Wakes the task of each shard's tenure to start missing indexes, after the catalog may have changed or
+    /// an index has ended.
     changed: Arc<Notify>,
     /// The copies of the active frontend's indexes, by index name, while this frontend is a
     /// standby.
@@ -90,7 +94,8 @@ impl Indexes {
         })
     }
 
-    /// Whether writes that add to an index are refused.
+    /// Whether the search indexes exceed their memory limit, so that writes which add to an index must be
+    /// refused.
     pub fn are_full(&self) -> bool {
         self.memory.is_full()
     }
@@ -123,17 +128,19 @@ impl Indexes {
         self.known.lock().live.values().map(|Running(live)| live.clone()).collect()
     }
 
-    /// Has the catalog read again, because a follower has stored that of its source.
+    /// Asks for the catalog of indexes to be read again. A second site calls this after it has stored its
+    /// source's catalog.
     pub fn reread(&self) {
         self.changed.notify_waiters();
     }
 
-    /// The catalog as it was last read.
+    /// Returns the catalog of indexes as it was last read, which may be outdated.
     pub(crate) fn cached(&self) -> Arc<Catalog> {
         self.known.lock().catalog.clone()
     }
 
-    /// The stored catalog, by a linearizable read. With one shard, it proves that this frontend is active.
+    /// Returns the current catalog of indexes, after checking the cached one by a linearizable read. In a
+    /// cluster of one shard, success also proves that this frontend is active.
     pub(crate) async fn confirm(&self) -> Result<Arc<Catalog>, Failure> {
         let version = self.coordinator.outline(names::indexes()).await?.map(|found| found.row.ballot);
         let current = || {
@@ -151,7 +158,8 @@ impl Indexes {
         }
     }
 
-    /// Reads the catalog, and lets `then` act before anybody else sees it. The caller holds `refreshing`.
+    /// Reads the stored catalog into the cache, and ends the live indexes and cursors whose definitions are
+    /// gone. `then` runs on the updated cache before anybody else sees it. The caller must hold `refreshing`.
     async fn refresh(&self, then: impl FnOnce(&mut Known)) -> Result<Arc<Catalog>, Failure> {
         let row = self.coordinator.get(names::indexes()).await?;
         let catalog = Arc::new(Catalog::decode(&row.as_deref().map(data_of).unwrap_or_default())?);
@@ -165,7 +173,8 @@ impl Indexes {
         Ok(catalog)
     }
 
-    /// Changes the stored catalog. `created` is the index that this defines, with its shard.
+    /// Applies `edit` to the stored catalog, and refreshes the cache. If the edit defines an index, `created`
+    /// gives its definition, shard and origin, and its build is started.
     pub(crate) async fn change(
         &self,
         created: Option<(&Definition, &Shard<'_>, Origin)>,
@@ -218,7 +227,9 @@ impl Indexes {
         Some(live)
     }
 
-    /// The index with this definition in this tenure. It is started if there is none that works.
+    /// Returns the live index for `definition` in the tenure of `shard`, and starts one if there is none or
+    /// it has ended. An index that was just given up for lack of memory is returned as it is. Fails with
+    /// [`OUTDATED`] if the catalog no longer has the definition.
     pub(crate) async fn live(
         &self,
         definition: &Definition,
@@ -241,7 +252,8 @@ impl Indexes {
         newer.or_else(|| self.start(&mut known, definition, shard, origin)).ok_or(OUTDATED)
     }
 
-    /// Adds the indexes of a [`catalog::dump`], in the place of those with the same names. Returns their number.
+    /// Adds the search indexes from a backup's [`catalog::dump`] to the catalog, replacing those with the
+    /// same names. Returns the number of indexes in the dump.
     pub async fn restore(&self, dump: &[u8]) -> Result<usize, Failure> {
         let restored = Catalog::decode(dump)?;
         if self.coordinator.shards().is_some() {

@@ -1,5 +1,6 @@
-//! Runs a query on a snapshot, and reads its documents as they were then. No writer waits for it, and no
-//! write makes it begin again.
+//! Runs a query on a snapshot of an index, and reads the matching documents as they were at the snapshot. It
+//! reads their present versions, and undoes later writes with the undo log. So no writer waits for a search,
+//! and no write makes a search begin again.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use crate::work::{self, SEARCHES};
 /// The number of documents that a search reads together. A read of this many keys needs no locks if they are in
 /// memory.
 pub(crate) const KEYS_AT_ONCE: usize = 256;
-/// The work between two calls of [`Limit::is_reached`], in the unit of [`pages::spend`].
+/// The amount of work that each call of [`Limit::is_reached`] accounts for, in the unit of [`pages::spend`].
 const STEP_WORK: usize = 2_000;
 /// The most bytes of soon-expiring documents that a search keeps in [`Documents::expiring`].
 const EXPIRING_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -74,7 +75,7 @@ pub(crate) async fn search<'a>(
     for class in classes {
         let attempt = async {
             let permit = class.permits.acquire().await.expect("nobody closes it");
-            // A snapshot keeps what writes replace, so none is held in the wait for a larger class.
+            // A snapshot keeps replaced values in memory, so none is held during the wait for a larger class.
             let snapshot = match first.take() {
                 Some(snapshot) => snapshot,
                 None => live.snapshot(limit.deadline).await?,
@@ -129,14 +130,14 @@ async fn answer(
     }
 }
 
-/// Reads keys as of a snapshot.
+/// Reads the documents of a search's results as they were at its snapshot.
 struct Documents<'a> {
     live: &'a LiveIndex,
     undo_log: UndoLog,
     times: Times,
     limit: &'a Limit,
-    /// The documents that may expire during the search. They are kept, so that each further round of the search
-    /// misses fewer.
+    /// The documents already read that may expire before the search's deadline. A search runs again if a
+    /// document expires before it is read, so keeping them lets each further round miss fewer.
     expiring: HashMap<Key, Content>,
     expiring_bytes: usize,
     /// The sizes, in bytes, of the documents that the last call of [`Self::supply`] has read.
@@ -152,8 +153,8 @@ impl<'a> Documents<'a> {
         work::is_long(self.sizes.iter().copied())
     }
 
-    /// Reads the documents that `found` wants, and gives them to it. The keys of those that have expired meanwhile
-    /// are added to `expired` instead.
+    /// Reads the documents that `found` needs for its reply, and supplies them to it. The keys of documents
+    /// that have expired since the snapshot are added to `expired` instead.
     async fn supply(&mut self, mut found: Found, expired: &mut Vec<Key>) -> Result<Found, Failure> {
         self.sizes.clear();
         for first in (0..found.wanted().len()).step_by(KEYS_AT_ONCE) {
@@ -178,9 +179,11 @@ impl<'a> Documents<'a> {
         Ok(found)
     }
 
-    /// The content of each key, with the time by which its fields expire.
+    /// Returns the content that each key had at the snapshot, with the time by which the expiry of its fields
+    /// is judged.
     async fn read(&mut self, keys: &[Key]) -> Result<Vec<(Content, UnixMillis)>, Failure> {
-        // It needs no commit: whatever is not durable was written after the snapshot, and is undone here.
+        // This read needs no commit: any write that is not durable came after the snapshot, and is undone
+        // below.
         let present = self.live.coordinator.lock(keys.to_vec(), Need::Whole, Intent::Peek).await;
         let present = present.map_err(|error| match error {
             OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Uncertain => OpError::ReadUnavailable,

@@ -1,4 +1,5 @@
-//! The shard that has an index's keys.
+//! Gives a search command access to the shard that holds its index's keys, and notices when that shard moves
+//! to another frontend.
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use crate::live::OUTDATED;
 
 /// The shard that holds an index's keys, for the duration of a search command.
 ///
-/// It holds no guard of the shard. A move would wait for that, while the command waits for a build,
-/// or for the catalog in a shard that is moving.
+/// This value holds no guard of the shard. A move of the shard would wait for such a guard, while the command
+/// waits for a build, or for the catalog in a shard that is moving.
 pub(crate) enum Shard<'a> {
     Only(&'a Coordinator),
     OneOfSeveral(Arc<OwnShard>),
@@ -29,7 +30,8 @@ impl Shard<'_> {
         matches!(self, Self::OneOfSeveral(shard) if shard.leaving.is_cancelled())
     }
 
-    /// Gives `read` up when the shard leaves, so that the command can follow it.
+    /// Runs `read` unless the shard begins to move to another frontend. In that case it fails with
+    /// [`OUTDATED`], so that the command begins again and is redirected.
     pub(crate) async fn while_here<T>(
         &self,
         read: impl Future<Output = Result<T, Failure>>,

@@ -19,7 +19,9 @@ use crate::live::OUTDATED;
 use crate::search::{Limit, key};
 
 impl Command {
-    /// Waits for the index to be built, which cannot go on during the transaction. That reports any failure.
+    /// Waits, before a transaction begins, until the index of this query is built or `deadline` has passed.
+    /// The build cannot go on during the transaction. Failures are ignored here, because the transaction will
+    /// report them.
     pub async fn await_index(&self, deadline: Instant) {
         while let Request::Query { index, query } = &self.request
             && self.indexes.coordinator.shards().is_none()
@@ -32,7 +34,8 @@ impl Command {
         }
     }
 
-    /// The search sees the transaction's own writes. An error of the command itself is its reply.
+    /// Runs this search inside a transaction or script, where it sees the transaction's own writes. An error
+    /// of the command itself is returned as an error reply, and does not halt the transaction.
     pub fn run_in(&self, scope: &Scope) -> Result<Reply, Halt> {
         let outcome = match &self.request {
             _ if self.indexes.coordinator.shards().is_some() => Err(refusal("with several shards")),

@@ -1,4 +1,5 @@
-//! Work on values and indexes, which moves to a thread if it would hold up other clients.
+//! Runs work on values and indexes either inline, or on a thread if it would hold up other clients.
+//! Semaphores limit the number of those threads.
 
 use std::borrow::Cow;
 
@@ -16,7 +17,8 @@ pub(crate) static UPKEEP: Semaphore = Semaphore::const_new(8);
 /// The work of handling a small document, in the unit of [`pages::spend`].
 const DOCUMENT_WORK: usize = 200;
 
-/// Runs `work` inline. If that takes long or misses a page, it runs again on a thread. Gives `state` back.
+/// Runs `work` on `state` inline. If that takes long or misses a page, `work` is interrupted, and is called
+/// again on one of `threads`, with `state` as the first run left it. Returns the state and the result.
 pub(crate) async fn run<S: Send + 'static, T: Send + 'static>(
     threads: &'static Semaphore,
     mut state: S,

@@ -1,4 +1,5 @@
-//! How many keys a build reads at once. Pure.
+//! Chooses how many keys the build of an index reads at once, from the size and the delay of the earlier
+//! batches. It reads no clock and does no I/O.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ impl BatchSize {
         Self { keys: KEYS_MIN, shortest: Duration::MAX }
     }
 
-    /// Adjusts the size of the next batch to the last one's keys, bytes and duration: halves it if
-    /// that was too large or queued for too long, and doubles it if that was full and quick.
+    /// Adjusts the size of the next batch to the last batch's number of keys, bytes and duration. The size is
+    /// halved if the last batch was too large or queued for too long, and doubled if it was full and quick.
     pub(super) fn adjust(&mut self, keys: usize, bytes: usize, took: Duration) {
         let is_full = keys == self.keys;
         if is_full {
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_follow_queueing_and_bytes_but_not_distance() {
+    fn batch_size_adapts_to_queueing_and_bytes_but_not_to_round_trip_time() {
         for distance in [Duration::ZERO, Duration::from_millis(100)] {
             let mut size = BatchSize::new();
             for (micros_each, bytes_each, expected) in

@@ -36,7 +36,8 @@ const ROOM_MIN: usize = 64 * 1024 * 1024;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Limits the batches that all builds are reading, so that clients' operations find room.
+/// Limits the number of batches of keys that all builds of indexes read concurrently, so that clients'
+/// operations find room.
 static READERS: Semaphore = Semaphore::const_new(4);
 
 /// A batch that one stage of a build passes to the next: keys or their contents, with the build's progress from 0 to
@@ -98,8 +99,8 @@ impl LiveIndex {
         .await
     }
 
-    /// Drops the index that FT.ALTER has replaced if memory is short, so that this index is not given up for lack of
-    /// it.
+    /// Drops the index that FT.ALTER has replaced if memory is short, so that the new index is not given up
+    /// for lack of memory.
     async fn make_room(&self) {
         if !self.state.lock().await.charge.memory.has_room_for(ROOM_MIN)
             && let Some(old) = self.end_predecessor()
@@ -108,8 +109,8 @@ impl LiveIndex {
         }
     }
 
-    /// Runs a read until `fence` has held throughout, so that only fenced replicas can have answered it. A broken
-    /// fence is replaced.
+    /// Repeats the read `step` until it succeeds while `fence` holds. The read was then answered only by
+    /// replicas that refuse delayed puts of earlier owners. A broken fence is replaced by a new one.
     async fn fenced<T, F>(&self, fence: &mut Fence, step: impl Fn() -> F) -> Result<T, OpError>
     where
         F: Future<Output = Result<T, OpError>>,
@@ -201,7 +202,7 @@ impl LiveIndex {
             let image = match found {
                 Ok(Some(found)) => self.documents.image(&found.row.content),
                 Ok(None) => Some(Content::Tombstone),
-                // Settling takes these over, so that the others need not be read again.
+                // Such keys are settled separately, so that the rest of the batch need not be read again.
                 Err(OpError::Damaged | OpError::Abstained) => None,
                 Err(error) => return Err(error),
             };
@@ -232,7 +233,8 @@ impl LiveIndex {
     }
 }
 
-/// The share of these partitions' keys that a listing shows before `place`.
+/// Estimates which fraction, from 0 to 1, of the keys in `partitions` a listing has passed when it reaches
+/// `place`.
 fn share_before(place: RowId, partitions: Partitions) -> f64 {
     let whole = f64::from(place.partition.get() - partitions.first.get());
     (whole + f64::from(place.hash.0[0]) / 256.0) / partitions.count() as f64

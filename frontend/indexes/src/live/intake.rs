@@ -1,5 +1,5 @@
-//! Turns the contents of keys into entries, a slice at a time. A text may take twenty times its size in an
-//! index, so the limit on memory is checked after each slice.
+//! Converts the contents of keys into entries for an index, a slice at a time. A text may take twenty times
+//! its size in an index, so the work is sliced to let the caller check the memory limit in between.
 
 use std::collections::VecDeque;
 
@@ -12,9 +12,11 @@ use tercet_search::Definition;
 use super::state::{Entry, Unknown};
 use crate::work::{self, UPKEEP};
 
-/// A slice ends with the document that takes it beyond this size.
+/// The size, in bytes, of the documents that are converted for an index in one slice. A slice ends with the
+/// document that reaches this size.
 const SLICE_BYTES: usize = 2 * 1024 * 1024;
 
+/// A queue of keys with their contents, which [`Self::next_slice`] converts into entries for one index.
 pub(crate) struct Intake<'a> {
     definition: &'a Definition,
     keys: VecDeque<Key>,
@@ -84,7 +86,7 @@ mod tests {
     use crate::catalog::definition_of;
 
     #[tokio::test]
-    async fn a_slice_is_bounded_by_what_its_documents_grow_to() {
+    async fn a_slice_is_bounded_by_the_size_of_its_converted_documents() {
         let fields = String::from_iter((0..300).map(|nth| format!(" t as t{nth} tag noindex")));
         let definition = definition_of(&words(&format!("i schema{fields}"))).unwrap();
         let mut store = Store::default();

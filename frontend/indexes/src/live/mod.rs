@@ -1,4 +1,6 @@
-//! One index in the memory of its shard's active frontend.
+//! A *live index*: one search index in the memory of its shard's active frontend. One task for each index
+//! builds it from a scan of the keys, applies the writes from the change queue, settles keys in doubt, drops
+//! expired documents and links vectors. Searches run on snapshots of its state.
 //!
 //! ```text
 //! scan of the keys ──build───┐
@@ -35,13 +37,14 @@ use crate::mirror::recent::{MirrorBatch, Recent};
 use crate::mirror::{Lag, Mirror};
 use crate::work::{self, UPKEEP};
 
-/// How long an index that did not fit into memory is not built again.
+/// The time that must pass before an index that did not fit into memory is built again.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(30);
 
 /// The error of a search whose snapshot or index is no longer valid. The search may begin again.
 pub(crate) const OUTDATED: Failure = Failure::Op(OpError::Busy(Busy::Indexing));
 
-/// Why an index is built.
+/// The reason why a search index is being built. It decides how much memory the build may take, and whether
+/// FT.INFO waits for the build.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin {
     /// The index is defined in the catalog and has been in use before, as after a failover.
@@ -151,7 +154,8 @@ impl LiveIndex {
         work::drop_on_thread(contents);
     }
 
-    /// Takes the documents of a mirror. No write may have been applied yet.
+    /// Makes a mirror's documents the contents of this index, and returns the information on which keys they
+    /// may lack. Returns `None` if there is no usable mirror. Call it before any write is applied.
     async fn adopt(&self, mirror: Option<Mirror>) -> Option<Lag> {
         let (index, lag) = mirror?.take().await?;
         self.state.lock().await.index = index;
@@ -253,8 +257,9 @@ impl LiveIndex {
         (!self.capture.closed.is_cancelled()).then(|| (state.index.clone(), progress))
     }
 
-    /// Waits until the index has every write that anybody has seen so far. It holds only durable writes. Returns a
-    /// copy of the index, with an undo log for reading its documents as they are at that moment.
+    /// Waits until the index is built, and has every write that any client has seen so far. The index holds
+    /// only durable writes. Returns a copy of the index, with an undo log for reading its documents as they
+    /// are at that moment. Fails at `deadline`, or if the index has ended or has a damaged document.
     pub(crate) async fn catch_up(&self, deadline: Instant) -> Result<(Index, UndoLog), Failure> {
         let caught_up = async {
             drop(self.wait_for(|state| state.progress().is_none()).await);

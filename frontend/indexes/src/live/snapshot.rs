@@ -1,4 +1,5 @@
-//! An index as a search sees it, with the times by which its documents expire.
+//! Takes the snapshot on which a search runs: a copy of the index, an undo log for reading its documents, and
+//! the times by which those documents expire.
 
 use hashbrown::HashMap;
 use tercet_common::{Key, UnixMillis};
@@ -22,25 +23,27 @@ pub(crate) struct Snapshot {
 /// The times by which a snapshot judges the expiry of keys and fields.
 pub(crate) struct Times {
     pub(crate) now: UnixMillis,
-    /// The time of the oldest transaction that was running at `now`.
+    /// The time at which the oldest transaction that was running at `now` began, or `now` if there was none.
+    /// Expiries before it are final.
     horizon: UnixMillis,
-    /// The documents in which something has expired while a transaction held them, with that transaction's time.
+    /// The documents whose key or field has expired while a running transaction held them, each with that
+    /// transaction's time. Their expiry is judged by that time.
     held: HashMap<Key, UnixMillis>,
 }
 
 impl Times {
-    /// Returns the time by which the expiry of a document's fields is judged. If it `is_replaced` since the
-    /// snapshot, its writer may have been running already, and may have renewed a field that the index does not
-    /// know.
+    /// Returns the time by which the expiry of a document's fields is judged. `is_replaced` says that the key
+    /// has been written since the snapshot. The oldest transaction's time then applies, because the writer
+    /// may have been running already, and may have renewed a field that the index does not know.
     pub(crate) fn of(&self, key: &Key, is_replaced: bool) -> UnixMillis {
         self.held.get(key).copied().unwrap_or(if is_replaced { self.horizon } else { self.now })
     }
 }
 
 impl LiveIndex {
-    /// Takes a snapshot of the index for a search outside a transaction, once the index has caught up. The search
-    /// comes before the running transactions in the serial order, so nothing counts as expired that one of them can
-    /// still renew.
+    /// Takes a snapshot of the index for a search outside a transaction, once the index has caught up. The
+    /// search comes before the running transactions in the serial order, so a key or field does not count as
+    /// expired if one of them can still renew it.
     pub(crate) async fn snapshot(&self, deadline: Instant) -> Result<Snapshot, Failure> {
         if self.is_building().await {
             self.catch_up(deadline).await?;

@@ -1,4 +1,5 @@
-//! The contents of a live index, and how far they can be trusted.
+//! The mutable state of a live index: its documents, the stage of its build, its position in the change
+//! queue, and the keys whose content is unknown. Together they decide whether a search may use the index.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,7 +96,8 @@ impl State {
         }
     }
 
-    /// Whether the index is exact, as of this position or a later one.
+    /// Whether the index is built, and shows exactly the durable writes up to `position` in the change queue
+    /// or up to a later position. An unknown key or a partly applied write makes it false.
     pub(super) fn has_reached(&self, position: Position) -> bool {
         matches!(self.stage, Stage::Built(from) if self.position >= from.max(position))
             && self.unknown.is_empty()
@@ -116,7 +118,8 @@ impl State {
         Some(format!("ERR the key '{}' is damaged; delete or replace it", quoted(key.as_bytes())))
     }
 
-    /// Counts the memory after a change. Returns whether the index fits, and gives it up otherwise.
+    /// Charges the index's present size to the frontend's memory limit, and returns whether the index fits.
+    /// An index that has grown beyond the limit is marked as given up.
     pub(super) fn check_memory(&mut self) -> bool {
         // A build may wait through a long outage, while keys come and go.
         let extra = if let Stage::Building { written_bytes, .. } = self.stage { written_bytes } else { 0 };
@@ -142,7 +145,7 @@ impl State {
         std::mem::replace(&mut self.index, empty)
     }
 
-    /// Brings the status and the metrics up to date.
+    /// Copies the index's size, build progress and failure into `status` and into the metrics.
     pub(super) fn show(&self, status: &mut IndexStatus) {
         (status.documents, status.bytes) = (self.index.len(), self.index.memory());
         (status.progress, status.failure) = (self.progress(), self.failure());

@@ -1,4 +1,5 @@
-//! The work that keeps an index current. Each loop runs until its future is dropped.
+//! The loops that keep a live index current: applying writes, settling keys in doubt, dropping expired
+//! documents, and linking vectors. Each loop runs until its future is dropped.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ const EXPIRED_AT_ONCE: usize = 64;
 static GRAPHS: Semaphore = Semaphore::const_new(2);
 
 impl LiveIndex {
-    /// Applies the captured writes in their order, and shows each transaction only as a whole.
+    /// Applies the writes from the change queue to the index in their order, until the future is dropped.
+    /// Searches see each transaction only as a whole.
     pub(super) async fn follow(&self) -> Result<(), OpError> {
         let mut next = 0;
         loop {
@@ -75,7 +77,8 @@ impl LiveIndex {
         }
     }
 
-    /// Commits a key's present content. That outranks every in-doubt write, and is captured like any other.
+    /// Writes a key again with its present content. The new version outranks every in-doubt write of the key,
+    /// and reaches the index through the change queue like any other write.
     async fn write_again(&self, key: &Key) -> Result<(), OpError> {
         let mut need = Need::Outline;
         loop {
@@ -112,7 +115,8 @@ impl LiveIndex {
         }
     }
 
-    /// Links new vectors into their graphs. It leaves the processor to the build, for which searches wait.
+    /// Links new vectors into their HNSW graphs, until the future is dropped. It starts only once the index
+    /// is built, to leave the processor to the build, for which searches wait.
     pub(super) async fn link_vectors(&self) -> Result<(), OpError> {
         loop {
             let index = self

@@ -1,4 +1,6 @@
-//! Lets the builds that begin from one bookmark share their reading of the journals.
+//! A *bookmark* is the position in the workers' journals up to which a mirror is current. This module reads
+//! which keys have changed since a bookmark, and lets the builds that begin from the same bookmark share that
+//! reading.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,8 +24,8 @@ pub(crate) struct Reading {
     /// The fence against earlier owners' puts, which has held throughout this reading of the
     /// journals.
     pub(crate) fence: Fence,
-    /// The keys that the journals name after the bookmark, as [`bookmark::changed_since`] returns
-    /// them.
+    /// The keys that the workers' journals name after the bookmark, or `None` if the journals cannot tell.
+    /// See [`bookmark::changed_since`].
     pub(crate) changed: Option<Arc<Changed>>,
 }
 
@@ -36,9 +38,9 @@ impl Bookmark {
         }))
     }
 
-    /// Reads from the workers' journals which keys have changed since this bookmark. Concurrent
-    /// callers share a reading, but only one that began after their call, and so after their
-    /// capture.
+    /// Reads from the workers' journals which keys have changed since this bookmark. Concurrent callers share
+    /// a reading, but only one that began after their call, and so after their indexes began to read the
+    /// change queue.
     pub(crate) async fn read(&self, coordinator: &Coordinator) -> Result<Reading, OpError> {
         let too_early = self.begun.load(Ordering::SeqCst);
         let mut last = self.last.lock().await;

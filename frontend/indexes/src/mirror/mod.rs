@@ -1,5 +1,6 @@
-//! A standby's copies of the active frontend's indexes. No search sees one: it only spares the standby's first
-//! build most of its reads. The rules: `docs/protocol/search.md#mirrors`.
+//! *Mirrors*: a standby's copies of the active frontend's search indexes. No search runs on a mirror. It only
+//! spares the standby most of the reads of its first build after a failover. The rules are in
+//! `docs/protocol/search.md#mirrors`.
 //!
 //! ```text
 //! active    index ─▶ recent keys ─▶ source ─┐ documents, and a bookmark in the journals
@@ -27,7 +28,8 @@ use crate::live::Entry;
 use crate::memory::{Charge, Memory};
 use crate::work::{self, UPKEEP};
 
-/// The time that the workers confirm may go back by this many milliseconds without anybody being wrong.
+/// The number of milliseconds by which the frontend's time, which the workers confirm, may go back although
+/// no clock is wrong. A larger step back makes a mirror unusable.
 const TIME_JITTER: i64 = 500;
 
 /// A standby's copy of one search index. Clones share their contents.
@@ -57,7 +59,8 @@ struct Contents {
     bytes: Share,
 }
 
-/// The keys that a build still has to read if it begins from a mirror.
+/// The keys that a mirror may lack, and that a build must read if it begins from the mirror: the `skipped`
+/// ones, and those that the workers' journals name after `bookmark`.
 pub(crate) struct Lag {
     pub(crate) skipped: BTreeSet<Key>,
     pub(crate) bookmark: Arc<Bookmark>,
@@ -103,7 +106,8 @@ impl Mirror {
         self.contents.lock().await.as_ref().is_some_and(|contents| property(&contents.index))
     }
 
-    /// Changes the contents, on a thread if that `is_long`. A change that panics loses them.
+    /// Applies `change` to the mirror's contents, on a thread if `is_long`. The mirror loses its contents if
+    /// the change panics, they no longer fit into memory, or the time has gone back.
     async fn change(
         &self,
         is_long: bool,
@@ -137,7 +141,8 @@ impl Contents {
         self.judged_at.0 - now.0 <= TIME_JITTER
     }
 
-    /// Brings the metrics up to date, and returns whether it fits.
+    /// Charges the mirror's size to the frontend's memory limit, and updates the metrics. Returns false if
+    /// the mirror has grown so far beyond the limit that it must be dropped.
     fn check_memory(&mut self) -> bool {
         let bytes = self.index.memory();
         self.bytes.set(bytes as u64);

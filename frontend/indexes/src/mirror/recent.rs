@@ -1,4 +1,5 @@
-//! Which keys a mirror has to be sent next. Pure.
+//! Remembers the keys that have recently changed in an index, and chooses which keys to send to a standby's
+//! mirror next. It reads no clock and does no I/O.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,8 @@ use crate::search::key;
 const BYTES_MIN: usize = 256 * 1024;
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The latest keys that one build of an index has taken in.
+/// A bounded queue of the keys that were most recently written to a live index, from which standbys update
+/// their mirrors. It is valid for one build of the index.
 pub(crate) struct Recent {
     build: u64,
     /// The number of changed keys that have been dropped from the front of `keys`.
@@ -52,7 +54,9 @@ impl Recent {
         }
     }
 
-    /// Moves the cursor over at most `count` keys. The changed ones come first, since they are not kept for long.
+    /// Returns the next keys, at most `count`, to send to the mirror that is at `cursor`, and advances the
+    /// cursor. Recently changed keys come before those of the initial copy, since they are not kept for long.
+    /// A cursor that is too old, or from another build, starts the copy anew.
     pub(crate) fn step(&self, index: &Index, cursor: &mut MirrorCursor, count: usize) -> MirrorBatch {
         let end = self.dropped + self.keys.len() as u64;
         let begins_anew = cursor.build != self.build || !(self.dropped..=end).contains(&cursor.changes);
@@ -88,7 +92,7 @@ mod tests {
     use crate::catalog::definition_of;
 
     #[test]
-    fn a_mirror_equals_its_index_after_every_last_step() {
+    fn a_mirror_equals_its_index_after_every_batch_marked_as_last() {
         let (definition, mut store) =
             (definition_of(&words("i schema n numeric")).unwrap(), Store::default());
         store.run(&words("hset k n 1"));
@@ -122,10 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn an_early_last_step_is_noticed() {
+    fn marking_a_batch_as_last_too_early_fails_the_test() {
         assert!(mutants::fails_without(
             Mutant::BookmarkWhileBehind,
-            a_mirror_equals_its_index_after_every_last_step
+            a_mirror_equals_its_index_after_every_batch_marked_as_last
         ));
     }
 }

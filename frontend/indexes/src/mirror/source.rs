@@ -16,11 +16,12 @@ use tokio::time::Instant;
 use crate::Indexes;
 use crate::live::LiveIndex;
 
-/// How long a reply waits for indexes that have writes under way, or keys in doubt.
+/// The time for which a reply to a standby waits for indexes that have writes under way, or keys in doubt. An
+/// index that takes longer gets no update in this reply.
 const EXACT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEYS_AT_ONCE: usize = 512;
-/// The size of a reply, in bytes, from which each further index gets only one step of keys. From
-/// [`REPLY_WEIGHT_MAX`] on, documents are skipped.
+/// The weight (roughly the size in bytes) of a reply to a standby, from which each further index gets only
+/// one batch of keys. From [`REPLY_WEIGHT_MAX`] on, documents are skipped.
 const REPLY_WEIGHT: usize = 2 * 1024 * 1024;
 const REPLY_WEIGHT_MAX: usize = 16 * REPLY_WEIGHT;
 /// The amount, in bytes, that each key adds to a reply's weight on top of its size. It stands for the work of
@@ -34,8 +35,8 @@ impl Indexes {
     pub fn update_mirrors(&self, request: MirrorRequest) -> BoxFuture<'_, Result<MirrorReply, Failure>> {
         Box::pin(async move {
             let mut all = self.all_live();
-            // The mirror of an index that skips its scan would pass for complete, and that of an earlier build for
-            // warm.
+            // The mirror of an index that skips its scan would pass for complete. And while an index is being
+            // built, the mirror of an earlier build would pass for current.
             all.retain(|live| !live.skips_scan && live.documents.status.lock().progress.is_none());
             // The bookmark comes first, so that it lies before every write that the indexes lack.
             let workers = self.coordinator.engine().inspect().filter(|_| !all.is_empty());
@@ -68,8 +69,9 @@ async fn is_exact(live: &LiveIndex, deadline: Instant) -> bool {
     live.catch_up(deadline).await.is_ok()
 }
 
-/// Builds the update for the mirror of one index, advances `cursor`, and adds the update's size to `weight`. It
-/// takes at least one step, so that a busy index does not keep the others from their bookmarks.
+/// Builds the update for the mirror of one index, advances `cursor`, and adds the update's size to `weight`.
+/// It takes at least one batch of keys whatever the weight, so that a busy index does not keep the other
+/// mirrors from advancing.
 async fn update(
     live: &LiveIndex,
     cursor: &mut MirrorCursor,

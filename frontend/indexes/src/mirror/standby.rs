@@ -1,4 +1,5 @@
-//! Keeps a standby's mirrors current.
+//! The standby's side of mirroring: it asks the active frontend for changed documents several times a second,
+//! applies them to its mirrors, and drops expired documents and links vectors in the background.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::{Indexes, work};
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which a standby asks for updates while there is no index, and after a failure.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// A mirror that has lost its contents begins anew at most this often.
+/// The time after a mirror's creation before which it is not copied again if it has lost its contents.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(600);
 /// The number of expired documents that one turn of a mirror's upkeep drops. It is small because a
 /// failover may have to wait for the turn.
@@ -28,7 +29,8 @@ const EXPIRED_AT_ONCE: usize = 256;
 const GRAPH_STEPS_AT_ONCE: usize = 16;
 
 impl Indexes {
-    /// Follows the active frontend for as long as it is polled. `ask` calls its [`Self::update_mirrors`].
+    /// Keeps this standby's mirrors of the search indexes current, for as long as the future is polled. `ask`
+    /// must send the request to [`Self::update_mirrors`] on the active frontend.
     pub async fn keep_mirrors<F>(&self, ask: impl Fn(MirrorRequest) -> F)
     where
         F: Future<Output = Result<MirrorReply, String>>,
@@ -107,15 +109,16 @@ impl Indexes {
             if is_complete {
                 mirror.change(false, |contents| contents.bookmark = Some(bookmark)).await.ok()?;
             }
-            // The name that has come would keep the whole reply in memory.
+            // The received name shares its buffer with the reply, and would keep all of that in memory.
             cursor.index = mirror.definition.name().clone();
             self.mirrors.lock().get_mut(mirror.definition.name())?.cursor = cursor;
             Some(())
         })
     }
 
-    /// Drops expired documents, and links vectors into their graphs. A write that postpones an expiry brings its
-    /// whole document again.
+    /// Drops expired documents from the mirrors, and links their vectors into graphs, for as long as the
+    /// future is polled. Dropping is safe because a write that postpones an expiry sends its whole document
+    /// again.
     fn maintain_mirrors(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             loop {
