@@ -1,4 +1,5 @@
-//! Limits on the time and the memory of one query.
+//! Limits on the time and the memory of one query. All parts of a query charge their work and their
+//! allocations to a [`Budget`], which fails them once a limit is reached.
 
 use crate::Result;
 use crate::errors::{TIMEOUT, out_of_memory};
@@ -11,6 +12,8 @@ const BYTES_PER_STEP: usize = 64;
 /// The maximum number of bytes that one query may allocate for sets of documents, rows and its reply.
 pub const QUERY_BYTES_MAX: usize = if cfg!(test) { 1 << 24 } else { 1 << 30 };
 
+/// Counts the work and the memory of one query, and fails the query when it is cancelled or needs too much
+/// memory.
 pub(crate) struct Budget<'a> {
     stop: &'a mut dyn FnMut() -> bool,
     /// The number of steps charged since the last call of `stop`.

@@ -1,4 +1,5 @@
-//! Turns a key's value into what an index keeps of it.
+//! Extracts a [`Document`] from a hash or a JSON value: the words, tags, numbers, points, shapes and vectors
+//! of the fields in an index's schema. This needs no index, so it can run outside the index's lock.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -29,7 +30,8 @@ const BYTES_PER_RECORD: usize = 4;
 /// the limit on a value does not bound them.
 const DOCUMENT_BYTES_MAX: usize = if cfg!(test) { 1 << 18 } else { 1 << 26 };
 
-/// A value, ready to be inserted into an index of the definition that made it.
+/// The indexable contents of one key's value, ready to be inserted into an index with the definition that
+/// extracted them.
 #[derive(Clone)]
 pub struct Document {
     /// The document's values, one for each field of the schema.
@@ -52,7 +54,7 @@ pub(crate) struct FieldValue {
 pub(crate) enum Content {
     #[default]
     Missing,
-    /// JSON's null. The field is present, but has nothing to be found by.
+    /// The field's value is JSON's null. The field counts as present, but no search for a value finds it.
     Null,
     /// The value does not fit the field's type or is too large. Such a field hides the whole document from
     /// searches.
@@ -64,7 +66,7 @@ pub(crate) enum Content {
     Vectors(Vec<Vector>),
 }
 
-/// The words or tags of a field.
+/// The words of a TEXT field, or the tags of a TAG field, in one document.
 #[derive(Clone, Default)]
 pub(crate) struct Terms {
     /// The distinct terms of the field, each with the number of its occurrences.
@@ -127,7 +129,7 @@ impl Definition {
         }
         let extract = |field| Extractor { schema, field, bytes_left }.extract(value, now);
         let mut fields: Vec<_> = schema.fields.iter().map(extract).collect::<Option<_>>()?;
-        // One that is too large for the filter counts as a failure.
+        // A document that is too large for the filter counts as an indexing failure.
         let membership = membership.unwrap_or_else(|| {
             fields.fill(FieldValue { content: Content::Invalid, ..FieldValue::default() });
             Membership::default()
@@ -141,7 +143,8 @@ impl Definition {
     }
 }
 
-/// Runs work of which each step counts as a byte of the document. `None` if it fails.
+/// Runs `work` with a budget in which each step uses up one of the bytes that the document may still take.
+/// Returns `None` if the work fails, or `bytes_left` runs out.
 fn within_limits<T>(bytes_left: &Cell<usize>, work: impl FnOnce(&mut Budget) -> Result<T>) -> Option<T> {
     let mut stop = || {
         spend(STEPS_PER_CHECK);
@@ -180,7 +183,8 @@ impl Extractor<'_> {
         Some(FieldValue { content: content.unwrap_or(Content::Invalid), original, expires_at })
     }
 
-    /// Accounts for a value that is about to be read. `None` if the document has no room for it.
+    /// Charges a field's value to the document's size limit before it is parsed. Returns `None` if the
+    /// document has no room for it.
     fn admit(&self, value: &[u8]) -> Option<()> {
         spend(value.len() / BYTES_PER_RECORD);
         self.bytes_left.get().checked_sub(value.len()).map(|left| self.bytes_left.set(left))

@@ -1,4 +1,5 @@
-//! Errors. As in Redis they have no prefix such as `ERR`, and libraries compare some word by word.
+//! The errors of the search commands. As in Redis they have no prefix such as `ERR`, and client libraries
+//! compare some of them word by word.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -16,7 +17,7 @@ pub(crate) const fn error(text: &'static str) -> CommandError {
     CommandError::Text(Cow::Borrowed(text))
 }
 
-/// Returns an error that quotes a client's word in the place of `{}`.
+/// Returns an error with the text of `template`, in which a client's `word` takes the place of `{}`.
 pub(crate) fn about(template: &str, word: &[u8]) -> CommandError {
     CommandError::text(template.replacen("{}", &quoted(word).replace(['\r', '\n'], " "), 1))
 }

@@ -7,13 +7,13 @@
 //! words ─Request::parse─▶ Query ─────────Index::search──────┴─▶ Found ─supply, finish─▶ reply
 //! ```
 //!
-//! There is no lock, clock or task here. The caller can rely on this:
+//! This crate has no lock, clock or task. The caller can rely on these guarantees:
 //!
-//! - Making a [`Document`] needs no index. Inserting it cannot fail, and takes time in proportion to
-//!   the document.
+//! - Making a [`Document`] needs no index. Inserting it cannot fail, and takes time in proportion to the
+//!   document.
 //! - A clone of an [`Index`] is a cheap snapshot, so a slow search need not hold a lock.
 //! - A search answers in full or fails. It asks the caller at short intervals whether to stop.
-//! - Values stay in their keys. A [`Found`] names the keys that its reply needs.
+//! - An index keeps no whole values. A [`Found`] names the keys whose values its reply needs.
 
 mod budget;
 mod collections;
@@ -40,9 +40,10 @@ pub use self::index::{Index, Status, VectorFieldUpdate};
 pub use self::pipeline::{Answer, Cursor, Found, Timed};
 pub use self::request::{Query, Request};
 
-/// The name under which Redis lists the module that has these commands.
+/// The name under which Redis lists its module for the `FT.*` commands.
 pub const MODULE_NAME: &str = "search";
-/// The release of that module whose replies these are: 2.10.5.
+/// The release of Redis's search module whose replies the `FT.*` commands imitate, 2.10.5, in the numeric
+/// form that Redis reports.
 pub const MODULE_VERSION: i64 = 21_005;
 
 type Result<T, E = tercet_commands::CommandError> = std::result::Result<T, E>;

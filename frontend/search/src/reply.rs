@@ -7,7 +7,8 @@ pub(crate) fn status(text: &'static str) -> Reply {
     Reply::Simple(text.into())
 }
 
-/// Returns a name that a client chose: a simple string as in Redis, if that can hold it.
+/// Returns the reply for a name that a client chose. As in Redis it is a simple string, unless the name is
+/// not UTF-8 or has control characters, which need a bulk string.
 pub(crate) fn label(name: &Bytes) -> Reply {
     match std::str::from_utf8(name) {
         Ok(text) if !text.contains(char::is_control) => Reply::Simple(text.to_owned().into()),

@@ -23,13 +23,13 @@ impl<'a> Scanner<'a> {
         Self { rest: text, len: text.len(), depth: 0 }
     }
 
-    /// Returns the next byte after white space.
+    /// Skips white space, and returns the next byte without consuming it.
     pub(crate) fn peek(&mut self) -> Option<u8> {
         self.rest = self.rest.trim_ascii_start();
         self.rest.first().copied()
     }
 
-    /// Takes the token if it comes next, after white space.
+    /// Skips white space, and consumes `token` if it comes next. Returns whether it did.
     pub(crate) fn eat(&mut self, token: &str) -> bool {
         self.peek();
         self.eat_adjacent(token)
@@ -39,7 +39,8 @@ impl<'a> Scanner<'a> {
         self.rest.strip_prefix(token.as_bytes()).map(|rest| self.rest = rest).is_some()
     }
 
-    /// Takes all of the tokens, or none.
+    /// Consumes `tokens` if they all come next in order, with any white space between them, and otherwise
+    /// consumes none. Returns whether they came.
     pub(crate) fn eat_all(&mut self, tokens: &[&str]) -> bool {
         self.peek();
         let mut ahead = *self;

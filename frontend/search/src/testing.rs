@@ -1,4 +1,4 @@
-//! A single index over keys in memory, for tests and fuzzing.
+//! A stand-in for a server with a single search index over keys in memory, for tests and fuzzing.
 
 use std::time::Duration;
 
@@ -10,24 +10,26 @@ use tercet_common::Key;
 use crate::errors::{NO_CURSOR, unsupported};
 use crate::{Answer, Cursor, Definition, Index, Query, Request, Result, Status};
 
-/// The id of the one cursor.
+/// The id that the test server gives to its cursor. It keeps only one cursor at a time.
 const CURSOR: u64 = 7;
 
-/// Runs data commands, and search commands on the index that was created last.
+/// A test server that runs data commands on keys in memory, and search commands on the index that was created
+/// last.
 #[derive(Default)]
 pub struct Server {
     pub store: Store,
     pub index: Option<Index>,
-    /// A search times out once it has asked this often whether to stop.
+    /// The number of cancellation checks after which a search times out, or `None` for no limit. It stands in
+    /// for a clock.
     pub checks_max: Option<usize>,
-    /// How many keys the last search read.
+    /// The number of keys whose values the last search read.
     pub keys_read: usize,
     cursor: Option<Cursor>,
 }
 
 impl Server {
-    /// Runs a script as [`Store::script`] does, but with ` -> ` before each reply. A line without a
-    /// reply must only not fail.
+    /// Runs a script of commands as [`Store::script`] does, but with ` -> ` before each expected reply. A
+    /// command without an expected reply may answer anything but an error.
     #[track_caller]
     pub fn script(&mut self, script: &str) {
         for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {

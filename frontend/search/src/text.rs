@@ -1,4 +1,5 @@
-//! Words in text: the same rules for documents and for queries.
+//! Splits text into words, and handles escapes, case, stop words and stemming. Documents and queries use the
+//! same rules.
 
 use std::borrow::Cow;
 use std::ops::{Range, RangeInclusive};
@@ -44,7 +45,8 @@ pub(crate) fn is_in_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'\\' | 0x80..)
 }
 
-/// Returns the length of the start of `text` whose bytes are wanted or escaped by a backslash.
+/// Returns the length of the longest prefix of `text` in which each byte is accepted by `is_wanted` or is
+/// part of a backslash escape.
 pub(crate) fn span(text: &[u8], is_wanted: impl Fn(u8) -> bool) -> usize {
     let mut len = 0;
     while let Some(&byte) = text.get(len) {

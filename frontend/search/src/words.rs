@@ -24,7 +24,7 @@ impl<'a> Iterator for Words<'a> {
 }
 
 impl<'a> Words<'a> {
-    /// Takes the next word if it is this keyword, in any case.
+    /// Consumes the next argument if it equals `keyword`, ignoring ASCII case. Returns whether it did.
     pub(crate) fn eat(&mut self, keyword: &str) -> bool {
         let is_next = self.0.first().is_some_and(|word| word.eq_ignore_ascii_case(keyword.as_bytes()));
         is_next && self.next().is_some()
@@ -78,7 +78,7 @@ pub(crate) fn keyword(word: &[u8]) -> SmallVec<[u8; KEYWORD_BYTES_MAX]> {
     word.iter().take(KEYWORD_BYTES_MAX).map(u8::to_ascii_uppercase).collect()
 }
 
-/// Looks a word up in a table of names, in any case.
+/// Returns the value that `table` has under the name `word`, ignoring ASCII case.
 pub(crate) fn named<T: Copy>(table: &[(&str, T)], word: &[u8]) -> Option<T> {
     table.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| *value)
 }

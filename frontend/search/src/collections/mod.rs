@@ -1,5 +1,5 @@
-//! Collections whose clones share their pages. A change copies only the page that it touches, and
-//! only while a clone has it too.
+//! Copy-on-write collections, which make a snapshot of an index cheap. Clones share their pages in memory. A
+//! change copies only the page that it touches, and only while a clone has that page too.
 
 mod name;
 mod sorted;

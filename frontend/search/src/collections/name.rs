@@ -1,4 +1,5 @@
-//! Byte strings that are mostly short: keys, words and tags.
+//! A compact type for byte strings that are mostly short, such as keys, words and tags. Short ones are stored
+//! inline.
 
 use std::cmp::Ordering;
 use std::ops::Deref;

@@ -1,4 +1,4 @@
-//! A sorted set: a B+ tree of two levels.
+//! A sorted set whose clones share their leaves. It is a B+ tree of two levels.
 
 use std::sync::Arc;
 
@@ -76,7 +76,7 @@ mod tests {
         #![proptest_config(crate::tests::cases(64))]
 
         #[test]
-        fn it_and_its_clones_agree_with_a_btree(
+        fn the_set_and_its_clones_agree_with_a_btree(
             added in prop::collection::vec(0..60_u8, 0..100),
             changes in prop::collection::vec((0..60_u8, prop::bool::weighted(0.1)), 0..200),
         ) {

@@ -9,7 +9,7 @@ use roaring::RoaringBitmap;
 
 use super::{Name, PagedMap};
 
-/// The entry number that ends a chain. No entry has this number.
+/// The entry number that marks the end of a hash bucket's chain. No entry has this number.
 const END: u32 = 0;
 
 /// A hash table that gives each name a number and a value. A new entry gets the lowest free number, so
@@ -17,10 +17,11 @@ const END: u32 = 0;
 #[derive(Clone, Default)]
 pub(crate) struct Table<V> {
     entries: PagedMap<Entry<V>>,
-    /// The first entry of each bucket, from 0 to `number_max`. A bucket that was never used has none.
+    /// The number of the first entry in each hash bucket. Buckets are numbered from 0 to `number_max`, and
+    /// one that was never used has no item here.
     heads: PagedMap<u32>,
     number_max: u32,
-    /// The unused numbers up to `number_max`.
+    /// The entry numbers up to `number_max` that removals have freed for reuse.
     free: RoaringBitmap,
     hasher: DefaultHashBuilder,
     memory: usize,
@@ -71,7 +72,7 @@ impl<V: Clone + Default> Table<V> {
         None
     }
 
-    /// Adds a name that is not in the table, with the default value.
+    /// Adds an entry with the default value, and returns its number. The name must not be in the table yet.
     pub(crate) fn add(&mut self, name: &[u8]) -> u32 {
         let number = self.free.min().unwrap_or_else(|| self.grow());
         self.free.remove(number);
@@ -102,14 +103,16 @@ impl<V: Clone + Default> Table<V> {
         if hash & mask <= self.number_max { hash & mask } else { hash & (mask >> 1) }
     }
 
-    /// Puts an entry at the head of its bucket, and returns its former successor.
+    /// Puts an entry at the head of its hash bucket's chain, and returns the number of the entry that
+    /// followed it until then.
     fn link(&mut self, number: u32) -> u32 {
         let bucket = self.bucket(self.entries[number].hash);
         let head = self.heads.insert(bucket, number).unwrap_or(END);
         std::mem::replace(&mut self.entries[number].next, head)
     }
 
-    /// Splits the next bucket, and returns a new number.
+    /// Adds one hash bucket by splitting an existing one, and returns the new highest entry number, which is
+    /// unused.
     fn grow(&mut self) -> u32 {
         let split = self.bucket(self.number_max + 1);
         self.number_max += 1;

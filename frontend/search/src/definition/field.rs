@@ -27,7 +27,8 @@ pub(crate) struct Field {
     pub name: Bytes,
     pub kind: Kind,
     pub is_sortable: bool,
-    /// UNF: a sortable field keeps its case. As in Redis, it is implied for JSON and for numbers.
+    /// Whether a sortable field keeps its case for sorting (the option UNF). As in Redis, this is implied for
+    /// JSON and for numbers.
     pub is_unnormalized: bool,
     /// Whether queries can search the field. The option NOINDEX turns that off.
     pub is_searchable: bool,
@@ -89,7 +90,8 @@ impl Field {
         Ok(field)
     }
 
-    /// Returns the words after the option, if they begin with one.
+    /// Applies the option at the start of `words` to this field, and returns the words after it. Returns
+    /// `None` if the next word is no option of this field.
     fn parse_option<'a>(&mut self, mut words: Words<'a>) -> Result<Option<Words<'a>>> {
         let Some(word) = words.next() else { return Ok(None) };
         match (&keyword(word)[..], &mut self.kind) {
@@ -118,7 +120,8 @@ impl Field {
         Ok(Some(words))
     }
 
-    /// Whether the index keeps the value as a reply shows it. Tags are short, and often sorted or
+    /// Whether the index keeps the field's original text, so that queries can use it without reading the key.
+    /// It does so for sortable text, points and shapes, and for all tags, which are short and often sorted or
     /// grouped by.
     pub(crate) fn keeps_original(&self) -> bool {
         match self.kind {

@@ -45,8 +45,8 @@ impl Location {
     }
 }
 
-/// A JSON value as a field of a reply: a string without its quotes, a boolean as 1 or 0, and
-/// nothing for null.
+/// Formats a JSON value for a field of a reply: a string without its quotes, a boolean as 1 or 0, and
+/// anything else as JSON. Returns `None` for null.
 pub(crate) fn display(value: &Text) -> Option<Bytes> {
     match (value.to_str(), value.to_bool()) {
         (Some(string), _) => Some(string.into_owned().into()),

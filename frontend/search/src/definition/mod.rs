@@ -1,4 +1,5 @@
-//! The definition of an index, as FT.CREATE and FT.ALTER give it.
+//! Parses and holds the definition of an index, as FT.CREATE and FT.ALTER give it. A definition keeps its
+//! arguments, which are also its stored form.
 
 mod field;
 mod location;
@@ -24,11 +25,11 @@ const DEFINITION_BYTES_MAX: usize = 256 * 1024;
 
 pub(crate) const DATA_TYPES: [(&str, DataType); 2] = [("HASH", DataType::Hash), ("JSON", DataType::Json)];
 
-/// An index's name, keys and fields. Cheap to clone.
+/// The definition of a search index: its name, the keys that it covers, and its fields. It is cheap to clone.
 #[derive(Clone)]
 pub struct Definition(pub(crate) Arc<Schema>);
 
-/// The fields that FT.ALTER adds.
+/// The arguments that follow `SCHEMA ADD` in FT.ALTER, which define the fields to add to an index.
 #[derive(Clone, Debug)]
 pub struct Addition(pub(crate) Vec<Bytes>);
 
@@ -77,8 +78,8 @@ impl Definition {
         added.is_some_and(|added| old.altered(&Addition(added.to_vec())).is_ok())
     }
 
-    /// The arguments of an FT.CREATE that makes an equal definition: the form in which it is stored.
-    /// SKIPINITIALSCAN is not among them, because it concerns only the first build.
+    /// Returns the arguments of an FT.CREATE that makes an equal definition. Definitions are stored in this
+    /// form. SKIPINITIALSCAN is left out, because it concerns only the first build.
     pub fn arguments(&self) -> Vec<Bytes> {
         self.0.arguments.clone()
     }

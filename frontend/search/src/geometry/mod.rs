@@ -1,5 +1,5 @@
-//! The values of GEOSHAPE fields, and how two of them lie to each other. All work counts against a budget,
-//! because it can be quadratic in the number of vertices.
+//! The points and polygons of GEOSHAPE fields, and the tests of whether two of them contain or intersect each
+//! other. All work counts against a budget, because it can be quadratic in the number of vertices.
 
 mod ring;
 mod vertex;

@@ -1,4 +1,5 @@
-//! A closed line that does not touch itself, and the area within it.
+//! Rings, which are the outlines and the holes of polygons. A ring is a closed line that does not touch
+//! itself. This module locates points and other rings relative to one.
 
 use std::array::from_fn;
 
@@ -44,7 +45,7 @@ impl Ring {
             Surface::Flat => [0.0, 0.0, 1.0],
             Surface::Spherical => hemisphere(&vertices, budget)?,
         };
-        // As projected onto a plane at right angles to the center.
+        // The signed area is that of the ring's projection onto a plane at right angles to the center.
         let triangle =
             |a: Vertex, b: Vertex| volume(vertices[0], a, b) / (dot(a.at, center) * dot(b.at, center));
         let area: f64 = vertices[1..].windows(2).map(|pair| triangle(pair[0], pair[1])).sum();
@@ -94,8 +95,9 @@ impl Ring {
         Ok(Parts { inside, on: false, outside: !inside })
     }
 
-    /// Finds out whether the boundary of the ring `line` runs inside, on or outside this ring. It can change
-    /// sides only where it meets this ring, so it is enough to see which way it leaves each such place.
+    /// Finds out whether the boundary of the ring `line` runs inside, on or outside this ring. That boundary
+    /// can change sides only where it meets this ring, so it is enough to see which way it leaves each such
+    /// place.
     pub(super) fn trace(&self, line: &Self, budget: &mut Budget) -> Result<Parts> {
         let mut parts = self.locate(line.vertices[0], budget)?;
         self.for_close_edges(line, budget, &mut |own, other| {
@@ -128,7 +130,8 @@ impl Ring {
         Ok(self.trace(other, budget)?.inside || other.covers(self, budget)?)
     }
 
-    /// Visits each pair of an own edge and one of `other` whose bounds overlap, in a sweep along one axis.
+    /// Calls `visit` with the indices of each edge of this ring and each edge of `other` whose bounding boxes
+    /// overlap. The pairs are found by a sweep along one axis.
     fn for_close_edges(
         &self,
         other: &Self,
@@ -161,8 +164,8 @@ impl Ring {
     }
 }
 
-/// Returns the direction of a hemisphere that holds all vertices. As in a perceptron, each one outside pulls
-/// it closer.
+/// Returns the central direction of a hemisphere that holds all vertices, or fails if it finds none. As in a
+/// perceptron, each vertex outside the hemisphere pulls the direction towards itself.
 fn hemisphere(vertices: &[Vertex], budget: &mut Budget) -> Result<Vector> {
     let mut center = [0.0; 3];
     for _ in 0..CENTER_ROUNDS {

@@ -17,7 +17,8 @@ pub(super) type Vector = [f64; 3];
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Vertex {
     pub at: Vector,
-    /// The first coordinate. It shows that points lie on one meridian, which rounding hides in `at`.
+    /// The vertex's x coordinate or longitude, as it was given. It shows that points lie on one meridian,
+    /// which rounding hides in `at`.
     x: f64,
 }
 

@@ -1,4 +1,4 @@
-//! Points and polygons in the well-known text of the Open Geospatial Consortium.
+//! Parses points and polygons from well-known text (WKT), the format of the Open Geospatial Consortium.
 
 use tercet_commands::double;
 

@@ -22,13 +22,14 @@ pub(crate) struct Column {
     pub points: Ranges<Point>,
     pub shapes: Shapes,
     pub vectors: Option<Vectors>,
-    /// The documents with a valid value, or with null.
+    /// The numbers of the documents in which this field has a valid value, or JSON's null.
     pub present: RoaringBitmap,
     pub(super) invalid: RoaringBitmap,
     pub originals: PagedMap<Name>,
     originals_heap_bytes: usize,
     pub(super) expiries: Ranges<UnixMillis>,
-    /// The documents whose value has expired, but is still here. Only [`super::Index::as_of`] fills it.
+    /// The numbers of the documents in which this field has expired, but has not been dropped yet. Only the
+    /// view that [`super::Index::as_of`] returns has any.
     pub(super) expired: RoaringBitmap,
 }
 

@@ -1,5 +1,5 @@
-//! Expiry. Dropping a document takes as long as inserting it, so it is done once, in the background. Until
-//! then, readers mask what has expired.
+//! The expiry of documents and hash fields in an index. Dropping a document takes as long as inserting it, so
+//! it is done once, in the background. Until then, each search masks the expired documents and fields.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::pipeline::Membership;
 enum Expired {
     Key,
     Field(usize),
-    /// A field on which the verdict of FILTER depends.
+    /// A hash field on which the index's FILTER depends has expired, so the document enters or leaves the
+    /// index.
     Verdict,
 }
 
@@ -50,26 +51,30 @@ impl Index {
         Cow::Owned(index)
     }
 
-    /// Returns how many keys and fields [`Self::as_of`] has to mask.
+    /// Returns the number of keys and fields that have expired by `now` but are still in the index.
+    /// [`Self::as_of`] has to mask each of them.
     pub(crate) fn count_expired(&self, now: UnixMillis) -> usize {
         self.timers().map(|(times, _)| times.count_due(now)).sum()
     }
 
-    /// Makes a key count as expired at any time, which is quicker than to remove it.
+    /// Makes a key's document count as expired at any time, so that searches leave it out. This is quicker
+    /// than removing it.
     pub fn mark_expired(&mut self, key: &[u8]) {
         if let Some(number) = self.documents.keys.find(key) {
             Arc::make_mut(&mut self.documents).expiries.set(number, &[UnixMillis(i64::MIN)]);
         }
     }
 
-    /// Returns the keys of the documents in which something has expired at `to` that had not at `from`.
+    /// Returns the keys of the documents whose key or one of whose fields expires between the times `from`
+    /// and `to`.
     pub fn expiring_between(&self, from: UnixMillis, to: UnixMillis) -> Vec<Bytes> {
         let due =
             self.timers().fold(RoaringBitmap::new(), |due, (times, _)| due | times.due_between(from, to));
         due.iter().map(|number| Bytes::copy_from_slice(self.documents.keys.name(number))).collect()
     }
 
-    /// Keeps a document as it was at `since`: neither its key nor one of its fields expires later.
+    /// Freezes a document as it was at `since`, by cancelling every expiry of its key and its fields that was
+    /// not over by then.
     pub fn suspend_expiry(&mut self, key: &[u8], since: UnixMillis) {
         let Some(number) = self.documents.keys.find(key) else { return };
         let documents = Arc::make_mut(&mut self.documents);

@@ -1,4 +1,5 @@
-//! Points are sorted by their band of latitude, and within it by longitude.
+//! Searches for points within a radius, in GEO fields. Points are sorted by their band of latitude, and
+//! within a band by longitude, so a circle is covered by one range for each band.
 
 use std::ops::RangeInclusive;
 
@@ -6,7 +7,7 @@ use tercet_commands::geo::{LATITUDE_MAX, Point, degrees_east, degrees_north};
 
 use super::ranges::{Ranked, Region};
 
-/// The number of bands into which the index divides each degree. A band is 3.5 km wide.
+/// The number of bands into which the index divides each degree of latitude. A band is 3.5 km wide.
 const BANDS_PER_DEGREE: f64 = 32.0;
 
 #[derive(Clone, Copy)]

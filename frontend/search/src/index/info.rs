@@ -1,5 +1,6 @@
-//! FT.INFO. In RESP2, libraries read the start of the definition and of each attribute by position,
-//! and node-redis 4 all entries up to the stop words.
+//! Builds the reply of FT.INFO. The order of its entries matters: in RESP2, libraries read the start of the
+//! definition and of each attribute by position, and node-redis 4 does so for all entries up to the stop
+//! words.
 
 use bytes::Bytes;
 use tercet_commands::Reply;

@@ -1,5 +1,6 @@
-//! An index: a number for each key, and for each field a column that leads from values to these
-//! numbers and back. The way back lets an update remove exactly what the document had.
+//! The in-memory search index. Each key gets a document number. Each field has a *column*, which maps values
+//! to document numbers, and document numbers back to their values. The reverse mapping lets an update remove
+//! exactly the entries that the document had.
 
 mod column;
 mod expiry;
@@ -44,14 +45,15 @@ pub struct Index {
 #[derive(Clone, Default)]
 pub(crate) struct Documents {
     pub keys: Table<()>,
-    /// The documents that searches can find.
+    /// The numbers of the documents that searches can find: those that pass the index's FILTER and have no
+    /// invalid field.
     pub visible: Set,
     /// The documents that searches cannot find because they have an invalid field. They are in the columns
     /// too, because that field may expire.
     pub hidden: RoaringBitmap,
     /// The scoring statistics of each key's document, by document number.
     pub norms: PagedMap<Norms>,
-    /// The sum of the lengths in `norms`.
+    /// The total weighted length of all documents, in words: the sum of the lengths in `norms`.
     pub length: u64,
     expiries: Ranges<UnixMillis>,
     /// The documents that FILTER leaves out at present. They are neither visible nor hidden.
@@ -60,7 +62,8 @@ pub(crate) struct Documents {
     reversals: Ranges<UnixMillis>,
 }
 
-/// A piece of background work on a graph of vectors.
+/// One planned step of background work on the HNSW graph of a vector field. [`Index::plan`] computes it, and
+/// [`Index::apply`] applies it.
 pub struct VectorFieldUpdate {
     field: usize,
     step: tercet_vectors::GraphUpdate,
@@ -121,7 +124,8 @@ impl Index {
         set_member(Arc::make_mut(&mut documents.visible), number, belongs && !is_hidden);
     }
 
-    /// Returns an estimate of the bytes in use. Room that is kept for reuse does not count.
+    /// Returns an estimate of the index's memory, in bytes. Spare capacity that is kept for reuse does not
+    /// count.
     pub fn memory(&self) -> usize {
         self.documents.memory() + self.columns.iter().map(|column| column.memory()).sum::<usize>()
     }
@@ -140,14 +144,15 @@ impl Index {
         self.documents.hidden.len() as usize
     }
 
-    /// Returns the keys of the documents that can be found.
+    /// Returns the keys of all documents that searches can find at the time `now`.
     pub fn keys(&self, now: UnixMillis) -> Vec<Bytes> {
         let name = |number| Bytes::copy_from_slice(self.documents.keys.name(number));
         self.as_of(now).documents.visible.iter().map(name).collect()
     }
 
-    /// Returns the keys of the documents with `count` numbers from `first` on, also of those that cannot be
-    /// found, and the number to go on with. A document keeps its number until it is removed.
+    /// Returns the keys of the documents whose numbers lie in `first..first + count`, including documents
+    /// that searches cannot find. Also returns the number at which to continue, or `None` at the end. A
+    /// document keeps its number until it is removed, so the index may change between calls.
     pub fn keys_by_number(&self, first: u32, count: u32) -> (impl Iterator<Item = Bytes>, Option<u32>) {
         let (keys, end) = (&self.documents.keys, first.saturating_add(count));
         let numbers = (first..end)

@@ -1,4 +1,5 @@
-//! The documents that have a term.
+//! Posting lists: the set of documents that contain one term, kept as a sorted list while it is small and as
+//! a bitmap after that.
 
 use std::sync::Arc;
 

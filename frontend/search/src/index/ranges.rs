@@ -1,4 +1,5 @@
-//! Values that are searched by range: numbers, points and times of expiry.
+//! An ordered index for values that are searched by range: numbers, points, bounding boxes and times of
+//! expiry. Each value maps to an integer *rank*, and the index keeps the pairs of rank and document sorted.
 
 use std::ops::RangeInclusive;
 
@@ -20,7 +21,7 @@ pub(crate) trait Ranked: Copy + PartialEq {
     fn rank(self) -> u64;
 }
 
-/// A set of values to search for.
+/// A set of values to search for in an ordered index, such as an interval of numbers or a circle of points.
 pub(crate) trait Region<T> {
     /// Whether all values with the ranks of [`Self::cover`] are in the region.
     const IS_COVER_EXACT: bool;
@@ -37,10 +38,11 @@ pub(crate) struct Interval {
     pub max: f64,
 }
 
+/// Maps documents to their values of one field, and finds the documents whose values lie in a [`Region`].
 #[derive(Clone)]
 pub(crate) struct Ranges<T: Copy> {
     values: PagedMap<SmallVec<[T; 1]>>,
-    /// The rank and the document of each value.
+    /// One pair of rank (see [`Ranked::rank`]) and document number for each indexed value, sorted by rank.
     entries: Sorted<(u64, u32)>,
     memory: usize,
 }
@@ -93,7 +95,8 @@ impl<T: Ranked> Ranges<T> {
         self.values.get(document).map_or(&[], |values| values)
     }
 
-    /// Returns the value that a document is sorted by.
+    /// Returns a document's first value in this field, by which the document is sorted, or `None` if it has
+    /// none.
     pub(crate) fn first(&self, document: u32) -> Option<T> {
         self.values(document).first().copied()
     }
@@ -124,7 +127,8 @@ impl<T: Ranked> Ranges<T> {
         Ok(Some(set_of(top)))
     }
 
-    /// Returns the documents with a value in the region. Those that are not `among` may be left out.
+    /// Returns the documents that have a value in `region`. The result is exact only within `among`: other
+    /// documents may or may not be included.
     pub(crate) fn search<R: Region<T>>(
         &self,
         region: &R,
@@ -195,7 +199,7 @@ impl Ranges<UnixMillis> {
         set_of(self.slices(from.rank()..=to.rank() - 1).flatten().map(|(_, document)| *document).collect())
     }
 
-    /// Drops those times of a document that are not over at `since`.
+    /// Removes those of a document's expiry times that have not passed at `since`.
     pub(super) fn cancel_from(&mut self, document: u32, since: UnixMillis) {
         let past = Vec::from_iter(self.values(document).iter().copied().filter(|time| time.is_over(since)));
         self.set(document, &past);

@@ -1,4 +1,6 @@
-//! Shapes are sorted by their class of width, and within it by where they begin along the first axis.
+//! The index of a GEOSHAPE field. It finds candidates by their bounding boxes, and then tests their exact
+//! geometry. The boxes are sorted into classes by their width, and within a class by where they begin along
+//! the first axis.
 
 use std::ops::RangeInclusive;
 
@@ -22,7 +24,8 @@ pub(crate) struct Shapes {
     heap_bytes: usize,
 }
 
-/// Returns the width that all shapes of a class are narrower than.
+/// Returns the exclusive upper bound on the width of the bounding boxes in a class. Each class allows four
+/// times the width of the previous one, and the last has no bound.
 fn width_max(class: i32) -> f64 {
     if class == LAST_CLASS { f64::INFINITY } else { (1_u64 << (2 * class)) as f64 * 1e-9 }
 }

@@ -1,4 +1,5 @@
-//! The words of a TEXT field, or the tags of a TAG field.
+//! The inverted index of one field: the words of a TEXT field, or the tags of a TAG field. Both are called
+//! *terms*.
 //!
 //! Postings hold only document numbers. Positions, and frequencies above one, are read from each
 //! document's sequence of terms, which an update needs anyway.
@@ -19,12 +20,16 @@ const NAME_BYTES: usize = Sorted::<(Name, u32)>::ITEM_BYTES;
 
 type Numbers = SmallVec<[u32; 32]>;
 
+/// The inverted index of one TEXT or TAG field. It numbers the field's terms, finds them by name, prefix or
+/// stem, and keeps the documents of each term and the terms of each document.
 #[derive(Clone, Default)]
 pub(crate) struct Dictionary {
-    /// The terms of the field. Each occurs in at least one document.
+    /// The field's distinct terms by name and number, each with its postings. Every term occurs in at least
+    /// one document.
     terms: Table<Term>,
     by_name: Sorted<(Name, u32)>,
-    /// The terms that differ from their stems. So a word is stemmed once, not in every document.
+    /// The pairs of stem and term number, sorted by stem, for all terms that differ from their stems. So a
+    /// word is stemmed once, not in every document.
     by_stem: Sorted<(Name, u32)>,
     language: Option<Language>,
     /// The terms of each document in their order, as term numbers or [`GAP`].
@@ -37,7 +42,7 @@ pub(crate) struct Dictionary {
 #[derive(Clone, Default)]
 pub(crate) struct Term {
     pub documents: Postings,
-    /// The documents in which the term occurs more than once.
+    /// The numbers of the documents in which the term occurs more than once.
     pub repeating: Postings,
 }
 
@@ -110,7 +115,8 @@ impl Dictionary {
         }
     }
 
-    /// Records a change in how often a document has a term.
+    /// Updates the postings of the term `number` after its occurrences in `document` have gone from `before`
+    /// to `after`. A term that is left without documents is removed.
     fn recount(&mut self, number: u32, document: u32, before: usize, after: usize) {
         match (before, after) {
             (..=1, 2..) => self.terms[number].repeating.insert(document),

@@ -1,4 +1,5 @@
-//! The values in rows.
+//! [`Cell`], the dynamically typed value in the rows of a query's table, with its conversions, order and
+//! formatting.
 
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
@@ -16,7 +17,7 @@ const SIGNIFICANT_DIGITS: usize = 12;
 pub(super) enum Cell {
     Number(f64),
     Text(Bytes),
-    /// A list whose items are numbers and texts.
+    /// A list of values, such as the result of `split` or TOLIST. Its items are numbers and texts.
     List(Arc<[Cell]>),
     #[default]
     Null,

@@ -47,7 +47,8 @@ enum Instruction {
     Column(Slot),
     Unary(fn(&Cell) -> Cell),
     Binary(Binary),
-    /// Calls the function with this number of arguments from the stack.
+    /// Pops the given number of arguments from the stack, calls the function with them, and pushes its
+    /// result.
     Call(Function, usize),
 }
 

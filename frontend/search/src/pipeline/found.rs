@@ -1,4 +1,5 @@
-//! The part of a search that needs the keys' values, and no index.
+//! The second half of a search, which needs the values of keys and no index. The caller reads the keys that a
+//! [`Found`] wants and supplies their values, and then the plan's remaining stages run.
 
 use bytes::Bytes;
 use hashbrown::HashSet;
@@ -12,13 +13,15 @@ use crate::budget::{Budget, check_memory};
 use crate::definition::{Location, display};
 use crate::index::Index;
 
-/// A search that waits for the values of some keys.
+/// A search that has found its matches in the index, and waits for the values of some keys. Pass each key of
+/// [`Self::wanted`] to [`Self::supply`], and then call [`Self::finish`].
 pub struct Found {
     plan: Plan,
     rows: Rows,
     /// The keys whose values must be supplied: one for each row, or none if no values are needed.
     wanted: Vec<Bytes>,
-    /// The supplied rows that [`Self::shortlist`] has not ruled out.
+    /// The numbers of the rows whose values have been supplied, and which can still reach the requested page
+    /// of a sorted result. [`Self::shortlist`] maintains the set.
     contenders: HashSet<usize>,
     now: UnixMillis,
     /// The number of bytes that the query has allocated so far, as [`Budget::bytes`] counts them.
@@ -34,14 +37,15 @@ pub(super) enum Load {
     Whole(Form),
 }
 
-/// How the matches of a JSONPath become a cell.
+/// The form in which the matches of a JSONPath are loaded into a cell.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Form {
-    /// The first value is loaded, as text.
+    /// The cell holds the path's first match, as text.
     Text,
-    /// The first value is loaded, as a number if it is one.
+    /// The cell holds the path's first match: as a number if it is one, and otherwise as text.
     Typed,
-    /// All matches are loaded, as the text of a JSON array. Dialect 3 does this.
+    /// The cell holds all of the path's matches, as the text of a JSON array. Dialects 3 and 4 show values
+    /// this way.
     AllMatches,
 }
 

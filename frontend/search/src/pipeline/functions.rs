@@ -1,4 +1,4 @@
-//! The functions in expressions. Times are seconds since 1970, in UTC.
+//! The built-in functions of APPLY and FILTER expressions. Times are seconds since 1970, in UTC.
 
 use std::fmt::Write;
 
@@ -22,7 +22,7 @@ const TIME_FORMAT: &str = "%FT%TZ";
 pub(super) enum Function {
     OfNumber(fn(f64) -> f64),
     OfTime(fn(DateTime<Utc>) -> i64),
-    /// A function of any cells, which returns `None` for null.
+    /// A function that takes cells of any type. A result of `None` becomes null.
     General(fn(&[Cell]) -> Option<Cell>),
     /// A function of any cells whose result may take a whole cell for each byte of its arguments. That memory
     /// is charged before the call.

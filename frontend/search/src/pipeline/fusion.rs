@@ -1,4 +1,5 @@
-//! FT.HYBRID: the best matches of a query and the nearest vectors, merged into one ranking.
+//! Runs FT.HYBRID, which merges the best matches of a text query and the nearest vectors into one ranking.
+//! The steps of an aggregation then run on that ranking.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use crate::request::{Hybrid, Method, Selection};
 /// The number of budget steps that each result costs for its place in a map or a sort.
 const STEPS_PER_RESULT: usize = 8;
 
-/// Documents with their scores, the best first.
+/// The result of one of the two searches of FT.HYBRID: document numbers with their scores, the best first.
 type Ranking = Vec<(u32, f64)>;
 
 #[derive(Default)]
@@ -29,7 +30,8 @@ struct Scores {
 }
 
 impl Index {
-    /// Returns the rest of the plan, and the rows so far.
+    /// Runs the text search and the vector search of FT.HYBRID, fuses their rankings, and runs the stages
+    /// that need no values of keys. Returns the remaining plan, and the rows so far.
     pub(super) fn hybrid(
         &self,
         selection: &Selection,

@@ -1,4 +1,5 @@
-//! GROUPBY and its reducers.
+//! The GROUPBY stage of an aggregation. It divides the rows into groups by the values of some columns, and
+//! each reducer computes one cell for each group.
 
 use hashbrown::{HashMap, HashSet};
 use tercet_commands::Random;
@@ -38,7 +39,8 @@ pub(crate) enum Reducer {
     FirstBy { is_descending: bool },
 }
 
-/// A group's key and its rows, of which there is at least one.
+/// One group of GROUPBY: the cells that form its key, and the numbers of its rows, of which there is at least
+/// one.
 type Members<'a> = (Vec<&'a Cell>, Vec<usize>);
 
 impl Group {

@@ -42,7 +42,8 @@ impl Highlighter {
         Ok(Self { tags: highlight.tags.clone(), fields, words: HashMap::new() })
     }
 
-    /// Copies the words to mark, because the reply is made without the index.
+    /// Copies from the index the words that the query has matched, so that they can be highlighted later,
+    /// when the reply is built without the index.
     pub(super) fn collect_words(
         &mut self,
         index: &Index,
@@ -57,7 +58,8 @@ impl Highlighter {
         Ok(())
     }
 
-    /// Rewrites a field of the reply, if it is one to mark.
+    /// Puts the tags around each matched word in one field of the reply, given as a name and a value. Fields
+    /// that are not to be highlighted stay as they are.
     pub(super) fn mark(&self, field: &mut (Reply, Reply), budget: &mut Budget) -> Result<()> {
         let (Reply::Bulk(name), Reply::Bulk(text)) = field else { return Ok(()) };
         let Some(words) = self.fields.get(name).and_then(|field| self.words.get(field)) else {

@@ -41,9 +41,12 @@ use crate::text::lowercase;
 const EXPIRED_PER_STEP: usize = 4;
 
 impl Index {
-    /// Calls `stop` after every few tens of microseconds of work, and fails with
-    /// [`TIMEOUT`](crate::errors::TIMEOUT) if it says so. Beyond `bytes_max`, it or its [`Found`] fails with
-    /// [`out_of_memory`](crate::errors::out_of_memory).
+    /// Runs `query` on the index as it is at `now`, as far as that needs no values of keys. The returned
+    /// [`Found`] names the keys that it still needs.
+    ///
+    /// `stop` is called after every few tens of microseconds of work, and the search fails with
+    /// [`TIMEOUT`](crate::errors::TIMEOUT) if it returns true. If the search or its [`Found`] needs more than
+    /// `bytes_max` bytes, it fails with [`out_of_memory`](crate::errors::out_of_memory).
     pub fn search(
         &self,
         query: &Query,
@@ -67,7 +70,8 @@ impl Index {
         Found::new(&index, plan, rows, now, budget)
     }
 
-    /// Returns the rest of the plan, and the rows so far.
+    /// Parses and matches the query of FT.SEARCH or FT.AGGREGATE, and runs the stages of its plan that need
+    /// no values of keys. Returns the remaining plan, and the rows so far.
     fn select(
         &self,
         selection: &Selection,
@@ -98,7 +102,7 @@ impl Index {
     }
 }
 
-/// The part of a plan's run that has the index.
+/// Runs the first stages of a plan, whose inputs all come from the index. [`Found`] runs the remaining ones.
 struct Run<'a> {
     scoring: Scoring<'a>,
     plan: Plan,
@@ -120,7 +124,8 @@ impl Run<'_> {
         Ok((self.plan, rows))
     }
 
-    /// Returns the matches in their order, without those that the first stage is known to drop.
+    /// Returns the document numbers with which the table begins: the matches in the order of their rank or
+    /// distance, if they have one. Matches that the first stage is known to drop are left out.
     fn first_rows(&self, budget: &mut Budget) -> Result<Vec<u32>> {
         let Scoring { index, matches, .. } = self.scoring;
         let total = matches.documents.len() as usize;
@@ -161,7 +166,7 @@ impl Run<'_> {
         }
     }
 
-    /// Fills a column, if its values come from the index and it is still empty.
+    /// Fills the column `slot` of `rows`, if its values come from the index and it has not been filled yet.
     fn fill(&mut self, rows: &mut Rows, slot: Slot, budget: &mut Budget) -> Result<()> {
         let Some(source) = self.plan.sources[slot].take() else { return Ok(()) };
         let Scoring { index, matches, .. } = self.scoring;

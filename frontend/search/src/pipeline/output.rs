@@ -1,4 +1,5 @@
-//! Rows as replies, whose shapes differ between RESP2 and RESP3.
+//! Builds the replies of queries from their rows, in the different shapes of RESP2 and RESP3, and pages
+//! through the rows of a cursor.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::budget::Budget;
 use crate::reply::{map, status};
 use crate::request::Paging;
 
-/// The names and values of a row.
+/// One row of a reply, as pairs of a field's name and its value.
 type Fields = Vec<(Reply, Reply)>;
 
 pub(super) enum Shape {
@@ -21,7 +22,7 @@ pub(super) enum Shape {
     Rows(Option<Paging>),
     /// The reply of FT.HYBRID, which lists the fused results.
     Fused,
-    /// The reply of FT.TAGVALS, which lists these tags.
+    /// The reply of FT.TAGVALS, which lists the given distinct tags of a field.
     Tags(Vec<Bytes>),
 }
 
@@ -35,6 +36,7 @@ pub(super) enum Output {
     Whole(Slot),
 }
 
+/// The result of a query: a finished reply, or rows from which the caller makes one.
 pub enum Answer {
     Reply(Reply),
     /// The query has opened a cursor. Its reply is the cursor's first [`Cursor::read`].
@@ -42,7 +44,8 @@ pub enum Answer {
     Timed(Timed),
 }
 
-/// The rows of FT.HYBRID, whose reply says how long it took.
+/// The result rows of FT.HYBRID. They become a reply only once the caller supplies the query's duration,
+/// which that reply states.
 pub struct Timed {
     rows: Vec<Fields>,
     total: usize,
@@ -59,7 +62,8 @@ impl Timed {
     }
 }
 
-/// The unread rows of an aggregation. They are all of the moment at which it ran.
+/// The unread rows of an FT.AGGREGATE with a cursor. They were all computed when the query ran, so later
+/// writes do not affect them.
 pub struct Cursor {
     rows: std::vec::IntoIter<Fields>,
     total: usize,

@@ -1,4 +1,5 @@
-//! Resolves the names in a request to columns, and decides where their values come from.
+//! Translates a request into a [`Plan`]. It resolves the request's names to columns of a table, and decides
+//! whether each column's values come from the index, from the keys, or from a stage.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -25,13 +26,17 @@ const PROPERTIES_MAX: usize = 2048;
 const STEPS_PER_PATH_BYTE: usize = 32;
 const MEMORY_PER_PATH_BYTE: usize = 128;
 
-/// The number of a column.
+/// The position of a column in the table on which a query's stages work.
 pub(super) type Slot = usize;
 
+/// The steps that turn a query's matches into its reply: the sources of the table's columns, the stages that
+/// run on it, and the columns that the reply shows.
 pub(super) struct Plan {
-    /// The value from the index that each slot still has to be filled with, if any.
+    /// The source in the index from which each column has yet to be filled, indexed by slot. It is `None`
+    /// once the column is filled, or if its values come from elsewhere.
     pub sources: Vec<Option<Source>>,
-    /// The slots that are filled from the keys.
+    /// The columns that are filled from the keys' values, each with the part of the value to load. They are
+    /// sorted by slot.
     pub loads: Vec<(Slot, Load)>,
     /// The stages that have yet to run, in order.
     pub stages: VecDeque<Stage>,
@@ -45,7 +50,8 @@ pub(super) struct Plan {
 pub(super) enum Source {
     Key,
     Score,
-    /// The document's distance from the query vector of the probe with this number.
+    /// The document's distance from one of the query's vectors, which is given by its position among the
+    /// query's probes.
     Distance(usize),
     /// The numeric value of the field at this position in the schema. `Original` and `Lowercase` name their
     /// fields in the same way.
@@ -79,7 +85,8 @@ impl Plan {
         }
     }
 
-    /// Takes the next stage, unless it has to wait for the keys' values.
+    /// Removes and returns the plan's next stage, unless there is none or it reads a column that is loaded
+    /// from the keys' values.
     pub(super) fn next_without_keys(&mut self) -> Option<Stage> {
         let is_loaded = |slot: &Slot| self.loads.binary_search_by_key(slot, |(slot, _)| *slot).is_ok();
         self.stages.pop_front_if(|stage| !stage.inputs().iter().any(is_loaded))
@@ -97,7 +104,8 @@ impl Stage {
     }
 }
 
-/// The names that stages can use, in the order in which the reply shows them.
+/// The named values (*properties*) that a query's stages can refer to, in the order in which the reply shows
+/// them.
 type Properties = IndexMap<Bytes, Property, DefaultHashBuilder>;
 
 #[derive(Clone)]
@@ -127,7 +135,8 @@ pub(super) struct Planner<'a> {
     loads_all: bool,
     /// Whether a grouping has been planned, after which rows no longer stand for documents.
     is_grouped: bool,
-    /// The slot of the combined score of FT.HYBRID. Like the key, steps can use it without a LOAD.
+    /// The column that holds the combined score of FT.HYBRID, or `None` in other queries. Like the key, steps
+    /// can use it without a LOAD.
     fused_score: Option<Slot>,
 }
 
@@ -257,7 +266,8 @@ impl<'a> Planner<'a> {
         Ok((Plan { shape: Shape::Fused, ..self.aggregate(&hybrid.steps, now, budget)? }, slots))
     }
 
-    /// Returns a value that each row has besides the document's fields.
+    /// Returns the origin of a built-in property, which each row has besides the document's fields: `__key`,
+    /// or the combined score of FT.HYBRID. Returns `None` for any other name.
     fn built_in(&self, name: &[u8]) -> Option<Origin> {
         match name {
             b"__key" => Some(Origin::Index(Source::Key)),
@@ -327,7 +337,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the slot of a property. A field of the schema needs no LOAD.
+    /// Returns the column that holds the property `name`, and adds one at its first use. A field of the
+    /// schema needs no LOAD. Fails if the name is unknown at this stage.
     fn resolve(&mut self, name: &[u8], budget: &mut Budget) -> Result<Slot> {
         budget.scan(name.len())?;
         let at = match (self.properties.get_index_of(name), self.schema.find(name)) {
@@ -369,7 +380,7 @@ impl<'a> Planner<'a> {
                 budget.step(identifier.len() * STEPS_PER_PATH_BYTE)?;
                 Location::parse(identifier, DataType::Json)?
             } else {
-                // Which a JSON document never has.
+                // A JSON document has no hash fields, so there this loads null.
                 Location::HashField(identifier.clone())
             };
             (Origin::Key(Load::Field(location.clone(), Form::Typed)), Some(location))
@@ -406,7 +417,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Adds or replaces a property, and returns its position.
+    /// Adds or replaces the property `name`, and returns its position among the properties. Fails if there
+    /// are too many.
     fn define(&mut self, name: &[u8], property: Property) -> Result<usize> {
         let (at, _) = self.properties.insert_full(Bytes::copy_from_slice(name), property);
         check_limit(self.properties.len(), PROPERTIES_MAX, "properties").map(|()| at)

@@ -1,4 +1,5 @@
-//! The table that a plan's stages work on.
+//! The table on which a plan's stages work. It is stored by columns, and this module fills, filters, sorts
+//! and limits it.
 
 use std::cmp::Ordering;
 
@@ -8,7 +9,8 @@ use crate::budget::Budget;
 
 pub(super) struct Rows {
     pub len: usize,
-    /// The count in the reply: `len`, but with the rows that the last LIMIT or MAX has dropped.
+    /// The total number of results that the reply states. It is `len` plus the rows that LIMIT or MAX has
+    /// dropped since the last filter or grouping.
     pub total: usize,
     /// The document number of each row. The list is empty after a grouping.
     pub documents: Vec<u32>,

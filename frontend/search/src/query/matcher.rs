@@ -1,4 +1,6 @@
-//! Finds the documents that match a query, a whole set at a time.
+//! Finds the documents that match a parsed query. Each clause becomes a bitmap of document numbers, and the
+//! bitmaps are combined with set operations. The parts of an intersection are matched cheapest first, so that
+//! the costly ones see few candidates. The tree of matches is kept for scoring and highlighting.
 
 use std::sync::Arc;
 
@@ -30,15 +32,15 @@ pub(crate) struct Matches {
     pub(super) root: Matched,
 }
 
-/// A clause with its matches.
+/// The result of matching one clause of a query: its documents, and the information that scoring needs.
 pub(super) struct Matched {
     /// The documents that match the clause. The set is exact among the candidates that the clause was given,
     /// and arbitrary beyond them.
     pub documents: Set,
     pub weight: f64,
     pub reason: Reason,
-    /// Whether anything in `reason` counts for the score. It is kept, or nested weights would walk the same parts
-    /// over and over.
+    /// Whether any part of `reason` counts for the score. It is cached, because nested weights would
+    /// otherwise walk the same parts over and over.
     is_ranked: bool,
     is_boosted: bool,
 }
@@ -47,7 +49,8 @@ pub(super) struct Matched {
 pub(super) enum Reason {
     /// The clause only selects documents, and contributes neither a score nor word positions.
     Filter,
-    /// A filter that the query gives a weight. It adds that to the score.
+    /// The clause is a filter to which the query gives a weight. It adds that weight to the score of each
+    /// match.
     Boost,
     All,
     /// The clause matches one word or one stem. The occurrences hold all documents that have it, whether they
@@ -57,7 +60,7 @@ pub(super) enum Reason {
     Or(Vec<Matched>),
 }
 
-/// A term in one field.
+/// A matched term in one field, with the documents that contain it there.
 pub(super) struct Occurrence {
     pub field: usize,
     pub term: u32,
@@ -104,8 +107,8 @@ impl Matches {
         self.root.is_ranked
     }
 
-    /// Returns the field and the number of each term that the query's words stand for, unless they are
-    /// negated.
+    /// Returns the terms that the query's words have matched, each as its field's position and its number in
+    /// that field. Negated words are left out.
     pub(crate) fn terms(&self) -> Vec<(usize, u32)> {
         let (mut terms, mut clauses) = (Vec::new(), vec![&self.root]);
         while let Some(clause) = clauses.pop() {
@@ -345,7 +348,8 @@ impl Matcher<'_, '_> {
         Ok(left)
     }
 
-    /// Runs a search for vectors, and keeps the distances. Returns the documents, the nearest first.
+    /// Runs the vector search of the query's probe number `at` among `candidates`, and records the distances
+    /// for the reply. Returns the documents found, the nearest first.
     fn probe(
         &mut self,
         at: usize,

@@ -20,16 +20,17 @@ pub(crate) use self::score::{Scorer, Scoring};
 use crate::geometry::{Relation, Shape};
 use crate::index::{Circle, Interval};
 
-/// A query whose fields and parameters have been looked up.
+/// A parsed query, in which the names of fields and parameters have been resolved.
 pub(crate) struct Parsed {
     root: Node,
     pub probes: Vec<Probe>,
-    /// The number of the root's matches that the last probe picks, if the query has a KNN clause.
+    /// The `k` of the query's KNN clause, if it has one: the number of nearest documents that the last probe
+    /// picks from the matches of `root`.
     nearest: Option<usize>,
 }
 
 impl Parsed {
-    /// Returns whether the query looks for a word in the schema's field `first` or in a later one.
+    /// Returns whether the query searches for words in any field at position `first` or later in the schema.
     pub(crate) fn seeks_words_from(&self, first: usize) -> bool {
         let mut nodes = vec![&self.root];
         while let Some(Node { clause, .. }) = nodes.pop() {
@@ -95,11 +96,12 @@ enum Clause {
     Optional(Box<Node>),
 }
 
-/// A vector that the documents' vectors are compared with.
+/// One vector search within a query: the query vector, the field to compare it with, and the options of the
+/// search.
 pub(crate) struct Probe {
     field: usize,
     vector: Vector,
-    /// The name of the distance in results.
+    /// The property name under which the results show their distance from the query vector, if they do.
     pub alias: Option<Bytes>,
     ef_runtime: Option<usize>,
     epsilon: Option<f64>,

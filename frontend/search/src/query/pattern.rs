@@ -1,4 +1,5 @@
-//! Patterns for words and tags.
+//! Matches words and tags against patterns: exact, prefix, suffix, infix, wildcard and fuzzy. A pattern is
+//! either expanded to the terms of a field that match it, or tested on the tags of given documents.
 
 use memchr::memmem;
 use roaring::RoaringBitmap;
@@ -50,7 +51,8 @@ impl Pattern {
         }
     }
 
-    /// Whether [`Self::expand`] has to look at more than `count` terms.
+    /// Whether [`Self::expand`] would have to test more than `count` terms of the dictionary against this
+    /// pattern. If so, testing the candidates' own tags may be cheaper.
     pub(super) fn tests_more_than(
         &self,
         count: usize,
@@ -85,7 +87,7 @@ impl Pattern {
         Ok(found)
     }
 
-    /// The numbers of all terms that match.
+    /// Returns the numbers of all terms in `dictionary` that match the pattern.
     pub(super) fn expand(&self, dictionary: &Dictionary, budget: &mut Budget) -> Result<SmallVec<[u32; 4]>> {
         let prefix = self.prefix();
         budget.scan(prefix.len())?;
@@ -125,8 +127,8 @@ impl Pattern {
     }
 }
 
-/// Returns whether `text` matches a wildcard pattern. Unlike the patterns of KEYS, it goes by characters. On
-/// a mismatch, the last star takes one more character.
+/// Returns whether `text` matches a wildcard pattern. Unlike in the patterns of KEYS, `?` stands for one
+/// UTF-8 character, not one byte. On a mismatch, the last star takes one more character.
 fn matches_glob(mut glob: &[u8], mut text: &[u8]) -> bool {
     let mut after_star = None;
     while let [next, later @ ..] = text {

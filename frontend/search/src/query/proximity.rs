@@ -1,5 +1,5 @@
-//! How close the words of a query are in a document. As in Redis, positions run through all TEXT
-//! fields in the order of the schema, and stop words have none.
+//! Measures how close together a query's words are in a document, for phrases, SLOP, INORDER and scores. As
+//! in Redis, positions run through all TEXT fields in the order of the schema, and stop words have none.
 
 use roaring::RoaringBitmap;
 use smallvec::{SmallVec, smallvec};
@@ -50,8 +50,8 @@ impl Proximity {
         Ok(set_of(found))
     }
 
-    /// Returns whether the parts lie close enough together. It moves a window over the document that holds
-    /// one position of each part.
+    /// Returns whether the parts of a query, given by their word positions in one document, occur within the
+    /// allowed slop and order. It moves a window over the document that holds one position of each part.
     fn holds(self, parts: &[Positions], budget: &mut Budget) -> Result<bool> {
         if parts.len() < 2 {
             return Ok(true);

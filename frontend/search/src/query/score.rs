@@ -1,4 +1,5 @@
-//! Scores, one term at a time. The formulas are in `docs/search-reference.md#scores`.
+//! Computes the scores of a query's matches with TF-IDF, BM25 and the other scorers. It works on one term at
+//! a time, for all documents. The formulas are in `docs/search-reference.md#scores`.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -13,9 +14,10 @@ use crate::errors::about;
 use crate::index::{Index, set_of};
 use crate::words::named;
 
-/// BM25's saturation of frequencies. Single precision gives the digits that Redis answers.
+/// BM25's parameter k1, which sets how quickly repetitions of a term stop adding to the score. It is rounded
+/// to single precision, which gives the digits that Redis answers.
 const K1: f64 = 1.2_f32 as f64;
-/// How much BM25 corrects for a document's length.
+/// BM25's parameter b, from 0 to 1, which sets how strongly a score is corrected for the document's length.
 const B: f64 = 0.75;
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -52,7 +54,7 @@ pub(crate) struct Scoring<'a> {
     pub scorer: Scorer,
 }
 
-/// Documents in ascending order, each with a number.
+/// Document numbers in ascending order, each with its partial score or term frequency.
 type Scores = Vec<(u32, f64)>;
 
 impl Scoring<'_> {
@@ -74,7 +76,7 @@ impl Scoring<'_> {
         Ok(best.into_sorted_vec().into_iter().map(|(_, document)| document).collect())
     }
 
-    /// Returns the scores of some matches.
+    /// Returns the score of each of `documents`, in their order. They must all match the query.
     pub(crate) fn of(&self, documents: &[u32], budget: &mut Budget) -> Result<Vec<f64>> {
         let sums = self.sums(&self.matches.root, &set_of(documents.to_vec()), budget)?;
         let score = |&document: &u32| {
@@ -92,7 +94,7 @@ impl Scoring<'_> {
         documents.iter().for_each(|document| sums.push((document, 0.0)));
         match &clause.reason {
             Reason::Filter => {}
-            // This makes up for the division, so that all documents gain the same.
+            // Multiplying by the norm cancels the later division by it, so that all documents gain the same.
             Reason::Boost => sums.iter_mut().for_each(|(document, sum)| *sum = self.norm(*document)),
             Reason::All => {
                 sums.iter_mut().for_each(|(_, frequency)| *frequency = 1.0);
@@ -123,7 +125,8 @@ impl Scoring<'_> {
         Ok(sums)
     }
 
-    /// Adds how often each document has a term in one field, times the field's weight.
+    /// Adds to each document's frequency the number of times that it has a term in one field, times the
+    /// field's weight. `is_in_all` says that every one of `documents` has the term in that field.
     fn count(
         &self,
         frequencies: &mut Scores,
@@ -152,7 +155,8 @@ impl Scoring<'_> {
         Ok(())
     }
 
-    /// Returns the inverse document frequency of a term that this many documents have.
+    /// Returns the inverse document frequency of a term that occurs in `having` documents, by this scorer's
+    /// formula.
     fn idf(&self, having: f64) -> f64 {
         let all = self.index.documents.keys.len() as f64;
         match self.scorer {
@@ -162,7 +166,8 @@ impl Scoring<'_> {
         }
     }
 
-    /// Turns a term's frequencies into its share of the scores.
+    /// Replaces each document's frequency of one term by the amount that the term adds to its score. `idf` is
+    /// the term's inverse document frequency.
     fn weigh(&self, frequencies: &mut Scores, idf: f64) {
         let documents = &*self.index.documents;
         let average = documents.length.max(1) as f64 / documents.keys.len() as f64;
@@ -213,7 +218,8 @@ impl Scoring<'_> {
     }
 }
 
-/// Combines the scores of some documents with those of `all`.
+/// Updates the score in `all` of each document in `some` to `combine` of its two scores. Both lists must be
+/// in ascending order, and `all` must have every document of `some`.
 fn merge(all: &mut Scores, some: impl IntoIterator<Item = (u32, f64)>, combine: impl Fn(f64, f64) -> f64) {
     let mut at = 0;
     for (document, score) in some {

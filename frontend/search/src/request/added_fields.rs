@@ -1,4 +1,5 @@
-//! Whether a query can do without the fields that FT.ALTER has added.
+//! Decides whether a query may use the fields that FT.ALTER has added. If it does not, the old index can
+//! answer it while the new one is being built.
 
 use hashbrown::HashSet;
 

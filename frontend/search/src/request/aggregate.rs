@@ -1,4 +1,4 @@
-//! The steps and options of FT.AGGREGATE.
+//! Parses the steps and options of FT.AGGREGATE.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The clauses of FT.HYBRID. The steps of an aggregation follow them.
+//! Parses the SEARCH, VSIM and COMBINE clauses of FT.HYBRID. The steps of an aggregation follow them.
 
 use bytes::Bytes;
 
@@ -47,7 +47,8 @@ pub(crate) enum Reach {
 /// The COMBINE clause of FT.HYBRID, which says how the text and vector rankings are fused.
 pub(crate) struct Fusion {
     pub method: Method,
-    /// How many results of each search take part.
+    /// The number of best results from each of the text search and the vector search that take part in the
+    /// fusion.
     pub window: usize,
     pub alias: Option<Bytes>,
 }
@@ -88,7 +89,7 @@ pub(super) fn parse(words: &mut Words) -> Result<Question> {
     Ok(Question::Hybrid(selection, Hybrid { text_alias, similarity, fusion, steps }.into()))
 }
 
-/// Returns whether `YIELD_SCORE_AS name` came next.
+/// Takes `YIELD_SCORE_AS name` if it comes next, and stores the name in `alias`. Returns whether it came.
 fn parse_alias(words: &mut Words, alias: &mut Option<Bytes>) -> Result<bool> {
     let is_next = words.eat("YIELD_SCORE_AS");
     if is_next {

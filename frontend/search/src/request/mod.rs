@@ -1,4 +1,5 @@
-//! The commands, as far as they can be parsed without their index.
+//! Parses the arguments of the `FT.*` commands into a [`Request`], as far as that is possible without their
+//! index. The text of a query is parsed later, because that needs the schema.
 
 mod added_fields;
 mod aggregate;
@@ -23,6 +24,7 @@ use crate::words::Words;
 
 const ARGUMENTS_MAX: usize = 1 << 18;
 
+/// A parsed `FT.*` command. Indexes are still given by the name or the alias that the client used.
 #[derive(Clone)]
 pub enum Request {
     Create(Definition),
@@ -38,7 +40,8 @@ pub enum Request {
     CursorDelete { index: Bytes, cursor: u64 },
 }
 
-/// FT.SEARCH, FT.AGGREGATE, FT.HYBRID or FT.TAGVALS, and its arguments after the index. Cheap to clone.
+/// A parsed FT.SEARCH, FT.AGGREGATE, FT.HYBRID or FT.TAGVALS, together with its raw arguments after the
+/// index's name. It is cheap to clone.
 #[derive(Clone)]
 pub struct Query(pub(crate) Arc<Question>, Arc<[Bytes]>);
 
@@ -81,7 +84,8 @@ impl Request {
         words.finish().map(|()| request)
     }
 
-    /// Returns the error for a missing index. Libraries expect other words from each command.
+    /// Returns this command's error for an index that does not exist. The wording differs between commands,
+    /// because client libraries expect Redis's exact words from each.
     pub fn unknown_index(&self) -> CommandError {
         match self {
             Self::Query { index, .. } => about("{}: no such index", index),
@@ -92,7 +96,7 @@ impl Request {
 }
 
 impl Query {
-    /// Returns the option TIMEOUT, unless it is 0.
+    /// Returns the time limit that the query's option TIMEOUT sets, or `None` if that option is absent or 0.
     pub fn timeout(&self) -> Option<Duration> {
         match &*self.0 {
             Question::Search(selection, _)

@@ -1,4 +1,4 @@
-//! The options of FT.SEARCH.
+//! Parses the options of FT.SEARCH.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::errors::unsupported;
 use crate::query::{parse_circle, parse_interval};
 use crate::words::{Words, keyword};
 
-/// The length of a page without LIMIT.
+/// The number of results that a search returns if it has no LIMIT.
 pub(super) const COUNT_DEFAULT: usize = 10;
 
 pub(crate) struct Search {

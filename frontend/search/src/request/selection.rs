@@ -14,6 +14,7 @@ use crate::words::{Words, keyword, unknown};
 
 const QUERY_BYTES_MAX: usize = 1 << 20;
 
+/// The text of a query, with the options that decide which documents match it and how they are scored.
 #[derive(Default)]
 pub(crate) struct Selection {
     pub text: Bytes,

@@ -1,4 +1,4 @@
-//! FT.AGGREGATE and its cursors.
+//! Tests of FT.AGGREGATE and its cursors.
 
 use tercet_commands::testing::show;
 
@@ -84,7 +84,7 @@ fn expressions() {
 }
 
 #[test]
-fn a_cursor_keeps_the_rows_of_its_moment() {
+fn a_cursor_is_not_affected_by_later_writes() {
     shop().script(
         r#"
         ft.aggregate i * load 1 n withcursor count 1    -> [[:3, {"n": "10"}], :7]

@@ -1,4 +1,4 @@
-//! FT.CREATE, FT.ALTER and FT.INFO.
+//! Tests of FT.CREATE, FT.ALTER and FT.INFO.
 
 use tercet_commands::Reply;
 use tercet_commands::testing::{show, words};

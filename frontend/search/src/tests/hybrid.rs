@@ -1,4 +1,4 @@
-//! FT.HYBRID.
+//! Tests of FT.HYBRID.
 
 use tercet_commands::testing::show;
 
@@ -19,7 +19,7 @@ fn ask(clauses: &str) -> String {
 }
 
 #[test]
-fn two_rankings_become_one() {
+fn the_text_and_vector_rankings_are_fused() {
     for (clauses, total, rows) in [
         ("tea vsim @v $q limit 0 1", 3, "{__key: a, __score: 0.032266458496}"),
         ("tea vsim @v $q knn 2 k 2 load 1 @__key", 3, "{__key: b}, {__key: a}, {__key: c}"),

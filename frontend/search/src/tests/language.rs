@@ -1,4 +1,4 @@
-//! The syntax of queries.
+//! Tests of the syntax of queries.
 
 use tercet_commands::testing::show;
 
@@ -94,7 +94,7 @@ fn options_narrow_the_query() {
 }
 
 #[test]
-fn errors_say_where_and_why() {
+fn syntax_errors_name_their_offset_and_cause() {
     for (query, error) in [
         ("@t:(a", "Syntax error at offset 5 near the end"),
         ("a) \nb", "Syntax error at offset 1 near )  b"),

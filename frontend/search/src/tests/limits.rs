@@ -1,4 +1,5 @@
-//! A query beyond a limit fails, and one that needs few documents does little work.
+//! Tests of the limits on queries: a query beyond a limit fails, and one that needs few documents does little
+//! work.
 
 use tercet_commands::testing::show;
 
@@ -31,7 +32,7 @@ fn only_wide_queries_run_out_of_time() {
 }
 
 #[test]
-fn a_search_does_not_pay_for_dropping_what_has_expired() {
+fn a_search_spends_little_work_on_expired_documents() {
     let mut server = many();
     (1..1000).for_each(|n| server.script(&format!("pexpire {n} 1")));
     (1000..2500).for_each(|n| server.script(&format!("hpexpire {n} 1 fields 1 t")));
@@ -42,7 +43,7 @@ fn a_search_does_not_pay_for_dropping_what_has_expired() {
 }
 
 #[test]
-fn nesting_is_limited_before_the_stack_ends() {
+fn nesting_is_limited_before_the_stack_overflows() {
     let mut server = script("ft.create i schema t text \n hset k t x");
     for (command, opening, core, reply, deepest) in [
         ("ft.search i ? nocontent slop 0", "(x | x ", "x", r#"[:1, "k"]"#, 299),
@@ -90,7 +91,7 @@ fn memory_is_limited() {
 }
 
 #[test]
-fn fields_cannot_multiply_a_value_without_bound() {
+fn many_fields_over_one_value_count_towards_the_document_size_limit() {
     let mut server = script("ft.create i schema g as a tag g as b tag");
     server.ask("hset k g ?", &"x".repeat(100_000));
     server.script("ft.search i * limit 0 0 -> [:1] \n ft.alter i schema add g as c tag");

@@ -1,3 +1,5 @@
+//! Tests of the search commands, which run scripts of commands against a [`Server`] with one index.
+
 mod aggregation;
 mod definitions;
 mod hybrid;
@@ -26,13 +28,14 @@ fn script(script: &str) -> Server {
 }
 
 impl Server {
-    /// Runs a command with `text` in the place of the word `?`.
+    /// Runs `command` with `text` in place of each argument `?`, and returns the reply. The text needs no
+    /// quoting.
     fn ask(&mut self, command: &str, text: &str) -> Reply {
         let fill = |word| if word == "?" { Bytes::from(text.to_owned()) } else { word };
         self.run(&Vec::from_iter(words(command).into_iter().map(fill)))
     }
 
-    /// Returns the count and the keys that a search answers.
+    /// Runs FT.SEARCH on the index `i`, and returns the total count and the keys in its reply.
     #[track_caller]
     fn find(&mut self, query: &str, options: &str) -> (usize, Vec<String>) {
         let reply = self.ask(&format!("ft.search i ? nocontent limit 0 1000 {options}"), query);

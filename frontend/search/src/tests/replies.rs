@@ -129,7 +129,7 @@ fn keys_and_fields_live_through_their_last_millisecond() {
 }
 
 #[test]
-fn an_expired_field_counts_for_nothing_before_it_is_dropped() {
+fn an_expired_field_is_ignored_even_before_it_is_dropped() {
     let mut server = script(
         "
         ft.create i schema s text t text sortable u text g tag n numeric indexmissing p geo
@@ -157,7 +157,7 @@ fn an_expired_field_counts_for_nothing_before_it_is_dropped() {
 }
 
 #[test]
-fn a_hash_ends_with_its_last_field() {
+fn a_hash_expires_with_its_last_field() {
     script(
         r#"
         ft.create i schema g tag

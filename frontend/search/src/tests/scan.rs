@@ -1,4 +1,5 @@
-//! Random queries after random writes must find what a plain scan of all documents finds.
+//! A property test: random queries after random writes must find the same documents as a plain scan of all
+//! documents.
 
 use std::collections::BTreeMap;
 
@@ -281,7 +282,7 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 200, ..cases(40) })]
 
     #[test]
-    fn a_snapshot_finds_what_a_scan_finds(
+    fn a_snapshot_finds_the_same_documents_as_a_scan(
         is_json: bool,
         changes in vec((0..KEYS, change()), 0..120),
         later in vec((0..KEYS, change()), 0..10),

@@ -1,4 +1,4 @@
-//! GEOSHAPE fields.
+//! Tests of GEOSHAPE fields.
 
 use tercet_commands::testing::show;
 
@@ -78,7 +78,7 @@ fn an_invalid_shape_fails_its_document_or_its_query() {
 }
 
 #[test]
-fn a_shape_goes_with_its_field() {
+fn a_shape_is_removed_when_its_field_expires_or_is_deleted() {
     let mut server = indexed("flat", &["POLYGON((0 0, 1e12 0, 0 1, 0 0))"; 3]);
     server.script("hset 0 other 1 \n hpexpire 0 1 fields 1 s \n del 1 \n @advance 2");
     assert_eq!(related(&mut server, "POINT(1e11 0.5)"), ["", "2", "2", ""]);

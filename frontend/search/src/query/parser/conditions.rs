@@ -1,4 +1,4 @@
-//! Conditions on TAG, NUMERIC, GEO and GEOSHAPE fields.
+//! Parses a query's conditions on TAG, NUMERIC, GEO and GEOSHAPE fields.
 
 use std::borrow::Cow;
 

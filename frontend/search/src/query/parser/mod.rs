@@ -1,4 +1,4 @@
-//! The operators of a query. Dialects 2 to 4 have one grammar:
+//! Parses the text of a query into a tree of clauses. Dialects 2 to 4 have one grammar:
 //!
 //! ```text
 //! query     = union [ "=>[KNN" … "]" [ attributes ] ]
@@ -88,7 +88,8 @@ impl<'a> Parser<'a, '_> {
         self.selection.dialect == 1
     }
 
-    /// Skips separators, and returns the first byte of what follows.
+    /// Skips white space and punctuation that only separates words, and returns the first byte of the next
+    /// token without consuming it.
     fn next_token(&mut self) -> Option<u8> {
         loop {
             let byte = self.input.peek()?;
@@ -165,8 +166,9 @@ impl<'a> Parser<'a, '_> {
         Ok(node)
     }
 
-    /// Looks up the field `name`, which must be of the type `kind`, and returns its position in the schema.
-    /// Returns `None` if nothing can be found in it.
+    /// Looks up the field `name`, and returns its position in the schema. Returns `None` if the field is not
+    /// of the type `kind` or is not searchable, so that the clause matches nothing. An unknown name is an
+    /// error, except in dialect 1, where it also gives `None`.
     fn find(&self, name: &[u8], kind: &str) -> Result<Option<usize>> {
         let Some(at) = self.schema.find(name) else {
             return if self.is_dialect_1() {
@@ -208,7 +210,7 @@ impl<'a> Parser<'a, '_> {
             {
                 return Err(about("The attribute ${} is not supported on a union", name));
             }
-            // A single word meets both.
+            // A single word satisfies any slop and any order.
             (b"SLOP" | b"INORDER", _) => {}
             (b"PHONETIC", _) if flag() == Some(false) => {}
             (_, Clause::Vectors { probe, .. }) => self.probes[*probe].set(name, value, self.schema)?,

@@ -1,5 +1,5 @@
-//! Unions, sequences and brackets. Libraries join a list of filters two at a time, as in `((a | b) | c)`. So
-//! brackets are read without recursion, and such a chain becomes one flat clause.
+//! Parses a query's unions, sequences and brackets. Client libraries join a list of filters two at a time, as
+//! in `((a | b) | c)`. So brackets are read without recursion, and such a chain becomes one flat clause.
 
 use std::mem::take;
 
@@ -20,7 +20,8 @@ enum Operator {
 /// The operands that the parser has read since an opening bracket.
 #[derive(Default)]
 struct Level {
-    /// The operands of the operator that binds less tightly.
+    /// The finished operands of the operator that binds less tightly, which is union, or intersection in
+    /// dialect 1.
     loose: Vec<Node>,
     /// The operands of the operator that binds more tightly. Together they form the next operand of `loose`.
     tight: Vec<Node>,

@@ -1,4 +1,5 @@
-//! KNN, VECTOR_RANGE and VSIM.
+//! Parses a query's vector searches: KNN, VECTOR_RANGE, and the VSIM clause of FT.HYBRID. Each adds a
+//! [`Probe`] to the query.
 
 use bytes::Bytes;
 use tercet_commands::CommandError;
@@ -58,7 +59,8 @@ impl Parser<'_, '_> {
 }
 
 impl Parsed {
-    /// Makes the VSIM of FT.HYBRID from its filter, which has no probe.
+    /// Turns the parsed filter of FT.HYBRID's VSIM clause into the whole vector query, by adding the clause's
+    /// KNN or range search. The filter must have no vector search of its own.
     pub(crate) fn with_similarity(
         mut self,
         similarity: &Similarity,

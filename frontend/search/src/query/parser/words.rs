@@ -1,4 +1,4 @@
-//! Words, phrases and patterns for TEXT fields.
+//! Parses a query's words, phrases and patterns for TEXT fields.
 
 use std::borrow::Cow;
 
