@@ -18,7 +18,7 @@ impl Element {
         }
     }
 
-    /// Appends the nearest value that the format has.
+    /// Rounds `number` to the nearest value of this format, and appends its little-endian bytes to `out`.
     pub(crate) fn encode(self, number: f64, out: &mut Vec<u8>) {
         match self {
             Self::Float32 => out.extend((number as f32).to_le_bytes()),
@@ -29,7 +29,8 @@ impl Element {
     }
 }
 
-/// Rounds to an IEEE 754 format of 16 bits, with ties to even.
+/// Rounds `number` to a 16-bit IEEE 754 format with `fraction_bits` bits of fraction, with ties to even, and
+/// returns its bits.
 fn narrow(number: f64, fraction_bits: u32) -> u16 {
     let infinity = 0x7fff >> fraction_bits << fraction_bits;
     if number.is_nan() {

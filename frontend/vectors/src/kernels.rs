@@ -1,4 +1,5 @@
-//! The inner loops. On x86-64 they use AVX2 if the processor has it; SSE2 and ARM's NEON need no check.
+//! The inner loops that compute distances between vectors. On x86-64 they use AVX2 if the processor has it;
+//! SSE2 and ARM's NEON need no check.
 //!
 //! The order of the additions is fixed and none is fused, so all versions give the same bits.
 
@@ -16,10 +17,10 @@ use crate::element::{Element, decode_bfloat16, decode_float16};
 const LANES: usize = 16;
 /// The number of vectors that are compared with the query in one pass.
 const ROWS: usize = 4;
-/// How far prefetching runs ahead of the comparisons.
+/// The number of bytes of vectors by which prefetching runs ahead of the comparisons.
 const AHEAD_BYTES: usize = 4096;
-/// The number of bytes that are prefetched at the start of the rows that no pass prefetches. The processor
-/// continues by itself.
+/// The number of bytes that are prefetched at the start of each of the first and the leftover vectors of a
+/// batch, which no earlier pass prefetches. The processor continues by itself.
 const START_BYTES: usize = 256;
 const LINE_BYTES: usize = 64;
 
@@ -35,7 +36,8 @@ trait Float: Copy + Default + Into<f64> + Add<Output = Self> + Sub<Output = Self
 impl Float for f32 {}
 impl Float for f64 {}
 
-/// Evaluates the body in a version of its own for each format and term.
+/// Expands `$body` once for each number format and each [`Term`], and runs the matching copy. So the inner
+/// loops have no branch on either.
 macro_rules! specialize {
     ($element:ident, $term:ident, |$decode:ident| $body:expr) => {
         match $element {
@@ -66,9 +68,10 @@ pub(crate) fn compare(term: Term, element: Element, a: &[u8], b: &[u8]) -> f64 {
     specialize!(element, term, |decode| sums(decode, term, a, [b], &[])[0])
 }
 
-/// Compares a vector with each of the rows, which have its length, and writes one sum for each.
+/// Computes the sum of `term` over the components of `vector` and each of `rows`, and writes the sums to
+/// `out` in order. All rows must have the vector's length.
 ///
-/// Memory is the limit, and it delivers several distant streams faster than one. So each pass reads
+/// The speed is limited by memory, which delivers several distant streams faster than one. So each pass reads
 /// one row from each of [`ROWS`] parts of the list, and prefetches the rows of a later pass.
 #[multiversion(targets("x86_64+avx2"))]
 pub(crate) fn compare_all(term: Term, element: Element, vector: &[u8], rows: &[&Vector], out: &mut [f64]) {
@@ -146,7 +149,8 @@ fn sums<const ROWS: usize, const SIZE: usize, T: Float>(
     sums.map(T::into)
 }
 
-/// Asks the processor to load `len` bytes into its cache. It is only a hint, so they may reach beyond `start`.
+/// Asks the processor to load `len` bytes from the address of `start` into its cache. It is only a hint, so
+/// they may reach beyond the end of the slice.
 #[inline(always)]
 pub(crate) fn prefetch(start: &[u8], len: usize) {
     for line in 0..len.div_ceil(LINE_BYTES) {

@@ -1,7 +1,7 @@
 //! Finds the documents whose vectors are nearest to a query: by a scan, or through an HNSW graph.
 //!
 //! A write only stores its vectors. The caller brings the graph up to date in the background, with
-//! [`Vectors::plan`] and [`Vectors::apply`], and searches scan whatever the graph still lacks.
+//! [`Vectors::plan`] and [`Vectors::apply`], and searches scan the vectors that the graph still lacks.
 //!
 //! The graph only proposes documents. So it may miss a near one, but every distance is exact, no
 //! removed document is returned, and there are `k` results if `k` documents qualify.
@@ -31,7 +31,8 @@ pub use self::space::{MAX_DIMENSIONS, Metric, Space, Vector, WrongLength};
 /// [linkable](Space::is_linkable) ones come first.
 type Documents = PagedMap<SmallVec<[Vector; 1]>>;
 
-/// The vectors of one field, by document number. All of them, and all queries, must come from its [`Space`].
+/// The vector index of one field: the vectors of each document, by document number, and optionally an HNSW
+/// graph over them. All stored vectors and all query vectors must come from the index's [`Space`].
 ///
 /// A clone is a snapshot that takes constant time. It shares its memory with the original, and a
 /// write to either copies only the pages that it changes.
@@ -52,7 +53,8 @@ impl Vectors {
         Self { space, documents: Arc::default(), stored: 0, graph }
     }
 
-    /// Replaces the document's vectors. If they are unchanged, it keeps its place in the graph.
+    /// Replaces the document's vectors, or removes the document if `vectors` is empty. If the vectors are
+    /// unchanged, the document keeps its place in the graph.
     pub fn insert(&mut self, document: u32, vectors: &[Vector]) {
         let mut vectors = SmallVec::from(vectors);
         vectors.sort_by_key(|vector| !self.space.is_linkable(vector));
@@ -84,7 +86,7 @@ impl Vectors {
         self.documents.get(document).is_some()
     }
 
-    /// The number of documents.
+    /// Returns the number of documents that have at least one vector.
     pub fn len(&self) -> usize {
         self.documents.len()
     }
@@ -100,7 +102,8 @@ impl Vectors {
         self.documents.memory() + self.stored * self.space.vector_memory() + graph
     }
 
-    /// Returns the distance of the document's nearest vector.
+    /// Returns the distance from `to` to the nearest of the document's vectors, or `None` if the document has
+    /// none.
     pub fn distance(&self, document: u32, to: &Vector) -> Option<f64> {
         Some(self.space.least_distance(to, self.documents.get(document)?))
     }
@@ -117,9 +120,11 @@ impl Vectors {
         self.graph.as_ref()?.plan(&self.documents)
     }
 
-    /// Makes a change that was planned on this index or on an unchanged snapshot of it. Computes no distances.
+    /// Applies a change to the graph that [`Self::plan`] has computed on this index or on an unchanged
+    /// snapshot of it. It computes no distances, so it is quick.
     ///
-    /// The step is dropped if its vector was replaced since, or if another step was applied.
+    /// The change is dropped if its vector has been replaced since it was planned, or if another change has
+    /// been applied.
     pub fn apply(&mut self, step: GraphUpdate) {
         if let Some(graph) = &mut self.graph {
             Arc::make_mut(graph).apply(step, &self.documents);

@@ -1,4 +1,5 @@
-//! A map from small numbers: a radix tree of three levels, whose pages are copied on write.
+//! A map whose keys are small integers, such as document numbers. It is a radix tree of three levels, whose
+//! pages are copied on write.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -50,7 +51,7 @@ impl<T: Clone> PagedMap<T> {
         old
     }
 
-    /// Inserts or removes, and returns the old value.
+    /// Stores `value` under `key`, or removes the entry if `value` is `None`. Returns the old value.
     pub fn set(&mut self, key: u32, value: Option<T>) -> Option<T> {
         match value {
             Some(value) => self.insert(key, value),

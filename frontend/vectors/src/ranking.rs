@@ -3,14 +3,16 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// A document or a node. Ordered by distance, then by number.
+/// A document or a graph node that a search has met, with its distance from the query. Candidates are ordered
+/// by distance, and then by number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
     pub(crate) distance: f64,
     pub(crate) id: u32,
 }
 
-/// Keeps every candidate within the radius, and the nearest `count` of the others.
+/// Collects the results of a vector search. It keeps every offered candidate within `radius`, if there is
+/// one, and the nearest `count` of the others.
 pub(crate) struct Ranking {
     radius: Option<f64>,
     count: usize,
@@ -35,7 +37,8 @@ impl Ranking {
             || self.others.peek().is_some_and(|farthest| candidate <= *farthest)
     }
 
-    /// True only if no candidate at any of these distances would be kept.
+    /// Returns true only if the ranking would keep no candidate at any of these distances, so that a whole
+    /// batch can be skipped. A result of false proves nothing.
     pub(crate) fn rejects_all(&self, distances: &[f64]) -> bool {
         let limit = self.others.peek().map(|farthest| farthest.distance).or(self.radius);
         // Without an early exit, the loop is vectorized.

@@ -1,4 +1,6 @@
-//! Answers a query: chooses between the graph and a scan, and ranks the documents.
+//! Answers a query for the nearest vectors, or for those within a radius. It walks the graph for a shortlist
+//! of documents, unless a scan of all of them is cheaper. Either way, it ranks the documents by their exact
+//! distances.
 
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
@@ -8,9 +10,11 @@ use crate::ranking::{Candidate, Ranking};
 use crate::space::least;
 use crate::{Vector, Vectors};
 
-/// How many components are compared between two calls of `stop`: some tens of microseconds.
+/// The number of vector components that are compared between two calls of a search's `stop`. That takes some
+/// tens of microseconds.
 const COMPONENTS_PER_CHECK: usize = 1 << 16;
-/// A comparison of shorter vectors takes about as long as one of this many components.
+/// The least number of components that one comparison of vectors counts as, because shorter vectors take
+/// about as long.
 const COMPONENTS_MIN: usize = 64;
 /// The approximate number of vectors that a scan compares at once.
 const BATCH: usize = 256;
@@ -21,9 +25,11 @@ pub struct Query<'a> {
     /// The documents to which the search is restricted, if any. The set may include documents without a
     /// vector.
     pub filter: Option<&'a RoaringBitmap>,
-    /// Overrides [`crate::Hnsw::ef_runtime`].
+    /// The number of nearest candidates that this search keeps in the graph, or `None` for the index's
+    /// [`crate::Hnsw::ef_runtime`].
     pub ef_runtime: Option<usize>,
-    /// Overrides [`crate::Hnsw::epsilon`].
+    /// The fraction of its radius by which this range search looks further, or `None` for the index's
+    /// [`crate::Hnsw::epsilon`].
     pub epsilon: Option<f64>,
     /// Whether the search must scan all vectors, even if there is a graph.
     pub exact: bool,
@@ -46,10 +52,11 @@ enum Goal {
     Within(f64),
 }
 
-/// Why the graph gave no answer.
+/// The reason why a search of the graph ended without a result.
 enum Abandoned {
     Stopped,
-    /// A scan is cheaper, or the graph leads to too few documents.
+    /// The search must scan the vectors instead, because there is no usable graph, a scan is cheaper, or the
+    /// graph leads to too few documents.
     NeedsScan,
 }
 
@@ -57,7 +64,7 @@ struct Search<'a> {
     index: &'a Vectors,
     query: &'a Query<'a>,
     stop: &'a mut dyn FnMut() -> bool,
-    /// The components compared since the last call of `stop`.
+    /// The number of vector components compared since the last call of `stop`.
     unchecked: usize,
 }
 
@@ -107,7 +114,8 @@ impl Search<'_> {
         Ok(ranking.finish().into_iter().map(neighbor).collect())
     }
 
-    /// Returns the documents that pass the filter, and that the graph either proposes or cannot know.
+    /// Returns the documents whose exact distances must be computed: those that a walk of the graph proposes,
+    /// and those with vectors that are not in the graph. All of them pass the query's filter.
     fn shortlist(&mut self, goal: Goal) -> Result<RoaringBitmap, Abandoned> {
         let Self { index, query, .. } = *self;
         let may_walk = !query.exact && index.space.is_linkable(query.vector);
@@ -164,7 +172,8 @@ impl Search<'_> {
         Ok(nodes.iter().flat_map(|node| graph.owners(node.id).among(None)).collect())
     }
 
-    /// Searches the graph, unless that is expected to cost more than a scan, or turns out to.
+    /// Searches the graph for the `ef` nearest nodes, plus all within `radius`. Fails with
+    /// [`Abandoned::NeedsScan`] if the walk is expected to compare more vectors than a scan, or turns out to.
     fn walk(&mut self, graph: &Graph, ef: usize, radius: Option<f64>) -> Result<Vec<Candidate>, Abandoned> {
         let Self { index, query, .. } = *self;
         let share = query.filter.map_or(1.0, |filter| (filter.len() as f64 / index.len() as f64).min(1.0));

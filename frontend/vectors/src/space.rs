@@ -1,4 +1,5 @@
-//! Vectors, and the distances between them.
+//! Vectors, and the distances between them. A [`Space`] fixes the number format, the length and the metric of
+//! a field's vectors.
 
 use bytes::Bytes;
 use multiversion::multiversion;
@@ -23,6 +24,8 @@ pub enum Metric {
     InnerProduct,
 }
 
+/// The kind of vectors that one field holds: their number format and length, and the metric by which they are
+/// compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     pub element: Element,
@@ -83,7 +86,7 @@ impl Space {
         self.distance_from_sum(a.squared_norm, b.squared_norm, sum)
     }
 
-    /// Replaces `out` by the distance to each vector.
+    /// Replaces the contents of `out` by the distances from `from` to each vector of `to`, in order.
     pub(crate) fn distances(&self, from: &Vector, to: &[&Vector], out: &mut Vec<f64>) {
         out.resize(to.len(), 0.0);
         compare_all(self.term(), self.element, &from.bytes, to, out);
@@ -117,8 +120,9 @@ impl Space {
         least(to.iter().map(|vector| self.distance(from, vector)))
     }
 
-    /// Makes the distances of several vectors to one point comparable. Under the inner product, a long
-    /// vector would otherwise seem to lie on the way to every point.
+    /// Corrects a `distance` measured from the vector `from`, so that it can be compared with other vectors'
+    /// distances to the same point. Only the inner product needs this: a long vector would otherwise seem to
+    /// lie on the way to every point.
     pub(crate) fn unbiased(&self, from: &Vector, distance: f64) -> f64 {
         match self.metric {
             Metric::InnerProduct => (distance - 1.0) / from.squared_norm.sqrt(),
@@ -126,7 +130,8 @@ impl Space {
         }
     }
 
-    /// Whether distances from this vector tell near from far, as a graph needs.
+    /// Whether a vector can be linked into an HNSW graph, which needs meaningful distances. That excludes
+    /// vectors whose norm is not finite, and the zero vector under the cosine metric.
     pub(crate) fn is_linkable(&self, vector: &Vector) -> bool {
         vector.squared_norm.is_finite() && (self.metric != Metric::Cosine || vector.squared_norm > 0.0)
     }
@@ -178,7 +183,8 @@ impl std::fmt::Display for WrongLength {
 
 impl std::error::Error for WrongLength {}
 
-/// Returns a document's distance, given those of its vectors.
+/// Returns the least of the distances of a document's vectors, which counts as the document's distance.
+/// Panics if there are none.
 pub(crate) fn least(distances: impl Iterator<Item = f64>) -> f64 {
     distances.min_by(f64::total_cmp).expect("a document has a vector")
 }

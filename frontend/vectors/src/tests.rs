@@ -14,7 +14,8 @@ const ELEMENTS: [Element; 4] = [Element::Float32, Element::Float64, Element::Flo
 const METRICS: [Metric; 3] = [Metric::Cosine, Metric::L2, Metric::InnerProduct];
 const SMALL: Hnsw = Hnsw { m: 8, ef_construction: 40, ef_runtime: 24, epsilon: 0.01 };
 
-/// An index, and the same documents in a plain map.
+/// A vector index under test, together with a plain map of the same documents from which the expected results
+/// are computed.
 #[derive(Clone)]
 struct Model {
     index: Vectors,

@@ -1,4 +1,5 @@
-//! Changes to links, gathered beside a graph that stays as it is.
+//! Collects the changes of links for one update of the graph, without changing the graph itself. It also has
+//! the heuristic that chooses a node's neighbors.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +7,11 @@ use super::{Action, Graph, GraphUpdate, Links, Targets};
 use crate::Vector;
 use crate::ranking::Candidate;
 
-/// A graph as it will be after a step.
+/// A view of the graph as it will be after the update that is being planned: the unchanged graph, overlaid
+/// with new lists of links.
 pub(super) struct Draft<'a> {
     graph: &'a Graph,
-    /// The node that the step adds or removes.
+    /// The number of the node that the planned update adds or removes.
     pub(super) node: u32,
     point: &'a Vector,
     links: BTreeMap<(usize, u32), Targets>,
@@ -40,7 +42,8 @@ impl<'a> Draft<'a> {
         self.graph.space.distance(self.point(a), self.point(b))
     }
 
-    /// Returns the nodes other than `origin`, the nearest to it first.
+    /// Returns `nodes` with their distances from the node `origin`, the nearest first. `origin` itself is
+    /// left out.
     pub(super) fn by_distance(&self, origin: u32, nodes: &[u32]) -> Vec<Candidate> {
         let others = nodes.iter().filter(|&&id| id != origin);
         let mut candidates: Vec<_> =
@@ -49,8 +52,8 @@ impl<'a> Draft<'a> {
         candidates
     }
 
-    /// Whether one of the source's targets is nearer to the candidate than the source is. A search can
-    /// then go that way.
+    /// Whether one of `targets`, the nodes that `source` links to, is nearer to the candidate than `source`
+    /// is. A search can then reach the candidate that way, and needs no direct link.
     pub(super) fn is_covered(&self, source: u32, candidate: &Candidate, targets: &[u32]) -> bool {
         let unbiased = |node, distance| self.graph.space.unbiased(self.point(node), distance);
         let direct = unbiased(source, candidate.distance);

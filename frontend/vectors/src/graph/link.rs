@@ -1,4 +1,5 @@
-//! Chooses the links of a new node.
+//! Plans the insertion of a vector into the graph: finds its nearest nodes in each layer, and chooses the
+//! links to and from its new node. A vector that equals an existing node's joins that node.
 
 use std::convert::Infallible;
 
@@ -34,13 +35,15 @@ impl Graph {
         draft.finish(action)
     }
 
-    /// The number of layers for a new node, from a geometric distribution.
+    /// Draws the number of layers for a new node from a geometric distribution. The draw is a hash of the
+    /// graph's version, so it is reproducible.
     fn draw_layers(&self) -> usize {
         let uniform = xxh3_64(&self.version.to_le_bytes()).max(1);
         1 + (u64::MAX / uniform).ilog(self.settings.m as u64) as usize
     }
 
-    /// Returns the nearest nodes in each of the lowest `layers` layers that exist.
+    /// Searches the graph for the nodes nearest to `target`, in each of the lowest `layers` layers that
+    /// exist. The result is indexed by layer.
     fn candidates(&self, target: &Vector, layers: usize) -> Result<Vec<Vec<Candidate>>, Infallible> {
         let mut walk = Walk { graph: self, target, spend: &mut |_| Ok::<_, Infallible>(()) };
         let entries = walk.descend(layers - 1)?;

@@ -1,10 +1,11 @@
 //! A hierarchical navigable small world graph (Malkov and Yashunin, <https://arxiv.org/abs/1603.09320>).
 //!
-//! Every node is in layer 0, and about one in `m` of each layer is also in the next. A search
-//! descends from the top, following links towards its target. Beyond the paper:
+//! Every node is in layer 0, and about one in `m` of each layer is also in the next. A search descends from
+//! the top, following links towards its target. This implementation goes beyond the paper in three ways:
 //!
-//! - Equal vectors share a node. Otherwise they would fill each other's links and form an island.
-//! - Nodes know who links to them. So a node can be removed, and each link to it replaced.
+//! - Equal vectors share a node, whose *owners* are the documents that have the vector. Otherwise they would
+//!   fill each other's links and form an island.
+//! - Each node knows its incoming links. So a node can be removed, and each link to it replaced.
 //! - A change is planned on a shared reference, and applied later.
 
 mod draft;
@@ -28,16 +29,17 @@ use crate::{Documents, Space, Vector};
 pub const MAX_M: usize = 512;
 pub const MAX_EF_CONSTRUCTION: usize = 4096;
 
-/// The settings of a graph. Values out of range are clamped.
+/// The parameters of an HNSW graph, as a vector field defines them. Values out of range are clamped.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Hnsw {
     /// The most links from a node in each upper layer. Layer 0 allows twice as many.
     pub m: usize,
     /// The number of candidates from which a new node's links are chosen.
     pub ef_construction: usize,
-    /// The number of candidates that a search keeps.
+    /// The number of nearest candidates that a search keeps while it walks the graph. More candidates make it
+    /// slower and more accurate.
     pub ef_runtime: usize,
-    /// How far a range search looks beyond its radius, as a share of it.
+    /// The distance by which a range search looks beyond its radius, as a fraction of that radius.
     pub epsilon: f64,
 }
 
@@ -46,24 +48,29 @@ pub(crate) struct Graph {
     space: Space,
     pub(crate) settings: Hnsw,
     nodes: PagedMap<Arc<Node>>,
-    /// The vector of each node. Kept apart, because a search needs nothing else of most nodes that it meets.
+    /// The vector of each node. The vectors are kept apart from `nodes`, because a search needs nothing else
+    /// of most nodes that it meets.
     points: PagedMap<Vector>,
     /// The nodes of each layer. No layer is empty.
     layers: Vec<RoaringBitmap>,
     /// The numbers of removed nodes. Together with those of `nodes`, they count from 0 without a gap.
     free: RoaringBitmap,
-    /// The nodes without owners. Searches pass through them until they are unlinked.
+    /// The *dead* nodes, whose vector no document has any more. Searches pass through them until they are
+    /// unlinked.
     dead: RoaringBitmap,
     /// The graph nodes of each document: one for each of its vectors that is linked, in the order of those
     /// vectors.
     linked: PagedMap<SmallVec<[u32; 4]>>,
     /// The documents with a linkable vector that is not linked yet.
     pub(crate) pending: RoaringBitmap,
-    /// The documents with a vector that is not linkable.
+    /// The documents that have a vector which cannot be linked into the graph, such as one with a NaN. See
+    /// [`Space::is_linkable`].
     pub(crate) unlinkable: RoaringBitmap,
-    /// Pending documents take turns from this number on, so one that keeps changing holds up no other.
+    /// The document number from which the next pending document is chosen. Pending documents take turns, so
+    /// one that keeps changing holds up no other.
     turn: u32,
-    /// The number of steps so far. Only steps change links.
+    /// The number of planned updates that have been applied. Only they change links, so an update is valid
+    /// only for the version on which it was planned.
     version: u64,
 }
 
@@ -81,7 +88,7 @@ struct Node {
 struct Links {
     /// The nodes that this node links to: distinct other nodes of the layer, at most [`Hnsw::max_links`].
     outgoing: Targets,
-    /// Exactly the nodes that have this one in `outgoing`.
+    /// The nodes that link to this node in the layer: exactly those that have it in `outgoing`.
     incoming: Vec<u32>,
 }
 
@@ -89,19 +96,22 @@ struct Links {
 type Targets = SmallVec<[u32; INLINE_LINKS]>;
 const INLINE_LINKS: usize = 32;
 
-/// A planned change to a graph.
+/// One planned change to an HNSW graph, which links a vector or unlinks a removed one. It is computed without
+/// changing the graph, and applied later.
 pub struct GraphUpdate {
     version: u64,
     node: u32,
     action: Action,
-    /// New outgoing links, by layer and node.
+    /// The lists of outgoing links that the update replaces, keyed by layer and source node.
     links: BTreeMap<(usize, u32), Targets>,
 }
 
 enum Action {
-    /// Gives the node to a document. If the node is new, it is created in so many layers.
+    /// Makes `document` an owner of the update's node. If the node does not exist, it is created with
+    /// `vector`, in the lowest `layers` layers.
     Link { document: u32, vector: Vector, layers: usize },
-    /// Replaces links to a dead node, and removes it if none is left.
+    /// Replaces links to a dead node, whose vector no document has, and removes the node once no link to it
+    /// is left.
     Unlink,
 }
 
@@ -137,7 +147,7 @@ impl Graph {
         }
     }
 
-    /// The number of nodes.
+    /// Returns the number of nodes in the graph, including those that wait to be unlinked.
     pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }
@@ -148,7 +158,8 @@ impl Graph {
 
     /// Returns the bytes that the graph needs once all `stored` vectors are linked, plus those of dead nodes.
     pub(crate) fn memory(&self, stored: usize) -> usize {
-        /// A node's entries in the tables, its reference counts, and its share of the upper layers.
+        /// The estimated bytes for a node's entries in the tables, its reference counts, and its share of the
+        /// upper layers.
         const OVERHEAD: usize = 128;
         let links = self.settings.max_links(0);
         let allocated_lists = if links > INLINE_LINKS { 2 } else { 1 };
@@ -160,7 +171,7 @@ impl Graph {
         &self.nodes[node].owners
     }
 
-    /// Whether one of the node's owners passes the filter.
+    /// Whether any document that has the node's vector is in `filter`. Without a filter, any document counts.
     pub(crate) fn passes(&self, node: u32, filter: Option<&RoaringBitmap>) -> bool {
         match filter {
             // Saves loading the node.
@@ -251,7 +262,8 @@ impl Graph {
         &self.nodes[node].links[layer]
     }
 
-    /// Starts to load a node, which holds its links unless it has many.
+    /// Asks the processor to load a node into its cache. That includes the node's links, unless it has too
+    /// many to hold inline.
     fn prefetch_links(&self, node: u32) {
         prefetch(&self.nodes[node].start, size_of::<Node>());
     }
@@ -307,7 +319,8 @@ impl Graph {
 
 #[cfg(test)]
 impl Graph {
-    /// Asserts what the comments on the fields promise.
+    /// Asserts the invariants of the graph's fields, such as that both ends know each link, and that the
+    /// graph agrees with `documents`.
     pub(crate) fn check(&self, documents: &Documents) {
         let numbers: RoaringBitmap = self.nodes.iter().map(|(id, _)| id).collect();
         assert!(self.points.iter().map(|(id, _)| id).eq(&numbers));

@@ -1,4 +1,5 @@
-//! The documents that share a node. Nearly always there is one, which needs no allocation.
+//! The *owners* of a graph node: the documents that have its vector. Nearly always there is one, which needs
+//! no allocation.
 
 use roaring::RoaringBitmap;
 

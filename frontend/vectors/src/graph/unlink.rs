@@ -1,8 +1,8 @@
-//! Replaces the links of a dead node.
+//! Plans the removal of a *dead* node, whose vector no document has any more, by replacing its links.
 //!
-//! Its nearest target becomes its heir. Every node that linked to the dead one gets a path to the
-//! heir, and the heir gets a path to every other target. So the graph stays connected, even if the
-//! dead node was the only bridge between two clusters.
+//! The nearest node that the dead one links to becomes its *heir*. Every node that linked to the dead one
+//! gets a path to the heir, and the heir gets a path to every other node that the dead one linked to. So the
+//! graph stays connected, even if the dead node was the only bridge between two clusters.
 
 use super::draft::Draft;
 use super::{Action, Graph, GraphUpdate, Links};
@@ -11,7 +11,8 @@ use super::{Action, Graph, GraphUpdate, Links};
 /// nodes may link to a dead one.
 const REPAIRS_PER_STEP: usize = 48;
 
-/// A flood fill among the dead node's neighbors.
+/// A flood fill among the neighbors of a node that is being removed. It tracks which of them are still
+/// connected without that node.
 struct Flood {
     reached: Vec<u32>,
     others: Vec<u32>,
@@ -70,7 +71,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Turns the source's link from the dead node to the nearest of the choices, in a new direction if possible.
+    /// Replaces the link from `source` to the node being removed by a link to the nearest of `choices`. It
+    /// prefers a node to which the source's other links do not lead.
     fn redirect(&mut self, layer: usize, source: u32, choices: &[u32]) {
         let mut targets = self.targets(layer, source).clone();
         targets.retain(|target| *target != self.node);
@@ -89,7 +91,8 @@ impl Flood {
         Self { reached: Vec::new(), others: others.copied().collect() }
     }
 
-    /// Reaches `start`, and every node to which it leads.
+    /// Marks `start` as reached, and then, repeatedly, every other node for which `leads(reached, other)`
+    /// holds.
     fn spread(&mut self, start: u32, leads: impl Fn(u32, u32) -> bool) {
         let mut next = self.reached.len();
         self.reached.extend(self.others.extract_if(.., |other| *other == start));

@@ -18,8 +18,8 @@ pub(crate) struct Walk<'a, E> {
 struct Visited(Vec<u64>);
 
 impl<E> Walk<'_, E> {
-    /// Searches the layers above `layer`, and returns the nodes at which to enter it. The result is empty if
-    /// the graph is.
+    /// Searches the layers above `layer` greedily from the top, and returns the nodes at which to enter
+    /// `layer`. The result is empty if the graph is empty.
     pub(crate) fn descend(&mut self, layer: usize) -> Result<Vec<Candidate>, E> {
         let Graph { space, layers, points, .. } = self.graph;
         let Some(id) = layers.last().and_then(|top| top.min()) else { return Ok(Vec::new()) };
@@ -30,8 +30,9 @@ impl<E> Walk<'_, E> {
         Ok(entries)
     }
 
-    /// Follows links until no node is left that the ranking would admit. Nodes that do not pass are
-    /// followed too, but not ranked.
+    /// Searches one layer best-first from `entries`, until no node is left that `ranking` would admit.
+    /// Returns the ranked nodes, the nearest first. Nodes that `passes` rejects are followed too, but not
+    /// ranked.
     pub(crate) fn explore(
         &mut self,
         layer: usize,
@@ -89,7 +90,7 @@ impl Visited {
         new.truncate(count);
     }
 
-    /// Returns whether the node is new.
+    /// Marks a node as visited, and returns true if it had not been visited yet.
     fn insert(&mut self, node: u32) -> bool {
         let (word, bit) = (&mut self.0[node as usize / 64], 1 << (node % 64));
         let is_new = *word & bit == 0;
