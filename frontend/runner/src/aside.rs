@@ -1,4 +1,4 @@
-//! Threads for slow work that holds no lock.
+//! Runs slow work that holds no lock on a small pool of threads, so that it does not hold up other clients.
 
 use std::sync::LazyLock;
 
@@ -9,12 +9,14 @@ use super::Failure;
 
 static ASIDE: LazyLock<Pool> = LazyLock::new(|| Pool::new(2));
 
-/// Does slow work on a thread, where it holds up no other client. The work must wait for nothing.
+/// Runs slow `work` on a thread, where it holds up no other client, and returns its result. The work must not
+/// wait for anything, because only two such threads run at a time.
 pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
     in_pool(&ASIDE, work).await
 }
 
-/// Does work on a thread, once the pool has a place for it.
+/// Waits for a free place in the pool `threads`, runs `work` on a thread, and returns its result. Fails if
+/// the work panics or the runtime shuts down.
 pub(super) async fn in_pool<T: Send + 'static>(
     threads: &Pool,
     work: impl FnOnce() -> T + Send + 'static,

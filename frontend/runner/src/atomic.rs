@@ -1,4 +1,6 @@
-//! Executes work on a draft and commits it, all or nothing.
+//! The general route of a command: a transaction. It locks the keys, runs a program on a draft of their
+//! values, and commits all of its changes or none. A run that lacks a key, a page, time or a database is
+//! thrown away, and repeated once that is supplied.
 //!
 //! ```text
 //! lock ─▶ run inline ─▶ serve blocked clients ─▶ commit: executed ┄┄▶ durable: answered
@@ -30,15 +32,17 @@ use super::{Failure, Pending, blocking, check_key_count, limits};
 /// The most times that a transaction begins again after a conflict, before it fails as busy.
 const RESTARTS_MAX: usize = 64;
 
-/// How many inline runs may miss keys before the work moves to a thread.
+/// The number of inline runs of a program that may miss keys before the program moves to a thread, where it
+/// can wait for them.
 const MISSES_MAX: usize = 4;
 
 /// The most keys with which a program is tried inline, in its client's task. One with more keys starts on a
 /// thread.
 pub(super) const INLINE_KEYS_MAX: usize = 4_096;
 
-/// How long a write that [reads nothing](Keys::are_unread) waits for earlier commands before it calls
-/// [`Keys::fetch_ahead`]. Such a write gains from that call only if a partition is unavailable.
+/// The time for which a write that [reads no old value](Keys::are_unread) waits for its client's earlier
+/// commands before it calls [`Keys::fetch_ahead`]. Such a write gains from that call only if a partition is
+/// unavailable.
 pub(super) const BLIND_FETCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The keys that a transaction declares in advance, and a summary of how it uses them.
@@ -70,8 +74,8 @@ impl Keys {
         keys
     }
 
-    /// Returns the keys of a call that has its transaction to itself. If it only changes an expiry, no whole
-    /// value has to be read.
+    /// Returns the keys of a call that is the only one in its transaction. If the call only changes an
+    /// expiry, no whole value has to be read.
     pub(super) fn of_single(call: &Call) -> Self {
         let keys = Self::of([call]);
         Self { whole: keys.whole && !call.is_expiry_only, ..keys }
@@ -97,7 +101,8 @@ impl Keys {
         }
     }
 
-    /// Whether the keys are overwritten unseen, and nobody else needs their old versions either.
+    /// Whether no old value of these keys has to be read: the calls overwrite them unseen, and no observer of
+    /// writes, such as a search index, needs their old versions.
     pub(super) fn are_unread(&self, coordinator: &Coordinator) -> bool {
         self.is_blind && !self.names.iter().any(coordinator.old_version_test())
     }
@@ -113,13 +118,14 @@ impl Keys {
         fetched.map(drop).map_err(|error| failure(error, self.only_reads))
     }
 
-    /// Fetches the keys of a command while it waits for earlier ones. An error that this returns becomes the
-    /// command's answer, because trying again would add up the timeouts of a whole pipeline.
+    /// Brings the keys of a command into memory while the command waits for its client's earlier ones. An
+    /// error that this returns becomes the command's answer, because trying again would add up the timeouts
+    /// of a whole pipeline. Errors that the command may not meet in its turn are ignored.
     pub(super) async fn fetch_ahead(self, coordinator: &Coordinator) -> Result<(), Failure> {
         match self.fetch(coordinator).await {
             // An earlier command may have held the key.
             Err(Failure::Op(OpError::Busy(_))) => Ok(()),
-            // This command or an earlier one may overwrite it.
+            // This command or an earlier one may overwrite the unreadable key.
             Err(Failure::Op(OpError::Damaged | OpError::Abstained)) => Ok(()),
             fetched => fetched,
         }
@@ -137,8 +143,8 @@ pub(super) fn reads_nothing(call: &Call, needs_old_version: &impl Fn(&Key) -> bo
     is_blind(call) && !call.keys.iter().any(|used| needs_old_version(&used.key))
 }
 
-/// Converts the error of a commit that later commands may have followed. It is too late to begin again then,
-/// so [`CommitError::Again`] becomes [`OpError::NotTaken`].
+/// Converts the error of a commit into the error for its client. Later commands may have executed since, so
+/// it is too late to begin again, and [`CommitError::Again`] becomes [`OpError::NotTaken`].
 pub(super) fn commit_error(error: CommitError) -> OpError {
     match error {
         CommitError::Again => OpError::NotTaken,
@@ -193,8 +199,8 @@ struct Execution<T> {
     /// itself.
     has_missed_for_others: bool,
     serves_others: bool,
-    /// The state that the scout passes from one run to the next. `None` turns scouting off, once a guessed
-    /// key may have caused an error.
+    /// The state that the scout, which predicts a script's keys, passes from one run to the next. `None`
+    /// turns scouting off, once a guessed key may have caused an error.
     experience: Option<Experience>,
     /// The number of keys that the program declared at the start. Restarts append further keys after these.
     declared: usize,
@@ -331,8 +337,8 @@ impl<T: Send + 'static> Execution<T> {
         Ok(Ran::Executed(Executed { output, commit, only_reads }))
     }
 
-    /// Repeats a program inline after the result `ran`, until a run is committed or the program has to move
-    /// to a thread.
+    /// Runs the program again inline, starting from the result `ran` of its last run, until a run is
+    /// committed or the program has to move to a thread.
     async fn go_on(mut self, mut ran: Ran<T>) -> Result<Executed<T>, Failure> {
         loop {
             let transaction = match ran {
@@ -348,8 +354,9 @@ impl<T: Send + 'static> Execution<T> {
         }
     }
 
-    /// Locks the keys for the next run. The first miss is fetched with no lock held, so that nobody
-    /// waits for it. Later ones keep the locks, or a busy key could name another one each time.
+    /// Returns a transaction for the program's next run, after the run on `draft` has missed keys. The keys
+    /// of the first miss are fetched with no lock held, so that nobody waits for that. After later misses the
+    /// locks are kept, because a busy key could otherwise name another key each time.
     async fn supply(&mut self, mut draft: Box<Draft>) -> Result<Transaction, Failure> {
         let (missing, refusal) = (std::mem::take(&mut draft.missing), draft.refusal.take());
         let has_guessed = self.experience.is_some_and(|experience| experience.has_guessed);
@@ -395,8 +402,9 @@ impl<T: Send + 'static> Execution<T> {
         self.program.keys.names.truncate(self.declared);
     }
 
-    /// Locks the keys again, with these databases held exclusively. Their holder cannot wait for a thread,
-    /// because the programs that have the threads may be waiting for the databases.
+    /// Locks the program's keys again, with `databases` held exclusively. It must run on a thread already:
+    /// the holder of a database cannot wait for a thread, because the programs that have the threads may be
+    /// waiting for the databases.
     fn exclude(&mut self, thread: &Thread, databases: Vec<Databases>) -> Result<Transaction, Failure> {
         self.coordinator = self.coordinator.with_exclusive(None);
         self.coordinator = match self.swaps {
@@ -461,8 +469,8 @@ pub(super) fn commit(mut draft: Draft, key_counts: impl IntoIterator<Item = usiz
     })
 }
 
-/// Lets `work` run calls on a draft of these keys, and commits its changes, even if it returns an error.
-/// Returns once the commit is durable.
+/// Runs `work` as a transaction on a draft of `keys`, and commits its changes, even if it returns an error.
+/// Returns the result of `work` once the commit is durable.
 ///
 /// `work` runs again from the start if need be, so it must decide from its arguments and the draft alone.
 pub async fn transact<T: Send + 'static>(

@@ -64,7 +64,8 @@ impl Work {
     }
 }
 
-/// Runs a batch unless a watched key has changed. The reply is an array of all replies, or null.
+/// Starts EXEC: runs the queued commands `steps`, unless a watched key has changed. The reply is an array of
+/// their replies, or null if a watched key has changed.
 pub fn start(
     sequence: &mut Sequence,
     coordinator: &Coordinator,

@@ -1,7 +1,9 @@
-//! Calls whose client may wait until their keys have something to give: BLPOP, XREAD BLOCK.
+//! The route of blocking calls such as BLPOP and XREAD BLOCK, whose clients wait until their keys have data
+//! for them.
 //!
-//! A waiting client is served inside the transaction that gives it something. So it comes before
-//! the next command on that key, and both share one commit.
+//! Each key has a *line* of waiting clients, in the order of their arrival. A waiting client is served inside
+//! the transaction that gives its key the data. So it comes before the next command on that key, and both
+//! share one commit.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -29,8 +31,8 @@ use super::{Failure, Pending};
 /// that no sum of times overflows.
 const ALARM_DELAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Waits until the call has an answer, its time has passed, or `ended` gives another answer.
-/// Dropping the reply ends the wait.
+/// Starts a blocking call, whose reply waits until the call has an answer, its timeout has passed, or the
+/// future `ended` gives another answer, as for CLIENT UNBLOCK. Dropping the reply ends the wait.
 ///
 /// If the cluster becomes read-only meanwhile, the call fails with [`OpError::ReadOnly`], so that its client looks for
 /// the site that takes the writes. Only a read that begins at a read-only cluster waits there.
@@ -94,7 +96,8 @@ async fn pass(timeout: Option<Duration>) {
     }
 }
 
-/// A blocked client's wait. Dropping it takes the client out of its lines, so that no further item is taken for it.
+/// A blocked client's wait. Dropping it removes the client from the waiting lines of its keys, so that no
+/// further item is taken for it.
 struct Waiting {
     coordinator: Coordinator,
     waiter: Arc<Waiter>,
@@ -107,7 +110,9 @@ impl Drop for Waiting {
 }
 
 impl Waiting {
-    /// Locks the client's keys, and serves it or puts it in line. The reply means nothing.
+    /// Starts a transaction that locks the blocked client's keys, and either serves the client or puts it
+    /// into their waiting lines. The returned future only reports the end of that check; the client's answer
+    /// arrives as a wake-up.
     fn look(&self, is_first: bool) -> Pending {
         let (waiter, waiters) = (self.waiter.clone(), self.coordinator.waiters().clone());
         let mut keys = Keys::default();
@@ -138,8 +143,9 @@ impl Waiting {
     }
 }
 
-/// Runs a blocked client's call on the draft, and returns whether the call got an answer. `None` if the client is
-/// not to be served any more.
+/// Runs a blocked client's call on the draft, and returns whether the call got an answer. Returns `None` if
+/// the client is not to be served any more. The call's first `spared_keys` keys are not locked for it, and
+/// count as absent unless they are locked already.
 fn try_serve(waiter: &Arc<Waiter>, draft: &mut Draft, spared_keys: usize) -> Option<bool> {
     let claim = waiter.claim()?;
     if let Some(earlier) = waiter.id.as_ref().and_then(|id| draft.find_receipt(id).transpose()) {
@@ -175,7 +181,8 @@ pub(super) fn serve_changed(waiters: &Waiters, draft: &mut Draft) {
     serve(waiters, draft, keys);
 }
 
-/// Whether a stream has nothing new for its readers, as after XACK.
+/// Whether `key` holds a stream whose last id and number of groups the draft has left unchanged, as XACK
+/// does. Its blocked readers then have nothing new to read.
 fn is_same_stream(draft: &mut Draft, key: &Key) -> bool {
     let state = |value: &Value| match value {
         Value::Stream(stream) => Some((stream.counters().last_id, stream.group_count())),
@@ -204,8 +211,8 @@ fn set_alarms(waiters: &Waiters, draft: &mut Draft, key: &Key) {
     }
 }
 
-/// Serves each key's clients in the order in which they came, and then those of the keys that this
-/// has changed in turn.
+/// Serves the blocked clients of each of `keys`, in the order of their arrival. If a served call writes to a
+/// destination, as BLMOVE does, that key's clients are served in turn.
 fn serve(waiters: &Waiters, draft: &mut Draft, mut keys: VecDeque<Key>) {
     while let Some(key) = keys.pop_front() {
         let Some(at) = draft.transaction.place_of(&key) else { continue };
@@ -232,7 +239,9 @@ fn serve(waiters: &Waiters, draft: &mut Draft, mut keys: VecDeque<Key>) {
     }
 }
 
-/// Records a served call for tracking clients. Once one is recorded, all later ones must be.
+/// Records a blocked client's served call in the draft, for the invalidation of client-side caches. Once one
+/// call is recorded, all later ones of the draft must be. `changed_before` is the number of keys that had
+/// changed before the call.
 fn note_unblocked(draft: &mut Draft, waiter: &Waiter, changed_before: usize) {
     if draft.hub().tracking().is_active() || !draft.unblocked.is_empty() {
         let call = waiter.call.lock();

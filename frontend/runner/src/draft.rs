@@ -1,5 +1,6 @@
-//! The state of locked keys while calls run one after the other, each seeing the changes of
-//! those before it. Every command that reads a key in order to change it runs on a draft.
+//! A *draft* is the state of a transaction's locked keys while calls run on them one after the other, each
+//! seeing the changes of the earlier ones. Every command that reads a key in order to change it runs on a
+//! draft.
 //!
 //! A draft keeps private copies of the values, so it can be thrown away without a trace. That happens when a
 //! call misses a key or a page, or needs whole databases: the draft records what was lacking, and the program
@@ -46,7 +47,8 @@ pub struct Draft {
     /// Whether a call has failed halfway through editing a collection in place. The draft must not be
     /// committed then.
     is_spoiled: bool,
-    /// How many times a call has changed a key.
+    /// The number of changes that calls have made to the draft, counting each key of each call. Comparing it
+    /// before and after a call shows whether the call had an effect.
     pub(super) change_count: usize,
     /// The scout that predicts which keys a script will need. `None` if only the keys that calls name may be
     /// locked.
@@ -69,7 +71,8 @@ pub struct Draft {
     pub(super) slow_calls: Option<Pool>,
     pub(super) waited: Duration,
     pub(super) notices: Vec<Notice>,
-    /// Blocked clients whose calls have run on this draft.
+    /// The blocked clients whose calls have run on this draft, each with the reply that it gets after the
+    /// commit.
     pub(super) served: Vec<(Claim, Result<Reply, CommandError>)>,
     /// The calls of the blocked clients that this draft has served, in the form that client-side caching
     /// needs.
@@ -81,7 +84,8 @@ pub struct Draft {
     pub(super) deferred: Deferred,
 }
 
-/// The effects of a run outside its keys. Dropping them cancels them.
+/// The deferred effects of a program's run on anything other than its keys, such as keeping a search's cursor
+/// open. Dropping them cancels them.
 #[derive(Default)]
 pub(super) struct Deferred(Vec<Box<dyn FnOnce() + Send>>);
 
@@ -93,7 +97,8 @@ impl Deferred {
 
 #[derive(Default)]
 struct Cell {
-    /// The key's current entry, once it has been read as a whole, or changed.
+    /// The key's current entry, which is `Some(None)` for an absent key. It is `None` until the value has
+    /// been read as a whole, or changed.
     entry: Option<Option<Entry>>,
     is_changed: bool,
     /// Whether at least one change of the key must make a client's WATCH of it fail.
@@ -139,7 +144,7 @@ impl Draft {
         })
     }
 
-    /// Throws the changes away and keeps the locks.
+    /// Discards the draft's changes, and returns its transaction, which still holds the locks.
     pub(super) fn into_transaction(mut self) -> Transaction {
         self.transaction.undo_swaps();
         self.transaction
@@ -159,7 +164,7 @@ impl Draft {
         self.transaction.now()
     }
 
-    /// The limits on arguments and results.
+    /// Returns the cluster's limits on the arguments and results of the calls that run on this draft.
     pub fn limits(&self) -> Limits {
         self.limits
     }
@@ -168,18 +173,19 @@ impl Draft {
         self.transaction.hub()
     }
 
-    /// The locked keys, in the order in which they were locked.
+    /// Returns the keys that the draft's transaction has locked, in the order in which they were locked.
     pub fn keys(&self) -> &[Key] {
         self.transaction.keys()
     }
 
-    /// A key's row before any call ran. `None` also for a key that is not locked.
+    /// Returns the stored row that a key had before any call ran on this draft. Returns `None` if the key did
+    /// not exist, or is not locked.
     pub fn row(&self, key: &Key) -> Option<&Arc<Row>> {
         self.transaction.get(key)
     }
 
-    /// Runs a call, first locking any of its keys that are not locked yet. After an error it has
-    /// changed nothing.
+    /// Runs a call on the draft and returns its reply, first locking any of its keys that are not locked yet.
+    /// A call that returns an error has changed nothing.
     pub fn run(&mut self, call: &mut Call) -> Result<Reply, CommandError> {
         let reply = self.run_sparing(call, 0);
         match &self.tentative_hub {
@@ -338,13 +344,15 @@ impl Draft {
         self.with_pages(|_| Ok(Some(entry.loaded())))
     }
 
-    /// Waits for a future if this runs on a thread of its own. `None` otherwise.
+    /// Blocks until `future` is ready and returns its output, if the draft's program runs on a thread of its
+    /// own. Returns `None` in an inline run, which may not wait.
     pub(super) fn wait<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
         self.runtime.as_ref().map(|runtime| block_on(runtime, &mut self.waited, future))
     }
 
-    /// Lets `change` flush or swap databases. `None` if the run has to be repeated first, on a thread
-    /// and with these databases held exclusively.
+    /// Runs `change`, which may flush or swap `databases`, on the draft's transaction, and returns its
+    /// output. Returns `None` if the program has to be repeated first, on a thread and with these databases
+    /// held exclusively.
     pub fn change_databases<T>(
         &mut self,
         databases: &[Databases],
@@ -365,13 +373,14 @@ impl Draft {
         self.wanted_databases.is_empty().then_some(output)
     }
 
-    /// The databases that the next run must hold for a swap, if this run could not swap them. Empty
-    /// otherwise.
+    /// Returns the databases that this run could not swap, and that the next run must hold for a swap. The
+    /// list is empty if no swap has failed.
     pub(super) fn unsettled(&self) -> &[Databases] {
         self.transaction.renaming.as_ref().map_or(&[], |renaming| &renaming.unsettled)
     }
 
-    /// The number under which other clients see one of this draft's databases until it commits.
+    /// Returns the number under which other clients see the draft's `database` until the commit. The two
+    /// numbers differ if the draft has swapped or replaced that database.
     pub fn outside_number(&self, database: tercet_common::Database) -> tercet_common::Database {
         self.transaction.renaming.as_ref().map_or(database, |renaming| renaming.names.stored(database))
     }
@@ -481,7 +490,8 @@ impl Draft {
         })
     }
 
-    /// A locked key's entry after the calls so far.
+    /// Returns a locked key's value and expiry, as the calls so far have left them. Returns `None` if the key
+    /// does not exist, or is not locked.
     pub fn look_at(&mut self, key: &Key) -> Result<Option<Entry>, CommandError> {
         self.transaction.place_of(key).map_or(Ok(None), |at| Ok(self.entry(at)?.cloned()))
     }
@@ -503,7 +513,7 @@ impl Draft {
         self.transaction.place_of(key).is_some_and(|at| self.cells[at].is_changed)
     }
 
-    /// Whether calls have deleted the key.
+    /// Whether the key is locked and the draft holds it as absent, as after a call has deleted it.
     pub fn is_deleted(&self, key: &Key) -> bool {
         self.transaction.place_of(key).is_some_and(|at| matches!(self.cells[at].entry, Some(None)))
     }
@@ -519,13 +529,15 @@ impl Draft {
         self.deferred.0.push(Box::new(effect));
     }
 
-    /// Keeps the accesses of further calls from eviction, OBJECT and client-side caches until the commit. A script
-    /// needs that, because a run that is thrown away may use other keys than the last one.
+    /// Holds back the key accesses of further calls until the commit, so that eviction, OBJECT and
+    /// client-side caches do not learn of them earlier. A script needs that, because a run that is thrown
+    /// away may use other keys than the last one.
     pub fn hold_back_accesses(&mut self) {
         self.tentative_hub.get_or_insert_with(|| TentativeHub::new(self.transaction.hub().clone()));
     }
 
-    /// Takes the changes made to the keys.
+    /// Removes the changes from the draft, and returns them in the form that the transaction commits: one for
+    /// each changed key, in the order of their first changes.
     pub(super) fn take_changes(&mut self) -> Vec<(Key, tercet_coordinator::Change)> {
         let change = |at: usize| {
             if !self.cells[at].alerts_watchers {

@@ -1,4 +1,6 @@
-//! Carries calls out over the coordinator, for every gateway.
+//! Runs data commands over the coordinator, for every gateway. A parsed command arrives as a *call*: its
+//! keys, and a function of their values. This crate fetches and locks the keys, runs the function, commits
+//! its changes, and returns the reply as a [`Pending`] future.
 //!
 //! Every call enters through a [`Sequence`], which chooses its route. Each route has one module:
 //!
@@ -61,7 +63,8 @@ pub fn check_key_count(count: usize) -> Result<(), CommandError> {
     Err(CommandError::text(format!("ERR a command may name at most {KEYS_MAX} keys")))
 }
 
-/// The limits on a call's arguments and result.
+/// Returns the cluster's limits on a call's arguments and result, such as the largest value and the number of
+/// databases.
 pub fn limits(coordinator: &Coordinator) -> Limits {
     Limits {
         value_bytes_max: coordinator.value_bytes_max(),

@@ -11,10 +11,11 @@ use tercet_hub::Announcement;
 
 use super::{Pending, RANDOM, limits, rows};
 
-/// A write's outcome, and the reply of the function that decided it.
+/// The result of a write of one key: the engine's report on the write, and the reply of the command's
+/// function.
 pub(super) type WrittenReply = (Written, Result<Reply, CommandError>);
 
-/// Starts a call that replaces its only key unseen.
+/// Starts a call that replaces its only key without reading the old value, and returns its future reply.
 pub(super) fn start(coordinator: &Coordinator, mut call: Call) -> Pending {
     let (key, limits) = (call.keys[0].key.clone(), limits(coordinator));
     let decide = move |row: Option<&Row>, now, announcement: &mut Announcement| {

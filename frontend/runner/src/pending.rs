@@ -12,11 +12,12 @@ use super::overwrite::WrittenReply;
 use super::read::SingleRead;
 use super::squash::Ticket;
 
-/// A command that has been parsed and started.
+/// The future reply of a command that has been parsed and started. Each variant belongs to one way in which a
+/// command runs.
 pub enum Pending {
     Ready(Reply),
     Read(Box<SingleRead>),
-    /// A write of one key, with the reply that its function gave.
+    /// A write of one key that has gone straight to the engine. Its answer includes the command's reply.
     Written(Answer<WrittenReply>),
     /// A call that [`super::Sequence::gather`] has kept, to run together with its neighbours in a pipeline.
     Gathered(Ticket),
@@ -64,7 +65,7 @@ impl Future for Pending {
     }
 }
 
-/// Why a started command has no reply.
+/// The reason why a started command has failed: an error of the command itself, or of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The command itself has returned an error, such as a wrong type. It changed nothing.
@@ -82,7 +83,8 @@ impl Failure {
         matches!(self, Self::Op(Loading(_) | NoQuorum { .. } | NotTaken | ReadUnavailable | Unsettled))
     }
 
-    /// The error line of RESP without its leading `-`.
+    /// Returns the text of the RESP error that reports this failure, such as `NOREPLICAS …`, without the
+    /// leading `-`.
     pub fn line(&self) -> Cow<'static, str> {
         let (prefix, error) = match self {
             Self::Command(error) => return error.line(),

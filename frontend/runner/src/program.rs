@@ -1,4 +1,5 @@
-//! Work that runs on a draft: a command, the queue of a MULTI, a script.
+//! A *program* is the work of one transaction, which runs on a draft: a command, the queue of a MULTI, or a
+//! script.
 //!
 //! A program is first run **inline**, in its client's task, where it may not wait and has
 //! [`INLINE_TIME_MAX`]. A run that hits a limit is thrown away and repeated **on a thread of its
@@ -21,7 +22,8 @@ const INLINE_TIME_MAX: Duration = Duration::from_millis(10);
 /// The work of one transaction, such as a command or a script. It may be run several times, and only the last
 /// run is committed.
 pub struct Program<T = Reply> {
-    /// The keys that are known in advance. With `is_slow`, the program is not tried inline.
+    /// The keys that the program declares in advance, and how it uses them. If their `is_slow` is set, the
+    /// program is not tried inline.
     pub keys: Keys,
     pub run: Run<T>,
 }
@@ -35,7 +37,7 @@ impl From<Call> for Program<Result<Reply, CommandError>> {
     }
 }
 
-/// Why a run ended early. None of its changes count.
+/// The reason why a run of a program ended early. None of that run's changes are committed.
 #[derive(Debug)]
 pub enum Halt {
     /// The run cannot be finished inline, or not with the keys that it has, and must be repeated.
@@ -49,7 +51,8 @@ impl<E: Into<Failure>> From<E> for Halt {
     }
 }
 
-/// The context of one run of a program.
+/// The context of one run of a program. It gives the program its draft, runs its calls, and tells it when to
+/// stop.
 pub struct Scope {
     /// The draft on which the run works. `None` once the run has ended.
     draft: Mutex<Option<Box<Draft>>>,
@@ -74,7 +77,7 @@ impl Scope {
         self.is_inline
     }
 
-    /// How long this run has computed, not counting waits for the cluster.
+    /// Returns the time for which this run of the program has computed, not counting waits for the cluster.
     pub fn computed(&self) -> Duration {
         self.started_at.elapsed().saturating_sub(self.draft().waited)
     }
@@ -105,8 +108,8 @@ impl Scope {
         if is_refused || draft.interrupt.is_some() { Err(Halt::NeedsThread) } else { Ok(reply) }
     }
 
-    /// Waits for a future that changes no key, with the program's keys still locked. Fails with
-    /// [`Halt::NeedsThread`] in an inline run or a dry run, which may not wait.
+    /// Blocks until `future` is ready, with the program's keys still locked. The future must change no key.
+    /// Fails with [`Halt::NeedsThread`] in an inline run or a dry run, which may not wait.
     pub fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, Halt> {
         if self.draft().is_dry() {
             return Err(Halt::NeedsThread);

@@ -19,7 +19,7 @@ use tercet_coordinator::{Answer, Coordinator, Found, OpError, ReadLevel};
 use super::aside::in_pool;
 use super::{Failure, Pending, RANDOM, atomic, limits, rows};
 
-/// The rows read for some keys, in their order.
+/// The rows that were read for a call's keys, in the order of the keys. An absent key has `None`.
 type Rows = SmallVec<[Option<Arc<Row>>; 1]>;
 
 /// Starts a call that reads at most one key.
@@ -44,8 +44,8 @@ fn look_up(coordinator: &Coordinator, used: &KeyUse) -> Answer<Option<Found>> {
     }
 }
 
-/// A call that waits for its only key. Hundreds are under way at once, so this is kept much smaller
-/// than the future of [`answer`], which most of them never need.
+/// A read-only call that waits for the row of its only key. Hundreds are under way at once, so this is kept
+/// much smaller than the future of [`answer`], which most of them never need.
 pub struct SingleRead {
     pub(super) found: Answer<Option<Found>>,
     call: Call,
@@ -54,9 +54,11 @@ pub struct SingleRead {
 }
 
 impl SingleRead {
-    /// Runs the call on the row that was read. The row was current at some unknown moment since the read began. If
-    /// something in it has expired during that time, it may have been renewed first. Only a transaction can tell,
-    /// since it knows its moment.
+    /// Runs the call on the row that was read, and returns its reply.
+    ///
+    /// The row was current at some unknown moment since the read began. If the key or one of its fields has
+    /// expired during that time, it may have been renewed first. The call then runs as a transaction instead,
+    /// because only a transaction knows its exact moment.
     pub(super) fn proceed(self, row: Option<Arc<Row>>) -> Pending {
         let Self { mut call, coordinator, asked_at, .. } = self;
         let now = UnixMillis::now();
@@ -86,7 +88,8 @@ pub(super) fn proceed(
     }
 }
 
-/// Runs a call on the rows of its keys, fetching whatever else it needs.
+/// Runs a read-only call on the rows of its keys, and returns its reply. It fetches the slice of a large
+/// string if the call needs one, and moves to a thread if the call is slow or misses a page.
 async fn answer(
     coordinator: Coordinator,
     mut call: Call,
@@ -144,7 +147,8 @@ async fn conclude(
     }
 }
 
-/// Runs a call again, with the keys that it needs and does not name.
+/// Runs a call again as a transaction, with the further keys `more`, which it has asked for without naming
+/// them in advance.
 fn with_more_keys(coordinator: Coordinator, mut call: Call, more: Vec<tercet_common::Key>) -> Pending {
     let mut keys = atomic::Keys::of([&call]);
     keys.extend(more);

@@ -1,7 +1,8 @@
-//! Removes expired hash fields, and hashes that have no others.
+//! Removes expired hash fields in the background, and deletes the hashes that are left without fields.
 //!
-//! The schedule ([`tercet_hub::field_expiry`]) is in memory, so a new frontend rebuilds it by reading every
-//! hash. A hidden key says that field expiry has been used; without it there is no such search.
+//! The schedule of expiries ([`tercet_hub::field_expiry`]) is in memory, so a new frontend rebuilds it by
+//! reading every hash. A hidden key records that field expiry has been used; without that key, the hashes are
+//! not read.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,8 @@ const RETRY_MILLIS: i64 = 5_000;
 /// The pause before a search for hashes with expiring fields, and between attempts at one of its steps.
 const SEARCH_DELAY: Duration = Duration::from_secs(1);
 const PAGE_KEYS: usize = 100;
-/// The pause after a page of the search, as a multiple of its duration.
+/// The length of the pause after each page of the search for hashes with expiring fields, as a multiple of
+/// the time that the page took.
 const PAUSE_FACTOR: u32 = 4;
 
 /// Removes expired hash fields, and rebuilds their schedule when needed, until the future is dropped.
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_next_frontend_finds_hashes_that_nobody_uses() {
+    async fn the_next_frontend_removes_expired_fields_of_hashes_that_no_client_reads() {
         let engine = MemoryEngine::new();
         let frontend = || Coordinator::new(engine.clone());
         let work = |frontend| tokio::time::timeout(3 * SEARCH_DELAY, Box::pin(super::run(frontend)));

@@ -23,14 +23,15 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
         // Only its events depend on whether the key exists.
         return Ok(Slot::outline(key, outline));
     }
-    // Not even the type and length of such a value are known. The root of an intact string would be open.
+    // Not even the type and length of a quarantined value are known. The root of an intact paged string would
+    // be decoded already.
     if used.access == Access::Read
         && (row.content.is_quarantined() || outline.data_type == DataType::PagedString)
     {
         return Err(damaged(Damaged));
     }
     let is_here = row.content.body().is_none();
-    // To decode a collection is the work that the call wants to spare.
+    // A call that needs only a collection's outline should not pay for decoding it.
     if is_here && (used.part == Part::Whole || outline.data_type == DataType::String) {
         return Ok(Slot::whole(key, entry(Some(row))?));
     }
@@ -48,7 +49,8 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
     })
 }
 
-/// Whether the key has expired by `to`, or one of its fields may expire between the two times.
+/// Whether the row's key has expired by the time `to`, or one of its hash fields may expire between `from`
+/// and `to`.
 pub(super) fn may_expire_between(row: &Row, from: UnixMillis, to: UnixMillis) -> bool {
     row.content.is_expired(to) || row.content.may_lose_fields(from.min(to), from.max(to))
 }
@@ -99,8 +101,9 @@ pub(super) fn damaged(error: Damaged) -> CommandError {
     CommandError::text(format!("ERR {error}"))
 }
 
-/// Lets `save` encode a live row of a snapshot, on a thread that may wait for pages. A damaged value
-/// interrupts it and is reported, and the result is `None`.
+/// Decodes a live row of a snapshot, passes it to `save`, and returns the result. Call it on a thread that
+/// may wait for pages. A damaged value interrupts `save`, is logged and reported for repair, and gives
+/// `None`.
 pub fn save_if_intact<T>(
     coordinator: &Coordinator,
     row: &Row,

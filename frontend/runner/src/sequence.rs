@@ -1,5 +1,5 @@
-//! Keeps the commands of one client in order without waiting for their replies:
-//! `docs/protocol/transactions.md#the-order-of-a-connection`.
+//! Chooses the route of each command, and keeps the commands of one client in order without waiting for their
+//! replies. The rules are in `docs/protocol/transactions.md#the-order-of-a-connection`.
 //!
 //! A command executes as soon as the one before it has executed, which is usually at once. While it
 //! has to wait, its keys are fetched, so a pipeline's misses overlap.
@@ -25,8 +25,8 @@ use super::squash::transactions::Squash;
 use super::squash::{Group, Kind, SizeLimits, reads};
 use super::{Failure, Pending, check_key_count, overwrite, read};
 
-/// A command that had to wait, and then took longer than this to execute, yields so that other clients get their
-/// turn.
+/// The execution time above which a command that had to wait for its predecessor yields afterwards, so that
+/// other clients get their turn.
 const LONG: Duration = Duration::from_micros(100);
 
 /// Starts the commands of one client, chooses the route of each, and keeps them in order without waiting for their
@@ -41,13 +41,14 @@ pub struct Sequence {
     unanswered: Arc<()>,
     /// The id of the command that is being started, if it needs a receipt.
     pub id: Option<CommandId>,
-    /// Whether the command that is being started has others of its client before or behind it.
+    /// Whether the command that is being started is part of a pipeline, with other commands of its client
+    /// before or behind it.
     pub is_pipelined: bool,
     /// Whether the client needs no order among its writes to different keys.
     pub is_unordered: bool,
     writes: OpenWrites,
-    /// The calls that are kept to run together. They follow all started commands, and start before any other command
-    /// does.
+    /// The pipelined calls that are being collected to run together, if any. They follow all started
+    /// commands, and start before any later command does.
     gathered: Option<Box<Group>>,
     cost: Arc<Cost>,
 }
@@ -71,7 +72,8 @@ impl Cost {
     }
 }
 
-/// The route that a call takes: `ARCHITECTURE.md#routes-and-observers`.
+/// The route that a call takes through the runner. `ARCHITECTURE.md#routes-and-observers` describes the
+/// routes.
 enum Way {
     DirectRead,
     DirectWrite,
@@ -81,7 +83,8 @@ enum Way {
     Transaction,
 }
 
-/// Executes the program of one command.
+/// Executes one command of a client as a transaction, with its receipt and in order with the client's earlier
+/// writes. [`Sequence::executor`] makes one for each command.
 pub struct Executor {
     pub(super) coordinator: Coordinator,
     pub(super) id: Option<CommandId>,
@@ -105,7 +108,8 @@ impl Executor {
         Ok(executed)
     }
 
-    /// Executes a call, and returns its future reply.
+    /// Executes a call, and returns a future that gives its reply once the commit is durable. A read of a
+    /// slice of a key that is not in memory goes straight to the replicas instead.
     pub(super) async fn call(
         self,
         call: Call,
@@ -128,13 +132,14 @@ pub(super) fn reads_cold_slice(coordinator: &Coordinator, call: &Call) -> bool {
 }
 
 impl Sequence {
-    /// Returns about the most bytes that one of the client's commands has written as a transaction since the last
-    /// call, and resets that number.
+    /// Returns the approximate size, in bytes, of the largest write that one of the client's commands has
+    /// made in a transaction since the last call, and resets that size to 0.
     pub fn take_written_bytes(&self) -> usize {
         self.cost.written_bytes.swap(0, Relaxed)
     }
 
-    /// How long a gathered command will compute, judged by the last shared transaction.
+    /// Estimates the computing time of one of the gathered commands, from the average in the client's last
+    /// shared transaction. It is zero unless commands are being gathered for a transaction.
     pub fn squashed_time(&self) -> Duration {
         match self.gathered.as_ref().map(|group| group.kind) {
             Some(Kind::Transactions) => Duration::from_micros(self.cost.squashed_micros.load(Relaxed)),
@@ -162,7 +167,8 @@ impl Sequence {
         }
     }
 
-    /// Starts a call. It keeps its place whether or not anybody polls the reply.
+    /// Starts a call on the route that suits it, and returns its future reply. The call keeps its place among
+    /// the client's commands whether or not anybody polls the reply.
     ///
     /// A read or a blind write of one key goes straight to the key's replicas
     /// ([`Pending::is_direct`]), unless it is pipelined or needs a receipt. See [`Self::is_held_up_by`].
@@ -203,8 +209,8 @@ impl Sequence {
         }
     }
 
-    /// Starts a call like [`Self::start`], or keeps it to run together with the next ones. It must name all its
-    /// keys, and have few `bytes` of arguments.
+    /// Starts a call like [`Self::start`], or keeps it to run together with the next calls of its pipeline.
+    /// The call must name all its keys in advance, and `bytes`, the size of its arguments, must be small.
     ///
     /// The caller must call [`Self::start_gathered`] before it waits for anything, and await the replies in order.
     pub fn gather(
@@ -255,15 +261,17 @@ impl Sequence {
         }
     }
 
-    /// Whether an earlier command has yet to execute.
+    /// Whether an earlier command of the client has yet to execute, so that the next one has to wait. Any
+    /// gathered calls are started first.
     pub fn must_wait(&mut self) -> bool {
         self.start_gathered();
         self.last.take_if(|last| last.try_recv() != Err(oneshot::error::TryRecvError::Empty));
         self.last.is_some()
     }
 
-    /// Runs `execute` after all earlier commands have executed, and fetches `keys` until then.
-    /// `execute` returns the future reply.
+    /// Runs `execute` once all earlier commands of the client have executed, and fetches `keys` while it
+    /// waits. `execute` resolves when its command has executed, and yields a second future with the reply,
+    /// which this function returns as a [`Pending`].
     pub fn follow<R>(
         &mut self,
         coordinator: &Coordinator,

@@ -1,3 +1,5 @@
+//! Tests of the runner's routes, over engines in memory.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -79,7 +81,7 @@ fn an_error_changes_nothing() {
 }
 
 #[test]
-fn an_operation_is_submitted_before_anybody_waits() {
+fn an_operation_is_submitted_before_its_reply_is_awaited() {
     let (engine, coordinator) = engine();
     engine.hold();
     let pending = [set("k", "v"), get(&["k"])].map(|call| start(&coordinator, call).ok());
@@ -209,10 +211,10 @@ fn several_keys_change_together() {
     assert_eq!(run(&coordinator, get(&["a", "b", "c"])), Ok(Reply::array(values)));
 }
 
-/// Each call sees what those before it have done, and a key that nobody has named is locked in
-/// another round.
+/// Checks that each call on a draft sees the changes of the earlier ones, and that a key which was not
+/// declared is locked for a second run.
 #[test]
-fn calls_share_a_draft_that_grows_by_what_they_need() {
+fn calls_share_a_draft_that_locks_undeclared_keys_on_demand() {
     let coordinator = Coordinator::new(MemoryEngine::new());
     run(&coordinator, set("a", "1")).unwrap();
     run(&coordinator, set("b", "2")).unwrap();
@@ -241,7 +243,8 @@ pub(super) async fn content(coordinator: &Coordinator, key: &'static str) -> Opt
     coordinator.get(Key::new(Database::ZERO, key).unwrap()).await.unwrap().map(|row| row.content.clone())
 }
 
-/// This engine has no bodies, so a command that needed the bytes would fail.
+/// Checks that commands on the expiry of a large value do not fetch its bytes. The test's engine stores no
+/// bodies, so a command that needed the bytes would fail.
 #[tokio::test]
 async fn the_expiry_of_a_large_value_changes_without_its_bytes() {
     for data_type in [DataType::String, DataType::List] {
@@ -357,9 +360,10 @@ async fn squashed_reads_whose_check_fails_show_no_later_version() {
     }
 }
 
-/// The engine's clock stands in the past, so the replies are taken long after the reads.
+/// Checks that a read whose reply is taken late does not report a key or field as expired if its expiry was
+/// removed in time. The engine's clock stands in the past, so the replies are taken long after the reads.
 #[tokio::test(start_paused = true)]
-async fn a_read_that_is_answered_late_finds_what_was_renewed_in_time() {
+async fn a_late_read_does_not_expire_a_key_that_was_renewed_in_time() {
     const THEN: UnixMillis = UnixMillis(1_000_000);
     for line in ["hget h f", "hlen h", "exists h", "hgetall h", "get k", "getrange k 0 0", "pttl k"] {
         for is_pipelined in [false, true] {
@@ -402,7 +406,8 @@ async fn further_keys_count_as_progress_only_for_a_long_transaction() {
     }
 }
 
-/// The engine's clock stands in the past, so each transaction has been running for years.
+/// Checks that a transaction cannot add a hash with a field that has expired since the transaction began. The
+/// engine's clock stands in the past, so each transaction has been running for years.
 #[tokio::test]
 async fn a_transaction_starts_again_if_a_field_of_a_further_key_has_expired_since_it_began() {
     for (end, is_given) in [(1_500, true), (2_500, false), (i64::from(u32::MAX) * 1_000, true)] {

@@ -1,4 +1,5 @@
-//! WATCH: whether a key has changed between two moments at which it was locked.
+//! Implements WATCH. It notes the version of each key when WATCH locks it, so that EXEC can tell under the
+//! same lock whether the key has changed since.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ pub struct Watched {
     version: Option<Arc<Row>>,
 }
 
-/// Begins to watch keys. This needs no read-index check, since EXEC makes one.
+/// Begins to watch `keys`, and returns the state that EXEC compares for each. This needs no read-index check,
+/// since EXEC makes one.
 pub async fn watch(coordinator: &Coordinator, keys: Vec<Key>) -> Result<Vec<Watched>, OpError> {
     let locked = coordinator.lock(keys, Need::Outline, Intent::Write).await?;
     let watched = |(key, row): (&Key, &Option<Arc<Row>>)| Watched {
@@ -50,9 +52,10 @@ impl Watched {
     }
 }
 
-/// Whether two versions of a watched key count as the same, although repairs and checkpoints give the same
-/// content another ballot. A logged version `then` always passes: its put outranks every earlier write, so
-/// none of those can take its place.
+/// Whether a watched key counts as unchanged between the versions `then` and `now`. Equal contents count,
+/// because repairs and checkpoints give the same content another ballot. If `then` was only in the
+/// transaction log, it always counts: its put outranks every earlier write, so none of those can take its
+/// place.
 fn is_same(then: &Row, now: &Row) -> bool {
     then.key == now.key
         && (then.ballot == now.ballot
@@ -92,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repair_is_no_change_but_a_late_write_is() {
+    fn a_repair_does_not_count_as_a_change_but_a_late_write_does() {
         let watched = row(1, 1, Content::string("v", None));
         assert!(is_same(&watched, &row(2, 9, Content::string("v", None))));
         assert!(!is_same(&watched, &row(2, 9, Content::string("w", None))));

@@ -1,8 +1,9 @@
-//! Finds the keys that a script on a thread is going to need, so that they are fetched together.
+//! The *scout* finds the keys that a script on a thread is going to need, so that they are fetched together.
 //!
-//! Where their names follow a list that the script has seen, they are guessed ([`names`]). Otherwise its run
-//! goes on as a *dry run*, in which missing keys look absent. That collects their names, and is thrown away.
-//! A wrong guess costs a lock, and never changes a result: see `docs/protocol/transactions.md#scouting`.
+//! If their names follow a list that the script has seen, they are guessed ([`names`]). Otherwise the
+//! script's run goes on as a *dry run*, in which missing keys look absent. That run collects their names, and
+//! is thrown away. A wrong guess costs a lock, and never changes a result: see
+//! `docs/protocol/transactions.md#scouting`.
 //!
 //! Work is counted in *steps*. A step is a command, or a few thousand instructions of Lua.
 
@@ -14,17 +15,19 @@ use tercet_coordinator::{CommitError, Transaction};
 
 use self::names::Names;
 
-/// The approximate cost of fetching a key, in steps of a script.
+/// The approximate cost of fetching one key, in steps of a script. A step is a command, or a few thousand
+/// instructions of Lua.
 const FETCH_STEPS: usize = 64;
-/// The fewest single fetches that a script makes before its first dry run. Most scripts need fewer.
+/// The number of keys that a script may always fetch one at a time before the scout turns its run into a dry
+/// run. Most scripts need fewer.
 const PATIENCE_MIN: usize = 16;
 /// The most dry runs for one program, so that a script whose keys differ in each run ends too.
 const DRY_RUNS_MAX: usize = 32;
-/// The steps that a dry run may always take without finding a key. If the run took more steps before it
-/// became dry, it may take that many.
+/// The number of script steps that a dry run may always take without finding a missing key. If the run took
+/// more steps before it became dry, it may take that many.
 const IDLE_STEPS_MIN: usize = 1_000;
-/// The number of keys that a dry run may always find. Each step before the run became dry allows
-/// [`FOUND_PER_STEP`] more.
+/// The number of missing keys that a script's dry run may always collect. Each step before the run became dry
+/// allows [`FOUND_PER_STEP`] more.
 const FOUND_MIN: usize = 4_096;
 const FOUND_PER_STEP: usize = 16;
 /// The number of keys in the first request for the keys that a dry run has found. The requests double up to
@@ -38,11 +41,13 @@ const FETCHED_BYTES_MIN: usize = 16 * 1024 * 1024;
 /// The scouting state that one run of a program passes on to the next.
 #[derive(Clone, Copy)]
 pub(crate) struct Experience {
-    /// The number of single fetches to allow before a dry run. It doubles after a dry run that did not pay,
-    /// so a chain of dependent keys causes few runs.
+    /// The number of keys that may be fetched one at a time before a dry run begins. After a dry run that
+    /// found few keys it becomes twice the number of such fetches, so a chain of dependent keys causes few
+    /// runs.
     patience: usize,
     dry_runs: usize,
-    /// Whether the program may have asked for keys that it does not need.
+    /// Whether the scout has guessed keys or made a dry run, so that the transaction may have asked for keys
+    /// that the program does not need.
     pub(crate) has_guessed: bool,
 }
 
@@ -117,12 +122,13 @@ impl Scout {
     }
 }
 
-/// The total size, in bytes, of the values of the transaction's keys from the index `place` on.
+/// Returns the total size, in bytes, of the values of the transaction's keys from the index `place` on.
 pub(crate) fn bytes_from(transaction: &Transaction, place: usize) -> usize {
     transaction.rows()[place..].iter().flatten().map(|row| row.content.data_len()).sum()
 }
 
-/// Locks the keys that a dry run has found. It stops early if they are large, since they may not be needed.
+/// Adds the keys that a dry run has found to the transaction, in requests of growing size. It stops early if
+/// their values are large, since the script may not need them.
 pub(crate) async fn lock_found(transaction: &mut Transaction, mut keys: &[Key]) -> Result<(), CommitError> {
     let (mut room, mut count) = (FETCHED_BYTES_MIN.max(bytes_from(transaction, 0)), REQUEST_KEYS_MIN);
     while room > 0 && !keys.is_empty() {

@@ -1,8 +1,9 @@
 //! Guesses the names of keys from the lists that a script has seen.
 //!
-//! If it misses `job:7:log` and then `job:9:log`, and 9 follows 7 in an earlier reply, it will probably go on
-//! through that reply. As long as it does, it gets twice as many keys at each miss. This needs no second run,
-//! and helps a script that stops at the first absent key, from which a dry run learns nothing.
+//! If a script misses `job:7:log` and then `job:9:log`, and 9 follows 7 in an earlier reply, it will probably
+//! go on through that reply. Such progress through a list is called a *walk*. As long as a walk goes on,
+//! twice as many keys are guessed at each miss. This needs no second run, and helps a script that stops at
+//! the first absent key, from which a dry run learns nothing.
 
 use std::ops::Range;
 
@@ -11,16 +12,18 @@ use hashbrown::HashMap;
 use tercet_commands::Reply;
 use tercet_common::{Database, Key};
 
-/// The fewest elements that a list must have to be remembered for guessing.
+/// The fewest elements that a list in a script's arguments or replies must have to be remembered for guessing
+/// the names of keys.
 const LIST_LEN_MIN: usize = 4;
-/// The length in bytes of the longest element that is remembered. A longer one is hardly part of a key's
-/// name.
+/// The length, in bytes, of the longest list element that is remembered for guessing. A longer one is
+/// unlikely to be part of a key's name.
 const ELEMENT_BYTES_MAX: usize = 512;
-/// The most memory, in bytes, for remembered elements and their overhead. When it is full, all are forgotten.
+/// The most memory, in bytes, for the list elements that are remembered for guessing, including their
+/// overhead. When it is full, all are forgotten.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 const ELEMENT_OVERHEAD: usize = 96;
-/// The most keys of one miss from which guesses are made. [`CUTS_MAX`] limits the positions at which each
-/// name is split.
+/// The most keys, among those that a script has missed together, from which further names are guessed.
+/// [`CUTS_MAX`] limits the positions at which each name is split.
 const MISSED_MAX: usize = 16;
 const CUTS_MAX: usize = 24;
 const WALKS_MAX: usize = 1_024;
@@ -28,10 +31,12 @@ const WINDOW_MAX: usize = 1_024;
 /// How many list elements a script may skip beyond the guessed ones, and still count as walking through the
 /// list. It skips those whose keys were in memory.
 const GAP_MAX: usize = 64;
-/// The bytes of values in one fetch above which guessing starts again with empty windows, so that few large
-/// values are fetched in vain.
+/// The size, in bytes, of the values of one fetch above which the scout forgets a script's progress through
+/// its lists. Guessing then starts small again, so that few large values are fetched in vain.
 const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Remembers the lists that a script has seen, and guesses from them the names of the keys that it will use
+/// next.
 #[derive(Default)]
 pub(crate) struct Names {
     lists: Vec<Vec<Bytes>>,
@@ -58,7 +63,8 @@ struct Walk {
 }
 
 impl Names {
-    /// Remembers the strings of a reply, such as the members of a set or the page of a scan.
+    /// Remembers the strings of a reply, such as the members of a set or the page of a scan, as a list from
+    /// which the script may build the names of keys.
     pub(crate) fn see_reply(&mut self, reply: &Reply) {
         let elements = items(reply).flat_map(|item| std::iter::once(item).chain(items(item)));
         self.see(elements.filter_map(|item| if let Reply::Bulk(bytes) = item { Some(bytes) } else { None }));
@@ -115,8 +121,9 @@ impl Names {
         self.indexed = self.lists.len();
     }
 
-    /// Returns the keys for the next elements of a list, if this part of the key's name is an element that
-    /// continues a walk through the list in either direction.
+    /// Guesses further keys, by putting the next elements of a remembered list into the range `part` of the
+    /// name of `key`. Returns `None` unless that part is an element which continues the script's walk through
+    /// its list, in either direction.
     fn walk(&mut self, key: &Key, part: Range<usize>) -> Option<Vec<Key>> {
         let place = *self.places.get(&key.as_bytes()[part.clone()])?;
         let (prefix, suffix) = (key.bytes().slice(..part.start), key.bytes().slice(part.end..));

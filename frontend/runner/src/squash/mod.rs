@@ -1,11 +1,13 @@
-//! Runs neighbouring commands of a pipeline together: `docs/protocol/transactions.md#pipelines`.
+//! Runs neighbouring commands of a pipeline together, as one read or one transaction, which is called
+//! *squashing*. The rules are in `docs/protocol/transactions.md#pipelines`.
 //!
 //! ```text
 //! gather ─┬─ reads ─▶ one read of the first keys, if they are in memory ─┬─▶ replies, in order
 //!         └─ the others, and the rest ─▶ as few transactions as possible ┘
 //! ```
 //!
-//! It only saves work. Whatever might tie the fate of one command to another's, that command runs alone.
+//! Squashing only saves work, and each command still succeeds or fails by itself. A command runs alone if
+//! sharing could tie its outcome to another command's.
 
 pub(super) mod reads;
 mod replies;
@@ -31,8 +33,8 @@ const BYTES_MAX: usize = 32 * 1024;
 /// their turn.
 const SLICE: Duration = Duration::from_micros(500);
 
-/// The engine's limits on a value. A commit sees only the last value of each key, so those in between
-/// are checked here.
+/// The engine's limits on the size of a value. A commit of squashed commands shows the engine only the last
+/// value of each key, so the runner checks the values in between against these limits.
 #[derive(Clone, Copy)]
 pub struct SizeLimits {
     pub string_bytes_max: usize,
@@ -83,7 +85,8 @@ impl Group {
         self.calls.is_empty()
     }
 
-    /// Whether a command with this many bytes of arguments can join.
+    /// Whether another command can join this group: it must be of the same `kind` and use the same
+    /// coordinator, and the group must have room for it and its `bytes` of arguments.
     pub(super) fn takes(&self, kind: Kind, coordinator: &Coordinator, bytes: usize) -> bool {
         self.kind == kind
             && self.coordinator.is_same_handle(coordinator)

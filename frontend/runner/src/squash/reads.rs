@@ -1,4 +1,5 @@
-//! Reads that share one look into memory, and one read-index check.
+//! Runs neighbouring reads of a pipeline together. They take their keys from memory in one look-up, and share
+//! one read-index check.
 
 use futures_util::FutureExt;
 use tercet_commands::{Call, Part};
@@ -12,7 +13,8 @@ use crate::{Pending, read};
 
 const EAGER_BYTES_MAX: usize = 16 * 1024;
 
-/// Runs the group's first reads, up to a key that is not in memory, and for as long as they are quick.
+/// Runs the reads at the start of the group, removes them from it, and queues their replies. It stops at the
+/// first key that is not in memory, or once the reads have taken long.
 pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut Group) {
     let Some(found) = look_up(coordinator, calls.iter().map(|(call, _)| call)) else { return };
     let (mut ran, until) = (Vec::with_capacity(calls.len()), Instant::now() + SLICE);
@@ -49,9 +51,9 @@ pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut G
     }));
 }
 
-/// Whether a row is too large for its reply to be built at once. A read of such a row takes its version in order,
-/// but builds its reply only when that is due. Otherwise a client that does not read could keep a thousand large
-/// replies in memory.
+/// Whether a row is too large for its reply to be built at once. A read of such a row takes its version in
+/// order, but builds its reply only when that reply is due to be sent. Otherwise a client that does not read
+/// could keep a thousand large replies in memory.
 fn is_large(row: &Row) -> bool {
     row.content.data_len() > EAGER_BYTES_MAX
 }
@@ -70,8 +72,9 @@ fn look_up<'a>(
     found.now_or_never()?.ok().filter(|found| !found.keys().is_empty())
 }
 
-/// Reads the key again after the shared check has failed, and gives `reply` only if it finds the same `ballot`. A
-/// newer one will not do, since the client's later commands may have taken effect already.
+/// Confirms one read after the check that it shared with others has failed. It reads the key again, and gives
+/// `reply` only if it finds the same `ballot`. A newer version must not be returned instead, since the
+/// client's later commands may have taken effect already.
 fn confirm(coordinator: &Coordinator, key: Key, ballot: Option<Ballot>, reply: Pending) -> Pending {
     let found = coordinator.outline(key);
     Pending::later(async move {

@@ -1,4 +1,5 @@
-//! Brings a group's replies to its commands, with one wake-up for all that ran together.
+//! The channel that delivers the replies of a group of squashed commands. Each command holds a [`Ticket`] for
+//! its reply, and the client's task is woken once for all commands that ran together.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};

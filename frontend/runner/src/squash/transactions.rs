@@ -1,7 +1,8 @@
-//! Commands that share a transaction, in which each succeeds or fails alone.
+//! Runs neighbouring commands of a pipeline in shared transactions, in which each command succeeds or fails
+//! by itself.
 //!
-//! A transaction waits only for the keys of its first command, which would have had to wait for them
-//! anyway. Others follow it for as long as their keys were free and in memory.
+//! A transaction waits only for the keys of its first command, which would have had to wait for them anyway.
+//! The following commands join it for as long as their keys are free and in memory.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -25,8 +26,8 @@ use crate::receipts::Output;
 use crate::sequence::{Cost, Executor, reads_cold_slice};
 use crate::{Failure, Pending};
 
-/// The factor by which the next transaction may have more commands than the last one has executed. So after a
-/// transaction that ended early, the work on keys that go unused stays in proportion.
+/// The factor by which a pipeline's next shared transaction may have more commands than the last one has
+/// executed. So after a transaction that ended early, the work on keys that go unused stays in proportion.
 const GROWTH: usize = 8;
 
 struct Command {
@@ -83,7 +84,8 @@ impl Squash {
         Self { coordinator, limits, commands, replies, len_max, has_fetched: false, unanswered, cost, writes }
     }
 
-    /// Executes all commands in order, once `before` has closed.
+    /// Executes all commands of the group in order, and queues their replies. It first waits for `before`,
+    /// which closes when the client's previous command has executed.
     pub(crate) async fn execute(mut self, before: Option<oneshot::Receiver<()>>) {
         if let Some(before) = before {
             let _ = self.fetching_from(0, before).await;
@@ -137,7 +139,8 @@ impl Squash {
         future.await
     }
 
-    /// How many of the first commands may share a transaction.
+    /// Returns the number of commands at the front of the queue that may share the next transaction. A result
+    /// of 0 or 1 means that the first command runs alone.
     fn next_len(&self) -> usize {
         let can_join = |command: &&Command| {
             !command.runs_alone
@@ -180,7 +183,8 @@ impl Squash {
         })]));
     }
 
-    /// Executes some of the first `len` commands, or finds one that has to run alone.
+    /// Locks the keys of the first `len` queued commands, and executes as many of them as possible in one
+    /// transaction. If none can be executed, it marks some to run alone, or fails the first.
     async fn execute_together(&mut self, len: usize) {
         let mut keys = Keys::of(self.commands.range(..len).map(|command| &command.call));
         let writer =
@@ -267,7 +271,8 @@ impl Squash {
         Some(ran)
     }
 
-    /// Commits the draft with the commands' receipts. `None` if it is refused, and so has no effect.
+    /// Commits the draft together with the receipts of the commands that `ran` on it. Returns `None` if the
+    /// commit is refused, in which case it has no effect.
     fn commit(&self, mut draft: Box<Draft>, ran: &[Ran]) -> Option<Commit> {
         let finished = self.commands.iter().zip(ran).filter_map(|(command, ran)| {
             Some(Finished {
