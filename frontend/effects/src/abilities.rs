@@ -49,7 +49,8 @@ impl fmt::Display for Omission {
 }
 
 impl Abilities {
-    /// The version for the header of the follower's snapshot: that of Redis 7.4, or of 7.0.
+    /// Returns the RDB version for the header of the follower's snapshot: that of Redis 7.4 if the follower
+    /// has expiring hash fields, and otherwise that of 7.0.
     pub fn rdb_version(self) -> u16 {
         if self.field_expiry { 12 } else { 10 }
     }
@@ -65,7 +66,8 @@ impl Abilities {
         }
     }
 
-    /// The value without the features that the follower lacks.
+    /// Returns the value without the features that the follower lacks, such as the expiry of hash fields, and
+    /// the kind of data that was removed, if any.
     pub(crate) fn reduce(self, value: &Value) -> (Cow<'_, Value>, Option<Omission>) {
         let (reduced, omission) = match value {
             Value::Hash(hash) if !self.field_expiry && hash.next_expiry().is_some() => {

@@ -1,4 +1,4 @@
-//! JSON documents.
+//! Turns the edits of a JSON document into `JSON.*` commands for a follower.
 //!
 //! The two versions are compared from the root down, but only where the edits have been. A container
 //! gets its final shape before its children are compared, so paths use the indexes of the new version.
@@ -44,7 +44,9 @@ impl Comparison<'_, '_> {
         self.to.command("JSON.SET", &[path.as_bytes(), self.after.text(value).as_bytes()]);
     }
 
-    /// Earlier splices have been sent. The large containers that stay divide this one into runs.
+    /// Writes the commands for one changed range (`splice`) of the array at `path`. The array's earlier
+    /// splices must have been sent. Large containers that stay in the range are queued to be compared by
+    /// themselves, and the runs of items between them are replaced.
     fn edit_array(&mut self, path: &str, array: &Node, splice: &Splice) {
         let [old, new] = [(self.before, &splice.old), (self.after, &splice.new)]
             .map(|(json, range)| Vec::from_iter(children(json, array, range).map(|child| child.value)));
@@ -97,7 +99,9 @@ impl Comparison<'_, '_> {
         }
     }
 
-    /// Sends nothing if it fails.
+    /// Writes the commands that remove and add members of the object at `path`, and queues the remaining
+    /// changed members to be compared. It writes nothing if it fails, in which case the caller must send the
+    /// whole object.
     fn edit_object(&mut self, path: &str, object: &Node, splices: &[Splice]) -> Result<(), Inexpressible> {
         let (mut kept, mut removed, mut added) = (Vec::new(), Vec::new(), Vec::new());
         for splice in splices {
@@ -138,7 +142,8 @@ fn children<'a>(
     json.children(node, range.start).take(range.len())
 }
 
-/// Fails for a name that needs an escape, because followers need not agree on what those mean.
+/// Returns the JSONPath of an object's `member`, given the path `parent` of the object. Fails for a name that
+/// needs an escape, because followers need not agree on the meaning of escapes.
 fn member_path(parent: &str, member: &Child<Node>) -> Result<String, Inexpressible> {
     let name = member.name.as_ref().and_then(Text::to_str).ok_or(Inexpressible)?;
     let quote = if name.contains('"') { '\'' } else { '"' };

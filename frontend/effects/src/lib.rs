@@ -1,11 +1,13 @@
-//! The change of one key, as commands for a replica that runs Redis 7.0 or later, or Valkey.
+//! Translates the change of one key into commands for a follower, which is a replica that runs Redis 7.0 or
+//! later, or Valkey. [`push_whole`] sends a whole value, [`push_edit`] only the parts that have changed, and
+//! [`push_to_file`] adds a key to a snapshot.
 //!
-//! The commands state results, so they depend neither on a clock nor on chance. Keys and fields whose
-//! time has passed are sent like others, because a replica leaves their removal to its primary.
+//! The commands state results, so they depend neither on a clock nor on chance. Expired keys and fields are
+//! sent like others, because a replica leaves their removal to its primary.
 //!
-//! A replica does not report errors, so no command here may fail. The commands for one change pass
-//! through states that no client should see, and belong in one transaction. Any call that takes a
-//! value may load its pages.
+//! A replica does not report errors, so no command here may fail. The commands for one change pass through
+//! states that no client should see, and belong in one transaction. Any function that takes a value may load
+//! its pages.
 
 mod abilities;
 mod json;
@@ -23,13 +25,16 @@ pub use self::abilities::{Abilities, Omission};
 use self::target::Target;
 pub use self::target::push_command;
 
-/// A time at which no field of a hash has expired.
+/// The earliest possible time. Reading a hash as of this time shows all its fields, including the expired
+/// ones.
 const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
 
-/// No commands express an edit, so the whole value has to be sent.
+/// The error for an edit that no Redis commands can express, so that the whole value has to be sent instead.
 struct Inexpressible;
 
-/// Gives a key this value and expiry, whatever it held. The key is removed if the follower lacks the type.
+/// Appends to `out` the commands that give `key` the value and expiry of `entry`, whatever it held. The key
+/// is removed instead if the follower cannot hold the value. Returns the kind of data that had to be left
+/// out, if any.
 pub fn push_whole(out: &mut Vec<u8>, key: &[u8], entry: &Entry, abilities: Abilities) -> Option<Omission> {
     let to = &mut Target::new(out, key);
     if let Some(omission) = abilities.missing_type(&entry.value) {
@@ -54,7 +59,8 @@ pub fn push_whole(out: &mut Vec<u8>, key: &[u8], entry: &Entry, abilities: Abili
     omission
 }
 
-/// Sets or removes a key's expiry. It does nothing to an absent key.
+/// Appends to `out` the command that sets the expiry of `key`, or removes it if `expires_at` is `None`. The
+/// command does nothing to an absent key.
 pub fn push_expiry(out: &mut Vec<u8>, key: &[u8], expires_at: Option<UnixMillis>) {
     match expires_at {
         Some(at) => push_command(out, &[b"PEXPIREAT", key, at.0.to_string().as_bytes()]),
@@ -62,10 +68,12 @@ pub fn push_expiry(out: &mut Vec<u8>, key: &[u8], expires_at: Option<UnixMillis>
     }
 }
 
-/// Turns `before`, which the follower holds, into `after`. `edits` are those of
-/// [`tercet_common::value::Open::settle`].
+/// Appends to `out` the commands that turn `before`, which the follower holds under `key`, into `after`.
+/// `edits` are the recorded edits between the two, from [`tercet_common::value::Open::settle`]. If no
+/// commands can express them, the whole value is sent.
 ///
-/// The result may leave out an omission that was already reported for `before`.
+/// Returns the kind of data that had to be left out, if any. An omission that was already reported for
+/// `before` may not be reported again.
 pub fn push_edit(
     out: &mut Vec<u8>,
     key: &[u8],
@@ -114,7 +122,8 @@ fn edit(
     Ok(None)
 }
 
-/// Appends a key to an RDB file of [`Abilities::rdb_version`], unless the follower lacks its type.
+/// Appends a key to an RDB file of [`Abilities::rdb_version`], unless the follower cannot hold its value.
+/// Returns the kind of data that had to be left out, if any.
 pub fn push_to_file(out: &mut Vec<u8>, key: &[u8], entry: &Entry, abilities: Abilities) -> Option<Omission> {
     abilities.missing_type(&entry.value).or_else(|| {
         let (value, omission) = abilities.reduce(&entry.value);

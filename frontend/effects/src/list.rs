@@ -1,4 +1,4 @@
-//! Lists.
+//! Turns the edits of a list into commands for a follower.
 //!
 //! In the middle of a list Redis inserts and removes only by value, and values may repeat. So LSET
 //! first puts a unique marker at the index, which LINSERT or LREM then finds.
@@ -56,7 +56,8 @@ pub(crate) fn edit(
     Ok(())
 }
 
-/// Leaves out the equal items at both ends of a splice, such as those that only got new positions.
+/// Shrinks a splice, which replaces a range of old items by a range of new ones, by the items that are equal
+/// at the start and at the end of both ranges. These include items that only got new positions.
 pub(crate) fn narrow<T: PartialEq>(
     old_items: impl Iterator<Item = T>,
     new_items: impl Iterator<Item = T>,
@@ -84,7 +85,8 @@ fn insert_after(
     to.command("LSET", &[&index, neighbour]);
 }
 
-/// 128 bits that no client can predict. Ruling out a fixed marker would take a look at every item.
+/// Returns a random list item of 128 bits that no client can predict, to mark a position in the follower's
+/// list. A fixed marker would have to be checked against every item.
 fn marker() -> Bytes {
     let keys = RandomState::new();
     format!("{:016x}{:016x}", keys.hash_one(0), keys.hash_one(1)).into()

@@ -1,4 +1,5 @@
-//! Hashes, sets and sorted sets. Each member that was touched is sent once, as it has ended up.
+//! Turns hashes, sets and sorted sets, and their edits, into commands for a follower. Each member that an
+//! edit has touched is sent once, in its final state.
 
 use bytes::Bytes;
 use tercet_common::value::{Field, Hash, Score, Set, SortedSet, Touched};
@@ -6,7 +7,8 @@ use tercet_common::value::{Field, Hash, Score, Set, SortedSet, Touched};
 use crate::target::{Target, word};
 use crate::{Abilities, BEFORE_ALL, Omission};
 
-/// The latest time that HPEXPIREAT takes in every version, in the year 4199.
+/// The latest Unix time, in milliseconds, that HPEXPIREAT accepts in every version of Redis. It lies in the
+/// year 4199.
 const FIELD_EXPIRY_MAX: i64 = (1 << 46) - 1;
 
 pub(crate) fn edit_hash(
@@ -68,7 +70,8 @@ pub(crate) fn put_scores(to: &mut Target<'_>, members: impl Iterator<Item = (Byt
     to.each_tuple("ZADD", members.map(|(name, score)| [format!("{:?}", score.get()).into(), name]));
 }
 
-/// The touched members that exist, and the names of those that do not.
+/// Looks up each member that the edits have touched with `get`, after `prefetch` has loaded their pages.
+/// Returns the members that exist with their values, and the names of those that do not.
 fn look_up<T>(
     touched: &Touched<'_>,
     prefetch: impl FnOnce(&[Bytes]),

@@ -1,10 +1,13 @@
-//! Streams.
+//! Turns the edits of a stream into commands for a follower: for its entries, consumer groups, consumers,
+//! pending entries and counters.
 //!
-//! XCLAIM makes an entry pending only while it exists. So entries are added first and removed last,
-//! and one that came and went within the transaction, but is still pending, gets a stand-in.
+//! XCLAIM makes an entry pending only while it exists. So entries are added first and removed last. An entry
+//! that was added and deleted within the transaction, but is still pending, is sent as a temporary empty
+//! entry, called a *stand-in*.
 //!
-//! Two things have no command. The follower notes by its own clock when a consumer was seen. And a
-//! trim that spares earlier entries becomes XDEL, after which the highest deleted id cannot be zero.
+//! Two details cannot be reproduced by commands. The follower notes by its own clock when a consumer was last
+//! seen. And a trim that spares earlier entries becomes XDEL, after which the follower's highest deleted id
+//! cannot be zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +50,9 @@ fn count(count: u64) -> Bytes {
     word(i64::try_from(count).unwrap_or(i64::MAX))
 }
 
-/// Writes the commands that add a stream's new entries and stand-ins. Takes the follower's counters
-/// of the stream before these commands, and returns those after them.
+/// Writes the commands that add a stream's new entries, and temporary ones for the ids in `stand_ins`, which
+/// are pending although their entries are deleted. Takes the follower's counters of the stream before these
+/// commands, and returns those after them.
 fn add_entries(
     to: &mut Target<'_>,
     mut counters: StreamCounters,
@@ -124,8 +128,8 @@ fn edit_pending(to: &mut Target<'_>, after: &Stream, changes: &StreamChanges) ->
     Ok(())
 }
 
-/// Writes the commands that remove a stream's deleted entries and stand-ins. Returns whether it
-/// used XDEL, which changes the follower's counters.
+/// Writes the commands that remove a stream's deleted entries, and the temporary ones in `stand_ins`. Returns
+/// whether it used XDEL, which changes the follower's counters.
 fn remove_entries(
     to: &mut Target<'_>,
     before: &Stream,

@@ -10,7 +10,7 @@ use redis_protocol::resp2::types::BorrowedFrame;
 const PIECE_WORDS: usize = 1024;
 pub(crate) const PIECE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Appends a command in RESP.
+/// Appends to `out` one command, encoded in RESP as an array of bulk strings.
 pub fn push_command(out: &mut Vec<u8>, words: &[&[u8]]) {
     let words: Vec<_> = words.iter().map(|word| BorrowedFrame::BulkString(word)).collect();
     let (frame, start) = (BorrowedFrame::Array(&words), out.len());

@@ -1,4 +1,4 @@
-//! Followers that get the effects of random transactions end up with the source's values.
+//! Tests that followers which apply the commands for random transactions end up with the source's values.
 
 mod replica;
 mod source;
@@ -16,7 +16,8 @@ use self::source::{HASH, JSON, LIST, Mix, SET, SORTED_SET, STREAM, STRING, Sourc
 const ALL: Abilities = Abilities { field_expiry: true, json: true };
 const REDIS_TYPES: [Mix; 6] = [STRING, HASH, SET, SORTED_SET, LIST, STREAM];
 
-/// All that a follower with these abilities has to agree on.
+/// Describes a value as a sorted list of strings, for comparing a source with its follower. The list leaves
+/// out details that a follower with these abilities cannot reproduce.
 fn facts(value: &Value, abilities: Abilities) -> Vec<String> {
     let mut facts = match value {
         Value::Hash(hash) => Vec::from_iter(hash.iter(UnixMillis(0)).map(|(name, field)| {
@@ -115,7 +116,7 @@ fn a_long_string_goes_in_pieces() {
 }
 
 #[test]
-fn one_edit_of_a_large_value_is_short() {
+fn one_edit_of_a_large_value_is_sent_in_few_bytes() {
     let many = |item: &str| String::from_iter((0..1_500).map(|n| item.replace('#', &n.to_string())));
     let crowded = |line: &str| format!("|{line}").repeat(50);
     for (setup, edits) in [
@@ -177,7 +178,7 @@ fn omissions_are_reported() {
 }
 
 #[test]
-fn a_copy_takes_edits_and_records_them() {
+fn edits_applied_to_a_copy_give_the_same_value_and_are_recorded_again() {
     let mut random = Random::new(1);
     for mix in REDIS_TYPES.into_iter().chain([JSON]) {
         let mut has_edits = false;

@@ -1,4 +1,4 @@
-//! A real redis-server as a replica, with the test as its primary.
+//! Runs a real redis-server as a replica, with the test as its primary.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -21,7 +21,8 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// `items` gives the content of the snapshot. `None` means that the test is skipped.
+    /// Starts a redis-server, makes it a replica of the test, and sends it a snapshot. `items` returns the
+    /// snapshot's encoded keys. Returns `None` if the test is to be skipped because Redis is not installed.
     pub(crate) fn start(items: impl FnOnce(Abilities) -> Vec<u8>) -> Option<Self> {
         let redis = (!skip_without(PROGRAM)).then(|| Redis::start(&[]).expect("Redis starts"))?;
         let mut client = redis.connect().expect("a connection");
@@ -67,7 +68,8 @@ impl Replica {
         }
     }
 
-    /// Returns once the replica has run the commands, and checks that none has failed.
+    /// Sends the commands in `effects` to the replica as one transaction, waits until it has run them, and
+    /// asserts that none has failed.
     pub(crate) fn apply(&mut self, effects: &[u8], context: &str) {
         let mut out = Vec::new();
         push_command(&mut out, &[b"MULTI"]);

@@ -1,4 +1,5 @@
-//! A store that runs transactions on the key `k`, and random commands for it.
+//! The source side of the tests: a store that runs transactions on the key `k`, and templates of random
+//! commands for each data type.
 
 use bytes::Bytes;
 use tercet_commands::testing::{Store, words};
@@ -20,7 +21,8 @@ pub(crate) struct ExecutedTransaction {
 }
 
 impl Source {
-    /// Commands are separated by semicolons.
+    /// Runs a transaction, whose commands are separated by semicolons. Returns the key's entries before and
+    /// after it, and the recorded edits.
     pub(crate) fn run(&mut self, transaction: &str) -> ExecutedTransaction {
         self.store.keeps_edits = true;
         let before = self.store.entries.values().next().cloned();
@@ -66,8 +68,9 @@ pub(crate) fn commands(effects: &[u8]) -> Vec<Vec<Bytes>> {
     commands
 }
 
-/// A first transaction, and the choices for later ones, separated by bars. `#` stands for a random digit,
-/// `%` for 0 or 1, `@` for a recent stream id, and `&` for a text that makes a JSON container large.
+/// Templates of random transactions for one data type: the first transaction, and the choices of commands for
+/// later ones, separated by bars. `#` stands for a random digit, `%` for 0 or 1, `@` for a recent stream id,
+/// and `&` for a text that makes a JSON container large.
 pub(crate) type Mix = (&'static str, &'static str);
 
 pub(crate) const STRING: Mix = (
@@ -109,7 +112,8 @@ pub(crate) const JSON: Mix = (
     |json.del k $.m#.*|json.set k $.a [&,[&]]"#,
 );
 
-/// Calls `check` after each of some random transactions. `EFFECTS_SEEDS` asks for more of them.
+/// Runs seeded random transactions from the given templates, and calls `check` with each result and a
+/// description for failures. The variable `EFFECTS_SEEDS` sets the number of seeds, which is 4 by default.
 pub(crate) fn explore((first, choices): Mix, mut check: impl FnMut(&ExecutedTransaction, &str)) {
     let choices =
         Vec::from_iter(choices.split('|').chain(["pexpireat k 900000000000#", "persist k"]).map(str::trim));
