@@ -47,14 +47,16 @@ impl Access {
         }
     }
 
-    /// Tries to read the stored users, unless that has been done. [`Self::admit`] copes with a
-    /// failure.
+    /// Loads the stored users if they are not loaded yet, unless the endpoint needs no password. A failure is
+    /// ignored here, because [`Self::admit`] checks whether they are loaded.
     pub(super) async fn prepare(&self, endpoint: Endpoint) {
         if !self.users.is_loaded() && !endpoint.is_open() {
             let _ = Box::pin(self.users.load_for(is_diagnostic(endpoint))).await;
         }
     }
 
+    /// Authenticates a request, and applies protected mode and the rules against forged browser requests.
+    /// Returns the identity under which the request runs, or the problem with which it is refused.
     pub(super) fn admit<B>(&self, endpoint: Endpoint, request: &Request<B>) -> Result<Identity, Problem> {
         let (method, headers) = (request.method(), request.headers());
         if endpoint.is_open() {
@@ -103,14 +105,14 @@ impl Access {
         // Until the users are read, any name may be right, and only the cluster's state is shown.
         let named = named.filter(|(name, _)| self.users.is_loaded() || self.users.get(name).is_some());
         let login = match &named {
-            // A wrong name or password must not end up as a `default` that takes any.
+            // A wrong name or password must not fall back to a `default` user that accepts any password.
             Some((name, password)) => attempt(name, Some(password.clone())).or_else(|| {
                 attempt(DEFAULT_USER, token).filter(|default| !default.user().takes_any_password)
             }),
             None => attempt(DEFAULT_USER, token),
         };
         if login.is_none() {
-            // An unknown name may be the start of a mistyped password.
+            // An unknown name is not logged, because it may be the start of a mistyped password.
             let name = named.map(|(name, _)| name).filter(|name| self.users.get(name).is_some());
             let name = name.unwrap_or(DEFAULT_USER);
             self.users.log.login_failed(name, CLIENT_INFO.to_owned());
@@ -118,7 +120,8 @@ impl Access {
         login
     }
 
-    /// Whether the listener that received the request is on loopback. It may be a standby's.
+    /// Returns whether the listener that received the request is bound to a loopback address. For a forwarded
+    /// request, that is the listener of the standby that forwarded it.
     fn is_loopback<B>(&self, request: &Request<B>) -> bool {
         request
             .extensions()
@@ -173,7 +176,8 @@ pub(super) fn is_diagnostic(endpoint: Endpoint) -> bool {
     )
 }
 
-/// Whether another page may have made a browser send a request that changes something.
+/// Returns whether a web page of another origin may have made a browser send this request, and the request
+/// could change something.
 fn may_be_forged(endpoint: Endpoint, method: &Method, headers: &HeaderMap) -> bool {
     match (method.is_safe(), headers.get("sec-fetch-site")) {
         (true, _) => endpoint == Endpoint::Upstash && may_be_a_link(headers),
@@ -205,8 +209,8 @@ fn authorization<'a>(headers: &'a HeaderMap, scheme: &[u8]) -> Option<&'a [u8]> 
     sent.eq_ignore_ascii_case(scheme).then(|| token.trim_ascii())
 }
 
-/// Whether a browser may have sent a GET for a link or an image. Such a request has no `Origin`,
-/// and it may come from a stored page, which is of our own site.
+/// Returns whether a browser may have sent this GET to follow a link or to load an image. Such a request has
+/// no `Origin`, and it may come from an HTML page that is stored as a value, which counts as our own site.
 fn may_be_a_link(headers: &HeaderMap) -> bool {
     let is_browser =
         headers.get(header::USER_AGENT).is_some_and(|name| name.as_bytes().starts_with(b"Mozilla/"));
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_asked_of_everyone() {
+    fn a_password_is_required_of_every_client() {
         for ip in ["127.0.0.1", "0.0.0.0"] {
             let access = access(Some("hunter2"), ip);
             let with = |value| admit(&access, Method::GET, &[("authorization", value)]);
@@ -278,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_cluster_takes_any_token_but_no_unknown_user() {
+    fn without_a_password_any_token_is_accepted_but_unknown_users_are_not() {
         let (open, locked) = (access(None, "127.0.0.1"), access(Some("app:pw"), "127.0.0.1"));
         let with = |access, value| admit(access, Method::GET, &[("authorization", value)]);
         for right in ["Bearer anything", "Bearer default:x", "Bearer :x", "Basic ZGVmYXVsdDp4"] {

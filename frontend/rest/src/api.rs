@@ -19,12 +19,15 @@ use super::routes::commands_router;
 use super::subrequest::{Arrival, MISDIRECTED};
 use super::{App, help, router, upstash};
 
-/// An extension of requests that another frontend has received.
+/// A request extension that marks an HTTP request as forwarded by another frontend. It describes the listener
+/// at which the client's request arrived, because the access rules depend on that listener.
 #[derive(Clone, Copy)]
 pub struct Forwarded {
     pub is_listener_loopback: bool,
 }
 
+/// The HTTP API without a listener. Its owner passes it the clients' requests and the shards' subrequests
+/// that this frontend is to serve.
 pub struct Api {
     app: Arc<App>,
     router: Router,
@@ -49,8 +52,9 @@ impl Api {
         response
     }
 
-    /// Runs a subrequest that has arrived at this frontend. One that was refused because its shard is leaving
-    /// is answered as misdirected.
+    /// Runs a subrequest that has arrived at this frontend. If it was refused before it ran because its shard
+    /// is moving to another frontend, the response has the status [`MISDIRECTED`], so that the sender tries
+    /// again.
     pub async fn run_subrequest(&self, mut request: Request, arrival: Arrival) -> Response {
         let router = if arrival.subrequest.has_commands { &self.commands } else { &self.router };
         let leaving = arrival.guard.as_ref().map(|guard| guard.shard.leaving.clone());
@@ -75,17 +79,20 @@ impl Api {
     }
 }
 
-/// Returns the command that the path names, in Upstash's protocol.
+/// Returns the command table's entry for the Redis command that the first segment of the path names, as in
+/// Upstash's `/get/key`. Returns `None` if there is no such command.
 pub(super) fn path_command(request: &Parts) -> Option<&'static Entry> {
     TABLE.find(request.uri.path().split('/').nth(1)?.as_bytes())
 }
 
-/// Whether a request surely changes nothing.
+/// Returns whether an HTTP request certainly changes nothing: its method is safe, and its path names no Redis
+/// command other than a repeatable read.
 pub fn only_reads(request: &Parts) -> bool {
     request.method.is_safe() && path_command(request).is_none_or(Entry::is_repeatable_read)
 }
 
-/// Returns the answer to a request that was with the active frontend when that was lost.
+/// Returns the error response for a forwarded request that the active frontend had not answered when the
+/// connection to it was lost. A read is reported as unavailable, and any other request as uncertain.
 pub fn lost(request: &Parts) -> Response {
     let kind = if only_reads(request) { Kind::ReadUnavailable } else { Kind::Uncertain };
     let problem = Problem::new(kind, "the active frontend was lost before it answered");

@@ -1,4 +1,5 @@
-//! Bodies: values coming in, within limits of size, time and memory, and values going out.
+//! HTTP bodies. Request bodies are received within limits of size, time and memory. Response bodies keep
+//! their memory reservation until they are sent.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -27,7 +28,7 @@ const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 
 pub(super) const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// A value that was received whole.
+/// A request body that was received completely, together with the reservation of its memory.
 pub(super) struct Received {
     pub(super) value: Bytes,
     pub(super) reserved: Reserved,
@@ -81,11 +82,12 @@ pub(super) async fn receive(
         check(len)?;
         let asked_at = Instant::now();
         intake.read(data.len());
-        // Looks again now and then, because a request that blocks may keep its pass for longer than the crowd lasts.
+        // Polls again periodically, because a request that blocks may keep its permit for longer than memory
+        // is scarce.
         while timeout(LEASE, poll_fn(|cx| intake.poll_read(cx, passes, budget.is_crowded()))).await.is_err() {
         }
         reserved.add(budget, data.len())?;
-        // The wait for memory is not the client's slowness.
+        // The time spent waiting for memory does not count against the client's deadline.
         started += asked_at.elapsed();
         value.extend_from_slice(&data);
     }
@@ -103,8 +105,8 @@ pub(super) fn respond(content_type: HeaderValue, body: Bytes, held: Reserved) ->
     response
 }
 
-/// A body of pieces whose whole length is known, so that a large value is not copied to be framed
-/// by text.
+/// A response body that consists of several buffers and has a known total length. It lets a large value be
+/// sent between a prefix and a suffix without being copied.
 pub(super) struct Pieces {
     pieces: VecDeque<Bytes>,
     left: u64,
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn chunks_become_one_value() {
+    async fn body_chunks_are_joined_into_one_value() {
         let budget = Budget::new(1 << 20);
         let received = receive(chunked(&[b"ab", b"", b"c"]), 3, LONG, &budget, &passes()).await.ok().unwrap();
         assert_eq!(received.value, "abc");
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_upload_loses_its_pass() {
+    async fn a_slow_upload_loses_its_permit() {
         let (budget, pass) = (Budget::new(8 << 20), Arc::new(Semaphore::new(1)));
         let _crowd = budget.reserve(4 << 20).unwrap();
         let start = stream::iter([Ok::<_, std::io::Error>(Bytes::from(vec![0; 100 * KIB]))]);

@@ -30,7 +30,7 @@ use super::subrequest::Arrival;
 /// The client description that ACL LOG shows for every HTTP client.
 pub(super) const CLIENT_INFO: &str = "addr=rest:0";
 
-/// The identity under which the gate admitted a request.
+/// The user as which an HTTP request was authenticated and admitted.
 #[derive(Clone)]
 pub(super) struct Identity {
     pub(super) account: Arc<Account>,
@@ -39,7 +39,8 @@ pub(super) struct Identity {
     pub(super) is_provisional: bool,
 }
 
-/// The sender of an admitted request.
+/// The client of an admitted HTTP request. Handlers use it to check the user's permissions, to receive the
+/// body, and to reach the coordinator of the request's shard.
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) app: Arc<App>,
@@ -93,8 +94,10 @@ impl Caller {
         leaving.cancelled_owned()
     }
 
-    /// Waits for work in another shard, which may be closed until this request's shard has left too.
-    /// The request must have done nothing that it cannot repeat.
+    /// Waits for `work`, which needs another shard, but fails with `OpError::MOVING` as soon as this
+    /// request's own shard begins to move. The other shard may stay closed until that move is over, and the
+    /// move waits for this request. The request may then be sent again, so it must have done nothing that it
+    /// cannot repeat.
     pub(super) async fn elsewhere<T>(
         &self,
         work: impl Future<Output = Result<T, OpError>>,
@@ -122,13 +125,16 @@ impl Caller {
         let passes = match self.arrival.as_ref().map(|arrival| &arrival.body) {
             None => &self.app.passes,
             Some(Some(lent)) => return Received::lent(lent.clone(), bytes_max),
-            // Its sender holds a pass. If it needed another, two frontends could wait for each other.
+            // The frontend that sent the subrequest holds a permit for this body already. If the subrequest
+            // needed another, two frontends could wait for each other.
             Some(None) => &Arc::new(Semaphore::new(1)),
         };
         body::receive(body, bytes_max, self.app.body_time, &self.app.gateway.memory, passes).await
     }
 
-    /// Returns the id of a request that is one transaction on `key`, if it has an `Idempotency-Key`.
+    /// Returns the id under which the request's receipt is stored, or `None` if it has no `Idempotency-Key`.
+    /// The request must be a single transaction on `key`. `content` is its body, which a repetition has to
+    /// match.
     pub(super) async fn command_id(
         &self,
         key: &Key,
@@ -145,14 +151,16 @@ impl Caller {
             .within(self.guard().cloned())
     }
 
-    /// Waits until the dispatcher would start `command` with a value of this size.
+    /// Checks the caller's permission for `command`, and waits until the dispatcher would start that command
+    /// with a value of `value_bytes` bytes. Returns the admission permit, to be held while the operation
+    /// runs.
     pub(super) async fn admit(
         &self,
         command: &'static str,
         key: Option<&Key>,
         value_bytes: usize,
     ) -> Result<Permit, Problem> {
-        // The dispatcher would refuse it too, but without naming the key.
+        // The dispatcher would refuse the command too, but without naming the key.
         self.permit(command, key)?;
         let entry = self.app.gateway.table.find(command.as_bytes()).expect("it has been permitted");
         let words = [command.into()].into_iter().chain(key.map(Key::bytes)).collect();
@@ -165,7 +173,8 @@ impl Caller {
         self.permit(read_command(data_type), Some(key))
     }
 
-    /// Whether a listing or a feed may show this row.
+    /// Returns whether the caller may read this row's value, so that a listing or the change feed may show
+    /// the row.
     pub(super) fn may_see(&self, row: &Row) -> bool {
         ["get", read_command(row.content.data_type())].iter().all(|command| self.may(command, Some(&row.key)))
     }

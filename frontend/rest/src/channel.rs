@@ -20,6 +20,8 @@ const INLINE_BYTES_MAX: usize = 1024 * 1024;
 /// A command's name and arguments.
 pub(super) type Words = Vec<Bytes>;
 
+/// A session with the dispatcher that lasts for one HTTP request. It runs Redis commands as the request's
+/// user, and reserves memory for their replies.
 pub(super) struct Channel {
     pub(super) exchange: Exchange,
     arrival: Weak<Arrival>,
@@ -68,7 +70,8 @@ impl Channel {
     }
 }
 
-/// Runs `work` on data of this size, on another thread if that is large.
+/// Runs `work`, which converts `bytes` bytes of data, and returns its result. Above [`INLINE_BYTES_MAX`] it
+/// runs on another thread, so that other clients do not wait for it.
 pub(super) async fn convert<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn each_type_has_its_json() {
+    fn each_collection_type_is_rendered_as_json() {
         for (command, json) in [
             ("set k [1]", "[1]"),
             (r#"hset k a 1 b "\xff""#, r#"{"a":"1","b":"data:;base64,/w=="}"#),

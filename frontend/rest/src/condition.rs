@@ -1,10 +1,10 @@
 //! ETags and conditional requests (RFC 9110, 8.8.3 and 13).
 //!
-//! Under `/api/kv` a version's ETag is its ballot, never used twice for one key. It is weak,
-//! because answers name the replica that they come from, and so differ in their bytes. What it says
-//! of the value is exact, though; so `If-Match` takes it all the same, where RFC 9110 wants a
-//! strong one. Writes hand their conditions to the coordinator, which judges them against the
-//! version that the write would replace, so nothing gets between.
+//! Under `/api/kv` a version's ETag is its ballot, never used twice for one key. It is weak, because answers
+//! name the replica that they come from, and so differ in their bytes. But it identifies the value exactly,
+//! so `If-Match` accepts it, although RFC 9110 asks for a strong ETag there. Writes hand their conditions to
+//! the coordinator, which checks them against the version that the write would replace, so no other write can
+//! come between the check and the write.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tercet_common::{Ballot, VectorClock};
@@ -31,7 +31,7 @@ pub(super) struct Conditions {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Tags {
-    /// `*`: any version.
+    /// The header is `*`, which matches any existing version.
     Any,
     /// The entity tags that the header lists, without their quotes. Weak and strong tags are treated alike.
     Listed(Vec<String>),
@@ -41,9 +41,9 @@ enum Tags {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Proceed,
-    /// `If-Match` names another version.
+    /// `If-Match` does not match the stored version, or there is no stored version.
     Changed,
-    /// `If-None-Match` names this version: 304 for a read, 412 for a write.
+    /// `If-None-Match` matches the stored version. The status is then 304 for a read, and 412 for a write.
     Same,
 }
 
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn if_match_wants_that_very_version() {
+    fn if_match_requires_the_named_version() {
         for (value, verdict) in [
             ("\"1.2.ab.7\"", Verdict::Proceed),
             ("\"x\" , \"1.2.ab.7\"", Verdict::Proceed),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn if_none_match_wants_any_other() {
+    fn if_none_match_requires_another_version() {
         for (value, verdict) in [
             ("\"1.2.ab.7\"", Verdict::Same),
             ("W/\"1.2.ab.7\"", Verdict::Same),
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn several_lines_are_one_list() {
+    fn repeated_condition_headers_form_one_list() {
         let two = conditions(&[(header::IF_MATCH, "\"a\""), (header::IF_MATCH, "\"1.2.ab.7\"")]).unwrap();
         assert_eq!(two.judge(Some(ballot(7))), Verdict::Proceed);
     }

@@ -13,7 +13,7 @@ use crate::v1::changes::FEEDS_MAX;
 
 pub(super) fn collect(app: &App) {
     app.process.collect();
-    // A rate misses the first events of a counter that was not exported at zero.
+    // Prometheus's `rate` misses the first events of a counter that was not exported at zero.
     LazyLock::force(&ACTIVITY);
     for entry in app.gateway.table.entries() {
         if app.gateway.stats.command(entry.id).histogram().is_some() {

@@ -72,7 +72,7 @@ pub(super) async fn problems() -> Response {
     text(page)
 }
 
-/// The page that a problem document's `type` points to.
+/// Serves `/problems/{name}`, the explanation that the `type` of a problem document points to.
 pub(super) async fn problem(Path(name): Path<String>) -> Result<Response, Problem> {
     let kind = Kind::ALL.into_iter().find(|kind| kind.facts().name == name);
     let kind = kind.ok_or_else(|| Problem::new(Kind::UnknownPath, "`GET /problems` lists the problems"))?;
@@ -137,7 +137,8 @@ pub(super) async fn readyz(State(app): State<Arc<App>>, target: Uri) -> Response
     let cluster = app.gateway.judge(cluster);
     let mut readiness = Readiness::of(&cluster);
     if is_about_frontend {
-        // Where some keys have no quorum, clients may just not have asked for the others.
+        // If some partitions have no quorum, a stall may only mean that clients have not asked for keys of
+        // the other partitions.
         let is_stalled = !cluster.stalls.is_empty() && cluster.partitions.unavailable == 0;
         let reaches_keys =
             cluster.epoch > 0 && cluster.partitions.unavailable < cluster.partitions.total && !is_stalled;

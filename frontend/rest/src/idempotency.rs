@@ -62,7 +62,11 @@ impl Idempotency {
         Self { fingerprint: self.fingerprint ^ digest, ..self }
     }
 
-    /// Returns the id of one of the request's transactions, counted from 0, which writes `key`.
+    /// Returns the id under which the receipt of the request's `nth` transaction is stored. `nth` counts from
+    /// 0, and `key` is the key that this transaction writes.
+    ///
+    /// If the cluster has had shards, this also looks for a receipt from before the shards. For transaction 0
+    /// without such a receipt, it claims the `Idempotency-Key`, and fails if another request has used that.
     pub(super) async fn id(self, caller: &Caller, nth: usize, key: &Key) -> Result<CommandId, Problem> {
         let (id, fingerprint) =
             (self.id.wrapping_add(nth as u128), Bytes::from(self.fingerprint.to_be_bytes().to_vec()));
@@ -79,12 +83,14 @@ impl Idempotency {
     }
 }
 
-/// Returns a hash of the body, or of the words that were made of it.
+/// Returns a hash of a request's content, which is its body or the command arguments that were made of the
+/// body.
 pub(super) fn digest(content: &[Bytes]) -> u128 {
     hash(content.iter().map(|part| &part[..]))
 }
 
-/// Returns the reply of an earlier attempt, given the row of its receipt.
+/// Returns the reply that an earlier attempt of the request `id` has stored, or `None` if there was no such
+/// attempt. `row` is the row that holds the receipt, if that row exists.
 pub(super) async fn reply_in(id: &CommandId, row: Option<Arc<Row>>) -> Result<Option<Reply>, Problem> {
     let entry = match row {
         Some(row) => rows::entry(Some(&*loaded(row).await?))?,

@@ -124,8 +124,8 @@ fn acknowledge(done: &str, written: &Written) -> Response {
     response
 }
 
-/// Returns the text that acknowledges a write and names its replicas. It matches the API that this one
-/// replaces to the letter.
+/// Returns the text that acknowledges a write and names its replicas. Its wording must stay exactly that of
+/// the older service whose API `/api/kv` replaces.
 fn acknowledgement(done: &str, written: &Written) -> String {
     let synchronous = written.synchronous.iter().map(|id| id.as_str()).collect::<Vec<_>>().join(", ");
     let asynchronous = written.asynchronous.as_ref().map_or("None (Quorum fallback used)", |id| id.as_str());
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_acknowledgement_is_to_the_letter() {
+    fn the_acknowledgement_has_the_exact_original_wording() {
         let id = |id| WorkerId::new(id).unwrap();
         let mut written = Written {
             ballot: Ballot::ZERO,

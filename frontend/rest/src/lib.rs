@@ -161,7 +161,9 @@ impl App {
         path::key_of(database, prefix, target)
     }
 
-    /// Waits for the coordinator, which has its own deadline. Only large values may take longer.
+    /// Waits for the coordinator's `answer`, and returns the error `late` if it has not come within
+    /// `answer_time`. The wait is extended while pieces of large values keep moving. The coordinator has a
+    /// shorter deadline of its own, so this limit is only a backstop.
     async fn in_time<T, E>(&self, answer: impl Future<Output = Result<T, E>>, late: E) -> Result<T, E> {
         unless_stalled(self.answer_time, || self.coordinator.engine().pieces_moved(), answer)
             .await

@@ -1,4 +1,4 @@
-//! Request metrics. Labels are closed sets, so clients cannot make series.
+//! The metrics of HTTP requests. Each label has a fixed set of values, so clients cannot create new series.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -8,7 +8,8 @@ use tercet_common::metrics::{COMMAND_SECONDS, COMMANDS};
 
 pub(super) const PROTOCOL: &str = "rest";
 
-/// The resources, as the label `command` names them.
+/// The kind of route that an HTTP request is for. Its name is the value of the label `command` in the request
+/// metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Endpoint {
     Get,
@@ -118,8 +119,8 @@ impl RequestOutcome {
 /// The metric handles of all endpoints, which are registered once and shared by all requests.
 pub(super) struct RequestMetrics {
     endpoints: [EndpointMetrics; Endpoint::ALL.len()],
-    /// The number of answered requests for the status page, without that page's own. `failed` counts those
-    /// that the cluster could not serve.
+    /// The number of answered requests, from which the status page computes its rate. That page's own
+    /// requests are left out. The field `failed` counts the requests that the cluster could not serve.
     pub(super) answered: AtomicU64,
     pub(super) failed: AtomicU64,
     /// The latencies of requests for data.
@@ -199,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tables_are_in_the_order_of_the_enums() {
+    fn label_tables_are_in_the_order_of_their_enums() {
         for (i, (endpoint, _)) in Endpoint::ALL.into_iter().enumerate() {
             assert_eq!(endpoint as usize, i, "{endpoint:?}");
         }

@@ -15,16 +15,20 @@ use tokio::sync::Notify;
 
 use super::caller::Caller;
 
-/// The maximum number of old records whose hashes are kept, which take about 35 MB. With more records, every
-/// request looks for its own.
+/// The maximum number of old records (content types and receipts from before the cluster had shards) whose
+/// key hashes are kept in memory. That many take about 35 MB. With more records no list is kept, and every
+/// request has to read its own old record.
 const LISTED_MAX: usize = 1_500_000;
 const PAGE_KEYS: usize = 5_000;
 const ATTEMPTS_MAX: usize = 2;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// An in-memory list of the content types and receipts that were stored before the cluster had shards. It
+/// saves requests from asking another shard for a record that does not exist.
 #[derive(Default)]
 pub(super) struct OldRecords {
-    /// The hashes of the old records: a superset of those that exist. It is `None` until they are listed.
+    /// The key hashes of the records from before the cluster had shards: a superset of those that still
+    /// exist. It is `None` until they are listed, and stays so if there are more than [`LISTED_MAX`].
     listed: Mutex<Option<HashSet<KeyHash>>>,
     wanted: Notify,
 }
@@ -57,7 +61,8 @@ impl OldRecords {
 }
 
 impl Caller {
-    /// Reads a record by its old name. Only for a cluster that has had shards.
+    /// Reads a content type record or a receipt under `name`, the key that it had before the cluster had
+    /// shards. That key may lie in another shard. Call this only in a cluster that has had shards.
     pub(super) async fn old_record(&self, name: &Key) -> Result<Option<Arc<Row>>, OpError> {
         let (OldRecords { listed, wanted }, hash) = (&self.app.old_records, name.hash());
         match &*listed.lock() {
@@ -72,8 +77,9 @@ impl Caller {
         Ok(row)
     }
 
-    /// Runs a repeatable write of a record that prepares the request, through [`Self::elsewhere`], and
-    /// retries it while its outcome is uncertain. If it fails, the request itself has done nothing.
+    /// Runs `write`, an idempotent write of a bookkeeping record that must be done before the request itself
+    /// runs. It goes through [`Self::elsewhere`], and is tried up to [`ATTEMPTS_MAX`] times while its outcome
+    /// is uncertain. If it fails, the request itself has done nothing.
     pub(super) async fn prepare<T, F: Future<Output = Result<T, OpError>>>(
         &self,
         write: impl Fn() -> F,

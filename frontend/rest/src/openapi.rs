@@ -71,7 +71,7 @@ pub(super) async fn serve(State(app): State<Arc<App>>) -> Json<Value> {
     Json(document)
 }
 
-/// Schemas that utoipa cannot derive.
+/// Returns the OpenAPI schemas that utoipa cannot derive, as an object keyed by their names.
 fn other_schemas() -> Value {
     let array = |items: Value| json!({"type": "array", "minItems": 1, "items": items});
     json!({
@@ -120,7 +120,8 @@ fn add_text_writes(paths: &mut Value) {
     }
 }
 
-/// Adds the path's parameters, the errors that any route may answer, and the bodies of errors.
+/// Completes the OpenAPI description of one operation. It adds the parameters in its path, the errors that
+/// any route may answer, and the bodies of its errors.
 fn complete(path: &str, method: &str, operation: &mut Value) {
     let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
     let mut declared = operation["parameters"].as_array().cloned().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Keys and parameters from a request's target.
 //!
-//! Keys are bytes, so the path is taken apart as it came: everything after the route's prefix,
-//! slashes included, with `%XX` decoded once and `+` left alone.
+//! Keys are bytes, so a key is taken from the raw path: it is everything after the route's prefix, slashes
+//! included, with `%XX` decoded once and `+` left alone.
 
 use axum::extract::Query;
 use bytes::Bytes;

@@ -377,7 +377,8 @@ impl Problem {
         )
     }
 
-    /// Reads a [`ProblemDocument`] of another frontend.
+    /// Parses a [`ProblemDocument`] that another frontend has answered with. Returns `None` if the JSON is
+    /// not one, or its `type` is unknown.
     pub(super) fn of_document(json: &[u8]) -> Option<Self> {
         let document: serde_json::Value = serde_json::from_slice(json).ok()?;
         let name = document["type"].as_str()?.strip_prefix("/problems/")?;
@@ -387,7 +388,8 @@ impl Problem {
         ))
     }
 
-    /// The problem that a command's error reply stands for.
+    /// Converts the error reply of a Redis command to an HTTP problem, whose kind follows from the reply's
+    /// error code.
     pub(super) fn of_error_line(line: &str) -> Self {
         let kind = match line.split_once(' ').unwrap_or_default() {
             ("WRONGTYPE", _) | ("Existing", "key has wrong Redis type") => Kind::WrongType,
@@ -457,7 +459,7 @@ impl From<OpError> for Problem {
 impl From<WorkerReadError> for Problem {
     fn from(error: WorkerReadError) -> Self {
         match &error {
-            // The words of the API that this one replaces.
+            // This is the exact wording of the API that this one replaces.
             WorkerReadError::Unknown(id) => {
                 Self::new(Kind::WorkerNotFound, format!("Worker not found or offline: {id}"))
             }

@@ -1,5 +1,5 @@
-//! The routing table, which assigns a handler to each path, and the gate that requests pass before their
-//! handler.
+//! The routing table, which assigns a handler to each path, and the gate: the middleware that measures and
+//! authenticates each request before its handler runs.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -46,7 +46,8 @@ const TLS_REQUIRED: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
 this port requires TLS: use https://\n";
 
-/// The response that a client beyond `clients_max` reads before it is closed.
+/// The 503 response that a client gets before it is disconnected, if `clients_max` connections are open
+/// already.
 pub const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
 connection: close\r\ncontent-length: 102\r\n\r\n\
 {\"type\":\"/problems/busy\",\"status\":503,\"title\":\"Too much is in flight\",\"detail\":\"too many connections\"}";
@@ -115,8 +116,8 @@ async fn accept(listener: Listener, config: &Config, handler: Handler, shutdown:
         accepted.increment(1);
         let Ok(slot) = slots.clone().try_acquire_owned() else {
             refused.increment(1);
-            // As far as the socket's empty buffer takes it; a full server does not wait for
-            // clients.
+            // Sends only as much of the refusal as fits into the socket's empty buffer, because a full server
+            // does not wait for clients.
             stream.refuse(FULL);
             continue;
         };
@@ -135,7 +136,8 @@ async fn accept(listener: Listener, config: &Config, handler: Handler, shutdown:
     }
 }
 
-/// Whether `accept` failed for the client's sake, not for the listener's.
+/// Returns whether an error of `accept` concerns only the connection that was being accepted, so that the
+/// listener can go on at once.
 fn concerns_one_client(error: &io::Error) -> bool {
     use io::ErrorKind as E;
     matches!(error.kind(), E::ConnectionAborted | E::ConnectionReset | E::ConnectionRefused | E::Interrupted)
@@ -146,9 +148,9 @@ struct Server {
     handler: Handler,
     sockets: SocketMetrics,
     clients: Gauge,
-    /// When cancelled, ends each connection between two requests.
+    /// A token whose cancellation ends each connection gracefully, between two requests.
     shutdown: CancellationToken,
-    /// When cancelled, ends all connections at once, even during a request.
+    /// A token whose cancellation ends all connections at once, even during a request.
     abandon: CancellationToken,
 }
 
@@ -177,7 +179,7 @@ impl Server {
             }
         };
         if let Err(error) = ended {
-            // Clients come and go as they like.
+            // A client may disconnect at any time, so this is not worth a warning.
             tracing::debug!(%error, "REST connection ended");
             if error.is_user() {
                 // An answer broke off. An orderly end would make it look complete to clients of

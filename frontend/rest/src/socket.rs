@@ -1,5 +1,5 @@
-//! A client's socket with what HTTP libraries leave out: bytes are counted, a client that does not
-//! read is cut, and one that is still sending when it has been refused gets to read why.
+//! A wrapper for a client's socket that adds what HTTP libraries leave out. It counts the bytes, disconnects
+//! a client that does not read, and lets a refused client that is still sending read the refusal.
 
 use std::io;
 use std::pin::Pin;
@@ -16,9 +16,9 @@ use super::observe::PROTOCOL;
 
 /// The time after which a client is disconnected if it has read nothing of a pending response.
 const STALL: Duration = Duration::from_secs(30);
-/// How long a closed connection is read on. Closing a socket with unread input resets the
-/// connection, and the reset may overtake the answer: a client that sends a body that is too large
-/// would see no 413.
+/// How long input is still read and discarded after the write side of a connection is closed. Closing a
+/// socket with unread input resets the connection, and the reset may overtake the answer: a client that sends
+/// a body that is too large would see no 413.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// The metric handles that all client sockets share.
@@ -81,7 +81,8 @@ impl<S> ClientSocket<S> {
 }
 
 impl ClientSocket<Stream> {
-    /// Ends the connection in a way that the client takes for a failure.
+    /// Closes the connection with a TCP reset, so that the client sees a failure and not the end of a
+    /// complete response.
     pub(super) fn reset(self) {
         if let Err(error) = self.inner.tcp().set_zero_linger() {
             tracing::debug!(%error, "cannot reset a connection");
@@ -132,7 +133,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientSocket<S> {
         }
     }
 
-    /// Closes the write side, then reads to the client's end for a while.
+    /// Closes the write side, and then discards input until the client closes its side or the linger time has
+    /// passed.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.linger.is_none() {
             ready!(Pin::new(&mut self.inner).poll_shutdown(cx))?;
@@ -164,7 +166,7 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(5);
 
     #[tokio::test]
-    async fn a_client_that_does_not_read_is_cut() {
+    async fn a_client_that_does_not_read_is_disconnected() {
         let (server, _client) = duplex(16);
         let mut socket = ClientSocket::with_times(server, SocketMetrics::new(), SHORT, SHORT);
         let error = socket.write_all(&[0; 64]).await.unwrap_err();
@@ -172,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_reads_slowly_is_not_cut() {
+    async fn a_client_that_reads_slowly_stays_connected() {
         let (server, mut client) = duplex(1);
         let mut socket = ClientSocket::with_times(server, SocketMetrics::new(), LONG, SHORT);
         let reader = tokio::spawn(async move {
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_never_ends_does_not_hold_the_socket() {
+    async fn lingering_ends_even_if_the_client_never_closes() {
         let (server, _client) = duplex(8);
         let mut socket = ClientSocket::with_times(server, SocketMetrics::new(), LONG, SHORT);
         socket.shutdown().await.unwrap();

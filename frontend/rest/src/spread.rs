@@ -34,11 +34,12 @@ const LEADER: PartitionId = PartitionId::MIN;
 pub(super) struct Spread {
     pub(super) caller: Caller,
     pub(super) forwarder: Arc<dyn Forwarder>,
-    /// The request as one subrequest without a partition.
+    /// The client's whole request, packed as a subrequest that has no destination partition yet.
     pub(super) whole: Envelope,
 }
 
-/// Whether a request needs a shard.
+/// Returns whether a request must be served through subrequests to shards. Probes, metrics, unknown paths and
+/// all help but the status page are answered by the frontend that has received them.
 pub(super) fn takes(endpoint: Endpoint, request: &Request) -> bool {
     match endpoint {
         Endpoint::Healthz | Endpoint::Readyz | Endpoint::Metrics | Endpoint::Unknown => false,
@@ -153,7 +154,8 @@ impl Spread {
         }
     }
 
-    /// Sorts items by their present shards, and keeps their order within each. No group is empty.
+    /// Groups items by the shard that has their partition at present, and keeps their order within each
+    /// group. No group is empty.
     pub(super) fn by_shard<T>(
         &self,
         items: impl IntoIterator<Item = T>,
@@ -169,7 +171,8 @@ impl Spread {
     }
 }
 
-/// Returns the problem of a subrequest without a usable answer.
+/// Returns the problem for a subrequest whose answer was lost or is unusable: unavailable if it only reads,
+/// and uncertain otherwise.
 pub(super) fn lost(envelope: &Envelope) -> Problem {
     let kind = if envelope.only_reads { Kind::ReadUnavailable } else { Kind::Uncertain };
     Problem::new(kind, "the shard's frontend was lost before it answered")

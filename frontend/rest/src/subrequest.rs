@@ -43,7 +43,8 @@ impl Subrequest {
     }
 }
 
-/// A subrequest that is ready to be sent, as often as it takes.
+/// A complete subrequest: its metadata, HTTP head and body, and the rules for sending it again. It can be
+/// sent any number of times.
 #[derive(Clone)]
 pub struct Envelope {
     pub subrequest: Subrequest,
@@ -55,12 +56,14 @@ pub struct Envelope {
     pub has_receipt: bool,
     /// How long the subrequest waits for its shard to become available.
     pub patience: Duration,
-    /// A flag that is set once a write of the same client request has lost its answer.
+    /// A flag that all subrequests of one client request share. It is set once one of them that writes has
+    /// lost its answer, and so may have been applied.
     pub may_have_written: Arc<AtomicBool>,
 }
 
 impl Envelope {
-    /// Whether this status would tell the client that nothing was done, although that is not known.
+    /// Returns whether answering with this HTTP status would tell the client that nothing was done, although
+    /// an earlier subrequest of the same request may have written.
     pub fn would_mislead(&self, status: u16) -> bool {
         matches!(status, 401 | 403 | 429 | 503 | 507) && self.may_have_written.load(Ordering::Relaxed)
     }
@@ -74,7 +77,7 @@ pub trait Forwarder: Send + Sync {
     fn closing(&self) -> CancellationToken;
 }
 
-/// A subrequest at the frontend that runs it.
+/// The context of a subrequest at the frontend that runs it. Handlers find it among the request's extensions.
 pub struct Arrival {
     pub subrequest: Subrequest,
     /// The guard that keeps the shard from moving. It is absent if the subrequest has no partition, or the
@@ -83,7 +86,7 @@ pub struct Arrival {
     /// The request body, if this frontend has sent the subrequest itself and so has reserved its memory
     /// already.
     pub body: Option<Bytes>,
-    /// Whether a command has run and given an error of its own. It may then have written, whatever the error
-    /// says.
+    /// Whether a command of the subrequest has run and returned an error of its own. It may then have
+    /// written, whatever the error says, so the subrequest is not answered as misdirected.
     pub has_run: AtomicBool,
 }

@@ -1,4 +1,4 @@
-//! The span of an HTTP request.
+//! Records a tracing span for each sampled HTTP request.
 
 use axum::extract::Request;
 use axum::middleware::Next;
@@ -11,7 +11,8 @@ use super::observe::Endpoint;
 
 const TRACE_ID: &str = "x-tercet-trace-id";
 
-/// Handles an authenticated request, in a trace if it is sampled. Health checks never are.
+/// Passes an authenticated request to its handler `next`, inside a trace if the request is sampled. `share`
+/// is the fraction of requests to sample, or `None` if tracing is off. Health checks are never traced.
 pub(super) async fn run(share: Option<f64>, endpoint: Endpoint, request: Request, next: Next) -> Response {
     let command =
         share.filter(|_| !matches!(endpoint, Endpoint::Healthz | Endpoint::Readyz)).and_then(|share| {

@@ -75,7 +75,8 @@ fn entry(worker: &WorkerStatus) -> Option<(&str, Entry<'_>)> {
     Some((worker.id.as_str(), Entry { address, port, last_heartbeat: worker.last_heartbeat_ms }))
 }
 
-/// Takes `host:port` apart, with or without scheme, the host possibly an IPv6 address in brackets.
+/// Splits a worker's address `host:port` into its host and port. The address may have a scheme, and the host
+/// may be an IPv6 address in brackets.
 fn host_and_port(address: &str) -> (&str, Option<u16>) {
     let authority = address.split_once("://").map_or(address, |(_, rest)| rest);
     match authority.rsplit_once(':').map(|(host, port)| (host, port.parse().ok())) {
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_taken_apart() {
+    fn addresses_are_split_into_host_and_port() {
         assert_eq!(host_and_port("127.0.0.1:7380"), ("127.0.0.1", Some(7380)));
         assert_eq!(host_and_port("http://w1:7380"), ("w1", Some(7380)));
         assert_eq!(host_and_port("[::1]:7380"), ("::1", Some(7380)));

@@ -1,9 +1,9 @@
-//! Rows as JSON: one flat object, or a line each.
+//! Encodes the rows of a worker's listing as JSON: either as one flat object, or as one line for each row.
 //!
-//! The flat object is what the original API has. JSON knows text only, so bytes that are not UTF-8
-//! become `data:;base64,…`; text that happens to begin so is written that way too, which keeps
-//! decoding unambiguous. Lines say everything: `key` or `key_base64`, `value` or `value_base64`,
-//! `ballot`, `clock`, `expires_at_ms`.
+//! The flat object is the format of the original API. JSON strings hold only text, so bytes that are not
+//! UTF-8 become `data:;base64,…`. Text that happens to begin with that prefix is written that way too, which
+//! keeps decoding unambiguous. A line has all the facts of its row: `key` or `key_base64`, `value` or
+//! `value_base64`, `ballot`, `clock` and `expires_at_ms`.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_say_everything() {
+    fn lines_hold_all_fields_of_a_row() {
         let rows = [row(b"k", b"v", Some(UnixMillis(99))), row(&[0xff], &[0xfe], None)];
         assert_eq!(
             written(Format::Lines, &rows),
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parameter_goes_before_the_header() {
+    fn the_format_parameter_overrides_the_accept_header() {
         let mut headers = HeaderMap::new();
         assert_eq!(Format::choose(None, &headers), Some(Format::Object));
         headers

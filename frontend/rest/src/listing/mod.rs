@@ -6,10 +6,10 @@
 //!    └──── the next page, once the chunks of this one are taken
 //! ```
 //!
-//! The listing is a stream pulled by the client's socket: no more than one page and one chunk are
-//! in memory, however many keys there are and however slowly the client reads. It is weak, as every
-//! scan: a pair that is there all the time is listed once; one that comes or goes meanwhile may or
-//! may not be.
+//! The listing is a stream pulled by the client's socket: no more than one page and one chunk are in memory,
+//! however many keys there are and however slowly the client reads. Like every scan, it is not a snapshot: a
+//! pair that exists throughout is listed once, and one that is added or deleted meanwhile may or may not be
+//! listed.
 //!
 //! The first page is fetched before the answer begins, so an unknown worker is a 404. A failure
 //! later breaks the connection off: the last chunk never comes, the object is not closed, and the
@@ -179,7 +179,7 @@ impl Source {
     }
 }
 
-/// A listing under way.
+/// The state of a worker's listing that is being streamed to a client, chunk by chunk.
 struct Listing {
     source: Source,
     format: Format,
@@ -208,7 +208,8 @@ impl Listing {
         })
     }
 
-    /// Returns the next chunk; `None` after the one that closes the listing.
+    /// Returns the next chunk of the listing's response body, and fetches pages from the worker as needed.
+    /// Returns `None` after the chunk that closes the listing.
     async fn chunk(&mut self) -> Result<Option<Bytes>, BoxError> {
         if self.closed {
             return Ok(None);
@@ -242,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_comes_back_as_it_went() {
+    fn a_cursor_round_trips() {
         for (partition, hash) in [(0, [0; 16]), (1023, [0xff; 16]), (7, [1; 16])] {
             let at = RowId { partition: PartitionId::new(partition).unwrap(), hash: KeyHash(hash) };
             assert_eq!(parse_cursor(&cursor_text(at)), Some(at));
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_cursor_is_refused() {
+    fn a_malformed_cursor_is_refused() {
         let zeros = "0".repeat(32);
         let bad = ["", "-", "0", "0-", "0-00", &format!("1024-{zeros}"), &format!("0-+{}", &zeros[1..])];
         for text in bad {

@@ -25,7 +25,7 @@ pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
     let (None, Some(from), Some(format)) =
         (query.limit, from, Format::choose(query.format.as_deref(), &head.headers))
     else {
-        // It asks for one page, or is malformed.
+        // The request asks for a single page, or is malformed, so one shard can answer it.
         return spread.pass_to(Some(partition_of_cursor(&head.uri))).await;
     };
     let (mut pages, mut first) = (Pages { spread, format, has_rows: false, _permit }, Vec::new());
@@ -48,7 +48,8 @@ struct Pages {
 }
 
 impl Pages {
-    /// Writes the rows of a page, and the end of the listing after the last. Returns where the next begins.
+    /// Fetches the page of the listing that begins at `from`, and appends its rows to `out`. After the last
+    /// page it also closes the listing. Returns the position of the next page, or `None` after the last.
     async fn append(&mut self, from: RowId, out: &mut Vec<u8>) -> Result<Option<RowId>, Problem> {
         let mut envelope = self.spread.envelope(Some(from.partition));
         let (path, format, cursor) = (envelope.head.uri.path(), self.format.name(), cursor_text(from));

@@ -1,4 +1,4 @@
-//! The size of the data, and the command box.
+//! Two parts of the status page: the tile with the size of the data, and the box for entering commands.
 
 use tercet_coordinator::status::ClusterStatus;
 

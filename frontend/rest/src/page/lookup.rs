@@ -12,7 +12,8 @@ use crate::{collection, path};
 
 const PREVIEW_BYTES: usize = 400;
 
-/// Returns the key that the form has asked for, if any.
+/// Returns the key that the status page's lookup form names in the query parameter `key`, if any. Fails if
+/// the caller may not read that key.
 pub(super) fn wanted(caller: &Caller, target: &Uri) -> Result<Option<Key>, Problem> {
     let Some(name) = path::parameter(target, "key")? else { return Ok(None) };
     let key = path::key(caller.app.database(target)?, name)?;

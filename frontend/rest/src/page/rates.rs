@@ -1,4 +1,4 @@
-//! The last minute of traffic.
+//! The status page's rates of commands, requests and errors over the last minute.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,8 @@ const TITLES: [&str; 3] = ["Redis commands", "HTTP requests", "Error replies"];
 
 #[derive(Default)]
 pub(crate) struct Rates {
-    /// Events per second in the order of [`TITLES`], the newest sample first.
+    /// The sampled rates, newest first. Each sample holds the Redis commands, HTTP requests and error replies
+    /// per second, which is the order of [`TITLES`].
     samples: Mutex<VecDeque<[u64; 3]>>,
     latency: Mutex<Latency>,
 }

@@ -40,7 +40,8 @@ pub(super) fn render(out: &mut Html, ring: &RingConfig, status: &ClusterStatus, 
     html!(out, "<small>One band for each copy, colored by worker. Red copies cannot be reached.</small>");
 }
 
-/// The lengths of dashes and gaps in turn, beginning with a dash.
+/// Returns the SVG `stroke-dasharray` that draws a dash for each run of `true` in `held`, and a gap for each
+/// run of `false`. It begins with a dash, which may have length 0.
 fn dashes(held: &[bool]) -> String {
     let empty_dash = (held.first() == Some(&false)).then_some(0);
     let lengths = empty_dash.into_iter().chain(held.chunk_by(bool::eq).map(<[bool]>::len));

@@ -58,7 +58,8 @@ impl Format {
     fn answer(self, reply: &Reply) -> Answer<'_> {
         match reply {
             Reply::Error(line) => Answer { result: None, error: Some(line) },
-            // Clients know a plain OK only at the top: inside an array they would decode it.
+            // With base64, clients recognize a plain OK only at the top level. Inside an array they would
+            // decode it.
             _ => Answer {
                 result: Some(Json { reply, base64: self.base64 && *reply != Reply::OK }),
                 error: None,
@@ -91,7 +92,7 @@ impl Serialize for Json<'_> {
             Reply::Bulk(bytes) => bytes,
             Reply::Integer(number) => return out.serialize_i64(*number),
             Reply::Array(items) => return out.collect_seq(items.iter().map(|reply| Json { reply, ..*self })),
-            // RESP2 has nothing else but nulls.
+            // The only other replies of RESP2 are nulls.
             _ => return out.serialize_none(),
         };
         match self.base64 {
@@ -101,7 +102,8 @@ impl Serialize for Json<'_> {
     }
 }
 
-/// Returns the event for a push, such as `message,channel,text`. Invalidations have none.
+/// Formats a pushed message as the text of a server-sent event, such as `message,channel,text`. Returns
+/// `None` for an invalidation, which is not sent.
 pub(super) fn push_line(push: &Push) -> Option<String> {
     match push {
         Push::Message(message, pattern) => {
@@ -124,7 +126,7 @@ pub(super) fn line(reply: &Reply) -> String {
     }
 }
 
-/// A problem that is sent as `{"error": …}`.
+/// A problem in the form that Upstash's clients expect: `{"error": …}` instead of a problem document.
 pub(crate) struct Failure(Problem);
 
 impl From<Problem> for Failure {

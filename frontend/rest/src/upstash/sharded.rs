@@ -136,10 +136,11 @@ fn error(Problem { kind, detail }: Problem) -> Reply {
     Reply::Error(format!("{code}{detail}").into())
 }
 
-/// A command with its place in the pipeline, and its partition.
+/// A command of a pipeline, with its index in that pipeline and the partition of its keys.
 type Placed = (usize, PartitionId, Command);
 
-/// A sender of the subrequests of one request, which go out one after the other.
+/// Runs the Redis commands of one HTTP request on their shards, by subrequests that it sends one after the
+/// other.
 struct Run<'a> {
     spread: &'a Spread,
     /// The memory that is reserved for the replies of the subrequests.
@@ -182,7 +183,9 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Sends commands until each has met its shard. Returns their places and replies.
+    /// Sends the commands `left` in order, and sends a command again if it reached a shard that does not have
+    /// its partition. Returns each command's index in the pipeline with its reply, and the memory reserved
+    /// for the replies.
     async fn in_order(mut self, mut left: VecDeque<Placed>) -> (Vec<(usize, Reply)>, Reserved) {
         let mut answered = Vec::new();
         while let Some(&(_, id, _)) = left.front() {
@@ -199,7 +202,7 @@ impl<'a> Run<'a> {
                     }
                     others.into_iter().rev().for_each(|command| left.push_front(command));
                 }
-                // The later ones are not sent, because they could overtake these.
+                // The remaining commands fail without being sent, because they could overtake these.
                 Err(problem) => {
                     let reply = error(problem);
                     answered.extend(
@@ -229,7 +232,9 @@ impl<'a> Run<'a> {
             .ok_or_else(|| lost(&envelope))
     }
 
-    /// Runs one command, which goes on waiting wherever its shard moves. Also returns that shard's answer.
+    /// Runs one command on the shard of `partition`, or on any frontend without one. If the shard moves while
+    /// the command is blocked, the command goes on waiting at the new frontend. Returns the reply, and the
+    /// shard's answer, which tells the shard's range of partitions.
     async fn at(
         &mut self,
         partition: Option<PartitionId>,

@@ -1,4 +1,5 @@
-//! Redis commands on their way to a shard, and their replies.
+//! The subrequest that carries Redis commands to a shard: its protobuf messages, and the handler that runs
+//! the commands there.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -19,7 +20,8 @@ use crate::problem::Problem;
 pub(super) struct Commands {
     #[prost(message, repeated, tag = "1")]
     pub(super) all: Vec<Command>,
-    /// The state of a blocked command that was interrupted, copied from the last [`Replies`].
+    /// The saved state of a blocking command that a move of its shard interrupted, with which the command
+    /// resumes. It is copied from the last [`Replies`].
     #[prost(message, optional, tag = "2")]
     pub(super) interrupted: Option<Interrupted>,
 }
@@ -55,7 +57,9 @@ impl Replies {
     }
 }
 
-/// Runs those of the commands that are for this shard. Others come if the number of shards has changed.
+/// Handles a subrequest whose body is a [`Commands`] message, and answers with [`Replies`]. It runs only the
+/// commands whose partitions this shard has. Others can arrive if the number of shards has changed, and the
+/// sender sends them again.
 pub(crate) async fn run(caller: Caller, body: Body) -> Result<Response, Problem> {
     // Short words take more room here than as JSON.
     let body = caller.receive_up_to(body, caller.app.gateway.command_bytes_max().saturating_mul(2)).await?;

@@ -182,7 +182,8 @@ fn is_elsewhere(caller: &Caller, key: &Key) -> bool {
     caller.is_shard_leaving() || !caller.coordinator().partitions().has(key.partition())
 }
 
-/// Runs the operation at this place of a batch that is not atomic.
+/// Runs one operation of a non-atomic batch. `place` is its index in the client's whole batch, which selects
+/// its receipt if the request has an idempotency key.
 async fn run_one(
     caller: &Caller,
     operation: Operation,

@@ -26,7 +26,8 @@ use crate::sse;
 pub(crate) const FEEDS_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a client whose keys do not change is told how far the journals have moved on.
+/// The shortest interval between two `checkpoint` events with no change between them. Such events advance the
+/// resume point of a client whose keys do not change.
 const QUIET_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize, IntoParams)]

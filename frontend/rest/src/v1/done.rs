@@ -6,6 +6,7 @@ use tercet_common::{DataType, UnixMillis};
 
 use super::item::Item;
 
+/// The result of a successful get, put or delete of a whole value.
 pub(super) enum Done {
     Found(Item),
     /// The operation created the key. The string is the entity tag of the new value.

@@ -18,8 +18,8 @@ use crate::listing::{cursor_text, parse_cursor};
 use crate::path::{self, Limit, Prefix, Selection};
 use crate::problem::Problem;
 
-/// The time after which a page of a listing is sent although it is not full. A limit on its bytes has the
-/// same effect.
+/// The time after which a page of a key listing is sent although it has fewer keys than the client asked for.
+/// A page also ends early when it reaches its limit in bytes.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 const PAGE_BYTES: usize = 4 << 20;
 

@@ -29,7 +29,8 @@ use crate::problem::Problem;
 
 const MEDIA_TYPE_BYTES_MAX: usize = 1024;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
-/// How often the evictions are looked at.
+/// How often the sweep of unused media type records checks the number of evicted keys, to decide whether to
+/// start early.
 const EVICTIONS_INTERVAL: Duration = Duration::from_secs(30);
 const SWEPT_AT_ONCE_AFTER_EVICTIONS: usize = 128;
 const SWEEP_PAGE_RECORDS: usize = 500;
@@ -39,7 +40,8 @@ const SWEEP_PAGE_RECORDS: usize = 500;
 struct Record {
     db: u16,
     key: Text,
-    /// BLAKE3 of the value, in hexadecimal.
+    /// The BLAKE3 hash of the value, in hexadecimal. The record applies only while the stored value has this
+    /// hash.
     hash: String,
     media_type: String,
 }
@@ -56,8 +58,9 @@ pub(super) fn parse(sent: &[u8]) -> Result<Option<String>, Problem> {
     Ok((!is_default).then(|| String::from_utf8_lossy(sent).into_owned()))
 }
 
-/// Returns the key's record under its old name, if the cluster has had shards. It counts if there is no
-/// other.
+/// Returns the media type record that `key` had before the cluster had shards, if it still exists. That
+/// record applies only if the key has none in its own partition. Returns `None` if the cluster has never had
+/// shards.
 pub(super) async fn old_record(caller: &Caller, key: &Key) -> Result<Option<Arc<Row>>, OpError> {
     match caller.app.gateway.failover.was_resharded() {
         true => Box::pin(caller.old_record(&names::media_type(key, false))).await,
@@ -65,8 +68,9 @@ pub(super) async fn old_record(caller: &Caller, key: &Key) -> Result<Option<Arc<
     }
 }
 
-/// Moves the key's old record into the key's partition. Every transaction on the record comes after this, so
-/// it cannot uncover the old one by deleting the new one.
+/// Moves the media type record that `key` had before the cluster had shards into the key's own partition.
+/// Every transaction on the record calls this first. Otherwise deleting the new record would make the old one
+/// apply again.
 pub(super) async fn adopt(caller: &Caller, key: &Key) -> Result<(), OpError> {
     let Some(old) = old_record(caller, key).await? else { return Ok(()) };
     let (name, _writing) = (&names::media_type(key, true), caller.app.record_writes.begin(key));
@@ -93,8 +97,8 @@ pub(super) fn of(value: &Value, record: Option<Entry>) -> Option<String> {
     (record.hash == blake3::hash(value).to_hex().as_str()).then_some(record.media_type)
 }
 
-/// Counts, for each partition, the transactions that may write a record. A reader that overlaps
-/// none of them can read value and record without a transaction of its own.
+/// Counts, for each partition, the transactions that may write a media type record. A reader that overlaps
+/// none of them can read a value and its record without a transaction of its own.
 pub(crate) struct RecordWrites(Vec<Counts>);
 
 #[derive(Default)]
@@ -103,7 +107,7 @@ struct Counts {
     ended: AtomicU64,
 }
 
-/// A guard that counts as a write in progress until it is dropped.
+/// A guard that counts as a write of a media type record in progress until it is dropped.
 pub(super) struct Writing<'a>(&'a Counts);
 
 impl Default for RecordWrites {
@@ -119,7 +123,8 @@ impl RecordWrites {
         Writing(counts)
     }
 
-    /// Returns a function that says whether any write was under way between the two calls.
+    /// Starts watching for writes of media type records in the partition of `key`. The returned function
+    /// tells whether any such write has been in progress at any time since this call.
     pub(super) fn watch(&self, key: &Key) -> impl Fn() -> bool {
         let counts = &self.0[key.partition().index()];
         let ended = counts.ended.load(Ordering::SeqCst);
@@ -145,7 +150,7 @@ pub(crate) async fn keep_sweeping(coordinator: &Coordinator) {
             if evicted().abs_diff(evicted_before) > kept / 2 {
                 break SWEPT_AT_ONCE_AFTER_EVICTIONS;
             } else if began.elapsed() >= SWEEP_INTERVAL {
-                // This leaves the cluster to clients.
+                // Sweeping one record at a time leaves the cluster's capacity to clients.
                 break 1;
             }
         };
@@ -181,7 +186,8 @@ async fn remove_if_unused(coordinator: &Coordinator, record: Row) -> Result<bool
     if coordinator.outline(key).await?.is_some() {
         return Ok(false);
     }
-    // A request that stored the key with a type meanwhile has written the record, too.
+    // Only this version of the record is deleted. A request that has stored the key with a type meanwhile has
+    // written a newer one.
     let remove = move |current: Option<&Row>, _| match current {
         Some(current) if current.ballot == record.ballot => (Change::Write(Content::Tombstone), true),
         _ => (Change::Keep, false),
@@ -196,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_record_opens() {
+    fn a_record_in_the_stored_format_is_decoded() {
         let stored = r#"{"db":0,"key":"k","hash":"af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262","media_type":"a/b"}"#;
         let type_of =
             |value: &'static str| of(&Value::String(value.into()), Some(Entry::string(stored, None)));

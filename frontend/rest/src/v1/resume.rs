@@ -71,7 +71,8 @@ impl Relay {
         // The old feed counts against the limit until it is dropped.
         self.source = Body::empty().into_data_stream();
         let head = &self.spread.whole.head;
-        // Without an id it would begin at a later moment, and skip the changes in between.
+        // Without an id to resume from, the new feed would begin at a later moment, and skip the changes in
+        // between.
         if head.headers.get(LAST_ID).is_none_or(HeaderValue::is_empty) {
             path::parameter(&head.uri, "since").ok()??;
         }

@@ -28,17 +28,20 @@ use crate::condition::{Conditions, Verdict};
 use crate::idempotency::reply_in;
 use crate::problem::{Kind, Problem};
 
-/// An operation that has been parsed and permitted.
+/// A get, put or delete of one whole value, which has been parsed and checked against the caller's
+/// permissions.
 pub(super) struct Operation {
     key: Key,
     record: Key,
     conditions: Conditions,
     action: Action,
-    /// The write command as which the operation is admitted: the first that may add data, if there is one.
+    /// The name of the Redis write command under which the operation passes admission: the first of its
+    /// commands that may add data, or else DEL. It is `None` if the operation only reads.
     write: Option<&'static str>,
-    /// The calls on the key.
+    /// The parsed Redis commands that carry out the operation on its key, in order.
     calls: Vec<Call>,
-    /// The call on the record of the key's content type.
+    /// The parsed Redis command that writes or deletes the record of the key's content type, if the operation
+    /// changes that record.
     record_call: Option<Call>,
 }
 
@@ -50,7 +53,7 @@ enum Action {
 
 impl Operation {
     fn new(caller: &Caller, key: Key, conditions: Conditions, action: Action) -> Result<Self, Problem> {
-        // A condition tells something about the value.
+        // A condition reveals something about the value, so it needs the permission to read.
         if matches!(action, Action::Get) || !conditions.is_empty() {
             caller.permit("get", Some(&key))?;
         }
@@ -112,7 +115,9 @@ impl Operation {
         Ok(put)
     }
 
-    /// Deletes the key and builds it up again, by calls that must not fail.
+    /// Adds the commands that replace the key by a new collection: DEL, then `command` once for each argument
+    /// list in `calls`, and EXPIRE if there is a `ttl`. The arguments must have been validated, so that no
+    /// command fails halfway.
     fn rebuild(
         &mut self,
         caller: &Caller,
@@ -185,8 +190,9 @@ fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Re
     )
 }
 
-/// Starts reading a record, unless the frontend remembers that there is none. That needs no read-index check:
-/// a record is written along with its value, and the caller goes on to read or write the value.
+/// Starts reading a media type record, unless the frontend's cache says that there is none. Trusting the
+/// cache needs no read-index check here: a record is written along with its value, and the caller goes on to
+/// read or write the value.
 fn read_record(
     caller: &Caller,
     record: &Key,
@@ -197,7 +203,9 @@ fn read_record(
     }
 }
 
-/// Runs one operation, without a transaction over two keys where that gives the same result.
+/// Runs one operation on a whole value, and returns its result. It avoids the transaction over both the key
+/// and its media type record wherever that gives the same result. `id` names the receipt of an idempotent
+/// request.
 pub(super) async fn one(
     caller: &Caller,
     mut operation: Operation,
@@ -212,7 +220,7 @@ pub(super) async fn one(
             app.coordinator.hub().accessed(&operation.key);
             let overlapped = app.record_writes.watch(&operation.key);
             let value = caller.coordinator().get(operation.key.clone());
-            // The old record goes first: it is only deleted once the new one is there.
+            // The old record is read first, because it is deleted only once the new one exists.
             let old_record = media_types::old_record(caller, &operation.key).await?;
             let record = read_record(caller, &operation.record);
             let (value, record) = (value.await?, record.await?.or(old_record));
@@ -246,7 +254,8 @@ pub(super) async fn one(
     Ok(all(caller, vec![operation], id).await?.remove(0))
 }
 
-/// Runs all operations or none. Their conditions are judged before the first of them runs.
+/// Runs the operations as one transaction, so that all of them take effect or none, and returns their
+/// results. All their conditions are checked before the first of them runs.
 pub(super) async fn all(
     caller: &Caller,
     operations: Vec<Operation>,
@@ -272,7 +281,9 @@ pub(super) async fn all(
     task.await.map_err(|_| OpError::Uncertain)?
 }
 
-/// Refuses a transaction, unless it repeats one that was applied while the cluster had one shard.
+/// Answers an atomic batch whose keys lie in several hash slots, in a cluster with shards. It is refused,
+/// unless it repeats a request that was applied while the cluster had one shard. Then the stored results are
+/// returned.
 async fn across_slots(caller: &Caller, id: Option<CommandId>, count: usize) -> Result<Vec<Done>, Problem> {
     if let Some(id) = id
         && let Some(key) = id.key()
@@ -285,7 +296,8 @@ async fn across_slots(caller: &Caller, id: Option<CommandId>, count: usize) -> R
     ))
 }
 
-/// Admits one or more operations together: as a put if there is one, or else as a write if any writes.
+/// Waits for the admission of the operations as one unit, and returns the permit. They count as a put if
+/// there is one among them, or else as a write if any of them writes.
 fn admit<'a>(
     caller: &'a Caller,
     operations: &[Operation],
@@ -359,7 +371,7 @@ fn from_receipt(receipt: Reply, count: usize) -> Result<Vec<Done>, Problem> {
 /// Binds an `Idempotency-Key` to a request of several transactions, before any of them runs.
 pub(super) async fn bind(app: &App, id: CommandId) -> Result<(), Problem> {
     if app.gateway.failover.was_resharded() {
-        // Making the id has done it.
+        // `Idempotency::id` has claimed the key already.
         return Ok(());
     }
     let bind = move |draft: &mut Draft| {

@@ -68,7 +68,7 @@ impl From<Type> for DataType {
 #[schema(value_type = Value)]
 pub(super) struct AnyValue(Box<RawValue>);
 
-/// A value that is to be stored.
+/// A value from a client's request, validated and ready to be stored by Redis commands.
 pub(super) enum NewValue {
     String {
         bytes: Bytes,
@@ -208,7 +208,7 @@ impl<'de> Deserialize<'de> for Score {
     }
 }
 
-/// A JSON object that keeps its order.
+/// A JSON object as a list of names and values, which keeps the order of its members.
 pub(super) struct Pairs<V>(pub(super) Vec<(Text, V)>);
 
 impl<V: Serialize> Serialize for Pairs<V> {

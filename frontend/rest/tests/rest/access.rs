@@ -1,4 +1,4 @@
-//! Access control.
+//! Tests of access control: passwords, protected mode, forged browser requests, and users' permissions.
 
 use http::Request;
 use tercet_config::Secret;
@@ -6,7 +6,7 @@ use tercet_config::Secret;
 use crate::harness::{start, start_with};
 
 #[tokio::test]
-async fn a_password_guards_all_but_health() {
+async fn a_password_guards_all_routes_but_the_health_probes() {
     let gateway = start_with("127.0.0.1:0", |c| c.password = Some(Secret::new("hunter2")), None).await;
     for target in [
         "/",

@@ -40,7 +40,8 @@ pub(crate) struct TestEngine {
     /// The operations that the engine has swallowed. While this is `Some`, operations are kept here and never
     /// answered.
     pub(crate) silent: Mutex<Option<Vec<Op>>>,
-    /// A transfer makes progress this many times, and then the silent operations are answered.
+    /// The number of further calls of `pieces_moved` that report progress, as the transfer of a large value
+    /// would. The last of them lets the operations in `silent` run.
     pub(crate) pieces_left: Mutex<u64>,
 }
 
@@ -138,7 +139,8 @@ pub(crate) fn worker(
     }
 }
 
-/// A running gateway. It ends when dropped.
+/// An HTTP gateway that a test has started on a local port, over a [`TestEngine`]. It stops when it is
+/// dropped.
 pub(crate) struct Gateway {
     pub(crate) address: SocketAddr,
     pub(crate) engine: Arc<TestEngine>,
@@ -182,7 +184,7 @@ pub(crate) async fn start_with(
     Gateway { address, engine, _stop: shutdown.clone().drop_guard(), shutdown, task }
 }
 
-/// A whole answer.
+/// An HTTP response whose body has been read completely.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
@@ -203,7 +205,8 @@ impl Answer {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 
-    /// Checks that this is the problem document of that type, and returns its detail.
+    /// Asserts that the response is a problem document with this status and type name, and returns its
+    /// `detail`.
     pub(crate) fn problem(&self, status: u16, name: &str) -> String {
         assert_eq!(self.status.as_u16(), status, "{self:?}");
         assert_eq!(self.header("content-type"), Some("application/problem+json"));
@@ -266,7 +269,7 @@ impl Gateway {
     }
 }
 
-/// A request body.
+/// Shorthand for the bounds on a body that the test client can send in a request.
 pub(crate) trait TestBody:
     Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static
 {

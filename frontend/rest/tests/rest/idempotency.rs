@@ -1,4 +1,4 @@
-//! The header `Idempotency-Key`.
+//! Tests of the header `Idempotency-Key`.
 
 use futures_util::future::join_all;
 use http::Request;
@@ -46,14 +46,14 @@ async fn a_repeated_request_gets_its_first_answer_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn copies_that_arrive_together_are_applied_once() {
+async fn concurrent_duplicates_of_a_request_are_applied_once() {
     let gateway = start().await;
     join_all((0..8).map(|_| send(&gateway, "x", "POST /v1/lists/l/items", r#"["a"]"#))).await;
     assert_eq!(gateway.get("/v1/lists/l/items").await.json(), json!(["a"]));
 }
 
 #[tokio::test]
-async fn a_key_serves_one_request() {
+async fn an_idempotency_key_cannot_be_reused_for_another_request() {
     let gateway = start().await;
     assert_eq!(send(&gateway, "x", "PUT /v1/kv/k", "1").await.status, 201);
     for (line, body) in [

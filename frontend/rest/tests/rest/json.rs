@@ -29,7 +29,7 @@ async fn parts_of_a_document_are_read_and_written_by_path() {
 }
 
 #[tokio::test]
-async fn a_document_is_a_whole_value_too() {
+async fn a_json_document_also_works_through_the_whole_value_routes() {
     let gateway = start().await;
     let put = async |value: &str| {
         let request = Request::put("/v1/kv/k").header("content-type", "application/vnd.tercet+json");

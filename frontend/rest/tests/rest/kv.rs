@@ -14,7 +14,7 @@ const STORED: &str = "Stored successfully. {Synchronous Replicas: [w1, w2]}, {As
 const DELETED: &str = "Deleted successfully. {Synchronous Replicas: [w1, w2]}, {Asynchronous Replica: w3}";
 
 #[tokio::test]
-async fn the_texts_are_to_the_letter() {
+async fn responses_have_the_exact_original_wording() {
     let gateway = start().await;
     let form = Request::post("/api/kv/greeting").header("content-type", "application/x-www-form-urlencoded");
     let stored = gateway.send(form, "Hello Distributed World").await;
@@ -66,7 +66,7 @@ async fn values_are_bytes_of_any_length() {
 }
 
 #[tokio::test]
-async fn a_chunked_body_is_a_value_too() {
+async fn a_chunked_body_is_stored_as_a_value() {
     let gateway = start().await;
     let chunk = Bytes::from(vec![b'x'; 100_000]);
     let chunks = (0..12).map(move |_| Ok::<_, std::convert::Infallible>(Frame::data(chunk.clone())));
@@ -76,7 +76,7 @@ async fn a_chunked_body_is_a_value_too() {
 }
 
 #[tokio::test]
-async fn keys_are_bytes_of_the_path() {
+async fn keys_are_the_percent_decoded_bytes_of_the_path() {
     let gateway = start().await;
     for (target, same) in [
         ("/api/kv/a/b", "/api/kv/a%2Fb"),
@@ -95,7 +95,7 @@ async fn keys_are_bytes_of_the_path() {
 }
 
 #[tokio::test]
-async fn the_reserved_words_are_keys_for_all_but_get() {
+async fn reserved_paths_are_ordinary_keys_for_methods_other_than_get() {
     let gateway = start().await;
     gateway.post("/api/kv/workers", "1").await;
     gateway.post("/api/kv/worker/w1", "2").await;

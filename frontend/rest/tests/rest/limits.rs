@@ -30,14 +30,14 @@ async fn a_declared_length_over_the_limit_is_refused_before_the_body() {
 }
 
 #[tokio::test]
-async fn a_client_that_sends_a_large_body_all_the_same_reads_why_it_was_refused() {
+async fn a_client_that_keeps_sending_an_oversized_body_can_read_the_refusal() {
     let gateway = small().await;
     let refused = gateway.post("/api/kv/k", vec![0; 16 << 20]).await;
     refused.problem(413, "value-too-large");
 }
 
 #[tokio::test]
-async fn a_chunked_body_over_the_limit_is_refused_on_the_way() {
+async fn a_chunked_body_is_refused_once_it_exceeds_the_limit() {
     let gateway = small().await;
     let chunk = || Ok::<_, std::convert::Infallible>(Frame::data(Bytes::from_static(&[b'x'; 100])));
     let endless = StreamBody::new(stream::repeat_with(chunk));
@@ -56,7 +56,7 @@ async fn bodies_in_flight_share_a_bounded_memory() {
 }
 
 #[tokio::test]
-async fn heads_are_bounded() {
+async fn oversized_request_heads_are_refused() {
     let gateway = start().await;
     let long = gateway.raw(format!("GET /api/kv/{} HTTP/1.1\r\n\r\n", "k".repeat(70_000)).as_bytes()).await;
     assert!(long.starts_with("HTTP/1.1 414 "), "{long}");
@@ -69,7 +69,7 @@ async fn heads_are_bounded() {
 }
 
 #[tokio::test]
-async fn the_longest_target_is_a_key() {
+async fn a_key_may_fill_the_longest_request_target() {
     let gateway = start().await;
     let target = format!("/api/kv/{}", "k".repeat(65_000));
     assert_eq!(gateway.post(&target, "v").await.status, 200);
@@ -89,7 +89,7 @@ async fn non_http_input_is_refused() {
         let answer = gateway.raw(nonsense).await;
         assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
     }
-    // A chunk size that is none ends the request in the middle of its body.
+    // An invalid chunk size ends the request in the middle of its body.
     let broken = b"POST /api/kv/k HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n";
     let answer = gateway.raw(broken).await;
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
@@ -97,7 +97,7 @@ async fn non_http_input_is_refused() {
 }
 
 #[tokio::test]
-async fn a_client_beyond_the_limit_is_told_so() {
+async fn a_client_beyond_the_connection_limit_gets_an_error_response() {
     let gateway = start_with("127.0.0.1:0", |config| config.clients_max = 1, None).await;
     let mut first = TcpStream::connect(gateway.address).await.unwrap();
     first.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
@@ -124,13 +124,13 @@ async fn a_client_beyond_the_limit_is_told_so() {
 }
 
 #[tokio::test]
-async fn shutdown_lets_requests_end_and_nothing_new_begin() {
+async fn shutdown_finishes_open_requests_and_accepts_no_new_ones() {
     let mut gateway = start().await;
     let (address, engine) = (gateway.address, gateway.engine.clone());
     *engine.silent.lock() = Some(Vec::new());
     let mut client = TcpStream::connect(address).await.unwrap();
     client.write_all(b"GET /api/kv/k HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
-    // Until the engine has the operation.
+    // Waits until the engine has the operation.
     let held = loop {
         let held = engine.silent.lock().as_mut().and_then(Vec::pop);
         if let Some(op) = held {
@@ -139,7 +139,7 @@ async fn shutdown_lets_requests_end_and_nothing_new_begin() {
         tokio::task::yield_now().await;
     };
     gateway.shutdown.cancel();
-    // Until the listener is gone.
+    // Waits until the listener is closed.
     while TcpStream::connect(address).await.is_ok() {}
     assert!(futures_util::poll!(&mut gateway.task).is_pending(), "the gateway ended under an open request");
     engine.memory.submit(held);
@@ -156,7 +156,7 @@ async fn only_a_few_listings_run_at_once() {
     crate::listing::fill(&gateway, 20_000, 1_000).await;
     let mut open = Vec::new();
     for _ in 0..4 {
-        // Far more than sockets buffer, so each runs until it is read.
+        // Each listing is far larger than the sockets' buffers, so it stays open until it is read.
         let listing = gateway.open(Request::get("/api/kv/worker/w1"), http_body_util::Empty::new()).await;
         assert_eq!(listing.status(), 200);
         open.push(listing);

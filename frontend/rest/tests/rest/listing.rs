@@ -1,4 +1,4 @@
-//! A worker's contents.
+//! Tests of `/api/kv/worker/{id}`, which lists the keys and values that one worker holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -45,7 +45,7 @@ async fn a_worker_that_is_not_there_is_not_found() {
 }
 
 #[tokio::test]
-async fn lines_carry_versions() {
+async fn ndjson_lines_include_versions() {
     let gateway = start().await;
     gateway.post("/api/kv/a?ttl=1000", "1").await;
     gateway.post("/api/kv/%ff", "2").await;
@@ -64,7 +64,7 @@ async fn lines_carry_versions() {
 }
 
 #[tokio::test]
-async fn pages_lead_to_all_keys_once() {
+async fn paging_lists_every_key_once() {
     let gateway = start().await;
     fill(&gateway, 100, 1).await;
     let mut seen = BTreeSet::new();

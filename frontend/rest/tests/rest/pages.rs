@@ -1,4 +1,5 @@
-//! Workers, health, metrics, and the paths that lead nowhere.
+//! Tests of the routes for workers, health and metrics, of the status and documentation pages, and of unknown
+//! paths.
 
 use http::Request;
 use tercet_coordinator::OpError;
@@ -25,7 +26,7 @@ async fn the_active_workers_are_an_object() {
 }
 
 #[tokio::test]
-async fn health_and_readiness_are_two_things() {
+async fn health_and_readiness_are_reported_separately() {
     let gateway = start().await;
     assert_eq!(gateway.get("/readyz").await.text(), r#"{"ready":true,"reasons":[]}"#);
     {
@@ -66,7 +67,7 @@ fn a_drained_worker_is_never_called_alive() {
 }
 
 #[tokio::test]
-async fn the_index_and_the_problems_explain() {
+async fn the_index_lists_routes_and_problem_pages_explain_errors() {
     let gateway = start().await;
     assert!(gateway.get("/").await.text().contains("/api/kv/{key}"));
     gateway.engine.memory.fail_with(Some(OpError::Uncertain));
@@ -104,8 +105,8 @@ async fn without_a_recorder_there_are_no_metrics() {
     start().await.get("/metrics").await.problem(404, "unknown-path");
 }
 
-/// The recorder is the process's, so other tests of this binary count into it too: the test looks
-/// for growth.
+/// Checks that requests are counted in the metrics. The recorder is global to the process, so other tests of
+/// this binary count into it too, and this test can only look for growth.
 #[tokio::test]
 async fn requests_are_measured() {
     let handle = tercet_common::metrics::install().unwrap();
@@ -174,7 +175,7 @@ async fn http_1_0_is_answered_like_http_1_1_on_every_route() {
 }
 
 #[tokio::test]
-async fn the_status_page_shows_trouble_and_keeps_text_as_text() {
+async fn the_status_page_shows_problems_and_escapes_text() {
     let gateway = start().await;
     {
         let mut status = gateway.engine.status.lock();

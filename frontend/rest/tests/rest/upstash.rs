@@ -37,7 +37,7 @@ async fn any_bytes_survive_in_base64_and_resp2() {
 }
 
 #[tokio::test]
-async fn a_pipeline_goes_on_after_errors_and_a_transaction_does_not_begin() {
+async fn an_invalid_command_aborts_a_transaction_but_not_a_pipeline() {
     let gateway = start().await;
     for bad in [
         r#"["nope"]"#,

@@ -55,7 +55,7 @@ async fn any_bytes_come_back_with_their_type_and_expiry() {
 }
 
 #[tokio::test]
-async fn a_type_lasts_as_long_as_its_value() {
+async fn a_content_type_lasts_as_long_as_its_value() {
     let gateway = start().await;
     for (request, body, expected) in [
         (Request::get("/expire/k/1000"), "", "text/html"),
@@ -72,7 +72,7 @@ async fn a_type_lasts_as_long_as_its_value() {
 }
 
 #[tokio::test]
-async fn of_writers_with_one_etag_one_wins() {
+async fn only_one_of_several_writers_with_the_same_etag_succeeds() {
     let gateway = start().await;
     let create = || gateway.send(Request::put(K).header("if-none-match", "*"), "v");
     assert_eq!(create().await.status, 201);
@@ -93,7 +93,7 @@ async fn of_writers_with_one_etag_one_wins() {
 }
 
 #[tokio::test]
-async fn every_type_goes_there_and_back_as_json() {
+async fn every_type_round_trips_as_json() {
     let gateway = start().await;
     for fields in [
         r#""type":"hash","value":{"a":"1","data:;base64,/w==":""}"#,
@@ -111,7 +111,7 @@ async fn every_type_goes_there_and_back_as_json() {
 }
 
 #[tokio::test]
-async fn a_bad_value_leaves_the_old_one() {
+async fn an_invalid_put_leaves_the_old_value_unchanged() {
     let gateway = start().await;
     gateway.send(Request::put(K), "old").await;
     for document in [
@@ -172,7 +172,7 @@ async fn a_batch_is_atomic_on_request() {
 }
 
 #[tokio::test]
-async fn elements_have_routes() {
+async fn elements_of_collections_are_read_and_written_by_their_routes() {
     let gateway = start().await;
     let script = r#"
         PUT hashes/a%2Fb/fields/%FF 1 -> 201

@@ -58,7 +58,9 @@ pub(crate) async fn serve(spread: &Spread) -> Result<Response, Problem> {
     Ok(json::answer(&Results { results: results.into_iter().map(|(_, result)| result).collect() }, held))
 }
 
-/// Sends operations until each has met its shard. Returns their places and results.
+/// Sends the batch operations `left` to their shard, and sends again those that were misdirected. `digest` is
+/// the hash of the whole batch's body. Returns each operation's index in the batch with its result, and the
+/// memory reserved for the results.
 async fn run(
     spread: &Spread,
     mut left: Vec<Unanswered<'_>>,
@@ -78,7 +80,7 @@ async fn run(
         });
         let results = match results {
             Ok(results) => results,
-            // Every shard says so.
+            // Every shard would give this refusal, so the whole batch fails.
             Err(problem) if problem.kind == Kind::IdempotencyKeyReused => return Err(problem),
             Err(problem) => vec![failure(problem); left.len()],
         };

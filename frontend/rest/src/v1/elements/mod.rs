@@ -29,12 +29,14 @@ use crate::json::{self, Text};
 use crate::path::{self, Limit};
 use crate::problem::{Kind, Problem};
 
-/// The collection that a request names.
+/// The collection that a request's path names, with the caller and the element that the request is about.
+/// Handlers run their Redis command through it.
 pub(crate) struct Collection {
     caller: Caller,
     target: Uri,
     key: Bytes,
-    /// The field, index, member or id; empty on routes without one.
+    /// The element that the path names within the collection: a field, an index, a member or an entry id. It
+    /// is empty on routes without one.
     element: Bytes,
     held: Reserved,
 }
@@ -66,7 +68,8 @@ impl Collection {
         reply
     }
 
-    /// Runs `command key element`, which answers null or 0 if there is no such element.
+    /// Runs `command key element` on the collection, and returns the reply. A reply of null or 0 means that
+    /// there is no such element, and becomes a not-found problem.
     async fn find(&mut self, command: &'static str) -> Result<Reply, Problem> {
         found(self.run(command, vec![self.element.clone()]).await?)
     }
@@ -120,7 +123,8 @@ fn found(reply: Reply) -> Result<Reply, Problem> {
     if matches!(reply, Reply::Null | Reply::Integer(0)) { Err(not_found()) } else { Ok(reply) }
 }
 
-/// Returns the status for a command that counts the elements which it has added.
+/// Returns the HTTP status for storing an element, given the command's reply with the number of elements
+/// added: 201 if the element is new, and 204 if it existed.
 fn stored(added: Reply) -> StatusCode {
     if added == Reply::Integer(0) { StatusCode::NO_CONTENT } else { StatusCode::CREATED }
 }
