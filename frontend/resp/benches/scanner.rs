@@ -8,7 +8,7 @@ use tercet_resp::scanner::{Limits, Scanner};
 const LIMITS: Limits = Limits { authenticated: true, bulk_bytes_max: 64 << 20, command_bytes_max: 512 << 20 };
 /// The number of commands in each benchmark's pipelined input.
 const PIPELINE: usize = 64;
-/// The size of a small read from the network.
+/// The number of bytes in each piece of input when a benchmark simulates small reads from the network.
 const CHUNK_BYTES: usize = 1448;
 
 fn main() {

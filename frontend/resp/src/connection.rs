@@ -6,12 +6,13 @@
 //! an idle connection owns no buffers: input is read into a buffer of the thread and only what is
 //! incomplete is kept.
 //!
-//! These things are bounded: the commands in flight (by the pipeline), the large values of all clients
-//! (by the dispatcher), the replies that wait to be sent ([`Output`]), and the commands of all clients
-//! that are incomplete or wait for room ([`PARTIAL_BYTES_MAX`]). Where a bound is reached, the stage
-//! before it stops, and in the end TCP slows the client down. Only the last bound ends connections,
-//! because commands that wait for their own rest would wait for ever. A client that is slowed down
-//! must not wait for us while we wait for it to read: [`crate::socket`] sees to that.
+//! These things are bounded: the commands in flight (by the pipeline), the large values of all clients (by
+//! the dispatcher), the replies that wait to be sent ([`Output`]), and the commands of all clients that are
+//! incomplete or wait for room ([`PARTIAL_BYTES_MAX`]). Where a bound is reached, the stage before it stops,
+//! and in the end TCP slows the client down. Only the last bound ends connections, because an incomplete
+//! command frees its memory only once the rest of it has been read, so waiting would never help.
+//! [`crate::socket`] prevents the deadlock in which a client waits until it can send, while we wait for it to
+//! read.
 
 mod download;
 mod moving;
@@ -43,9 +44,9 @@ use super::push::{Pusher, send_before_reply};
 use super::scanner::{Limits, Scanner};
 use super::socket::{PIPELINE_TOO_LONG, READ_BYTES, Transport, read_into};
 
-/// The most input, in bytes, that is read behind a blocked command. The client may have to finish
-/// sending before it can end the wait, and a client that has left is noticed only at the end of its
-/// input.
+/// The maximum number of bytes of input that are read while a command of the connection is blocked. Reading
+/// goes on because the client may have to finish sending before it can end the wait, and because a client
+/// that has left is noticed only at the end of its input.
 const BLOCKED_INPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The approximate number of bytes of RESP framing around each word of a command.
 const WORD_FRAME_BYTES: usize = 7;
@@ -79,7 +80,7 @@ pub enum End {
     CrossProtocol,
     /// The client has fallen too far behind with reading its replies or messages.
     SlowReader,
-    /// The gateway has left service, and the client goes on at the next one.
+    /// The gateway has left service, and the connection is to be handed over to the next gateway.
     Moved,
 }
 
@@ -91,7 +92,8 @@ enum Input {
     /// The input was refused, for example for a protocol error. Started commands are still
     /// answered, and the connection then ends with [`End::Protocol`].
     Broken,
-    /// The transport has dropped the rest of the input. The end is [`End::SlowReader`].
+    /// The transport has dropped the rest of the input, because the client sent too much without reading its
+    /// replies. The connection then ends with [`End::SlowReader`].
     Overflowed,
 }
 
@@ -109,7 +111,8 @@ pub struct Connection<S> {
     /// so, the next input is known to be freshly sent.
     has_caught_up: bool,
     output: Output,
-    /// A reply that is partly encoded. Nothing else is read, started or answered meanwhile.
+    /// A long reply that is being encoded slice by slice, with the reservation of its memory. While there is
+    /// one, the connection reads, starts and answers nothing else.
     long_reply: Option<Box<(Slices, Reserved)>>,
     output_peak: usize,
     pusher: Pusher,
@@ -183,7 +186,8 @@ impl<S: Transport> Connection<S> {
             let mut progress = self.continue_reply();
             // This loop ends with the buffered input, which is usually one read, or with the turn.
             while self.take_replies(cx) | self.start_commands(turn_ends_at, cx) {
-                // In any other case the loop leaves nothing for a further step, so this one may read and write.
+                // Only a long reply or the end of the turn leaves work for a further step. Otherwise this
+                // step may go on to read and write.
                 progress |= self.long_reply.is_some() || self.dispatcher.started_at > turn_ends_at;
             }
             // No reply may be written if a push that came before it was dropped meanwhile.
@@ -224,7 +228,8 @@ impl<S: Transport> Connection<S> {
             }
         }
         self.publish_sizes();
-        // A task that wakes itself runs dozens of times before the runtime looks at sockets again.
+        // Yields through the runtime, because a task that only wakes itself runs dozens of times before the
+        // runtime polls sockets again.
         if pin!(tokio::task::yield_now()).poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }
@@ -272,7 +277,7 @@ impl<S: Transport> Connection<S> {
         self.input = BytesMut::new();
     }
 
-    // Replies.
+    // Taking finished replies and pushes.
 
     fn take_replies(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
@@ -315,7 +320,8 @@ impl<S: Transport> Connection<S> {
         !self.output.is_full() || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
     }
 
-    /// Encodes a slice of the long reply. Returns whether it did.
+    /// Encodes the next slice of the pending long reply into the output, if there is such a reply and the
+    /// output has room. Returns whether it encoded a slice.
     fn continue_reply(&mut self) -> bool {
         let proceeds = self.long_reply.is_some() && self.may_add_output();
         self.long_reply.take_if(|long| proceeds && long.0.encode(SLICE_BYTES, &mut self.output.buf));
@@ -336,7 +342,7 @@ impl<S: Transport> Connection<S> {
             && self.pusher.send(&self.dispatcher.session, awaits_reply, &mut self.output.buf)
     }
 
-    // Commands.
+    // Starting commands.
 
     fn start_commands(&mut self, turn_ends_at: Instant, cx: &mut Context<'_>) -> bool {
         if self.has_follower() {
@@ -437,7 +443,7 @@ impl<S: Transport> Connection<S> {
         }
     }
 
-    // Bytes.
+    // Reading and writing bytes.
 
     /// Reads from the transport, if the connection has room for more input. Returns whether the
     /// input has grown or ended.
@@ -508,7 +514,8 @@ impl<S: Transport> Connection<S> {
         Pin::new(&mut self.stream).poll_shutdown(cx).map(|_| ())
     }
 
-    /// Discards input. Ready when the client has closed its side too, or [`LINGER`] has passed.
+    /// Reads and discards input after the writing side was closed, so that the client can read the last error
+    /// before a reset. It is ready when the client has closed its side too, or [`LINGER`] has passed.
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             match read_into(&mut self.stream, &mut BytesMut::new(), cx) {
@@ -519,7 +526,7 @@ impl<S: Transport> Connection<S> {
         }
     }
 
-    // Waiting.
+    // Waiting for deadlines.
 
     /// Polls the connection's earliest deadline, and is ready when it has passed. A connection
     /// without a deadline releases its idle buffers instead.
@@ -575,7 +582,8 @@ impl<S: Transport> Connection<S> {
         }
     }
 
-    /// Whether incomplete commands take too much memory, and this client holds a large one.
+    /// Returns whether this client must be refused to free memory: the incomplete and queued commands of all
+    /// clients exceed [`PARTIAL_BYTES_MAX`], and this client's own exceed [`PARTIAL_BYTES_FREE`].
     fn sends_too_much(&self) -> bool {
         let queued = self.dispatcher.session.multi.as_ref().map_or(0, Queue::bytes);
         self.input.len() + self.scanner.held_bytes() + queued > PARTIAL_BYTES_FREE

@@ -1,7 +1,7 @@
 //! Inline commands: a line of words, with the quoting of Redis's `sdssplitargs`.
 //!
-//! Words are parted by spaces. `"…"` knows `\n \r \t \b \a \xHH` and `\` before any other byte;
-//! `'…'` knows `\'` only. A closing quote must end its word.
+//! Words are separated by spaces. Within `"…"`, the escapes are `\n \r \t \b \a \xHH` and `\` before any
+//! other byte. Within `'…'`, the only escape is `\'`. A closing quote must end its word.
 
 use bytes::Bytes;
 

@@ -21,7 +21,9 @@ pub(super) struct Pusher {
 }
 
 impl Pusher {
-    /// Moves pushes to the output. Returns whether the round is complete.
+    /// Encodes pushes from the client's inbox into `out`, until that is full or the current round is
+    /// complete. A round covers the pushes that were waiting when it began. With `awaits_reply`, only pushes
+    /// that belong before the pending reply are taken. Returns whether the round is complete.
     pub(super) fn send(&mut self, session: &Session, awaits_reply: bool, out: &mut BytesMut) -> bool {
         let inbox = &session.client.inbox;
         self.due = if self.due == 0 { inbox.len() } else { self.due.min(inbox.len()) };

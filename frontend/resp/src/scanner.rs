@@ -1,4 +1,4 @@
-//! From bytes to commands.
+//! The scanner, which finds complete commands in the bytes that a client sends.
 //!
 //! Clients send flat arrays of bulk strings, or lines of text ("inline commands", for people with
 //! telnet); nothing else is a command (RESP specification, "Sending commands to a Redis server").
@@ -23,9 +23,9 @@ use super::inline;
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 /// The most arguments of a command: enough for a million keys with their values.
 pub const ARGS_MAX: usize = 4 * 1024 * 1024;
-/// The most arguments of a command before AUTH.
+/// The maximum number of arguments of a command from a client that has not authenticated.
 pub const UNAUTHENTICATED_ARGS_MAX: usize = 10;
-/// The longest argument before AUTH.
+/// The maximum length in bytes of an argument from a client that has not authenticated.
 pub const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
 /// The size, in bytes, from which an argument shares the read buffer. Smaller ones are copied, so
 /// that a long-lived key does not keep a whole buffer alive.
@@ -155,7 +155,8 @@ impl Scanner {
         self.state == State::Start
     }
 
-    /// Writes bytes that bring another scanner to where this one is within a command.
+    /// Writes the incomplete command that this scanner has consumed so far back to `out`, as RESP. Another
+    /// scanner that reads these bytes ends up in the same state.
     pub(super) fn write_unfinished(&self, out: &mut BytesMut) {
         if self.state != State::Start {
             write_words(self.args.len() + self.missing, &self.args, out);
@@ -270,7 +271,8 @@ impl Scanner {
         Ok(true)
     }
 
-    /// The length of the line at the buffer's start, once its CR and one byte more are there.
+    /// Returns the length of the line at the start of `buf`, without its CR. Returns `None` until the CR and
+    /// one more byte have arrived, and the error `too_long` if the line exceeds the limit.
     fn line(&mut self, buf: &[u8], too_long: ProtocolError) -> Result<Option<usize>, ProtocolError> {
         let end = self.find(buf, b'\r', too_long)?;
         if let Some(cr) = end.filter(|cr| cr + 1 == buf.len()) {
@@ -362,10 +364,10 @@ mod tests {
         out
     }
 
-    /// Small arguments share chunks, others have buffers of their own; a chunk ends in the middle
-    /// of a command.
+    /// Checks that arguments of all sizes are scanned unchanged: small ones that share a chunk, larger ones
+    /// with buffers of their own, and those of a command in the middle of which a chunk fills up.
     #[test]
-    fn arguments_around_the_size_of_a_chunk_come_out_as_they_went_in() {
+    fn arguments_around_the_size_of_a_chunk_are_scanned_unchanged() {
         let sizes =
             [0, 1, SMALL_BULK_BYTES_MAX - 1, SMALL_BULK_BYTES_MAX, SMALL_BULK_BYTES_MAX + 1, CHUNK_BYTES];
         let commands: Vec<Vec<Vec<u8>>> = (0..50u8)
@@ -386,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_the_texts_of_redis() {
+    fn malformed_input_is_refused_with_the_errors_of_redis() {
         for (input, text) in [
             ("*x\r\n", "invalid multibulk length"),
             ("*\r\n", "invalid multibulk length"),
@@ -430,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn all_arguments_together_have_a_bound() {
+    fn the_total_size_of_the_arguments_is_limited() {
         let limits = Limits { command_bytes_max: 1_000, ..LIMITS };
         let command = encode(&vec![b"x".to_vec(); 1_000]);
         assert_eq!(refusal(&command, &limits), "ERR Protocol error: command of more than 1000 bytes");
@@ -455,7 +457,7 @@ mod tests {
     }
 
     proptest! {
-        /// Where the network cuts the stream makes no difference, even to errors.
+        /// Checks that the scanner finds the same commands and errors however the input is split into reads.
         #[test]
         fn splits_do_not_matter(
             commands in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..6), 1..4), 0..4),

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn protected_mode_lets_only_this_host_in() {
+    fn protected_mode_admits_only_local_clients() {
         let refused = |change: fn(&mut Config), remote: &str| {
             let mut config = Config::new(Vec::new());
             change(&mut config);

@@ -32,18 +32,21 @@ pub const READ_AHEAD_BYTES_MAX: usize = PARTIAL_BYTES_MAX;
 pub const PIPELINE_TOO_LONG: &str = "BUSY too many commands were sent without reading their replies; \
      this command and all later ones were not run";
 
-/// While its output is stalled, a client must read or send [`PROGRESS_BYTES`] within this time. So a slow line
-/// may carry large values, but a client that takes a byte now and then may not stay.
+/// The time within which a client whose output is stalled must read or send [`PROGRESS_BYTES`], or be
+/// disconnected. So a slow line may carry large values, but a client that takes a byte now and then may not
+/// stay.
 const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS_BYTES: usize = 1024 * 1024;
-/// A socket holds at most this much input for each second in which its client has read nothing. So a client that
-/// does read, but more slowly than it sends, is slowed down by TCP and does not use up the budget.
+/// The limit on the input that a socket reads ahead, in bytes for each second in which its client has read
+/// nothing. So a client that does read, but more slowly than it sends, is slowed down by TCP and does not use
+/// up the budget.
 const READ_AHEAD_BYTES_PER_SECOND: f64 = 256.0 * 1024.0 * 1024.0;
-/// A client that has read something within this time waits for room in the budget instead of being refused.
+/// How long a client must have read nothing before it is refused because the read-ahead budget is full. Until
+/// then its socket waits for room in the budget.
 const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 /// How often a socket that waits for room in the budget tries again.
 const BUDGET_RETRY: Duration = Duration::from_millis(20);
-/// The number of reads after which other tasks have their turn.
+/// The number of reads that a socket does in a row while it reads ahead, before it yields to other tasks.
 const READS_PER_TURN: usize = 8;
 /// The memory that a chunk of input takes beside its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<BytesMut>();
@@ -52,7 +55,8 @@ thread_local! {
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
 }
 
-/// The bytes of one client: its [`Socket`], or its share of a standby's relay stream.
+/// The byte stream of one client, on which a connection runs: the client's [`Socket`], or its share of a
+/// standby's relay stream.
 ///
 /// A read fails only if the client has to be told [`PIPELINE_TOO_LONG`]. A write fails only if the client is
 /// too slow, and has to be disconnected.
@@ -60,7 +64,8 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin {
     /// Whether the client is known to be gone, so that all output is discarded.
     fn is_abandoned(&self) -> bool;
 
-    /// Tells the transport whether the client has logged in. Strangers get no memory for reading ahead.
+    /// Tells the transport whether the client has logged in. Input is read ahead only for clients that have,
+    /// so that others cannot take memory.
     fn set_logged_in(&mut self, _is_logged_in: bool) {}
 
     /// The memory that is taken by input which was read ahead, in bytes.
@@ -91,7 +96,8 @@ pub struct Socket<S> {
     /// that has to wait until the next complete flush.
     stall: Option<Box<Stall>>,
     is_logged_in: bool,
-    /// Whether the client has exceeded the budget. If so, the backlog is empty and stays so.
+    /// Whether the client has been refused for exceeding the read-ahead budget. If so, the backlog is empty,
+    /// and further input is discarded.
     is_refused: bool,
     is_abandoned: bool,
 }
@@ -100,7 +106,7 @@ pub struct Socket<S> {
 struct Backlog {
     /// The input that was read ahead, oldest first. No chunk is empty.
     chunks: VecDeque<BytesMut>,
-    /// The memory that the chunks take.
+    /// The memory that the chunks of input take, in bytes, including the overhead of each.
     bytes: usize,
     budget: Budget,
     /// This socket's share of the budget for reading ahead. It covers `bytes` beyond
@@ -108,7 +114,8 @@ struct Backlog {
     reserved: Reserved,
 }
 
-/// A time in which output waits for the client to read.
+/// The state of a period in which a socket's output waits for the client to read. It decides when a client
+/// that is too slow is disconnected.
 struct Stall {
     /// When the stream last accepted output.
     written_at: Instant,
@@ -149,7 +156,8 @@ impl Backlog {
         self.bytes.saturating_sub(PARTIAL_BYTES_FREE)
     }
 
-    /// Reserves the memory of all chunks. Returns whether the budget has room for them.
+    /// Extends the backlog's reservation in the read-ahead budget to cover its chunks. Returns whether the
+    /// budget had room.
     fn reserve(&mut self) -> bool {
         let missing = self.counted_bytes().saturating_sub(self.reserved.amount());
         self.reserved.add(&self.budget, missing).is_ok()
@@ -163,7 +171,8 @@ impl Stall {
         Box::new(Self { written_at: now, deadline, missing_bytes: PROGRESS_BYTES, timer })
     }
 
-    /// Counts bytes that the client has read or sent.
+    /// Counts bytes that the stalled client has read or sent, and renews its deadline once they add up to
+    /// [`PROGRESS_BYTES`].
     fn count_progress(&mut self, bytes: usize, now: Instant) {
         self.missing_bytes = self.missing_bytes.saturating_sub(bytes);
         if self.missing_bytes == 0 {
@@ -184,7 +193,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         (self.is_abandoned, self.stall) = (true, None);
     }
 
-    /// Waits for the client to read, and takes its input meanwhile. Ready only once the client is too slow.
+    /// Waits while the output is stalled, and reads the client's input ahead meanwhile. It is ready, with a
+    /// timeout error, only once the client has missed its deadline.
     fn poll_stalled<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         let now = Instant::now();
         let mut stall = self.stall.take().unwrap_or_else(|| Stall::new(now));
@@ -203,7 +213,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         Poll::Pending
     }
 
-    /// Moves input from the stream to the backlog. Returns when to call it again if it is held back by a limit.
+    /// Reads input from the stream into the backlog while the output is stalled. If the rate limit or a full
+    /// budget stops it, it returns the time at which to call it again.
     fn read_ahead(&mut self, stall: &mut Stall, now: Instant, cx: &mut Context<'_>) -> Option<Instant> {
         for _ in 0..READS_PER_TURN {
             let seconds = self.backlog.counted_bytes() as f64 / READ_AHEAD_BYTES_PER_SECOND;
@@ -310,7 +321,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Socket<S> {
     }
 }
 
-/// Appends the bytes of one read to `input`, without keeping spare capacity for it. Returns their number.
+/// Reads once from `stream`, and appends the bytes to `input` without leaving spare capacity there. Returns
+/// the number of bytes read.
 pub fn read_into<S: AsyncRead + Unpin>(
     stream: &mut S,
     input: &mut BytesMut,
@@ -334,7 +346,8 @@ mod tests {
     const PIPE_BYTES: usize = 64 * 1024;
     const MIB: usize = 1024 * 1024;
 
-    /// The socket of a client that has logged in, and the client's end.
+    /// Creates a socket over an in-memory pipe, marked as logged in, and returns it with the client's end of
+    /// the pipe.
     fn connect(budget: &Budget) -> (Socket<DuplexStream>, DuplexStream) {
         let (server, client) = duplex(PIPE_BYTES);
         let mut socket = Socket::new(server, budget.clone());
@@ -418,7 +431,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_budget_is_given_back_as_the_input_is_taken_and_a_full_one_spares_short_pipelines() {
+    async fn consumed_input_frees_the_budget_and_short_pipelines_need_none() {
         let budget = Budget::new(4 * MIB);
         for (taken_by_others, sent) in [(0, 4 * MIB), (4 * MIB, MIB / 2)] {
             let (mut socket, mut client) = connect(&budget);

@@ -1,4 +1,5 @@
-//! A client for the tests of this and other crates.
+//! A minimal RESP client for the tests of this and other crates. It talks to a connection over an in-memory
+//! pipe.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -8,7 +9,8 @@ use tokio::task::JoinHandle;
 
 use crate::connection::End;
 
-/// An array (`*`) or push (`>`) of bulk strings. A word that starts with `:` is an integer.
+/// Encodes space-separated `words` as a RESP array (`kind` is `*`) or push (`>`) of bulk strings. A word that
+/// starts with `:` becomes an integer.
 pub fn frame(kind: char, words: &str) -> String {
     let item = |word: &str| match word.starts_with(':') {
         true => format!("{word}\r\n"),
@@ -18,7 +20,8 @@ pub fn frame(kind: char, words: &str) -> String {
     format!("{kind}{}\r\n{}", items.len(), items.concat())
 }
 
-/// A pipeline that increments `n` and echoes 100 kB, `count` times over, and its replies if `n` is missing.
+/// Builds a pipeline that increments the key `n` and echoes 100 kB, `count` times over. Returns its bytes,
+/// and the replies to expect if `n` does not exist yet.
 pub fn counting_pipeline(count: usize) -> (String, String) {
     let text = "x".repeat(100_000);
     let commands = (frame('*', "INCR n") + &frame('*', &format!("ECHO {text}"))).repeat(count);
@@ -26,14 +29,16 @@ pub fn counting_pipeline(count: usize) -> (String, String) {
     (commands, replies.concat())
 }
 
-/// A client of raw bytes.
+/// A test client that sends raw bytes to a RESP connection over an in-memory pipe, and checks the bytes that
+/// come back.
 pub struct TestClient {
     pub(crate) stream: DuplexStream,
     pub(crate) task: JoinHandle<End>,
 }
 
 impl TestClient {
-    /// A client whose other end is served by `server`.
+    /// Creates a client on `stream`, and spawns the future `server`, which must serve the other end of that
+    /// pipe.
     pub fn over(stream: DuplexStream, server: impl Future<Output = ()> + Send + 'static) -> Self {
         Self {
             stream,
@@ -48,7 +53,7 @@ impl TestClient {
         self.stream.write_all(bytes.as_ref()).await.unwrap();
     }
 
-    /// The next bytes must be these.
+    /// Reads as many bytes as `reply` has, and asserts that they equal it.
     pub async fn expect(&mut self, reply: impl AsRef<[u8]>) {
         let mut got = vec![0; reply.as_ref().len()];
         let read = tokio::time::timeout(HANG, self.stream.read_exact(&mut got)).await;
@@ -64,12 +69,12 @@ impl TestClient {
         self.ask(line, "+OK\r\n").await;
     }
 
-    /// No push may be waiting.
+    /// Asserts that no push or reply is waiting, by sending PING and expecting PONG as the next bytes.
     pub async fn expect_nothing(&mut self) {
         self.ask("PING", "+PONG\r\n").await;
     }
 
-    /// The next line, without its end.
+    /// Reads the next line from the server, and returns it without its CRLF.
     pub async fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
@@ -79,13 +84,14 @@ impl TestClient {
         String::from_utf8(line).unwrap().trim_end().to_owned()
     }
 
-    /// Sends a line and expects a reply.
+    /// Sends `line` as an inline command, and asserts that the raw bytes of the answer are `reply`.
     pub async fn ask(&mut self, line: &str, reply: &str) {
         self.send(format!("{line}\r\n")).await;
         self.expect(reply).await;
     }
 
-    /// Sends a line; the bulk string or verbatim text that comes back.
+    /// Sends `line` as an inline command, and returns the content of the bulk string or verbatim text that
+    /// answers it.
     pub async fn ask_text(&mut self, line: &str) -> String {
         self.send(format!("{line}\r\n")).await;
         let header = self.line().await;
@@ -95,7 +101,8 @@ impl TestClient {
         String::from_utf8(body).unwrap().trim_end_matches("\r\n").to_owned()
     }
 
-    /// Closes the sending half and reads all that still comes.
+    /// Closes the sending half, and reads until the server closes. Returns the remaining output, with LF for
+    /// CRLF, and the reason why the connection ended.
     pub async fn finish(mut self) -> (String, End) {
         self.stream.shutdown().await.unwrap();
         self.closed().await
@@ -107,7 +114,8 @@ impl TestClient {
         tokio::time::timeout(HANG, self.task).await.expect("the connection ends").unwrap();
     }
 
-    /// Reads all until the server closes.
+    /// Reads until the server closes the connection. Returns the remaining output, with LF for CRLF, and the
+    /// reason why the connection ended.
     pub async fn closed(mut self) -> (String, End) {
         let mut rest = Vec::new();
         let read = tokio::time::timeout(HANG, self.stream.read_to_end(&mut rest)).await;
@@ -116,7 +124,8 @@ impl TestClient {
         (String::from_utf8_lossy(&rest).replace("\r\n", "\n"), self.task.await.unwrap())
     }
 
-    /// Runs lines of the form `command => reply`. A reply that ends in `…` is a prefix.
+    /// Runs a dialogue whose lines have the form `command => reply`, and asserts each reply in the notation
+    /// of [`Self::answer`]. An expected reply that ends in `…` only has to match as a prefix.
     pub async fn play(&mut self, dialogue: &str) {
         for line in dialogue.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (command, expected) = line.split_once(" => ").expect("a command and a reply");
@@ -126,7 +135,8 @@ impl TestClient {
         }
     }
 
-    /// The RESP2 reply to a command: `text`, `-error`, `nil` or `[a b]`.
+    /// Sends an inline command, and returns its RESP2 reply in a short notation: `text`, `-error`, `nil` or
+    /// `[a b]`.
     pub async fn answer(&mut self, command: &str) -> String {
         self.send(format!("{command}\r\n")).await;
         tokio::time::timeout(HANG, self.next_answer()).await.expect(command)

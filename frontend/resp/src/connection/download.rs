@@ -9,9 +9,10 @@ use std::time::Instant;
 use super::{Connection, Input};
 use crate::socket::Transport;
 
-/// The number of bytes of acknowledgements after which a follower's connection through a standby is
-/// ended; the follower continues on a new one. The standby has to keep all of them, since no other
-/// frontend could continue behind them.
+/// The maximum number of bytes of acknowledgements that a follower may send on a connection that a standby
+/// relays. The connection is then ended, and the follower continues on a new one. The standby has to keep all
+/// this input in memory, because a replication stream has no resume points from which another frontend could
+/// continue.
 const RELAYED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 impl<S: Transport> Connection<S> {

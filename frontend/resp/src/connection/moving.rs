@@ -25,8 +25,8 @@ use crate::scanner::write_command;
 use crate::socket::Transport;
 
 pub(super) struct Moving<S> {
-    /// Whether the connection can be handed over to another gateway. It is false for the
-    /// connections of REST requests, which end where they began.
+    /// Whether the connection can be handed over to another gateway. It is true if [`Connection::arrive`] has
+    /// created the connection. Any other connection ends at the gateway where it began.
     is_movable: bool,
     verdicts: VecDeque<(Verdict, Option<CommandOutcome>)>,
     /// The verdict on the command that was scanned last, with its outcome according to the
@@ -35,8 +35,8 @@ pub(super) struct Moving<S> {
     /// The words of a command that was started here and failed without effect. The command runs
     /// again at the next gateway.
     taken_back: Option<Vec<Bytes>>,
-    /// The hand-over with which a local connection arrived. It is kept while commands with verdicts
-    /// remain, so that their doubts can be passed on if the connection moves again.
+    /// The hand-over with which a local connection arrived. It is kept while commands that another frontend
+    /// may have run remain unanswered, so that they are still marked as such if the connection moves again.
     arrived_with: Option<Box<Handover>>,
     /// The state of the relay, if the client is connected to a standby that forwards its bytes.
     pub(super) relay: Option<Box<Relay<S>>>,
@@ -97,7 +97,8 @@ impl<S> Hooks for Moving<S> {
     }
 }
 
-/// Runs [`ReceiptLog::fence`], and returns its reply, or `None` if it fails. A failure makes the
+/// Runs [`ReceiptLog::fence`], which makes the commands that were sent to an earlier frontend fail, so that
+/// the connection's receipts are final. Returns its reply, or `None` if it fails. A failure makes the
 /// client's writes uncertain, so transient errors are retried until the slow timeout.
 async fn fence(receipts: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
     const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -252,7 +253,7 @@ impl<S: Transport> Connection<S> {
         if !answer.as_ref().is_err_and(Failure::is_unserved) {
             return false;
         }
-        // EXEC has used up its queue.
+        // EXEC cannot run again, because it has used up its queue.
         let is_whole = call.entry.is_some_and(|entry| entry.name != "exec");
         let is_repeatable =
             call.disposition == Disposition::Waited || call.disposition == Disposition::Ran && is_whole;

@@ -1,9 +1,9 @@
 //! Moving a client's connection from one gateway to another, without the client noticing.
 //!
-//! It needs only a [`Handover`]: the session as of the last answered command, and the input
-//! since. A local connection makes one when its gateway leaves service. A standby keeps one for
-//! each of its clients, and updates it with the [`ResumePoint`]s that come with the replies, so it
-//! needs nothing from an active frontend that has crashed.
+//! A move needs only a [`Handover`]: the session as of the last answered command, and the input since. A
+//! local connection makes one when its gateway leaves service. A standby keeps one for each of its clients,
+//! and updates it with the [`ResumePoint`]s that come with the replies, so it needs nothing from an active
+//! frontend that has crashed.
 
 mod ledger;
 mod saved;
@@ -64,7 +64,8 @@ pub struct ResumePoint {
     pub subscriptions: Subscriptions,
 }
 
-/// The state that a gateway needs besides the input to continue a connection.
+/// The state that a gateway needs, besides the unanswered input, to continue a client's connection that
+/// another gateway has begun.
 pub struct Arrival {
     pub session: Option<Bytes>,
     pub subscriptions: Subscriptions,
@@ -74,12 +75,12 @@ pub struct Arrival {
     /// The access to this connection's receipts, or `None` if the standby is of a release without
     /// receipts.
     pub receipts: Option<Arc<ReceiptLog>>,
-    /// The offsets in the input at which the last commands with verdicts end, for those whose
-    /// outcomes the receipts can tell.
+    /// The input offsets at which commands end, for those commands whose outcome can be looked up in the
+    /// receipts. They belong to the last entries of `verdicts`, in the same order.
     pub ends: Vec<usize>,
 }
 
-/// The stream of a client that a standby relays.
+/// The stream on which the active frontend answers a client whose connection a standby relays.
 pub trait Relayed {
     /// Sends what has been written since the last call, and the resume point, in one frame.
     fn send(&mut self, resume_point: Option<ResumePoint>);
@@ -98,7 +99,7 @@ impl Handover {
         self.doubtful = self.doubtful.saturating_sub(resume_point.done);
         self.waived = self.waived.saturating_sub(resume_point.done);
         self.origin.confirmed += resume_point.done as u64;
-        // Copies, because the originals share the buffer of a whole batch.
+        // The bytes are copied, because the originals share the buffer of a whole batch.
         if let Some(session) = resume_point.session {
             self.session = Some(Bytes::copy_from_slice(&session));
         }
@@ -126,10 +127,13 @@ impl Handover {
         &self.input[..self.doubtful.max(self.queued)]
     }
 
-    /// Carries the doubtful commands of the `earlier` hand-over into this one, for a connection
-    /// that moves on before it has answered them all. The last `unscanned` of them are still in the
-    /// connection's buffer, which the caller appends, and `scanned` more come before those. They
-    /// keep their positions, so that the next gateway finds their receipts.
+    /// Copies the commands that a lost frontend may have run from the `earlier` hand-over into this one. That
+    /// is needed if a connection moves on before it has answered them all.
+    ///
+    /// The unanswered ones are the last `scanned + unscanned` such commands of `earlier`. The first `scanned`
+    /// of these are appended to the input here. The other `unscanned` are still in the connection's buffer,
+    /// which the caller appends. All keep their positions in the connection's input, so that the next gateway
+    /// finds their receipts.
     pub(crate) fn keep_doubts(&mut self, earlier: &Self, scanned: usize, unscanned: usize) {
         let ends: Vec<_> = verdict::commands(earlier.seen()).map(|(_, end)| end).collect();
         let start_of_last = |count| ends.iter().rev().nth(count).copied().unwrap_or(0);

@@ -26,8 +26,9 @@ use super::Subscriptions;
 const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext, ReplyMode::Skip];
 const TRACKING_MODES: [Mode; 4] = [Mode::Default, Mode::OptIn, Mode::OptOut, Mode::Broadcast];
 
-/// Replaces the bit of [`Kind::Pattern`] for a client that has not logged in. Release 0.5 would match that client's
-/// patterns against the messages of applications, but it ignores a subscription with this bit.
+/// The bit that marks a saved pattern subscription of a client that has not logged in, in place of the bit of
+/// [`Kind::Pattern`]. With the ordinary bit, release 0.5 would match that client's patterns against the
+/// messages of applications. It ignores a subscription with this bit.
 const OPEN_PATTERN_BIT: u32 = 8;
 
 /// How long a restored tracking client waits for the client that receives its invalidations
@@ -35,7 +36,8 @@ const OPEN_PATTERN_BIT: u32 = 8;
 const REDIRECT_TIMEOUT: Duration = Duration::from_millis(500);
 const REDIRECT_POLL: Duration = Duration::from_millis(2);
 
-/// The longest description of a second site that travels with a session. Real ones are far shorter.
+/// The maximum size in bytes of the description that a second site has sent of itself, if it is to be saved
+/// with the session. Real descriptions are far shorter.
 const SITE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The state of a client's session in the form that travels between frontends. It leaves out the
@@ -112,7 +114,8 @@ struct SavedSyncOptions {
 }
 
 impl SavedSyncOptions {
-    /// Returns `None` if no option is set.
+    /// Converts the options that a follower has set with REPLCONF to their saved form. Returns `None` if no
+    /// option is set.
     fn of(options: &SyncOptions) -> Option<Self> {
         // No `..` here, so that a new option cannot be forgotten.
         let SyncOptions {
@@ -140,7 +143,8 @@ impl SavedSyncOptions {
         (saved != Self::default()).then_some(saved)
     }
 
-    /// Returns `None` if the options are malformed.
+    /// Converts the saved form back to a follower's REPLCONF options. Returns `None` if the port is out of
+    /// range.
     fn into_options(self) -> Option<SyncOptions> {
         Some(SyncOptions {
             accepts_mark: self.accepts_mark,

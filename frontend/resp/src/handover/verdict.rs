@@ -101,14 +101,15 @@ fn takes_receipt(session: &Session, entry: &Entry) -> bool {
         && (session.writes(entry) || !parts(session, entry).any(has_effect))
 }
 
-/// The id of the relayed command that ends at this offset, if it can have a receipt.
+/// Returns the id under which a relayed command stores its receipt, or `None` if it stores none. `end` is the
+/// offset in the connection's input at which the command ends.
 pub(crate) fn command_id(
     receipts: &Arc<ReceiptLog>,
     end: usize,
     session: &Session,
     entry: &Entry,
 ) -> Option<CommandId> {
-    // A message needs the log only if an earlier write might otherwise run again after it.
+    // A published message needs a receipt only if an earlier write might otherwise run again after it.
     let publishes_behind_write =
         || parts(session, entry).all(Entry::is_transactional) && receipts.has_unconfirmed_write();
     match takes_receipt(session, entry) {
@@ -143,7 +144,8 @@ pub(super) fn judge(
     waived: usize,
 ) -> (Vec<Verdict>, Vec<usize>) {
     let (mut verdicts, mut doubtful) = (Vec::new(), Vec::new());
-    // The input may begin inside a MULTI. `is_mixed`: the commands since then are not one transaction.
+    // The input may begin inside a MULTI. `is_mixed` says that the commands since the MULTI are not one
+    // transaction.
     let (mut ends, mut in_multi, mut is_mixed) = (Vec::new(), false, false);
     for (words, end) in commands(input) {
         let mut lacks_receipt = false;

@@ -86,7 +86,7 @@ async fn consumers_of_a_group_share_entries_out() {
 }
 
 #[tokio::test]
-async fn a_consumer_hears_of_a_deletion_that_is_no_command() {
+async fn a_blocked_consumer_notices_a_deletion_made_without_a_command() {
     let server = TestServer::new();
     server.connect().ok("XGROUP CREATE s g $ MKSTREAM").await;
     let mut consumer = blocked(&server, "XREADGROUP GROUP g ann BLOCK 0 STREAMS s >").await;
@@ -95,7 +95,7 @@ async fn a_consumer_hears_of_a_deletion_that_is_no_command() {
 }
 
 #[tokio::test]
-async fn the_wait_ends_in_time_or_by_another_client() {
+async fn a_wait_ends_by_timeout_or_client_unblock() {
     let server = TestServer::new();
     let mut other = server.connect();
     other.ask("BLPOP l 0.01", "*-1\r\n").await;
@@ -173,7 +173,7 @@ async fn a_claiming_consumer_wakes_when_an_entry_is_given_back_or_becomes_idle()
     other.ask("XCLAIM s g gone 0 1-1 IDLE 3599980 FORCE JUSTID", "*1\r\n$3\r\n1-1\r\n").await;
     assert_eq!(claimed_id(&mut second).await, "1-1");
 
-    // Nothing is written while this one waits.
+    // Nothing is written while the third consumer waits, so only the passing of time can wake it.
     let mut third = server.connect();
     third.send("XREADGROUP GROUP g c CLAIM 50 COUNT 1 BLOCK 0 STREAMS s >\r\n").await;
     assert_eq!(claimed_id(&mut third).await, "1-2");

@@ -1,4 +1,4 @@
-//! The replies to cluster clients.
+//! Tests of the CLUSTER commands and the other replies that cluster clients rely on.
 
 use tercet_coordinator::status::FrontendStatus;
 
@@ -21,7 +21,7 @@ pub(super) fn frontend(name: &str, address: &str, active: bool, ready: bool) -> 
 }
 
 #[tokio::test]
-async fn without_the_setting_cluster_commands_say_so() {
+async fn cluster_commands_are_refused_without_cluster_mode() {
     let mut client = TestServer::new().connect();
     for command in ["CLUSTER SLOTS", "CLUSTER KEYSLOT k", "CLUSTER MEET a 1", "READONLY", "ASKING"] {
         assert_eq!(client.answer(command).await, "-ERR This instance has cluster support disabled");

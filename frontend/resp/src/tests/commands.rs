@@ -1,4 +1,4 @@
-//! COMMAND, CONFIG, INFO, SLOWLOG, LATENCY and the small ones.
+//! Tests of COMMAND, CONFIG, INFO, SLOWLOG, LATENCY and minor server commands.
 
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;

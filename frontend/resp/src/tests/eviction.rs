@@ -8,7 +8,7 @@ use tercet_coordinator::eviction;
 use super::support::TestServer;
 use crate::testing::{TestClient, frame};
 
-/// The counted size of each key of [`fill`].
+/// The size in bytes with which each key that [`fill`] writes counts against `maxmemory`.
 const KEY_BYTES: usize = 1_000;
 const OOM: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -18,7 +18,8 @@ fn server() -> TestServer {
     server
 }
 
-/// The replies to a command for each key, such as `a00017`.
+/// Runs `command` once for each of `numbers`, with `KEY` replaced by a name such as `a00017`, made of
+/// `prefix` and the number. Returns the replies.
 async fn each(client: &mut TestClient, command: &str, prefix: char, numbers: Range<usize>) -> Vec<String> {
     let mut replies = Vec::new();
     for number in numbers {
@@ -41,13 +42,15 @@ async fn info(client: &mut TestClient, field: &str) -> usize {
     info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap().parse().unwrap()
 }
 
-/// Waits until the limit is in force, however slow the machine is.
+/// Sets `maxmemory` to the size of `keys` keys and the eviction policy to `policy`. Waits until the limit is
+/// enforced, however slow the machine is.
 async fn limit(server: &TestServer, client: &mut TestClient, policy: &str, keys: usize) {
     client.ok(&format!("CONFIG SET maxmemory {} maxmemory-policy {policy}", keys * KEY_BYTES)).await;
     server.gateway.hub().size_limit().until_enforced().await;
 }
 
-/// Accesses are told apart by the machine's clock, in sixteenths of a second.
+/// Sleeps until a further access counts as later than the previous ones. Access times come from the real
+/// clock, in sixteenths of a second.
 async fn next_tick() {
     tokio::time::sleep(Duration::from_millis(70)).await;
 }
@@ -153,7 +156,7 @@ async fn endless_writes_stay_near_the_limit_and_overwrites_evict_nothing() {
 }
 
 #[tokio::test]
-async fn a_large_victim_spares_the_others() {
+async fn evicting_one_large_key_saves_the_small_ones() {
     let server = server();
     let mut client = server.connect();
     client.play("SETRANGE large 199000 v => 199001\nEXPIRE large 10 => 1").await;

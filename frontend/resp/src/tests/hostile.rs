@@ -1,4 +1,4 @@
-//! Input that no honest client sends.
+//! Tests of malformed, oversized and otherwise hostile input.
 
 use tercet_session::gateway::{PARTIAL_BYTES_FREE, PARTIAL_BYTES_MAX};
 use tokio::io::AsyncWriteExt;
@@ -39,7 +39,7 @@ async fn limits_are_tight_before_authentication() {
         let (rest, _) = client.finish().await;
         assert_eq!(rest, format!("-ERR Protocol error: {error}\n"));
     }
-    // Afterwards they are not.
+    // After authentication, the ordinary limits apply.
     let server = TestServer::with_password("secret");
     let mut client = server.connect();
     client.send(format!("AUTH secret\r\n*2\r\n$4\r\nECHO\r\n$20000\r\n{}\r\n", "x".repeat(20_000))).await;
@@ -63,7 +63,7 @@ async fn http_is_not_answered() {
 }
 
 #[tokio::test]
-async fn where_the_network_cuts_makes_no_difference() {
+async fn replies_do_not_depend_on_how_the_input_is_split() {
     let input = "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4\r\na\r\nb\r\nGET k\r\n*2\r\n$4\r\nECHO\r\n$0\r\n\r\n*1\r\n+PING\r\n";
     let output = "+OK\n$4\na\nb\n$0\n\n-ERR Protocol error: expected '$', got '+'\n";
     for cut in 1..input.len() {
@@ -120,7 +120,7 @@ async fn incomplete_commands_of_all_clients_have_a_bound() {
 }
 
 #[tokio::test]
-async fn only_the_bytes_that_have_arrived_count_towards_that_bound() {
+async fn an_incomplete_command_counts_only_the_bytes_that_have_arrived() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.send("PING\r\n*2\r\n$4\r\nECHO\r\n$9000000\r\nx").await;
@@ -129,7 +129,7 @@ async fn only_the_bytes_that_have_arrived_count_towards_that_bound() {
 }
 
 #[tokio::test]
-async fn errors_never_break_lines() {
+async fn error_replies_contain_no_line_breaks() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.send("*2\r\n$6\r\nNO\r\nPE\r\n$2\r\n\r\n\r\n").await;

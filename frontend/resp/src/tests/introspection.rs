@@ -31,7 +31,7 @@ async fn a_monitor_sees_commands_but_no_secrets() {
 }
 
 #[tokio::test]
-async fn parameters_are_remembered_unless_that_would_be_a_lie() {
+async fn config_set_stores_inert_parameters_and_refuses_misleading_ones() {
     let mut client = TestServer::new().connect();
     client.ok("CONFIG SET appendfsync EVERYSEC repl-backlog-size 2kb maxmemory 0mb save \"60 1\"").await;
     client.send("CONFIG SET appendfsync no maxmemory-clients 1gb\r\n").await;
@@ -45,7 +45,7 @@ async fn parameters_are_remembered_unless_that_would_be_a_lie() {
 }
 
 #[tokio::test]
-async fn limits_steer_the_encoding() {
+async fn configured_limits_decide_the_reported_encoding() {
     for (fill, parameter, encoding) in [
         ("HSET k a 1 b 2", "hash-max-ziplist-entries", "hashtable"),
         ("HSET k a 1 b 22", "hash-max-listpack-value", "hashtable"),
@@ -77,7 +77,7 @@ async fn no_touch_keeps_all_but_touch_from_counting_as_an_access() {
 }
 
 #[tokio::test]
-async fn the_list_shows_what_a_subscriber_has_not_read() {
+async fn client_list_shows_the_unread_output_of_a_subscriber() {
     let server = TestServer::new();
     let (mut slow, mut client) = (server.connect(), server.connect());
     slow.ask("SUBSCRIBE a", &frame('*', "subscribe a :1")).await;

@@ -1,4 +1,4 @@
-//! JSON commands with what surrounds them: the protocol's version, transactions, scripts, events, users.
+//! Tests of JSON commands together with protocol versions, transactions, scripts, events and users.
 
 use super::support::TestServer;
 use crate::testing::frame;

@@ -1,4 +1,5 @@
-//! Golden exchanges: bytes in, bytes out, over a pipe in memory and over TCP.
+//! Tests that send bytes to the gateway and compare the bytes that come back, over an in-memory pipe or over
+//! TCP.
 
 mod blocking;
 mod cluster;

@@ -1,4 +1,5 @@
-//! Every name that a program can look up in Redis is either here, or listed as missing in the manual.
+//! Checks that every name that a program can look up in Redis, such as a field of INFO, either exists in
+//! Tercet or is listed as missing in the manual.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +10,13 @@ use super::support::TestServer;
 
 type Names<'a> = BTreeSet<&'a str>;
 
-/// The text under each `# Title`.
+/// Splits `text` at its `# Title` lines, and returns the text of each section by its title.
 fn sections(text: &str) -> BTreeMap<&str, &str> {
     let sections = text.split("# ").skip(1).filter_map(|section| section.split_once('\n'));
     sections.map(|(title, body)| (title.trim(), body)).collect()
 }
 
-/// The quoted names in the table under a heading.
+/// Returns the names in backticks in the Markdown table that `page` has under `heading`.
 fn listed<'a>(page: &'a str, heading: &str) -> Names<'a> {
     let rows = sections(page)[heading].lines().filter(|line| line.starts_with('|'));
     rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect()
@@ -52,7 +53,7 @@ async fn the_manual_lists_the_missing_fields_of_info() {
 }
 
 #[tokio::test]
-async fn the_manual_lists_the_missing_names_of_lua() {
+async fn the_manual_lists_the_missing_lua_names() {
     const WALK: &str = "local function walk(globals) local names = {} \
         for name, value in pairs(globals) do table.insert(names, name) \
         for field in pairs(type(value) == 'table' and value or {}) do table.insert(names, name .. '.' .. field) end \

@@ -43,7 +43,7 @@ async fn no_command_overtakes_one_that_is_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_commits_once_the_one_before_has_its_place_and_need_not_wait_for_its_outcome() {
+async fn a_write_waits_for_the_log_position_of_the_previous_one_but_not_for_its_outcome() {
     for first in ["INCR a", "MULTI\r\nSET a 1\r\nEXEC"] {
         let server = TestServer::new();
         let mut client = server.connect();

@@ -5,9 +5,11 @@ use std::fmt::Write;
 use tercet_session::command::table::{Entry, TABLE};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
-/// The lists follow this heading; what stands above it is written by hand.
+/// The heading in `docs/commands.md` after which the generated lists of commands begin. The text above it is
+/// not generated.
 const LISTS: &str = "## All commands\n";
-/// Set to write the lists instead of comparing them.
+/// The environment variable that makes the test write the lists into `docs/commands.md`, instead of comparing
+/// them.
 const UPDATE: &str = "UPDATE_DOCS";
 
 fn lists() -> String {

@@ -1,4 +1,4 @@
-//! Order, overlap, bounds.
+//! Tests of pipelines: the order of replies, commands that overlap, and the limits on commands in flight.
 
 use std::time::Duration;
 
@@ -56,7 +56,8 @@ async fn large_values_pass_whole() {
     client.expect(&reply).await;
 }
 
-/// Were all passed on at once, they would wait in the lines of workers until calls are given up.
+/// Checks that only a limited amount of large values is in flight, while small commands go on. If all large
+/// values were passed on at once, they would wait in the workers' queues until their calls time out.
 #[tokio::test]
 async fn large_values_wait_for_each_other_and_small_ones_pass_them() {
     let server = TestServer::new();
@@ -102,7 +103,8 @@ async fn a_large_value_that_has_waited_too_long_is_refused_in_its_place() {
     second.expect("+OK\r\n").await;
 }
 
-/// Half of the room, of which a command never has more.
+/// Encodes a SET of `key` to a value of 20 MB. It takes half of the budget for large values, which is the
+/// most that one command ever gets.
 fn set(key: &str) -> String {
     let value = "v".repeat(20_000_000);
     format!("*3\r\n$3\r\nSET\r\n$1\r\n{key}\r\n${}\r\n{value}\r\n", value.len())
@@ -135,7 +137,7 @@ async fn commands_transactions_and_scripts_of_all_clients_share_the_budgets() {
 }
 
 #[tokio::test]
-async fn a_long_reply_is_encoded_as_it_is_read_and_nothing_gets_into_it() {
+async fn a_long_reply_is_encoded_as_it_is_read_and_nothing_interleaves_with_it() {
     const LEN: usize = 4 << 20;
     let server = TestServer::new();
     let (mut reader, mut other) = (server.connect_resp3().await, server.connect());
@@ -204,7 +206,7 @@ async fn the_bytes_that_a_transaction_wrote_count_for_the_next_one() {
 }
 
 #[tokio::test]
-async fn large_commands_stay_in_their_sockets_in_a_crowd_and_stalled_clients_let_them_pass() {
+async fn large_commands_stay_in_their_sockets_under_load_but_do_not_wait_for_stalled_clients() {
     use tercet_session::intake::{CROWDED_BYTES, FREE_BYTES, PASSES};
 
     let server = TestServer::new();

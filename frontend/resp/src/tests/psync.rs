@@ -7,7 +7,7 @@ use super::support::TestServer;
 use crate::handover::{SavedSession, Subscriptions};
 use crate::testing::TestClient;
 
-/// A server that serves followers, and makes their files in this directory.
+/// Starts a test server that serves followers, and writes the snapshot files for them in `dir`.
 async fn source(dir: &std::path::Path) -> TestServer {
     let server = TestServer::with(|config| config.snapshot_dir = Some(dir.to_owned()));
     let gateway = server.gateway.clone();
@@ -57,7 +57,8 @@ async fn a_follower_without_capa_eof_gets_the_length_first_and_need_not_acknowle
     while follower.line().await != "later" {}
 }
 
-/// RedisShake acknowledges nothing at offset 0, and the stream after a marked file waits for an acknowledgement.
+/// Checks that the replication offset is above 0 even before any write. RedisShake acknowledges nothing at
+/// offset 0, and after a snapshot with an EOF mark the stream waits for an acknowledgement.
 #[tokio::test]
 async fn the_stream_of_a_cluster_without_writes_does_not_begin_at_offset_zero() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Relayed commands that have all run, and whose replies are lost.
+//! Tests of receipts: relayed commands have all run, their replies are lost, and a successor has to answer
+//! them.
 
 use tercet_session::budget::Budget;
 use tercet_session::clients::Peer;
@@ -24,7 +25,9 @@ async fn relay(server: &TestServer, handover: &Handover) -> TestClient {
     client
 }
 
-/// Runs the commands, lets another client set `k`, and checks that two successors repeat the replies.
+/// Runs `commands` on a relayed connection, and lets another client set the key `k`. Then it simulates the
+/// loss of the frontend twice, and asserts that each successor gives the same replies. Returns the client on
+/// the last connection.
 async fn lose_replies(server: &TestServer, commands: &[&str]) -> TestClient {
     let input = commands.join("\r\n") + "\r\n";
     let mut handover = Handover { input: input.as_str().into(), ..Handover::default() };

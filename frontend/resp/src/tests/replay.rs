@@ -9,7 +9,8 @@ use tercet_common::{Database, Key, UnixMillis};
 use tercet_session::command::Handler;
 use tercet_session::command::table::TABLE;
 
-/// For each type a first command, and those that may follow. `#` is a random digit.
+/// The templates of random commands, with one string for each kind of collection and `;` between commands.
+/// The first command creates the key, and the others may follow in any order. `#` stands for a random digit.
 const COMMANDS: [&str; 6] = [
     "hset k a 1; hset k # #; hdel k # #; hpexpire k 90000# fields 1 #",
     "rpush k a b c d e f g h i j k l m n; lpush k # #; rpush k #; lpop k; rpop k; lset k # x; lrem k 0 #; \
@@ -24,7 +25,8 @@ const COMMANDS: [&str; 6] = [
      xgroup create k g 0",
 ];
 
-/// The collection after a command, if it changed it.
+/// Runs `command` on the key `k`, which holds the collection `before`. Returns the new collection, or `None`
+/// if the command fails or writes none.
 fn run(before: Option<&Open>, command: &str) -> Option<Open> {
     let entry = before.map(|open| Entry { value: open.value().clone(), expires_at: None });
     let mut slots = [Slot::whole(Key::new(Database::ZERO, "k").unwrap(), entry)];

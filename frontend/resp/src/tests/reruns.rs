@@ -1,12 +1,13 @@
-//! Only the last run of a script has effects.
+//! Checks that only the last run of a script has effects, if the script has to run several times.
 
 use tercet_coordinator::CommitError;
 
 use super::support::TestServer;
 use crate::testing::TestClient;
 
-/// A server whose slow log has an entry, whose user may not call INCR or search the index `secret`, and whose
-/// frequencies rise with each access.
+/// Creates a server on which a script's side effects can be seen, and a client of it. The slow log has an
+/// entry, the user may not call INCR or search the index `secret`, and each access raises a key's LFU
+/// frequency.
 async fn prepared() -> (TestServer, TestClient) {
     let server = TestServer::new();
     let mut client = server.connect();
@@ -24,7 +25,8 @@ async fn prepared() -> (TestServer, TestClient) {
     (server, client)
 }
 
-/// Everything outside the values of keys that a script can change.
+/// Returns the server state, other than the values of keys, that a script can change: the slow log's length,
+/// a key's frequency and encoding, and the counters of ACL denials and of an index.
 async fn traces(client: &mut TestClient) -> Vec<String> {
     let mut traces = Vec::new();
     for command in ["SLOWLOG LEN", "OBJECT FREQ k:text", "OBJECT ENCODING k:text"] {
@@ -46,7 +48,8 @@ async fn traces(client: &mut TestClient) -> Vec<String> {
     traces
 }
 
-/// LCS moves the script to a thread at once, where it goes on without `k:flag` if that is refused.
+/// Wraps `lua` in an EVAL command that does not declare the key `k:flag`. Its first call, LCS, moves the
+/// script to a thread at once. There the script goes on without `k:flag` if the engine refuses that key.
 fn script(lua: &str) -> String {
     format!("EVAL \"local call = redis.pcall call('LCS', 'k:a', 'k:a') {lua} return 1\" 3 k:a k:text d:a")
 }

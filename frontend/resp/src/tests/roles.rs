@@ -1,4 +1,4 @@
-//! ROLE, HELLO, INFO, SENTINEL and CLUSTER must tell a client the same story, under every setting.
+//! Checks that ROLE, HELLO, INFO, SENTINEL and CLUSTER agree on the frontends' roles, under every setting.
 
 use tercet_config::Config;
 use tercet_config::ReportedRole::{Master, Replica};
@@ -20,13 +20,14 @@ fn cluster(change: impl FnOnce(&mut Config)) -> TestServer {
     server
 }
 
-/// A client of the named frontend. Its addresses are translated, so only that name tells where it has connected.
+/// Connects a client as if through the frontend `name`. Its local address is a translated one, as behind NAT,
+/// so only that name tells the server where the client has connected.
 fn client_of(server: &TestServer, name: &str, port: Port) -> TestClient {
     let standby = (name != "a").then(|| name.to_owned());
     server.connect_as(Peer { local: "172.17.0.2:6379".into(), port, standby, ..Peer::default() })
 }
 
-/// The word after each occurrence of `key` in a reply.
+/// Returns the word that follows each occurrence of `key` in `reply`.
 fn values<'a>(reply: &'a str, key: &str) -> Vec<&'a str> {
     let rests = reply.split(key).skip(1);
     rests.map(|rest| rest.split([' ', ',', ']', '\r']).next().unwrap()).collect()

@@ -80,7 +80,7 @@ async fn a_save_that_fails_leaves_the_last_file() {
 }
 
 #[tokio::test]
-async fn scripts_that_rewrite_the_log_or_promote_a_replica_come_to_an_end() {
+async fn admin_scripts_that_rewrite_the_aof_or_promote_a_replica_terminate() {
     let mut client = TestServer::new().connect();
     client
         .play(

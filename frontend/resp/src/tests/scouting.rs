@@ -5,8 +5,9 @@ use tercet_coordinator::{CommitError, OpError};
 
 use super::support::TestServer;
 
-/// Runs Lua that adds to `n`, and returns that with the number of fetches. The list `ids` has the numbers up to
-/// 500, and the key `k:N` holds N + 1.
+/// Runs the Lua code `lua`, which adds to the variable `n`, as a script on a new server. Returns the script's
+/// reply, which is `n`, and the number of fetches from the engine. The list `ids` has the numbers 1 to 500,
+/// and the key `k:N` holds N + 1. `refusal` gives the error, if any, with which the engine refuses a key.
 async fn run(lua: &str, refusal: fn(&Key) -> Option<CommitError>) -> (String, usize) {
     let server = TestServer::new();
     let mut client = server.connect();
@@ -15,7 +16,7 @@ async fn run(lua: &str, refusal: fn(&Key) -> Option<CommitError>) -> (String, us
     client.ok(&(1..=500).fold("MSET".to_owned(), |line, id| line + &format!(" k:{id} {}", id + 1))).await;
     server.engine.obstacles.lock().fetches = Some(0);
     server.engine.obstacles.lock().refusal = Some(refusal);
-    // LCS moves it to a thread at once, so the speed of the machine does not matter.
+    // LCS moves the script to a thread at once, so the speed of the machine does not matter.
     let start = "local n, call = 0, redis.call call('INCR', 'runs') call('LCS', 'runs', 'runs')";
     let args = if lua.contains("ARGV") { &ids[..] } else { "" };
     let answer = client.answer(&format!("EVAL \"{start} {lua} return n\" 2 ids runs{args}")).await;
@@ -29,7 +30,7 @@ async fn keys_are_fetched_together_wherever_their_names_come_from() {
         "for i = 1, 500 do n = n + call('DEL', 'k:' .. i) end",
         "while call('LLEN', 'ids') > 0 do n = n + call('DEL', 'k:' .. call('RPOP', 'ids')) end",
         "for i = 1, 500 do local v = call('GET', 'k:' .. i) if v then n = n + call('INCR', 'to:' .. v) end end",
-        // These fail at the first absent key.
+        // These scripts fail at the first key that is not loaded.
         "for _, id in ipairs(call('LRANGE', 'ids', 0, -1)) do n = n + call('GET', 'k:' .. id) - id end",
         "for _, id in ipairs(ARGV) do n = n + call('GET', 'k:' .. id) - id end",
         "for _, k in ipairs(call('KEYS', 'k:*')) do n = n + call('GET', k) - k:sub(3) end",
@@ -62,7 +63,9 @@ async fn a_key_that_cannot_be_read_fails_only_a_script_that_needs_it() {
     }
 }
 
-/// The real engine refuses a key like this if others have seen it expire since the transaction began.
+/// Checks that a script whose keys are refused with `CommitError::Again` needs only one fetch, because it
+/// starts again with all of them. The real engine refuses a key like this if others have seen it expire since
+/// the transaction began.
 #[tokio::test]
 async fn a_script_that_has_to_start_again_brings_all_its_keys() {
     let lua = "for i = 1, 1000 do n = n + call('EXISTS', 'k:' .. i) end";

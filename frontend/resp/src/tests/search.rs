@@ -1,4 +1,4 @@
-//! Search indexes with what surrounds them: writes of all kinds, transactions, users, limits, restarts.
+//! Tests of search indexes together with writes of all kinds, transactions, users, limits and restarts.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ async fn an_index_follows_whatever_changes_a_key() {
 }
 
 #[tokio::test]
-async fn a_search_returns_the_documents_of_its_moment_and_holds_up_no_writer() {
+async fn a_search_returns_a_snapshot_and_blocks_no_writer() {
     let server = TestServer::new();
     let mut searcher = indexed(&server).await;
     let go_on = hold(&server, &mut searcher, ALL).await;
@@ -308,7 +308,7 @@ async fn a_search_that_outlasts_its_timeout_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cursor_keeps_the_rows_of_its_moment_until_it_is_idle_for_too_long() {
+async fn a_cursor_keeps_its_snapshot_until_it_is_idle_for_too_long() {
     let server = TestServer::new();
     let mut client = indexed(&server).await;
     let mut reads = Vec::new();
@@ -367,7 +367,8 @@ async fn a_hash_is_not_found_once_its_last_field_has_expired() {
     server.restarted().connect().play(&dialogue).await;
 }
 
-/// The engine's clock stands in the past, so the index takes each write long after its expiry.
+/// Checks that a search still finds an expired document while a transaction that began before the expiry
+/// holds its key. The engine's clock stands in the past, so the index takes each write long after its expiry.
 #[tokio::test(start_paused = true)]
 async fn nothing_expires_for_a_search_while_a_running_transaction_holds_it() {
     for (expire, query) in [

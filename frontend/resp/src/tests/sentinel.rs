@@ -24,7 +24,8 @@ fn with_password(is_open: bool) -> TestServer {
     with_standby(|config| (config.password, config.sentinel_open) = (Some(Secret::new("secret")), is_open))
 }
 
-/// Tries every command, and returns those that get past the port and the login.
+/// Sends every command to `port` without logging in. Returns the sorted names of those that are refused
+/// neither as unknown nor for the missing login.
 async fn admitted(server: &TestServer, port: Port) -> String {
     let mut names = Vec::new();
     for entry in TABLE.entries().iter().filter(|entry| entry.spec.run.is_some()) {

@@ -1,4 +1,4 @@
-//! Over TCP, with a client library and with raw sockets.
+//! Tests of the listener over TCP, with a client library and with raw sockets.
 
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ async fn a_client_library_speaks_both_versions() {
 }
 
 #[tokio::test]
-async fn one_client_too_many_is_told_so() {
+async fn a_client_beyond_maxclients_gets_an_error() {
     let server = start(|config| config.clients_max = 1).await;
     let mut first = server.connect().await;
     first.write_all(b"PING\r\n").await.unwrap();

@@ -4,7 +4,7 @@ use super::support::TestServer;
 use crate::connection::End;
 
 #[tokio::test]
-async fn greetings_in_both_versions() {
+async fn ping_echo_and_hello_work_in_both_protocol_versions() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.ask("PING", "+PONG\r\n").await;
@@ -81,7 +81,7 @@ async fn auth_without_a_password_setting() {
 }
 
 #[tokio::test]
-async fn a_connection_speaks_to_the_database_that_it_selects() {
+async fn a_connection_uses_the_database_that_it_selects() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.send("SET k 0\r\nSELECT 1\r\nGET k\r\nSET k 1\r\nSELECT 0\r\nGET k\r\n").await;
@@ -182,7 +182,7 @@ async fn clients_are_listed_and_killed() {
 }
 
 #[tokio::test]
-async fn a_pause_holds_up_and_ends() {
+async fn client_pause_delays_commands_until_it_ends() {
     let server = TestServer::new();
     let mut operator = server.connect();
     let mut client = server.connect();
@@ -201,7 +201,7 @@ async fn a_pause_holds_up_and_ends() {
     client.send("PING\r\n").await;
     operator.ask("CLIENT UNPAUSE", "+OK\r\n").await;
     client.expect("+PONG\r\n").await;
-    // This one ends by itself.
+    // This pause ends by its timeout.
     operator.ask("CLIENT PAUSE 20", "+OK\r\n").await;
     client.ask("PING", "+PONG\r\n").await;
 }

@@ -1,4 +1,4 @@
-//! One frontend among several, with a map that the tests set.
+//! Tests of one frontend in a cluster with several shards, whose map of shards the tests set.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -22,7 +22,8 @@ async fn answers(client: &mut TestClient, count: usize) -> Vec<String> {
     answers
 }
 
-/// Sends commands that are separated by `; ` together. Errors are shortened to their codes.
+/// Sends `commands`, which are separated by `; `, as one pipeline. Returns their replies joined in the same
+/// way, with errors shortened to their codes.
 async fn pipeline(client: &mut TestClient, commands: &str) -> String {
     client.send(commands.replace("; ", "\r\n") + "\r\n").await;
     let answers = answers(client, commands.split("; ").count()).await;
@@ -78,7 +79,8 @@ async fn a_busy_key_holds_up_neither_earlier_commands_nor_the_keys_of_later_ones
     client.expect(":1\r\n:2\r\n:4\r\n").await;
 }
 
-/// While the engine holds operations back, no key is in memory.
+/// Checks how many requests for old versions pipelined SETs send at once, depending on which observers need
+/// those versions. While the engine holds operations back, no key is in memory.
 #[tokio::test(start_paused = true)]
 async fn pipelined_sets_fetch_the_old_versions_that_others_need_side_by_side() {
     // The first command takes its own lock.
@@ -140,7 +142,8 @@ async fn changes_that_cancel_out_reach_watchers_and_caches() {
     cache.expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n").await;
 }
 
-/// Each `K` stands for a key, and each `N` for a digit.
+/// The templates of the read commands from which random pipelines are drawn. Each `K` stands for a key, and
+/// each `N` for a digit.
 const READS: &str = "get K, strlen K, getrange K 0 N, exists K, type K, pexpiretime K, lrange K 0 -1, hgetall K, \
     zrange K 0 -1, scard K, xlen K, object encoding K, bitcount K";
 const OTHERS: &str = "set K N, set K N nx get, set K N px 10N, incr K, incrby K x, append K N, getdel K, del K K, \
@@ -164,7 +167,8 @@ fn draw_commands(random: &mut SmallRng) -> Vec<String> {
     commands
 }
 
-/// All that clients can see of the commands if they are sent `depth` at a time, and the engine's operations.
+/// Sends `commands` to a new server in pipelines of `depth` commands. Returns everything that clients can see
+/// of them, such as replies, events and MONITOR lines, and the number of operations that the engine got.
 async fn observe(commands: &[String], depth: usize) -> (Vec<String>, usize) {
     let server = TestServer::with_endless_turns();
     server.engine.inner.set_now(UnixMillis(4_000_000_000_000));

@@ -16,7 +16,7 @@ use crate::connection::{Connection, TURN_MAX};
 use crate::socket::{READ_AHEAD_BYTES_MAX, Socket};
 use crate::testing::TestClient;
 
-/// A gateway to which clients connect by pipes.
+/// A RESP gateway for tests, over an in-memory engine. Clients connect to it through in-memory pipes.
 pub(super) struct TestServer {
     pub(super) engine: Arc<GatedEngine>,
     pub(super) gateway: Arc<Gateway>,
@@ -48,7 +48,7 @@ impl TestServer {
         Self::over(MemoryEngine::new(), change)
     }
 
-    /// The limit holds for strings and collections.
+    /// Creates a server on which both strings and collections are limited to `max` bytes.
     pub(super) fn with_value_bytes_max(max: usize) -> Self {
         Self::over(MemoryEngine::with_value_bytes_max(max), |config| {
             (config.value_bytes_max, config.collection_bytes_max) = (max, max)
@@ -86,7 +86,8 @@ impl TestServer {
         client
     }
 
-    /// Over a pipe like all others, but labelled with this address.
+    /// Connects a client that the server takes to come from the address `remote`. Like every test client, it
+    /// uses an in-memory pipe.
     pub(super) fn connect_from(&self, remote: &str) -> TestClient {
         self.connect_as(Peer { remote: remote.into(), ..Peer::default() })
     }
@@ -106,7 +107,7 @@ impl TestServer {
         TestClient { stream, task: tokio::spawn(connection.with_turn_max(self.turn_max).run()) }
     }
 
-    /// A new gateway over the same data.
+    /// Returns a server with a new gateway over the same engine and data, as after a restart of the frontend.
     pub(super) fn restarted(&self) -> Self {
         let old = &self.gateway;
         let gateway = Gateway::new(old.config.clone(), old.coordinator.clone(), old.table, old.port);

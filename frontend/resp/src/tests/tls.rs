@@ -45,7 +45,8 @@ async fn ping_on(stream: &mut Stream) -> io::Result<String> {
     BufReader::new(stream).read_line(&mut line).await.map(|_| line)
 }
 
-/// The reply to a PING on a new connection, or the error.
+/// Sends PING on a new connection, and returns the reply, or the text of the error if connecting or sending
+/// fails.
 async fn ping(server: &Running, files: Option<&Files>) -> String {
     async { ping_on(&mut dial(server, files).await?).await }.await.unwrap_or_else(|error| error.to_string())
 }

@@ -11,7 +11,8 @@ fn invalidation(keys: &str) -> String {
     format!(">2\r\n$10\r\ninvalidate\r\n{}", frame('*', keys))
 }
 
-/// A server, a client that tracks with these options, and another client.
+/// Creates a server, and returns it with two clients: a RESP3 reader that has sent `CLIENT TRACKING ON` with
+/// `options`, and a writer.
 async fn tracking(options: &str) -> (TestServer, TestClient, TestClient) {
     let server = TestServer::new();
     let (mut reader, writer) = (server.connect_resp3().await, server.connect());

@@ -25,7 +25,7 @@ async fn commands_run_when_exec_comes() {
 }
 
 #[tokio::test]
-async fn a_transaction_in_one_piece() {
+async fn a_transaction_can_be_sent_as_one_pipeline() {
     let server = TestServer::new();
     let mut client = server.connect();
     client
@@ -75,7 +75,7 @@ async fn an_error_at_run_time_is_the_reply_of_its_command_alone() {
 }
 
 #[tokio::test]
-async fn nested_and_discarded() {
+async fn multi_cannot_nest_and_discard_drops_the_queue() {
     let server = TestServer::new();
     let mut client = server.connect();
     client.ask("MULTI", OK).await;
@@ -214,7 +214,7 @@ async fn a_key_that_a_command_names_twice_keeps_its_change() {
 }
 
 #[tokio::test]
-async fn a_watched_key_that_comes_and_goes_has_changed() {
+async fn a_watched_key_that_is_created_and_deleted_counts_as_changed() {
     let dialogue = "
         WATCH k => OK
         DEL k => 0

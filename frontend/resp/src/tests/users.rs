@@ -5,7 +5,8 @@ use tercet_coordinator::OpError;
 use super::support::TestServer;
 use crate::testing::TestClient;
 
-/// An administrator, and a client of the user `app` with these rules.
+/// Creates the user `app` with the ACL `rules`. Returns an administrator's client, and a client that is
+/// logged in as `app`.
 async fn clients(server: &TestServer, rules: &str) -> (TestClient, TestClient) {
     let (mut admin, mut app) = (server.connect(), server.connect());
     admin.play(&format!("ACL SETUSER app on >secret {rules} => OK")).await;
