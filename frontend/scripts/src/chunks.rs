@@ -1,7 +1,8 @@
 //! Compiled code: the cache of one sandbox, and the bytecode that sandboxes share.
 //!
-//! Parsing cannot be interrupted and may take quadratic time, so a trial parses only short code.
-//! For longer code it loads the bytecode that an ordinary sandbox has left with the script.
+//! Parsing cannot be interrupted and may take quadratic time, so a trial run (a script's first try, on a
+//! thread that must not be held up) parses only short code. For longer code it loads the bytecode that an
+//! ordinary sandbox has left with the script.
 
 use std::sync::OnceLock;
 
@@ -10,7 +11,8 @@ use hashbrown::HashMap;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, RegistryKey};
 
-/// The length in bytes of the longest code that a trial run compiles.
+/// The maximum length in bytes of the code that a trial run compiles. A trial run is a script's first try, on
+/// a thread that must not be held up, and parsing cannot be interrupted.
 pub(crate) const TRIAL_CODE_BYTES_MAX: usize = 16 * 1024;
 /// The size in bytes of the largest bytecode that is kept. Loading this much takes a few milliseconds, once
 /// per sandbox.
@@ -18,7 +20,8 @@ const BYTECODE_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of compiled scripts and libraries that a sandbox keeps.
 const CHUNKS_MAX: usize = 1_000;
 
-/// The bytecode of a long script or library. It only ever comes from our own compiler.
+/// The cached bytecode of a long script or library, which a trial run loads instead of parsing the text. It
+/// is safe to load because it only ever comes from our own compiler, never from a client.
 #[derive(Clone, Debug, Default, Eq)]
 pub(crate) struct Bytecode(OnceLock<Bytes>);
 
@@ -30,7 +33,7 @@ impl PartialEq for Bytecode {
 }
 
 pub(crate) struct Source<'a> {
-    /// The SHA-1 of the whole text.
+    /// The SHA-1 of the whole text of the script or library, under which its compiled function is cached.
     pub(crate) sha: &'a str,
     /// The name that error messages give the code.
     pub(crate) name: &'static str,

@@ -101,8 +101,9 @@ impl Head {
 }
 
 impl Sandbox {
-    /// Runs the text of a library, which registers its functions. The error is Redis's text, with
-    /// its prefix. The host is asked only whether to go on.
+    /// Loads a library by running its text, which registers its functions, and returns the library. An error
+    /// is Redis's text, with its prefix. The library cannot call commands meanwhile, so `host` serves only
+    /// for cancellation checks.
     pub fn load(&mut self, text: Bytes, host: Arc<Mutex<dyn Host>>) -> Result<Library, String> {
         let Head { name, code_at } = Head::read(&text)?;
         let library = Library::new(name, text, code_at);
@@ -134,8 +135,8 @@ impl Sandbox {
         }
     }
 
-    /// Calls a function of a library. See [`Self::eval`]. The library is loaded anew: nothing that
-    /// its functions share lasts.
+    /// Calls a function of a library, as [`Self::eval`] runs a script. The library is loaded anew for each
+    /// call, so no state that its functions share outlasts the call.
     pub fn call(
         &mut self,
         library: &Library,
@@ -170,7 +171,8 @@ pub(crate) struct Registered {
     pub(crate) callback: Function,
 }
 
-/// The `redis` table while a library is loaded.
+/// Builds the `redis` table that a library sees while it is being loaded. It has `register_function`, and no
+/// way to call commands.
 pub(crate) fn loading_table(lua: &Lua) -> mlua::Result<Table> {
     let table = redis::base_table(lua)?;
     table.raw_set("register_function", function(lua, register)?)?;

@@ -13,8 +13,8 @@ pub trait Host: Send {
     /// begins with version 2.
     fn set_resp(&mut self, _version: u8) {}
 
-    /// Whether the caller may run a command (`redis.acl_check_cmd`). `None` for a command that does
-    /// not exist.
+    /// Returns whether the script's user may run the command in `words`, for `redis.acl_check_cmd`. Returns
+    /// `None` if the command does not exist.
     fn may_call(&mut self, words: &[Bytes]) -> Option<bool>;
 
     /// Writes a script's message to the server's log.
@@ -25,7 +25,7 @@ pub trait Host: Send {
     fn interrupted(&mut self) -> Option<Stop>;
 }
 
-/// Why a script ended early. It cannot catch this.
+/// The reason why a script was stopped before its end. Unlike an error, the script cannot catch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// The script was stopped by SCRIPT KILL or FUNCTION KILL.
@@ -33,8 +33,8 @@ pub enum Stop {
     /// The host has stopped the script for a reason of its own: the script is to be run again, or its client
     /// is gone.
     Host,
-    /// A trial run needed more memory than it has, or its code is long and not compiled yet.
-    /// See [`crate::Limits::TRIAL`].
+    /// The script has exceeded the limits of a trial run, and must run again in an ordinary sandbox. It
+    /// needed more memory, or its code is long and not compiled yet. See [`crate::Limits::TRIAL`].
     Outgrown,
 }
 

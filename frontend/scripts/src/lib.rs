@@ -1,8 +1,8 @@
 //! Lua scripts of clients, as Redis 7.2 runs them.
 //!
-//! A [`Sandbox`] runs one script after the other. It knows no keys and no network: what a script
-//! may do to the world is a [`Host`]. The same script with the same arguments, seed and replies
-//! does the same, so that a script can be begun again.
+//! A [`Sandbox`] runs one script after the other. It knows no keys and no network: a script reaches the
+//! server only through a [`Host`]. Runs are deterministic given the script, its arguments, the seed and the
+//! host's replies, so that a script can be run again from its start.
 //!
 //! ```text
 //! text ─▶ Script ──▶ Sandbox::eval ──▶ ScriptOutcome

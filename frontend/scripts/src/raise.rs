@@ -1,7 +1,7 @@
 //! Errors that scripts can catch, and the arguments of functions written in Rust.
 //!
-//! Lua knows such an error only as a userdata of mlua. [`thrown`] makes of it what the original
-//! function would have thrown; whatever hands errors to scripts goes through it.
+//! In Lua, an error of such a function is only an opaque userdata of mlua. [`thrown`] converts it to the
+//! value that the original C function would have thrown. All code that hands errors to scripts must call it.
 
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
@@ -63,7 +63,9 @@ enum Thrown {
     Value(Value),
 }
 
-/// Returns the error value as Lua's own functions would have thrown it.
+/// Converts a caught error to the value that a script expects to see. An error of a function written in Rust
+/// is an opaque userdata, and becomes the string or table that Lua's or Redis's own function would have
+/// thrown. Other values are returned unchanged. An error about memory also voids a trial run.
 pub(crate) fn thrown(lua: &Lua, value: Value) -> mlua::Result<Value> {
     if value.as_string().is_some_and(|text| text.as_bytes().ends_with(b"not enough memory")) {
         void_trial(lua);

@@ -126,7 +126,7 @@ impl Fields {
 pub(crate) struct FromLua<'a> {
     lua: &'a Lua,
     fields: &'a Fields,
-    /// The version that the script chose by `redis.setresp`.
+    /// The RESP version, 2 or 3, that the script has chosen with `redis.setresp`.
     resp: u8,
     /// The number of bytes that the reply may still grow by.
     left: usize,

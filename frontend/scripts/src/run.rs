@@ -59,7 +59,9 @@ pub(crate) fn check_text(lua: &Lua, len: usize) -> Result<(), Raise> {
     Err(Raise::text("resulting string too large"))
 }
 
-/// Voids a trial run: in an ordinary sandbox the script would have behaved differently.
+/// Marks a trial run as [`Stop::Outgrown`], so that its result is discarded and the script runs again in an
+/// ordinary sandbox. Call it when the trial's limits may have changed the script's behavior. It does nothing
+/// in an ordinary run.
 pub(crate) fn void_trial(lua: &Lua) {
     if let Some(mut run) = lua.app_data_mut::<Run>().filter(|run| run.limits.is_trial) {
         run.stopped.get_or_insert(Stop::Outgrown);
@@ -106,8 +108,9 @@ pub(crate) fn stop(lua: &Lua, why: Stop) -> mlua::Result<()> {
     unwind(lua)
 }
 
-/// Makes every further instruction of the script fail, so that no enclosing `pcall` can keep it running. The
-/// callers of a coroutine keep their own instruction count until it is up; then the same happens to them.
+/// Makes every further instruction of the script fail, so that no enclosing `pcall` can keep it running. If a
+/// coroutine is running, its callers go on until their own next cancellation check, and then fail in the same
+/// way.
 fn unwind(lua: &Lua) -> mlua::Result<()> {
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(1), look)
 }

@@ -20,7 +20,7 @@ use crate::tables;
 /// The memory in bytes up to which a sandbox's garbage is left to Lua's own collector between runs.
 const IDLE_MEMORY_MAX: usize = 8 * 1024 * 1024;
 
-/// The limits on a script.
+/// The limits under which a sandbox runs scripts: their memory, and whether they are trial runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The maximum number of bytes that a script holds in Lua at a time. At least as much again may be in its
@@ -43,7 +43,7 @@ impl Default for Limits {
     }
 }
 
-/// How a run ended.
+/// The result of one run of a script: its reply, or the reason why it was stopped.
 #[derive(Debug)]
 pub enum ScriptOutcome {
     Replied(Reply),
@@ -116,7 +116,8 @@ impl Sandbox {
         self.chunks.get(&self.lua, source, self.limits.is_trial)
     }
 
-    /// Returns the functions registered by the library that was just loaded. It can register no more.
+    /// Takes the functions that the library which was just loaded has registered. After this call, the
+    /// library cannot register any more.
     pub(crate) fn registered(&self) -> Vec<Registered> {
         self.lua.app_data_mut::<Run>().and_then(|mut run| run.functions.take()).unwrap_or_default()
     }
@@ -183,7 +184,7 @@ impl Sandbox {
     /// Formats an error that the script `name` has thrown, with the wording that Redis uses.
     fn describe(&self, error: &Value, name: &str) -> String {
         let Value::Table(error) = error else {
-            // Lua could not even explain it: out of memory, mostly.
+            // `explain` could not even describe the error, usually because memory has run out.
             void_trial(&self.lua);
             let text = error.as_string().map(|text| text.to_string_lossy()).unwrap_or_default();
             return format!("ERR {text} script: {name}");

@@ -30,7 +30,8 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// Sets a flag by its name; answers whether there is one of this name.
+    /// Sets the flag that has this name in a `#!` line, such as `no-writes`. Returns `false` if there is no
+    /// such flag.
     pub(crate) fn set(&mut self, name: &str) -> bool {
         let flag = match name {
             "no-writes" => &mut self.no_writes,
@@ -38,7 +39,8 @@ impl Flags {
             "allow-stale" => &mut self.allow_stale,
             "no-cluster" => &mut self.no_cluster,
             "allow-cross-slot-keys" => &mut self.allow_cross_slot_keys,
-            // Upstash's libraries send it. Scripts here always lock only their own keys.
+            // Upstash's libraries send this flag. It has no effect, because scripts here always lock only
+            // their own keys.
             "allow-key-locking" => return true,
             _ => return false,
         };

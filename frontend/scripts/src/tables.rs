@@ -19,7 +19,9 @@ pub(crate) fn arguments(lua: &Lua, words: &[Bytes]) -> mlua::Result<Table> {
     unlimited_if(is_small, lua, || lua.create_sequence_from(words.iter().map(LuaString::wrap)))
 }
 
-/// Adds plain data to a new table that has at most `len` entries. That never runs the collector.
+/// Sets `table[key]` to `value` in a newly made table that has at most `len` entries. Key and value must be
+/// plain data. For a small table it lifts the memory limit, which is faster, and is safe because this step
+/// never runs the garbage collector.
 pub(crate) fn insert(lua: &Lua, table: &Table, len: usize, key: Value, value: Value) -> mlua::Result<()> {
     unlimited_if(len < ENTRIES_MAX, lua, || table.raw_set(key, value))
 }
@@ -45,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn large_tables_meet_the_limit() {
+    fn large_tables_are_refused_by_the_memory_limit() {
         assert!(arguments(&limited(), &[Bytes::from(vec![0; TEXT_BYTES_MAX + 1])]).is_err());
         assert!(arguments(&limited(), &vec![Bytes::new(); 10_000]).is_err());
         let lua = limited();

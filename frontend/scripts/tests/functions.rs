@@ -51,7 +51,7 @@ fn functions_get_keys_and_arguments() {
 }
 
 #[test]
-fn wrong_libraries_in_the_words_of_redis() {
+fn invalid_libraries_get_the_errors_of_redis() {
     let registering = "ERR Error registering functions: ERR ";
     for (text, error) in [
         ("return 1", "ERR Missing library metadata".to_owned()),

@@ -58,7 +58,7 @@ fn memory_is_limited() {
     }
 }
 
-/// Inputs that crash, hang or confuse Lua 5.1 itself.
+/// Checks that the sandbox withstands inputs that are known to crash, hang or confuse Lua 5.1 itself.
 #[test]
 fn known_holes_are_closed() {
     let mut sandbox = sandbox();
@@ -88,7 +88,7 @@ fn known_holes_are_closed() {
     }
 }
 
-/// The host's own reason ends a script at the command, and nothing catches it.
+/// Checks that a script ends at the command for which its host returns a `Stop`, and cannot catch that.
 #[test]
 fn a_host_can_end_a_script() {
     struct Busy;
@@ -172,7 +172,7 @@ fn positions_do_not_wrap_around() {
     }
 }
 
-/// Passes if no call crashes or hangs.
+/// Calls the library functions with extreme numbers. The test passes if no call crashes or hangs.
 #[test]
 fn every_library_function_survives_extreme_numbers() {
     let mut sandbox = sandbox();

@@ -50,8 +50,9 @@ fn set_metatable(args: &Args<'_>) -> Result<Table, Raise> {
     Ok(table.clone())
 }
 
-/// `load` and `loadstring`: source text only, never bytecode. Takes the source or a function that
-/// gives it piece by piece, the chunk's name, and its environment.
+/// Implements Lua's `load` and `loadstring` so that they accept only source text, never bytecode. The
+/// arguments are the source or a function that gives it piece by piece, the chunk's name, and its
+/// environment. Returns the compiled function, or nil and the syntax error.
 fn compile(args: &Args<'_>) -> Result<(Value, Value), Raise> {
     let mut source = Vec::new();
     match args.get(1) {
@@ -77,7 +78,8 @@ fn compile(args: &Args<'_>) -> Result<(Value, Value), Raise> {
         _ if matches!(args.get(1), Value::Function(_)) => "=(load)".to_owned(),
         _ => String::from_utf8_lossy(&source).into_owned(),
     };
-    // No name of ours, lest errors be looked for elsewhere.
+    // A script may not use the name of the sandbox's own chunk, which is skipped when the place of an error
+    // is looked for.
     let name = if name == crate::raise::OWN_CHUNK { "=(load)".to_owned() } else { name };
     let Value::Table(environment) = args.get(3) else { return Err(args.wrong_type(3, "table")) };
     let chunk = args.lua.load(source).set_name(name.replace('\0', " ")).set_mode(ChunkMode::Text);

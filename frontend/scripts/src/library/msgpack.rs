@@ -186,14 +186,15 @@ struct Reader<'a> {
     count: usize,
 }
 
-/// The item that a code announces.
+/// One decoded MessagePack item: a complete scalar value, or the header of an array or map with its number of
+/// elements.
 enum Item {
     Value(Value),
     Array(usize),
     Map(usize),
 }
 
-/// A collection of which some elements are still to come.
+/// A MessagePack array or map that is being decoded, and of which some elements are still to come.
 struct Open {
     table: Table,
     left: usize,

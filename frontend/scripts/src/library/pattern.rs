@@ -1,5 +1,5 @@
-//! Lua's patterns, as `lstrlib.c` matches them, but with an end: a match may take exponential time
-//! and a deep recursion there.
+//! Matches Lua's patterns as `lstrlib.c` does, but with cancellation checks and a limit on the depth. In
+//! Lua's own matcher, a match may take exponential time and recurse deeply.
 
 use std::ops::Range;
 
@@ -39,7 +39,8 @@ pub(crate) struct Match {
 }
 
 impl Match {
-    /// Returns the captures for `%1` and for functions: the whole match where there are no captures.
+    /// Returns the match's captures, or the whole match as the only capture if the pattern defines none. That
+    /// is how Lua passes a match to `%1` and to replacement functions.
     pub(crate) fn captures_or_whole(&self) -> Vec<Capture> {
         if self.captures.is_empty() {
             return vec![Capture::Text(self.range.clone())];
@@ -251,7 +252,8 @@ impl<'a> Matcher<'a> {
         let Some(Open { start, len }) = open else { return malformed("invalid capture index") };
         let earlier = match len {
             Length::Unfinished => return malformed("invalid capture index"),
-            // In Lua it has a length that no text has.
+            // A back reference to a position capture never matches. In Lua, such a capture has a length that
+            // no text has.
             Length::Position => return Ok(None),
             Length::Bytes(len) => &self.text[*start..start + len],
         };
@@ -288,7 +290,7 @@ impl<'a> Matcher<'a> {
             Some(b'%') => Ok(p + 2),
             Some(b'[') => {
                 let mut p = p + 1 + usize::from(self.at(p + 1) == Some(b'^'));
-                // The first one is a member even if it is `]`.
+                // The set's first character is a member even if it is `]`.
                 loop {
                     match self.at(p) {
                         None => return malformed("malformed pattern (missing ']')"),
@@ -400,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_patterns() {
+    fn malformed_patterns_are_errors() {
         for (pattern, text) in [
             ("%", "malformed pattern (ends with '%')"),
             ("[a", "malformed pattern (missing ']')"),
@@ -426,7 +428,7 @@ mod tests {
     proptest! {
         /// No pattern causes a panic, and every match lies within the text.
         #[test]
-        fn any_pattern_is_fine(text in "[ab()%.\\[\\]-]{0,12}", pattern in "[ab()%.\\[\\]*+?^$1fb-]{0,12}") {
+        fn no_pattern_panics(text in "[ab()%.\\[\\]-]{0,12}", pattern in "[ab()%.\\[\\]*+?^$1fb-]{0,12}") {
             if let Ok(Some((range, _))) = find(&text, &pattern) {
                 prop_assert!(range.start <= range.end && range.end <= text.len());
             }

@@ -7,7 +7,8 @@ use crate::run::with_run;
 
 const NUMBERS: u64 = 1 << 31;
 
-/// The generator of `lrand48`.
+/// The state of the 48-bit linear congruential generator of C's `lrand48`, on which Redis bases
+/// `math.random`.
 #[derive(Clone, Debug)]
 pub(crate) struct Rand48(u64);
 

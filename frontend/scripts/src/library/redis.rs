@@ -30,7 +30,8 @@ const LEVELS: [(&str, LogLevel); 4] = [
     ("LOG_WARNING", LogLevel::Warning),
 ];
 
-/// The table that a library has while it is loaded.
+/// Builds the part of the `redis` table that is available even while a library is being loaded: the version,
+/// the log levels and `redis.log`.
 pub(crate) fn base_table(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let (major, minor, patch) = REDIS_VERSION;
@@ -71,7 +72,8 @@ fn words(args: &Args<'_>) -> Result<Vec<Bytes>, Raise> {
         match value {
             Value::String(word) => {
                 let word = word.as_bytes();
-                // Lua holds one copy of a string, however often it is passed.
+                // Lua holds one copy of a string however often it is passed, so the copies made here can
+                // exceed the memory limit.
                 if text.len() + word.len() > UNCHECKED_BYTES_MAX {
                     check_text(args.lua, text.len() + word.len())?;
                 }

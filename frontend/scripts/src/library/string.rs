@@ -24,7 +24,7 @@ pub(crate) fn register(lua: &Lua, string: &Table) -> mlua::Result<()> {
     string.raw_set("match", function(lua, |args| find(args, false))?)?;
     let gmatch = function(lua, gmatch)?;
     string.raw_set("gmatch", &gmatch)?;
-    // This is its name from Lua 5.0, which would still lead to Lua's own matcher.
+    // `gfind` is the name that `gmatch` had in Lua 5.0, and would still lead to Lua's own matcher.
     string.raw_set("gfind", gmatch)?;
     string.raw_set("gsub", function(lua, gsub)?)?;
     string.raw_set("rep", function(lua, rep)?)
@@ -45,7 +45,7 @@ fn find(args: &Args<'_>, is_find: bool) -> Result<MultiValue, Raise> {
     let start = match args.integer_or(3, 1)? {
         at if at > 0 => usize::try_from(at - 1).unwrap_or(usize::MAX),
         0 => 0,
-        // From the end.
+        // A negative position counts from the end.
         at => text.len().saturating_sub(usize::try_from(at.unsigned_abs()).unwrap_or(usize::MAX)),
     };
     let start = start.min(text.len());

@@ -77,7 +77,8 @@ impl Format {
                 }
             };
             let align = if size == 0 || option == b'c' { 1 } else { size.min(self.align) };
-            // As in the original, which counts on powers of two.
+            // The padding is computed as in the original library, which assumes that alignments are powers of
+            // two.
             let padding = (align.wrapping_sub(position & (align - 1))) & (align - 1);
             return Ok(Some(Field { option, size, padding }));
         }
@@ -132,7 +133,8 @@ fn pack(args: &Args<'_>) -> Result<Value, Raise> {
             }
             _ => {
                 let n = args.number(at)?;
-                // Negative numbers by their two's complement, like those beyond 2^63.
+                // Negative numbers are packed as their two's complement, which gives the same bits as numbers
+                // beyond 2^63.
                 let value = if n < 0.0 { (n as i64).cast_unsigned() } else { n as u64 };
                 let bytes = value.to_le_bytes();
                 out.extend((0..size).map(|at| bytes.get(at).copied().unwrap_or(0)));

@@ -18,7 +18,8 @@ pub(crate) struct Data {
 }
 
 impl Data {
-    /// The keys as `scripts.txt` describes them.
+    /// Creates a host whose store has the keys that the cases in `scripts.txt` expect: the string `text` and
+    /// the hash `hash`.
     pub(crate) fn new() -> Arc<Mutex<Self>> {
         let mut store = Store::default();
         store.run(&words("set text abc"));
@@ -58,7 +59,8 @@ pub(crate) fn sandbox() -> Sandbox {
         .expect("it fits into its limits")
 }
 
-/// The reply to a script, or why it was stopped.
+/// Runs the script `text` on a new host, with the key `text` and the arguments `first` and `2`. Returns its
+/// reply in the notation of `scripts.txt`, or the reason why it was stopped.
 pub(crate) fn eval(sandbox: &mut Sandbox, text: &str) -> String {
     let script = match Script::new(Bytes::copy_from_slice(text.as_bytes())) {
         Ok(script) => script,

@@ -44,7 +44,8 @@ impl Token {
     }
 }
 
-/// A collection that is not closed yet; an object also has the key of the value that comes.
+/// A JSON array or object that is being decoded, and whose closing bracket has not been read yet. An object
+/// also holds the key of the member whose value comes next.
 enum Open {
     Array { table: Table, len: i64 },
     Object { table: Table, key: Vec<u8> },
@@ -77,7 +78,7 @@ fn value(lua: &Lua, reader: &mut Reader<'_>, options: &JsonOptions) -> Result<Va
         if count % VALUES_PER_CHECK == 0 {
             check(lua)?;
         }
-        // The next value: a scalar, or a collection that is opened and may be closed at once.
+        // Reads the next value: a scalar, or a collection that is opened and may be closed at once.
         let mut value = match token {
             Token::Text(text) => Value::String(lua.create_string(text)?),
             Token::Number(n) => Value::Number(n),
@@ -114,7 +115,7 @@ fn value(lua: &Lua, reader: &mut Reader<'_>, options: &JsonOptions) -> Result<Va
             }
             token => return Err(reader.expected("value", &token)),
         };
-        // Where it belongs, and what closes behind it.
+        // Puts the value into the innermost open collection, and closes the collections that end after it.
         loop {
             let Some(last) = open.last_mut() else { return Ok(value) };
             token = reader.next();
@@ -151,7 +152,8 @@ struct Reader<'a> {
     text: &'a [u8],
     at: usize,
     token_at: usize,
-    /// Whether `inf`, `nan`, hexadecimal numbers and leading zeros pass.
+    /// Whether the decoder accepts numbers that JSON does not allow: `inf`, `nan`, hexadecimal numbers and
+    /// leading zeros.
     allows_invalid: bool,
 }
 
@@ -272,7 +274,8 @@ fn starts_with_word(text: &[u8], word: &[u8]) -> bool {
     text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
 }
 
-/// The number that a text starts with, and its length.
+/// Parses the number at the start of `text`, in decimal or hexadecimal or as `inf` or `nan`. Returns it with
+/// the number of bytes that it takes, or `None` if the text starts with no number.
 fn float(text: &[u8]) -> Option<(f64, usize)> {
     let sign_len = usize::from(matches!(text, [b'+' | b'-', ..]));
     let sign = if text.starts_with(b"-") { -1.0 } else { 1.0 };
@@ -325,7 +328,7 @@ fn unicode(text: &[u8]) -> Option<(char, usize)> {
         return Some((char::from_u32(high)?, 6));
     }
     let low = unit(6).filter(|low| (0xdc00..0xe000).contains(low))?;
-    // Of a low one as the first, this makes nothing valid.
+    // If the first unit is a low surrogate, the code lies beyond Unicode's range, and is refused.
     let code = ((high & 0x7ff) << 10 | (low & 0x3ff)) + 0x1_0000;
     Some((char::from_u32(code)?, 12))
 }

@@ -8,7 +8,8 @@ use crate::run::{check, check_text};
 
 const VALUES_PER_CHECK: usize = 1_000;
 
-/// A table of which some elements are still to be written.
+/// A Lua table that is being encoded as a JSON array or object, and of which some elements are still to be
+/// written.
 enum Open {
     Array { table: Table, written: i64, len: i64 },
     Object { table: Table, key: Value },
@@ -74,7 +75,8 @@ impl Writer<'_> {
         self.out.push(bracket);
     }
 
-    /// Writes a scalar, or opens a table.
+    /// Writes a Lua value as JSON if it is a scalar. A table is only opened, and its elements are written
+    /// later, which avoids recursion.
     fn value(&mut self, value: Value) -> Result<(), Raise> {
         match value {
             Value::String(text) => self.string(&text)?,
@@ -107,8 +109,9 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Returns the length of a marked table, or the highest index of one whose keys are all positive whole
-    /// numbers.
+    /// Returns the length of the JSON array that a table is encoded as, or `None` if it is encoded as an
+    /// object. A table is an array if it has the [`ARRAY_MARK`], or if all its keys are positive whole
+    /// numbers. An array that is too sparse is an error or an object, as the options say.
     fn array_len(&self, table: &Table) -> Result<Option<i64>, Raise> {
         if let Some(metatable) = table.metatable()
             && metatable.raw_get::<bool>(ARRAY_MARK)?

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::raise::{Args, Raise, function};
 use crate::run::with_run;
 
-/// Options that a script may set. They last for its run.
+/// The options of the `cjson` library, which a script may set. They last until the end of its run.
 #[derive(Clone, Debug)]
 pub(crate) struct JsonOptions {
     /// Whether sparse arrays are written as objects instead of causing an error.
@@ -23,12 +23,13 @@ pub(crate) struct JsonOptions {
     sparse_safe: i64,
     encode_max_depth: i64,
     decode_max_depth: i64,
-    /// Significant digits of numbers, at most 14.
+    /// The number of significant digits with which numbers are encoded. It is at most 14.
     precision: i64,
     keep_buffer: bool,
     encode_invalid: InvalidNumbers,
     decode_invalid: bool,
-    /// Decoded arrays get the [`ARRAY_MARK`].
+    /// Whether decoded arrays get the [`ARRAY_MARK`], so that they are encoded as arrays again even if they
+    /// are empty.
     marks_arrays: bool,
 }
 
@@ -87,7 +88,8 @@ impl Instance {
         Ok(())
     }
 
-    /// A function that reads or changes up to `count` options, and answers with their values.
+    /// Builds a Lua function for one of the settings of `cjson`, such as `encode_max_depth`. The function
+    /// takes at most `count` arguments, lets `change` read or change the options, and returns its result.
     fn setting<R: IntoLuaMulti>(
         &self,
         lua: &Lua,
