@@ -78,7 +78,7 @@ impl Args {
         self.clock
     }
 
-    /// The limits on arguments.
+    /// Returns the server's limits that arguments are checked against, such as the maximum size of a value.
     pub fn limits(&self) -> Limits {
         self.limits
     }
@@ -140,7 +140,8 @@ impl Args {
         }
     }
 
-    /// The number of a database. `action` is for [`Self::check_one_shard`].
+    /// Takes the next argument as the number of an existing database. In a cluster with several shards, any
+    /// number but 0 is refused with an error that names `action`. See [`Self::check_one_shard`].
     pub fn next_database(&mut self, action: &str) -> Result<Database, CommandError> {
         const NO_INT: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
         let number = i32::try_from(self.next_i64()?).map_err(|_| CommandError::text(NO_INT))?;

@@ -63,7 +63,8 @@ pub enum Access {
     Overwrite,
 }
 
-/// How much a command needs to see of a value. More may be shown.
+/// The part of a key's value that a command needs to see, so that the rest need not be fetched. The view may
+/// show more than that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
     Whole,

@@ -1,16 +1,16 @@
 //! Numbers of INCRBYFLOAT: exact decimal addition with 17 digits behind the point.
 //!
-//! Redis adds in 80-bit binary floating point and prints 17 decimal places, which needs luck to
-//! make 10.5 + 0.1 read 10.6 and shows noise once the integer part grows. Decimal digits give what
-//! people expect in every case where Redis does, and no noise in the others.
+//! Redis adds in 80-bit binary floating point and prints 17 decimal places, so 10.5 + 0.1 reads 10.6 only if
+//! the rounding happens to work out, and rounding noise shows once the integer part grows. Decimal digits
+//! give what people expect in every case where Redis does, and no noise in the others.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 /// The number of decimal places that a number keeps. Further digits are rounded, as Redis's `%.17Lf` does.
 const PLACES: usize = 17;
-/// The range of Redis's `long double`, in powers of ten: largest and smallest number that differ
-/// from infinity and zero.
+/// The decimal exponent of the largest finite number that Redis's `long double` can hold. `EXPONENT_MIN` is
+/// that of the smallest number above zero.
 const EXPONENT_MAX: i64 = 4_932;
 const EXPONENT_MIN: i64 = -4_950;
 /// The largest binary exponent in the range of Redis's `long double`.
@@ -19,7 +19,7 @@ const BINARY_EXPONENT_MIN: i64 = -16_444;
 /// The longest text that Redis reads as a number.
 const TEXT_BYTES_MAX: usize = 5 * 1_024 - 1;
 
-/// A number that a client wrote.
+/// The result of parsing a client's text as a decimal number: a finite value, or an infinity of either sign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Parsed {
     Finite(Decimal),
@@ -128,7 +128,8 @@ impl Decimal {
     /// `None` if it is out of range. The hexadecimal digits come most significant first, without leading
     /// zeros.
     fn from_hexadecimal(negative: bool, digits: &[u8], exponent: i64) -> Option<Self> {
-        // 31 digits are more than can count; of the others it matters whether there is anything.
+        // 31 hexadecimal digits are more than the result keeps. The others matter only for rounding, by
+        // whether any is nonzero.
         let (head, tail) = digits.split_at(digits.len().min(31));
         let bits = head.iter().fold(0_u128, |bits, digit| bits << 4 | u128::from(*digit));
         let excess = (128 - bits.leading_zeros()).saturating_sub(64);
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn sums() {
+    fn sums_are_exact() {
         for (a, b, sum) in [
             ("10.5", "0.1", "10.6"),
             ("3.0e3", "200", "3200"),

@@ -32,7 +32,8 @@ pub fn parse_clamped(text: &[u8]) -> Option<f64> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|value: &f64| !value.is_nan())
 }
 
-/// Returns the digits after `0x`, with a sign or without.
+/// Returns the text after the prefix `0x` or `0X`, which may follow a sign. Returns `None` if the number is
+/// not hexadecimal.
 fn hexadecimal_digits(text: &[u8]) -> Option<&[u8]> {
     match text {
         [b'0', b'x' | b'X', digits @ ..] | [b'+' | b'-', b'0', b'x' | b'X', digits @ ..] => Some(digits),
@@ -41,7 +42,7 @@ fn hexadecimal_digits(text: &[u8]) -> Option<&[u8]> {
 }
 
 fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
-    // More digits than any double needs; each of the others counts for the rounding alone.
+    // This is more digits than a double holds. Further digits matter only for rounding.
     const DIGITS: usize = 15;
     let (digits, behind_point, exponent) = scan(text, 16, b'p')?;
     let (head, tail) = digits.split_at(digits.len().min(DIGITS));
@@ -65,7 +66,7 @@ pub fn format(value: f64) -> String {
         return value.to_string();
     }
     if magnitude < WHOLE_MAX && value.fract() == 0.0 {
-        // Digit by digit what the double is, where the shortest form would end in zeros.
+        // A whole number is written with its exact digits, where the shortest form would end in zeros.
         return (value as i64).to_string();
     }
     let text = format!("{value:e}");
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn words_that_are_numbers() {
+    fn only_valid_numbers_are_parsed() {
         for (text, value) in
             [("1", 1.0), ("+.5", 0.5), ("5.", 5.0), ("-3.0E3", -3e3), ("0e99", 0.0), ("1e-310", 1e-310)]
         {

@@ -16,9 +16,10 @@ pub(crate) fn next_count(args: &mut Args) -> Result<i64, CommandError> {
     if count == i64::MIN { Err(CommandError::text(refused)) } else { Ok(count) }
 }
 
-/// Draws `count` different ones of `len` members, or all in their order if there are no more; with
-/// a negative count just so many, each out of all. `at` gives the member at a place and its length
-/// in bytes, for the limit on what is drawn repeatedly.
+/// Draws random members from a collection of `len` members. A positive `count` draws that many different
+/// ones, or all of them in their order if there are no more. A negative `count` draws exactly `-count`
+/// members, which may repeat, and fails if together they exceed the maximum size of a value. `at` returns the
+/// member at an index, with its length in bytes.
 pub(crate) fn draw<T>(
     view: &mut View<'_>,
     count: i64,
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_choice_is_as_likely() {
+    fn all_members_are_equally_likely_to_be_drawn() {
         let (mut random, mut counts) = (Random::new(7), [[0; 10]; 4]);
         for _ in 0..5_000 {
             let mut chosen = places(&mut random, 4, 10);

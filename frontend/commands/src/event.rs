@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Something that happened to a key, under the name that Redis gives it.
+/// A keyspace event: something that happened to a key, with the name and the class that Redis gives it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Event {
     pub class: EventClasses,
@@ -67,9 +67,9 @@ const LETTERS: &[u8] = b"g$lshzxetdnKEm";
 pub struct EventClasses(pub u16);
 
 impl EventClasses {
-    /// Events go to `__keyspace@<db>__:<key>`.
+    /// The flag `K`, under which events are published on the channel `__keyspace@<db>__:<key>`.
     pub const KEYSPACE: Self = Self::of(b'K');
-    /// Events go to `__keyevent@<db>__:<event>`.
+    /// The flag `E`, under which events are published on the channel `__keyevent@<db>__:<event>`.
     pub const KEYEVENT: Self = Self::of(b'E');
     /// The classes that `A` stands for: all letters before `n`.
     const USUAL: Self = Self(Self::of(b'n').0 - 1);

@@ -2,8 +2,8 @@
 
 use super::{Args, Call, Command, CommandError, Flag, Keys, Reply, Tips};
 
-/// The defaults for the rows of all HELP subcommands. Unlike other rows it is a constant, so that they also
-/// inherit that they have no keys and no tips.
+/// The template for the command table's rows of all HELP subcommands. Unlike other rows it is a constant
+/// rather than a static, so that those rows can also inherit its `keys` and `tips`, which are empty.
 pub(super) const HELP: Command = Command {
     name: "help",
     arity: 2,

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_item() {
+    fn an_index_is_converted_to_a_position() {
         for (index, place) in [
             (0, Some(0)),
             (4, Some(4)),
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn from_one_item_to_another() {
+    fn a_range_of_indexes_is_converted_to_positions() {
         for (start, end, places) in [
             (0, -1, 0..5),
             (1, 3, 1..4),

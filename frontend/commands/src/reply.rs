@@ -28,7 +28,7 @@ pub enum Reply {
     MapOrPairs(Vec<(Reply, Reply)>),
     Set(Vec<Reply>),
     Double(f64),
-    /// A double that is written with just these digits.
+    /// A double that is already formatted, and is sent with exactly these digits.
     Number(String),
     /// A whole number of any length (`(`); scripts can answer one.
     BigNumber(String),
@@ -46,7 +46,7 @@ impl Reply {
         Self::Bulk(bytes.into())
     }
 
-    /// A bulk string, or null.
+    /// Creates a bulk string reply from `bytes`, or a null reply if there are none.
     pub fn bulk_or_null(bytes: Option<Bytes>) -> Self {
         bytes.map_or(Self::Null, Self::Bulk)
     }
@@ -88,7 +88,7 @@ impl CommandError {
         Self::Text(text.into())
     }
 
-    /// The error line without its leading `-`.
+    /// Returns the text of the error reply, without RESP's leading `-`.
     pub fn line(&self) -> Cow<'static, str> {
         match self {
             Self::Text(text) => text.clone(),

@@ -12,7 +12,8 @@ const COUNT: usize = 10;
 pub(crate) struct Options {
     pattern: Option<Bytes>,
     pub count: usize,
-    /// `NOVALUES` or `NOSCORES`: the names alone.
+    /// Whether the option `NOVALUES` or `NOSCORES` was given, so that the reply has only the names of fields
+    /// or members.
     pub names_only: bool,
 }
 

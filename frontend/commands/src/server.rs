@@ -5,9 +5,11 @@ use tercet_common::{Database, Key, UnixMillis};
 
 use crate::{EncodingLimits, Event, EventClasses, Lookup};
 
-/// The server around a running command. The defaults describe a server without other clients.
+/// The interface through which a running command asks about its server, and reports its use of keys. The
+/// default methods describe a server without other clients.
 pub trait Server {
-    /// The keyspace events that are worth recording.
+    /// Returns the setting `notify-keyspace-events`, which selects the keyspace events that a command has to
+    /// record.
     fn event_classes(&self) -> EventClasses {
         EventClasses::default()
     }
@@ -47,7 +49,7 @@ pub trait Server {
     }
 }
 
-/// The stand-in that a view uses if it was given no server.
+/// A [`Server`] with only the default methods. A view uses it if it was given no server.
 pub(crate) struct NoServer;
 
 impl Server for NoServer {}
@@ -70,7 +72,8 @@ pub struct Message {
     pub is_sharded: bool,
 }
 
-/// Something that other clients are told once the command's changes are durable.
+/// A keyspace event, published message or MONITOR line that a command has recorded. It is sent to other
+/// clients once the command's changes are durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Notice {
     Event(Key, Event),

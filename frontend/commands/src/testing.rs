@@ -137,7 +137,8 @@ impl View<'_> {
     }
 }
 
-/// Parses a command line that is known to be right.
+/// Parses a test's command line into a call on database 0. It panics if the command or its arguments are
+/// invalid.
 pub fn call(line: &str) -> super::Call {
     let (command, args) = resolve(&words(line)).expect("the arity is right");
     command.run.expect("it can be run")(Args::new(command.name, Database::ZERO, args, || Store::START))

@@ -121,8 +121,9 @@ pub(crate) const DEADLINES: [(&str, Unit, Base); 4] = [
 ];
 
 impl TtlOption {
-    /// Takes a keyword without a number (`KEEPTTL` or `PERSIST`, whichever the command has) if it
-    /// comes next.
+    /// Takes the keyword `word`, which is `KEEPTTL` or `PERSIST`, if it comes next, and sets `self` to
+    /// `option`. Returns whether it took the keyword. It is a syntax error if a different expiry option was
+    /// given before.
     pub fn take_word(&mut self, args: &mut Args, word: &str, option: Self) -> Result<bool, CommandError> {
         if !args.take_keyword(word) {
             return Ok(false);

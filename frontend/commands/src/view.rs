@@ -35,12 +35,12 @@ impl Entry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outline {
     pub data_type: DataType,
-    /// The length of a string, or about that of a collection's elements.
+    /// The length of a string in bytes, or the approximate size of a collection's elements.
     pub len: usize,
     pub expires_at: Option<UnixMillis>,
 }
 
-/// The change to apply to a key.
+/// The net effect of a command on one key, which the caller has to store: keep, write or delete it.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Change {
     Keep,
@@ -72,7 +72,7 @@ pub struct Slot {
 #[derive(Clone, Debug)]
 enum Shown {
     Nothing,
-    /// Bytes of a string from an offset on.
+    /// The view shows only a part of a string: its offset in the string, and its bytes.
     Slice(usize, Bytes),
 }
 
@@ -116,7 +116,8 @@ impl Slot {
     }
 }
 
-/// The limits on a command.
+/// The server's settings that limit what a command may do: the size of values, the number of databases, and
+/// whether there are shards.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub value_bytes_max: usize,
@@ -317,7 +318,8 @@ impl<'a> View<'a> {
     }
 }
 
-/// Typed access to collections, for each type the same.
+/// Defines two typed accessors on [`View`] for each type of collection: one to read a key's collection, and
+/// one to change it in place.
 macro_rules! collections {
     ($($get:ident $get_mut:ident $kind:ident)*) => {
         impl View<'_> {$(
@@ -329,14 +331,15 @@ macro_rules! collections {
                 }
             }
 
-            /// To be changed in place. A key without a value gets an empty one, which vanishes if
-            /// it stays empty.
+            /// Returns the collection in key number `at`, to be changed in place, or `WRONGTYPE` if the key
+            /// holds another type. A missing key gets an empty collection, which is not stored if it stays
+            /// empty.
             pub fn $get_mut(&mut self, at: usize) -> Result<&mut $kind, CommandError> {
                 let now = self.now;
                 let empty = || Entry { value: Value::$kind(Default::default()), expires_at: None };
                 let slot = self.slot_mut(at);
                 let entry = slot.entry.get_or_insert_with(empty);
-                // Neither the type nor the expiry of what is gone says anything about what comes.
+                // A value that is gone passes neither its type nor its expiry on to the new one.
                 if entry.value.is_gone(now) {
                     entry.expires_at = None;
                     if !matches!(entry.value, Value::$kind(_)) {
@@ -361,7 +364,8 @@ collections! {
 }
 
 impl Outline {
-    /// Returns the bytes that inclusive places mean, as GETRANGE counts them; empty where there are none.
+    /// Converts the inclusive positions `start` and `end`, counted as GETRANGE counts them, to a range of
+    /// bytes within the string. The range is empty if they select nothing.
     pub fn range(&self, start: i64, end: i64) -> std::ops::Range<usize> {
         let len = i64::try_from(self.len).unwrap_or(i64::MAX);
         let from_end = |at: i64| if at < 0 { (len + at).max(0) } else { at };
@@ -425,8 +429,8 @@ mod tests {
         assert_eq!(run(Some(string), |view| assert!(view.hash_mut(0).is_err())), Change::Keep);
     }
 
-    /// If earlier edits counted as a change, the source of `SUNIONSTORE k k other` would be written back over
-    /// the result.
+    /// Checks that a slot reports no change for edits that its collection had before the command. Otherwise
+    /// the source of `SUNIONSTORE k k other` would be written back over the result.
     #[test]
     fn the_edits_of_earlier_commands_are_no_change() {
         let mut set = Set::default();

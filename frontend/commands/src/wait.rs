@@ -9,10 +9,11 @@ use tercet_common::{UnixMillis, Value};
 
 use super::{Args, CommandError, double, parse_i64};
 
-/// A command that answers null where its keys have nothing to give, and that may wait until they
-/// have.
+/// The way a blocking command waits when its keys have nothing to give: for how long, for what, and on which
+/// keys.
 ///
-/// Where nobody can wait (in a transaction, in a script) null is the answer.
+/// The command's function itself just answers null then. In a transaction or a script, where no client can
+/// wait, that null is the final reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wait {
     /// The longest time that the client waits, or `None` if it waits indefinitely.

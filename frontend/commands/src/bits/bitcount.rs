@@ -32,7 +32,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         let Some(len) = view.string_len(0)? else { return Ok(Reply::Integer(0)) };
         let (start, end, unit) = range;
         if start < 0 && end < 0 && start > end {
-            // Crossed, also where both would be moved to the same first byte.
+            // A start after the end gives an empty range, even if clamping would move both to the first byte.
             return Ok(Reply::Integer(0));
         }
         let range = BitRange::clamp(start, end, unit, len);

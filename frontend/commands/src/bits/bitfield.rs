@@ -100,7 +100,8 @@ impl Operation {
         self.offset + self.field.bits()
     }
 
-    /// Reads the bytes that hold the field, and writes them back if they change.
+    /// Runs this BITFIELD operation on the view's first key, and returns its reply. It reads only the bytes
+    /// that hold the field. If they change, it writes them back and sets `is_changed`.
     fn run(self, view: &mut View<'_>, is_changed: &mut bool) -> Reply {
         let start = self.offset / BITS_PER_BYTE;
         let old = view.read_string(0, start..self.end().div_ceil(BITS_PER_BYTE));
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn overflow() {
+    fn overflow_rules_apply_to_writes() {
         Store::check(
             r#"
             bitfield k incrby u2 100 1 OVERFLOW SAT incrby u2 102 1 => [:1, :1]

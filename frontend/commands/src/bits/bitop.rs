@@ -83,7 +83,8 @@ impl Operation {
     }
 }
 
-/// Joins each byte of the result with those of the sources, which may be shorter.
+/// Combines `result` with each source in turn, byte by byte, using `join`. A source may be shorter than
+/// `result`, and then counts as padded with zeros.
 fn fold(mut result: Vec<u8>, sources: &[Bytes], join: impl Fn(u8, u8) -> u8) -> Vec<u8> {
     for source in sources {
         let (head, tail) = result.split_at_mut(source.len());
@@ -153,9 +154,10 @@ mod tests {
         );
     }
 
-    /// The bits of the first byte go through all combinations.
+    /// Checks DIFF, DIFF1, ANDOR and ONE. The first bytes of the three sources hold all combinations of three
+    /// bits.
     #[test]
-    fn the_first_source_against_the_others() {
+    fn diff_andor_and_one_follow_their_truth_tables() {
         Store::check(
             r#"
             mset a "\xf0\x01" b "\xcc" c "\xaa\x03\x04" => +OK

@@ -43,7 +43,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     let range = Range::parse(&mut args)?;
     Ok(Call::read(key, move |view| {
         let position = match view.string_len(0)? {
-            // An endless row of zeros.
+            // A missing key counts as an endless row of zeros.
             None => (!bit).then_some(0),
             Some(len) => range.find(bit, view, len),
         };

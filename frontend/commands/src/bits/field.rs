@@ -41,7 +41,8 @@ impl FieldType {
         self.bits
     }
 
-    /// The number at bit `offset`; behind the end of `data` all bits are 0.
+    /// Reads the integer of this type that begins at bit `offset` of `data`. Bits past the end of `data`
+    /// count as 0.
     pub(super) fn get(self, data: &[u8], offset: usize) -> i64 {
         let raw = (offset..offset + self.bits).fold(0_u64, |raw, at| {
             let byte = data.get(at / BITS_PER_BYTE).unwrap_or(&0);
@@ -68,7 +69,9 @@ impl FieldType {
         }
     }
 
-    /// Returns the value that SET stores: an unsigned field takes a negative number for its bits.
+    /// Returns the value that BITFIELD's SET stores for `value` under the given overflow rule, or `None` if
+    /// that rule rejects it. For an unsigned field, a negative `value` is first reinterpreted as an unsigned
+    /// 64-bit number.
     pub(super) fn fit_value(self, value: i64, overflow: Overflow) -> Option<i64> {
         let wide = if self.signed { i128::from(value) } else { i128::from(value.cast_unsigned()) };
         self.fit(wide, overflow)
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn types() {
+    fn field_types_are_parsed() {
         assert_eq!(field("i64"), FieldType { signed: true, bits: 64 });
         assert_eq!(field("u63"), FieldType { signed: false, bits: 63 });
         for text in ["", "i", "u0", "i0", "u64", "i65", "x8", "I8", "u08", "u-1", "u+1", "u8 "] {

@@ -8,7 +8,7 @@ use tercet_common::pages;
 use super::BITS_PER_BYTE;
 use crate::{Args, CommandError};
 
-/// A string is read in parts of this length, so that a search can stop early.
+/// The number of bytes of a string that BITCOUNT and BITPOS read at a time, so that a search can stop early.
 const READ_BYTES: usize = 16 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clamping() {
+    fn ranges_are_clamped_to_the_value() {
         let clamp = |start, end, unit| {
             let range = BitRange::clamp(start, end, unit, 3);
             (!range.is_empty()).then_some((range.start, range.end))
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn masks_of_the_edges() {
+    fn partial_bytes_at_the_edges_are_masked() {
         let masks = |start, end| {
             BitRange { start, end }
                 .bytes(|part| vec![0xaa; part.len()].into())

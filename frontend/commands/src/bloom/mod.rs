@@ -10,9 +10,11 @@ use std::borrow::Cow;
 
 use super::{Category, Command, CommandError, Flag, Keys, Tips};
 
-/// The name under which Redis lists the module that has these commands, and their group.
+/// The name under which Redis lists its Bloom filter module. It is also the group of these commands in
+/// COMMAND DOCS.
 pub const MODULE_NAME: &str = "bf";
-/// The release of that module whose commands these are: 8.0.0.
+/// The version that is reported for the Bloom filter module: 8.0.0, the release whose commands are
+/// implemented here.
 pub const MODULE_VERSION: i64 = 80_000;
 
 /// The command table's rows for the Bloom filter commands.
@@ -29,7 +31,8 @@ pub static COMMANDS: &[&Command] = &[
     &dump::LOADCHUNK,
 ];
 
-/// Defaults for the rows of read commands.
+/// The template from which the command table's rows for Bloom filter commands take their defaults. It
+/// describes a read command.
 static READ: Command = Command {
     name: "",
     arity: 3,

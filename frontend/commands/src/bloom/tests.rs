@@ -1,3 +1,5 @@
+//! Tests of the Bloom filter commands, and of how filters are stored, logged and copied.
+
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 

@@ -6,9 +6,11 @@ use tercet_common::{UnixMillis, Value};
 use crate::parse_i64;
 use crate::rdb::listpack;
 
-/// The longest string that is stored in one piece with its header.
+/// The maximum length in bytes of a string whose encoding is `embstr`, which Redis stores in one allocation
+/// with its header.
 const EMBSTR_BYTES_MAX: usize = 44;
-/// The most bytes of a list in one piece, where the limit is given as a number of items.
+/// The maximum size in bytes of a list whose encoding is `listpack`, if `list-max-listpack-size` is given as
+/// a number of items.
 const LIST_BYTES_MAX: usize = 8 * 1024;
 
 /// The sizes up to which Redis stores a collection in one packed piece: `hash-max-listpack-entries` and

@@ -154,7 +154,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn four_ways_to_say_when() {
+    fn expiry_is_given_in_seconds_or_milliseconds_relative_or_absolute() {
         Store::check(
             r#"
             expire k 10 => :0
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions() {
+    fn nx_xx_gt_and_lt_decide_whether_the_expiry_is_set() {
         let (early, late) = (Some(UnixMillis(10)), Some(UnixMillis(20)));
         let none = Condition::default();
         for (condition, old, new, allowed) in [

@@ -71,7 +71,7 @@ fn answer(outline: Option<Outline>, unit: Unit, base: Base, now: UnixMillis) -> 
         (None, _) => NO_KEY,
         (Some(None), _) => NO_EXPIRY,
         (Some(Some(at)), Base::Epoch) => unit.of_millis(at.0),
-        // It was found alive, so at worst it ends now.
+        // The key was found alive, so its remaining time is at least 0.
         (Some(Some(at)), Base::Now) => unit.of_millis(at.0.saturating_sub(now.0).max(0)),
     }
 }

@@ -4,7 +4,7 @@ use super::cell::{Cell, STEPS};
 use super::globe::{LATITUDE_MAX, Point, degrees_east, degrees_north};
 use super::polygon::Polygon;
 
-/// Half the way around the map, in meters.
+/// Half the width of the Web Mercator map, in meters, which is about half the earth's circumference.
 const HALF_WAY_AROUND: f64 = 20_037_726.37;
 
 /// The shape of a search area. The radius, width and height are in meters.
@@ -28,7 +28,7 @@ impl Area {
         match self.shape {
             Shape::Circle { radius } => Some(distance()).filter(|distance| *distance <= radius),
             Shape::Box { width, height } => {
-                // The box is as wide on every circle of latitude.
+                // The box has the same width in meters at every latitude.
                 let beside = Point { longitude: self.center.longitude, ..point };
                 let is_within = self.center.distance_north(point) <= height / 2.0
                     && beside.distance(point) <= width / 2.0;
@@ -94,7 +94,8 @@ impl Area {
         ]
     }
 
-    /// Returns the step at which a cell is about as large as the area. Near the poles cells are narrow.
+    /// Returns the precision of the grid, as a number of halvings of the map, at which one cell is about as
+    /// large as the search area. Near the poles cells are narrow, so a coarser grid is chosen there.
     fn first_step(&self) -> u32 {
         let radius = match self.shape {
             Shape::Circle { radius } => radius,
@@ -108,12 +109,13 @@ impl Area {
             66.0.. => 1.0,
             _ => 0.0,
         };
-        // As many halvings as there may be, also for a radius of 0.
+        // The clamp also gives a radius of 0 the finest grid.
         ((HALF_WAY_AROUND / radius).log2().ceil() - 1.0 - narrow).clamp(1.0, f64::from(STEPS)) as u32
     }
 }
 
-/// The sides on which an area leaves a cell.
+/// The sides of a grid cell beyond which a search area extends, and on which the neighbouring cells must be
+/// searched too.
 struct Beyond {
     north: bool,
     south: bool,

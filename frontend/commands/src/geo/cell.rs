@@ -1,7 +1,7 @@
 //! The map as a grid: a point's score is the number of the cell that it lies in.
 //!
-//! The map is halved 26 times from west to east and 26 times from south to north. Each time says
-//! one bit, 1 for the eastern or northern half; the bits are interleaved, the coarse ones first:
+//! The map is halved 26 times from west to east and 26 times from south to north. Each halving gives one bit,
+//! 1 for the eastern or northern half; the bits are interleaved, the coarse ones first:
 //!
 //! ```text
 //!   longitude  1 0 1 …
@@ -152,7 +152,7 @@ mod tests {
         }
 
         #[test]
-        fn bits_come_back(bits in any::<u32>()) {
+        fn spreading_bits_is_reversible(bits in any::<u32>()) {
             prop_assert_eq!(every_other_bit(spread(bits)), bits);
         }
     }

@@ -45,9 +45,9 @@ pub(super) struct Query {
     pub store_distance: bool,
 }
 
-/// The arguments behind the source key. Redis looks at the key before it looks at these, and
-/// members may be among them: so this is called with the set. Without one it finds the same
-/// mistakes, but those in members.
+/// Parses the arguments of a geospatial search that follow the source key. `set` is that key's sorted set. It
+/// is needed because the arguments may name a member as the center, and because Redis checks the key before
+/// the arguments. Without a set, the same errors are found, except for those about members.
 pub(super) fn parse(
     command: &str,
     form: Form,
@@ -66,7 +66,7 @@ pub(super) fn parse(
         destination: None,
         store_distance: false,
     };
-    // Said and known differ where there is no set in which to look for the member.
+    // A center may be given and yet unknown, if there is no set in which to look for the member.
     let (mut is_center_said, mut center, mut shape) = (false, None, None);
     match form {
         Form::Search | Form::SearchStore => {}

@@ -158,7 +158,7 @@ fn find(set: &SortedSet, area: &Area, query: &Query) -> Vec<Place> {
     });
     let enough = query.count.unwrap_or(usize::MAX);
     let mut places: Vec<_> = places.take(if query.any { enough } else { usize::MAX }).collect();
-    // The first ones are only worth something if they are the nearest.
+    // COUNT without ANY must return the nearest members, so it implies ASC.
     let order = query.order.or((query.count.is_some() && !query.any).then_some(Order::Nearest));
     match order {
         None => {}
@@ -193,9 +193,9 @@ mod tests {
         Store::check(&format!("{SICILY}{script}"));
     }
 
-    /// The expected distances are those that Valkey gives.
+    /// Checks searches with BYPOLYGON. The expected distances are those that Valkey gives.
     #[test]
-    fn polygons() {
+    fn search_by_polygon() {
         check(
             r#"
             geosearch g bypolygon 3 10 30 20 30 14 45 withdist asc => [["Catania", "273689.1722"], ["Palermo", "360436.6138"]]
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn circles() {
+    fn search_by_radius() {
         check(
             r#"
             geosearch g fromlonlat 15 37 byradius 200 km => ["Palermo", "Catania"]
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn boxes() {
+    fn search_by_box() {
         check(
             r#"
             geosearch g fromlonlat 15 37 bybox 400 400 km asc => ["Catania", "Palermo"]
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_map_goes_around() {
+    fn a_search_wraps_around_at_180_degrees() {
         Store::check(
             r#"
             geoadd g 180 0 east -180 0 west 179.9 0 near => :3
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn storing() {
+    fn search_results_are_stored() {
         check(
             r#"
             georadius g 15 37 200 km store d => :2

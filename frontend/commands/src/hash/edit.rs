@@ -79,7 +79,8 @@ fn hset(mut args: Args, name: &str, answer: fn(usize) -> Reply) -> Result<Call, 
     }))
 }
 
-/// Sets a field, which then does not expire, and gives the old one back.
+/// Sets a field of the hash in the view's first key, without an expiry, and returns the previous field if
+/// there was one.
 fn put(view: &mut View<'_>, name: &Bytes, value: &Bytes) -> Result<Option<Field>, CommandError> {
     let now = view.now();
     Ok(view.hash_mut(0)?.insert(name.clone(), Field { value: value.clone(), expires_at: None }, now))

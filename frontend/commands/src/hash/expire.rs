@@ -116,7 +116,7 @@ fn expire(mut args: Args, unit: Unit, base: Base, command: &'static str) -> Resu
     let key = args.next_key()?;
     let request = Request::parse(options_first(args, 1), unit, base, command);
     Ok(Call::update(key, move |view| {
-        // As in Redis, a key of another type is answered before a senseless argument is.
+        // As in Redis, a key of another type is reported before an invalid argument.
         view.hash(0)?;
         let Request { expiry, condition, fields } = request.as_ref().map_err(Clone::clone)?;
         let now = view.now();
@@ -167,7 +167,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn four_ways_to_say_when() {
+    fn expiry_is_given_in_seconds_or_milliseconds_relative_or_absolute() {
         Store::check(
             r#"
             hset h a 1 b 2 => :2
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions() {
+    fn nx_xx_gt_and_lt_decide_whether_the_expiry_is_set() {
         Store::check(
             r#"
             hset h a 1 => :1

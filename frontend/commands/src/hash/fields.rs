@@ -26,8 +26,8 @@ pub(super) fn next_fields(args: &mut Args, bad_count: &'static str) -> Result<Ve
     Ok(args.rest())
 }
 
-/// Moves options that stand behind the fields, as Redis 8.8 allows, in front of them. A field takes
-/// `width` words.
+/// Reorders a command's arguments so that options which follow `FIELDS numfields field …`, as Redis 8.8
+/// allows, come before it. `width` is the number of words that each field takes.
 pub(super) fn options_first(args: Args, width: usize) -> Args {
     const OPTIONS: &[&str] =
         &["NX", "XX", "GT", "LT", "FNX", "FXX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "PERSIST"];

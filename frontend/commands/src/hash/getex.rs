@@ -53,7 +53,7 @@ fn hgetex(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let request = parse(options_first(args, 1));
     Ok(Call::update(key, move |view| {
-        // As in Redis, a key of another type is answered before a senseless argument is.
+        // As in Redis, a key of another type is reported before an invalid argument.
         view.hash(0)?;
         let (retime, fields) = request.as_ref().map_err(Clone::clone)?;
         let now = view.now();

@@ -94,7 +94,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn counting() {
+    fn fields_are_incremented() {
         Store::check(
             r#"
             hincrby h n 5 => :5

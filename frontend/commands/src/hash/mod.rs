@@ -60,7 +60,8 @@ pub fn remove_expired_fields(key: Key) -> Call {
     remove.with_lookup(Lookup::Silent)
 }
 
-/// Returns the event for fields that were given this expiry.
+/// Returns the keyspace event for giving hash fields the expiry `expires_at`: `hpersist` for none, `hdel` for
+/// a time that has come, and otherwise `hexpire`.
 fn expiry_event(expires_at: Option<UnixMillis>, now: UnixMillis) -> Event {
     Event::hash(match expires_at {
         None => "hpersist",

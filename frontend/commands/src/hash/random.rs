@@ -62,7 +62,7 @@ mod tests {
     use crate::testing::{Store, show, words};
 
     #[test]
-    fn drawing() {
+    fn hrandfield_draws_random_fields() {
         let mut store = Store::default();
         store.script(
             r#"

@@ -137,7 +137,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn looking() {
+    fn fields_and_values_are_read() {
         Store::check(
             r#"
             hset h b 12 a "" => :2

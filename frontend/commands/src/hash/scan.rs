@@ -27,7 +27,7 @@ pub(super) static HSCAN: Command = Command {
 fn hscan(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let cursor = next_cursor(&mut args)?;
-    // Redis looks at the options of a key that exists only.
+    // Redis checks the options only if the key exists.
     let options = Options::parse(args, Some("NOVALUES"));
     Ok(Call::read(key, move |view| {
         let Some(hash) = view.hash(0)? else { return Ok(page(0, Vec::new())) };
@@ -45,7 +45,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn scanning() {
+    fn hscan_lists_the_fields() {
         Store::check(
             r#"
             hscan h 0 foo => ["0", []]

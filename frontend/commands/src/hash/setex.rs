@@ -72,7 +72,7 @@ impl Options {
                     let word = args.next_bytes()?;
                     return Err(CommandError::text(format!("ERR unknown argument: {}", quoted(&word))));
                 }
-                // A second time is refused whatever it says.
+                // A second expiry option is refused as such, even if its number is invalid.
                 Err(_) if options.retime.is_some() => return Err(ONLY_ONE_TIME),
                 Err(error) => return Err(error),
             };
@@ -120,7 +120,7 @@ fn hsetex(mut args: Args) -> Result<Call, CommandError> {
             };
             hash.insert(name.clone(), Field { value: value.clone(), expires_at }, now);
         }
-        // If nothing is left, `del` follows the second event only.
+        // If the hash is left empty, the event `del` must follow the expiry's event, and not `hset`.
         if view.exists(0) {
             view.notify(0, Event::hash("hset"));
         } else {
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions() {
+    fn conditions_decide_whether_the_fields_are_set() {
         Store::check(
             r#"
             hsetex h fxx fields 1 a 1 => :0

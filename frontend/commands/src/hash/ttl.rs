@@ -55,7 +55,7 @@ fn ttl(mut args: Args, unit: Unit, base: Base) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let fields = next_fields(&mut args, BAD_COUNT);
     Ok(Call::read(key, move |view| {
-        // As in Redis, a key of another type is answered before a senseless argument is.
+        // As in Redis, a key of another type is reported before an invalid argument.
         view.hash(0)?;
         let start = if base == Base::Now { view.now().0 } else { 0 };
         let code = |name: &Bytes| {
@@ -77,7 +77,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn four_ways_to_ask_when() {
+    fn expiry_is_reported_in_seconds_or_milliseconds_relative_or_absolute() {
         Store::check(
             r#"
             hset h a 1 b 2 => :2

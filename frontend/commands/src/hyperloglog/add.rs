@@ -53,7 +53,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn adding() {
+    fn pfadd_adds_elements() {
         Store::check(
             r#"
             pfadd k a b c => :1

@@ -53,7 +53,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn counting() {
+    fn pfcount_estimates_the_cardinality() {
         Store::check(
             r#"
             pfcount none => :0

@@ -83,7 +83,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn looking_inside() {
+    fn pfdebug_shows_the_registers_and_the_encoding() {
         let mut store = Store::default();
         store.script(
             r#"

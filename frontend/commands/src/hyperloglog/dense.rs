@@ -1,4 +1,5 @@
-//! Registers of six bits each, packed from the low bits of the first byte on.
+//! The dense encoding of a HyperLogLog sketch: registers of six bits each, packed from the low bits of the
+//! first byte on.
 
 use super::estimate::REGISTERS;
 
@@ -6,12 +7,14 @@ pub(super) const BYTES: usize = REGISTERS * 6 / 8;
 
 const REGISTER_MASK: u16 = 0b11_1111;
 
-/// Returns the place of a register: its first byte, and the bits to skip there.
+/// Returns the position of a six-bit register in the dense encoding: the index of its first byte, and the
+/// number of low bits of that byte that precede it.
 fn place(register: usize) -> (usize, u32) {
     (register * 6 / 8, (register * 6 % 8) as u32)
 }
 
-/// Returns the two bytes that a register may reach over; there is nothing behind the last byte.
+/// Reads the bytes at `at` and `at + 1` as a little-endian number, because a six-bit register may span two
+/// bytes. A byte past the end counts as 0.
 fn pair(packed: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([packed[at], packed.get(at + 1).copied().unwrap_or(0)])
 }

@@ -10,12 +10,14 @@ const INDEX_BITS: u32 = 14;
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
 /// The number of bits of an element's hash in which zeros are counted.
 const ZERO_BITS: u32 = u64::BITS - INDEX_BITS;
-/// The highest rank that a hash can have; registers of six bits could hold more.
+/// The highest rank that an element's hash can give a register. A rank is the length of a run of zeros in the
+/// hash, plus one. Registers of six bits could hold more.
 const RANK_MAX: usize = ZERO_BITS as usize + 1;
 /// The number of different values that a register can hold.
 const RANKS: usize = 64;
 
-/// Returns the register of an element, and the rank that it must have at least.
+/// Hashes an element, and returns the index of its register and its rank: the value to which adding the
+/// element raises that register, unless it is higher already.
 pub(super) fn place(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element);
     let rank = (hash >> INDEX_BITS).trailing_zeros().min(ZERO_BITS) + 1;

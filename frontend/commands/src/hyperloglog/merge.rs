@@ -65,7 +65,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn merging() {
+    fn pfmerge_unites_sketches() {
         Store::check(
             r#"
             pfadd a 1 2 3 => :1

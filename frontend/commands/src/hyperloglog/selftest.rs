@@ -30,11 +30,12 @@ fn pfselftest(args: Args) -> Result<Call, CommandError> {
 }
 
 const ELEMENTS: u64 = 100_000;
-/// Several times the standard error of 1.04 / √16384.
+/// The largest relative error of an estimate that PFSELFTEST accepts. It is several times the standard error
+/// of 1.04 / √16384.
 const ERROR_MAX: f64 = 0.05;
 
-/// Adds elements to a sketch and to plain registers, which must agree with each other and with the
-/// truth.
+/// Runs the check behind PFSELFTEST. It adds elements both to a sketch and to a plain array of registers, and
+/// fails if the two differ, or if the estimate is too far from the true count.
 fn test() -> Result<(), String> {
     let (mut sketch, mut plain) = (Sketch::new(), vec![0; REGISTERS]);
     let mut checkpoint = 1;
@@ -63,7 +64,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn it_passes() {
+    fn pfselftest_passes() {
         Store::check("pfselftest => +OK");
     }
 }

@@ -19,8 +19,8 @@ const HEADER_BYTES: usize = 16;
 const ENCODING_AT: usize = 4;
 const COUNT_AT: usize = 8;
 const OUT_OF_DATE: u64 = 1 << 63;
-/// A sparse value that would grow past this is packed densely: Redis's default for
-/// `hll-sparse-max-bytes`.
+/// The maximum size in bytes of a sketch in the sparse encoding. One that would grow larger is converted to
+/// the dense encoding. This is Redis's default for `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

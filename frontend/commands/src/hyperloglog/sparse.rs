@@ -1,4 +1,5 @@
-//! Registers as runs of equal ones, while most are zero.
+//! The sparse encoding of a HyperLogLog sketch, which stores runs of equal registers. It is used while most
+//! registers are zero.
 //!
 //! ```text
 //! 00LLLLLL            L + 1 registers of zero
@@ -11,7 +12,8 @@ use super::estimate::REGISTERS;
 const SHORT_ZEROS_MAX: usize = 64;
 pub(super) const RANK_MAX: u8 = 32;
 const RANKED_LEN_MAX: usize = 4;
-/// How many runs are looked at for neighbours to join after a change.
+/// The number of runs that are examined after a register has changed, to merge adjacent runs of the same
+/// rank.
 const JOINED_RUNS: usize = 5;
 
 /// A run of consecutive registers that have the same rank.
@@ -104,7 +106,8 @@ pub(super) fn raise(packed: &mut Vec<u8>, register: usize, rank: u8, max: usize)
     Raised::Changed
 }
 
-/// Joins short runs of the same rank, from a place on.
+/// Merges adjacent runs of the same nonzero rank where the result fits one run. It examines up to
+/// [`JOINED_RUNS`] runs, beginning at byte `at`.
 fn join(packed: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOINED_RUNS {
         let Some(run) = first(&packed[at..]) else { return };

@@ -7,7 +7,8 @@ use tercet_common::value::json::{Json, Node, Text};
 use super::error;
 use crate::{CommandError, Limits};
 
-/// Scanning or copying this many bytes counts as a step, as does visiting a value.
+/// The number of bytes whose scanning or copying costs one step of a JSON command's work budget. Visiting a
+/// value costs one step too.
 pub(super) const BYTES_PER_STEP: usize = 32;
 /// The number of steps allowed for each byte of a document. It is enough to visit each value 16 times, since
 /// a value takes at least 2 bytes.

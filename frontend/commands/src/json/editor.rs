@@ -12,11 +12,13 @@ use crate::{CommandError, Event, Limits, Reply, View};
 /// The number of steps that one change costs, besides those for its text and its location.
 const CHANGE_STEPS: usize = 8;
 
-/// Changes a document within the limits.
+/// A handle through which a command changes a JSON document. It enforces the limits on the document, charges
+/// the work to the command's budget, and remembers whether anything has changed.
 pub(super) struct Editor<'a> {
     pub(super) json: &'a mut Json,
     pub(super) budget: &'a mut Budget,
-    /// The limits, raised to the document's length if they were lowered after it was stored.
+    /// The limits that the changed document must keep. If the maximum size was lowered after the document was
+    /// stored, it is raised here to the document's length.
     limits: Limits,
     is_changed: bool,
 }

@@ -113,7 +113,8 @@ pub(super) static DEBUG: Command = Command {
     ..READ
 };
 
-/// The reply for one value; `None` if it is of another kind than the command wants.
+/// The result of describing one JSON value for a command such as JSON.STRLEN: the reply, or `None` if the
+/// command does not apply to that kind of value.
 type Described = Result<Option<Reply>, CommandError>;
 
 /// The replies that an inspecting JSON command gives when it has no value to describe.

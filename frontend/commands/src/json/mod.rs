@@ -27,9 +27,9 @@ pub use self::equal::are_equal;
 pub use self::path::ParsedPath;
 use super::{Args, Category, Command, CommandError, Flag, Keys, Tips, parse_i64};
 
-/// The name under which Redis lists the module that has these commands.
+/// The name under which Redis lists its JSON module.
 pub const MODULE_NAME: &str = "ReJSON";
-/// The release of that module whose replies these are: 8.8.0.
+/// The version that is reported for the JSON module: 8.8.0, the release whose replies these commands give.
 pub const MODULE_VERSION: i64 = 80_800;
 
 /// The command table's rows for the JSON commands.
@@ -61,7 +61,8 @@ pub static COMMANDS: &[&Command] = &[
     &array::ARRTRIM,
 ];
 
-/// Defaults for the rows of read commands.
+/// The template from which the command table's rows for JSON commands take their defaults. It describes a
+/// read command.
 static READ: Command = Command {
     name: "",
     arity: -2,

@@ -42,11 +42,12 @@ impl Layout {
     }
 }
 
-/// The option `FORMAT` of RESP3.
+/// The value of the option `FORMAT`, with which a RESP3 client chooses whether JSON values come as text or as
+/// RESP's own types.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
     Text,
-    /// Numbers, booleans and null in RESP's types, and the rest as text.
+    /// Numbers, booleans and null are sent in RESP's own types, and all other values as text.
     ExpandScalars,
     Expand,
 }
@@ -84,7 +85,8 @@ impl Format {
 pub(super) enum Style {
     /// Values are expanded with RESP3's maps and booleans.
     Resp3,
-    /// JSON.RESP: a container is an array that begins with its bracket.
+    /// Values are expanded as JSON.RESP does: an object or array becomes an array whose first element is its
+    /// opening bracket.
     Bracketed,
 }
 

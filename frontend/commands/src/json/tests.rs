@@ -1,3 +1,5 @@
+//! Tests of the JSON commands: their replies compared with those of Redis, their paths, and their limits.
+
 use bytes::Bytes;
 use tercet_common::pages::{self, Interrupt};
 
@@ -172,9 +174,10 @@ fn hostile_paths_are_refused() {
     assert!(run(&mut store, &["json.get", "k", "indent", &" ".repeat(10_000)]).contains("too large"));
 }
 
-/// A run that is not interrupted has done little work.
+/// Checks that only JSON commands which touch much of a document are interrupted, to be moved off the async
+/// runtime's thread. A run that is not interrupted has done little work.
 #[test]
-fn only_commands_that_touch_much_leave_the_thread_that_others_need() {
+fn only_commands_that_touch_much_move_off_the_async_thread() {
     let members: Vec<_> = (0..30_000).map(|n| format!(r#""m{n}":[{n}]"#)).collect();
     let document = format!(r#"{{"big":{{{}}},"list":[{}0]}}"#, members.join(","), "0,".repeat(60_000));
     let mut store = Store::default();

@@ -52,7 +52,7 @@ fn lset(mut args: Args) -> Result<Call, CommandError> {
     let (key, index, item) = (args.next_key()?, args.next_bytes()?, args.next_bytes()?);
     Ok(Call::update(key, move |view| {
         let len = view.list(0)?.ok_or(CommandError::text("ERR no such key"))?.len();
-        // Redis minds the index only if there is a list.
+        // Redis checks the index only if the list exists.
         let index = parse_i64(&index).ok_or(CommandError::NOT_AN_INTEGER)?;
         let at = index::one(index, len).ok_or(CommandError::text("ERR index out of range"))?;
         view.list_mut(0)?.replace(at, item.clone());
@@ -86,7 +86,7 @@ fn lrem(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::update(key, move |view| {
         let Some(list) = view.list(0)? else { return Ok(Reply::Integer(0)) };
         let hits = list.iter().enumerate().filter(|(_, item)| **item == unwanted).map(|(at, _)| at);
-        // From the last to the first, so that places hold.
+        // Items are removed from the last to the first, so that the remaining positions stay valid.
         let hits: Vec<usize> = if count < 0 {
             hits.rev().take(max).collect()
         } else {

@@ -64,7 +64,7 @@ fn move_item(view: &mut View<'_>, from: End, to: End) -> Result<Option<Bytes>, C
     if view.list(0)?.is_none() {
         return Ok(None);
     }
-    // Before anything changes.
+    // The destination's type is checked before anything changes.
     view.list(destination)?;
     let item = from.pop(view.list_mut(0)?, 1).pop();
     if let Some(item) = &item {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_turns_around_itself() {
+    fn moving_within_one_list_rotates_it() {
         check(
             r#"
             rpush a 1 2 3 => :3

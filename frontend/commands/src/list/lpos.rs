@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_some_items_are_looked_at() {
+    fn maxlen_limits_the_items_that_are_examined() {
         check(
             "
             rpush l a b c 1 2 3 c c => :8

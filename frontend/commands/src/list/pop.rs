@@ -72,7 +72,7 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
 
 pub(super) fn lmpop(mut args: Args) -> Result<Call, CommandError> {
     let count = args.next_at_least(1, "ERR numkeys should be greater than 0")?;
-    // The keys are followed by the end at least.
+    // At least the word LEFT or RIGHT must follow the keys.
     if to_usize(count) >= args.len() {
         return Err(CommandError::SYNTAX);
     }
@@ -92,8 +92,8 @@ pub(super) fn lmpop(mut args: Args) -> Result<Call, CommandError> {
     }))
 }
 
-/// Pops up to `count` items from the first key that has any, and says which key it was. Those
-/// behind it may be of any type.
+/// Pops up to `count` items from the first of the view's keys that has any, and returns that key's position
+/// with the items. Later keys are not checked, so they may hold any type.
 pub(super) fn pop_first(
     view: &mut View<'_>,
     end: End,
@@ -127,7 +127,7 @@ mod tests {
     use crate::list::tests::check;
 
     #[test]
-    fn one_or_many_from_either_end() {
+    fn one_or_many_items_are_popped_from_either_end() {
         check(
             r#"
             rpush l a b c d e f => :6
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_key_that_has_something() {
+    fn lmpop_pops_from_the_first_nonempty_list() {
         check(
             r#"
             rpush a 1 2 3 => :3

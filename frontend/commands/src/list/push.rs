@@ -72,7 +72,7 @@ mod tests {
     use crate::list::tests::check;
 
     #[test]
-    fn items_come_one_after_the_other() {
+    fn items_are_pushed_one_after_the_other() {
         check(
             r#"
             rpush l a b => :2
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn only_lists_that_exist() {
+    fn lpushx_and_rpushx_push_only_to_existing_lists() {
         check(
             r#"
             rpushx l a => :0

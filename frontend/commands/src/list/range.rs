@@ -70,7 +70,7 @@ fn lindex(mut args: Args) -> Result<Call, CommandError> {
     let (key, index) = (args.next_key()?, args.next_bytes()?);
     Ok(Call::read(key, move |view| {
         let Some(list) = view.list(0)? else { return Ok(Reply::Null) };
-        // Redis minds the index only if there is a list.
+        // Redis checks the index only if the list exists.
         let index = parse_i64(&index).ok_or(CommandError::NOT_AN_INTEGER)?;
         Ok(Reply::bulk_or_null(index::one(index, list.len()).and_then(|at| list.get(at))))
     }))
@@ -104,7 +104,7 @@ mod tests {
     use crate::list::tests::check;
 
     #[test]
-    fn items_by_their_place() {
+    fn items_are_read_by_index() {
         check(
             r#"
             rpush l a b c d => :4

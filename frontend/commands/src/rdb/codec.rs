@@ -1,4 +1,4 @@
-//! Lengths and strings, of which all else is made.
+//! The RDB encodings of lengths and strings, from which all other parts of an RDB value are built.
 //!
 //! ```text
 //! 00LLLLLL                       a length
@@ -31,7 +31,8 @@ const ENCODED_I16: u8 = 1;
 const ENCODED_I32: u8 = 2;
 const ENCODED_LZF: u8 = 3;
 
-/// The minimum overhead of a collection's element.
+/// The number of bytes that each decoded element of a collection is charged against the size limit, besides
+/// its content. It is the minimum overhead of an element.
 const ELEMENT_BYTES: usize = 8;
 
 /// A cursor that reads bytes from the front of a slice. Reading past the end is an error, because the value
@@ -218,7 +219,8 @@ pub(super) fn push_number(out: &mut Vec<u8>, number: u64) {
     }
 }
 
-/// Writes a small integer as such, and all other strings as they are.
+/// Appends a string to `out` in RDB encoding. The decimal text of an integer that fits 32 bits is written as
+/// that integer, and any other string as its length and bytes.
 pub(super) fn push_string(out: &mut Vec<u8>, string: &[u8]) {
     let Some(number) = parse_i64(string).and_then(|number| i32::try_from(number).ok()) else {
         push_number(out, string.len() as u64);

@@ -16,7 +16,7 @@ use crate::parse_i64;
 
 pub static CHECKSUM: Crc<u64, Table<16>> = CRC64;
 pub const HEADER_BYTES: usize = 9;
-/// The oldest version that is written: that of Redis 5.
+/// The lowest RDB version that Tercet writes into a file's header, which is that of Redis 5.
 pub const VERSION_MIN: u16 = write::VERSION_9;
 /// The first RDB version whose files end with a checksum.
 pub const VERSION_CHECKSUM: u16 = 5;
@@ -38,20 +38,23 @@ pub const END: u8 = 255;
 const AUX_MEDIA_TYPE: &[u8] = b"tercet-media-type";
 const AUX_STREAM_DATABASE: &[u8] = b"repl-stream-db";
 
+/// One item of an RDB file: a key with its value, or a record about the keys or the file.
 #[derive(Debug)]
 pub enum Item {
-    /// The following keys are in this database.
+    /// Selects the database, by its number, to which the following keys of the file belong.
     Select(u64),
     /// The next key in the file expires at this time.
     Expiry(UnixMillis),
     Key(Bytes, Value),
-    /// A key whose value was skipped.
+    /// A key whose value was skipped because Tercet does not have its type, with the name of the key and that
+    /// type.
     ForeignKey(Bytes, Foreign),
     /// The source text of a function library.
     Library(Bytes),
     /// A record of the `Content-Type` of a value, which only Tercet writes.
     MediaType(Bytes),
-    /// The database that is selected where replication goes on after this file.
+    /// The number of the database that is selected at the start of the replication stream which follows this
+    /// file.
     StreamDatabase(u64),
     /// Definitions of search indexes, in the format of a module.
     SearchIndexes,
@@ -116,7 +119,7 @@ fn item(input: &mut Reader<'_>, version: u16) -> Result<Item, FileError> {
         AUX => auxiliary(&input.blob()?, input.string()?),
         MODULE_AUX => {
             let is_search = SEARCH_TYPES.contains(&&*foreign::module_type_name(input.number()?));
-            // Without an index there is at most a count.
+            // Without an index, the module's data is at most a count, and has no strings.
             let has_names = foreign::skip_module_fields(input)?;
             if is_search && has_names { Item::SearchIndexes } else { Item::Hint }
         }
@@ -167,7 +170,8 @@ pub fn push_select(out: &mut Vec<u8>, database: u64) {
     push_number(out, database);
 }
 
-/// Returns the oldest version of a file that may hold the key.
+/// Appends a key with its expiry and value to `out`, as items of an RDB file. Returns the lowest RDB version
+/// that a file with this key can have.
 pub fn push_key(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Option<UnixMillis>) -> u16 {
     if let Some(at) = expires_at {
         out.push(EXPIRY_MILLIS);
@@ -180,7 +184,8 @@ pub fn push_key(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Option
     version
 }
 
-/// Returns the oldest version of a file that may hold the library.
+/// Appends a function library's source text to `out`, as an item of an RDB file. Returns the lowest RDB
+/// version that a file with a library can have.
 pub fn push_library(out: &mut Vec<u8>, text: &[u8]) -> u16 {
     out.push(FUNCTION);
     push_string(out, text);

@@ -8,7 +8,7 @@ const NAME_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrs
 const NAME_CHARACTERS: usize = 9;
 const VERSION_BITS: usize = 10;
 
-/// The type of a value that was skipped.
+/// An RDB value type that Tercet does not have, so that a value of it is skipped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Foreign {
     #[error("its type {0} belongs to a Redis module")]

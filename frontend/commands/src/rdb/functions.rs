@@ -10,7 +10,7 @@ pub(super) const FUNCTION: u8 = 245;
 /// The opcode under which the release candidates of Redis 7.0 stored functions.
 const FUNCTION_BEFORE_7_0: u8 = 246;
 
-/// The version that Redis 7.0 writes; it was the first to have functions.
+/// The RDB version of a FUNCTION DUMP payload. It is that of Redis 7.0, the first release with functions.
 pub(super) const VERSION: u16 = 10;
 
 pub fn dump_functions<'a>(texts: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
@@ -45,11 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libraries_come_back() {
+    fn dumped_libraries_are_restored() {
         let texts = [Bytes::from("#!lua name=a\n"), Bytes::from("x".repeat(20_000))];
         let payload = dump_functions(&texts);
         assert_eq!(restore_functions(&payload, 1 << 20).unwrap(), texts);
-        // Redis 7.0's reply when it has none.
+        // This is Redis 7.0's reply when it has no libraries.
         assert_eq!(*dump_functions([]), *b"\x0a\x00\x5d\x9b\x5c\x40\x0f\x7f\xa2\xda");
         let wrong = restore_functions(b"x", 100).unwrap_err();
         assert_eq!(wrong, "ERR DUMP payload version or checksum are wrong");

@@ -12,7 +12,8 @@ use tercet_common::value::json::{DEPTH_MAX, Json, Text};
 use super::codec::{Reader, push_number, push_string};
 use super::{RestoreError, cbor};
 
-/// `ReJSON-RL` in six bits a letter. The ten bits below it in a module's id are the encoding.
+/// The name of the module type `ReJSON-RL`, packed into six bits for each letter. A module's id consists of
+/// this name, followed by ten bits for the encoding.
 const TYPE_NAME: u64 = 0x45e2_5238_df91_2c00 >> ENCODING_BITS;
 const ENCODING_BITS: u32 = 10;
 const TEXT_ENCODING: u64 = 3;
@@ -135,7 +136,8 @@ mod tests {
         [&fields[..], &[END as u8]].concat()
     }
 
-    /// `deploy/transfer/testdata/json.rdb` has encoding 4.
+    /// Checks that the encodings of JSON documents before encoding 4 are read.
+    /// `deploy/transfer/testdata/json.rdb` covers encoding 4.
     #[test]
     fn the_encodings_of_earlier_releases_are_read() {
         let tree = b"\x02\x20\x02\x01\x02\x40\x80\x05\x01a\x02\x40\x40\x02\x05\

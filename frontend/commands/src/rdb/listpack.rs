@@ -21,7 +21,7 @@ use crate::parse_i64;
 
 const END: u8 = 0xff;
 const HEADER_BYTES: usize = 6;
-/// The length of a listpack without items.
+/// The size in bytes of a listpack without items: its header and its end marker.
 pub(crate) const EMPTY_BYTES: usize = HEADER_BYTES + 1;
 
 pub(super) fn items(
@@ -131,11 +131,11 @@ impl Packer {
         self.bytes.extend_from_slice(data);
         let len = head.len() + data.len();
         for nth in (0..trailer_width(len)).rev() {
-            // All but the byte that is read last say that more follow.
+            // The trailer is read backwards, and each byte but the one read last has a flag that more follow.
             let more = if nth + 1 == trailer_width(len) { 0 } else { 0x80 };
             self.bytes.push((len >> (7 * nth)) as u8 & 0x7f | more);
         }
-        // The highest count stands for all above.
+        // The highest count also stands for all larger counts.
         self.count = self.count.saturating_add(1);
     }
 

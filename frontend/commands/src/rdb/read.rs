@@ -23,7 +23,8 @@ const SCORE_NAN: u8 = 253;
 const SCORE_INFINITE: u8 = 254;
 const SCORE_MINUS_INFINITE: u8 = 255;
 
-/// Returns the value in a DUMP payload without its envelope.
+/// Decodes the value in `body`, which is a DUMP payload without its trailing version and checksum. The
+/// decoded value may take at most `bytes_max` bytes.
 pub(super) fn payload(body: &[u8], version: u16, bytes_max: usize) -> Result<Value, FileError> {
     let mut input = Reader::new(body, bytes_max);
     let mut kind = input.bytes.byte()?;
@@ -42,7 +43,8 @@ pub(super) fn check_kind(kind: u8, version: u16) -> Result<(), FileError> {
     if is_known { Ok(()) } else { Err(FileError::UnknownType(kind)) }
 }
 
-/// Reads the payload after the type. A value of a type that Tercet does not have is skipped.
+/// Reads a value of the RDB type `kind`, from the bytes that follow the type byte. A value of a type that
+/// Tercet does not have is skipped, and returned as the inner error.
 pub(super) fn value(
     kind: u8,
     version: u16,
@@ -93,7 +95,7 @@ fn module_value(input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, Restor
 
 /// Reads a collection's elements: items, members, or names with their data in turn.
 fn items(kind: u8, input: &mut Reader<'_>) -> Result<Vec<Bytes>, RestoreError> {
-    // The counts may be lies: nothing is reserved for them.
+    // The counts are untrusted, so no memory is reserved for them.
     let mut items = Vec::new();
     match kind {
         kind::LIST | kind::SET | kind::HASH => {

@@ -25,7 +25,8 @@ pub(super) fn read(stream: &mut Stream, input: &mut Reader<'_>) -> Result<(), Re
     for _ in 0..producers {
         let producer = input.element()?;
         for _ in 0..input.number()? {
-            // Written once, and now stored with each receipt.
+            // The producer's name is written once, but is stored with each receipt, so it is charged each
+            // time.
             input.spend(producer.len())?;
             stream.add_receipt(&Receipt {
                 producer: producer.clone(),

@@ -69,7 +69,8 @@ fn read_entries(
             let count = items.integer()?.checked_mul(2).ok_or(RestoreError::Format)?;
             items.take(count)?
         } else {
-            // Stored once, and now once more for this entry.
+            // The listpack holds these fields once, but each entry gets a copy, so they are charged each
+            // time.
             input.spend(fields_bytes)?;
             let values = items.take(count)?;
             fields.iter().cloned().zip(values).flat_map(<[Bytes; 2]>::from).collect()
@@ -82,7 +83,7 @@ fn read_entries(
     Ok(())
 }
 
-/// The items of a listpack.
+/// A cursor over the decoded items of one of a stream's listpacks, from which its entries are parsed.
 struct Items(std::vec::IntoIter<Bytes>);
 
 impl Items {
@@ -128,7 +129,7 @@ fn read_group(stream: &mut Stream, kind: u8, input: &mut Reader<'_>) -> Result<(
         stream.update_consumer(Consumer { active_at, ..consumer });
         for _ in 0..input.number()? {
             let id = input.bytes.array().map(id_from_bytes)?;
-            // Each has one holder.
+            // Each pending entry has only one consumer, so a second mention is an error.
             let (delivered_at, deliveries) = deliveries.remove(&id).ok_or(RestoreError::Format)?;
             stream.hold(Pending { group, id, consumer: number, delivered_at, deliveries });
         }

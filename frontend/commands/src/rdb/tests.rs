@@ -1,3 +1,5 @@
+//! Tests of DUMP payloads: round trips, the forms that other servers write, and damaged input.
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -22,7 +24,7 @@ fn restored(body: &[u8], value_bytes_max: usize) -> Result<Value, RestoreError> 
 const MAX: usize = 1 << 20;
 
 #[test]
-fn the_envelope_must_be_sound() {
+fn a_wrong_version_or_checksum_is_refused() {
     let limits = Limits::default();
     let value = Ok(Value::String(Bytes::from("v")));
     assert_eq!(restore(&sealed(b"\x00\x01v", 6), &limits), value);
@@ -52,7 +54,7 @@ fn damaged_values_are_refused() {
         b"\x00\xc3\x02\x80\x00\x0f\xff\xff\x00a",
         b"\x00\xc3\x09\x03\x00a",
         b"\x00\xc3\xc0\x01\x03\x00a",
-        // Types that are none, and those of modules.
+        // Invalid types, and those of modules.
         b"\x06\x00",
         b"\x07\x00",
         b"\xff\x00",
@@ -138,7 +140,7 @@ fn forms_of_redis_7_2_and_7_4_are_read() {
 }
 
 #[test]
-fn consumers_of_redis_7_2_know_when_they_got_something() {
+fn consumers_from_redis_7_2_keep_their_active_time() {
     let mut stream = Stream::default();
     stream.create_group("g".into(), StreamId::MIN, Some(0));
     let group = stream.group(b"g").unwrap().number;
@@ -298,15 +300,15 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_value_survives(value in any_value()) {
+    fn any_value_round_trips(value in any_value()) {
         let back = restore(&dump(&value), &Limits::default()).unwrap();
-        // Groups and consumers of a stream go by other numbers.
+        // A restored stream numbers its groups and consumers differently, so only its dump is compared.
         let are_equal = matches!(value, Value::Stream(_)) || back == value;
         prop_assert!(are_equal && dump(&back) == dump(&value), "{:?} became {:?}", value, back);
     }
 
     #[test]
-    fn any_damage_is_survived(value in any_value(), changes in vec((any::<Index>(), any::<u8>()), 1..4)) {
+    fn no_damage_panics(value in any_value(), changes in vec((any::<Index>(), any::<u8>()), 1..4)) {
         let payload = dump(&value);
         let mut body = payload[..payload.len() - VERSION_BYTES - CRC_BYTES].to_vec();
         for (at, byte) in changes {
@@ -316,10 +318,10 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived(kind in 0_u8..30, body in vec(any::<u8>(), 0..60), small in vec(0_u8..4, 0..60)) {
+    fn no_payload_panics(kind in 0_u8..30, body in vec(any::<u8>(), 0..60), small in vec(0_u8..4, 0..60)) {
         for body in [body, small] {
             let _ = restored(&[&[kind][..], &body].concat(), MAX);
-            // As a packed form with a sound head.
+            // Tries the same bytes as a packed encoding with a valid header.
             let len = body.len() as u8 + 6;
             let _ = restored(&[&[kind, len, len, 0, 0, 0, 1, 0], &body[..]].concat(), MAX);
         }

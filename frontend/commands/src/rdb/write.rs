@@ -13,7 +13,8 @@ const VERSION_12: u16 = 12;
 const VERSION_13: u16 = 13;
 const VERSION_14: u16 = 14;
 
-/// Returns the type to write, and the first RDB version that has it (9 at least).
+/// Returns the RDB type byte with which `value` is written, and the first RDB version that has this type, but
+/// at least 9.
 pub(super) fn form(value: &Value) -> (u8, u16) {
     match value {
         Value::String(_) | Value::Rope(_) => (kind::STRING, VERSION_9),

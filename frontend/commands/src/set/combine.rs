@@ -147,7 +147,8 @@ fn union(sets: &[&Set]) -> Set {
 fn difference(sets: &[&Set]) -> Set {
     let Some((first, others)) = sets.split_first() else { return Set::default() };
     let other_members: usize = others.iter().map(|set| set.len()).sum();
-    // Whichever looks at less: all others' members, or each member of the first in every other set.
+    // Takes the cheaper way: visiting all members of the other sets, or looking each member of the first up
+    // in every other set.
     if other_members < first.len().saturating_mul(others.len()) {
         let mut rest = (*first).clone();
         for member in others.iter().flat_map(|set| set.iter()) {
@@ -188,7 +189,7 @@ mod tests {
     const SETS: &str = "sadd a 1 2 3 4 => :4\nsadd b 3 x 4 5 => :4\nsadd c 4 3 => :2\nhset h f v => :1";
 
     #[test]
-    fn combining() {
+    fn union_intersection_and_difference_are_computed() {
         let mut store = Store::default();
         store.script(SETS);
         store.script(
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn storing() {
+    fn combined_sets_are_stored() {
         let mut store = Store::default();
         store.script(SETS);
         store.script(
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn counting() {
+    fn sintercard_counts_the_intersection() {
         let mut store = Store::default();
         store.script(SETS);
         store.script(

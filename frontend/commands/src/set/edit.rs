@@ -78,7 +78,7 @@ fn smove(mut args: Args) -> Result<Call, CommandError> {
         }));
     }
     Ok(Call::new([KeyUse::update(source), KeyUse::update(destination)], move |view| {
-        // As in Redis, nobody looks at the destination if there is no source.
+        // As in Redis, the destination's type is not checked if the source is missing.
         if view.set_of(0)?.is_none() {
             return Ok(Reply::Integer(0));
         }
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn moving() {
+    fn smove_moves_a_member() {
         Store::check(
             r#"
             sadd a 1 2 => :2

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use crate::testing::{Store, show, words};
 
-    /// The members in a reply.
+    /// Returns the set members in a command's reply as strings.
     fn members(reply: &Reply) -> Vec<String> {
         match reply {
             Reply::Array(members) | Reply::Set(members) => members.iter().map(show).collect(),

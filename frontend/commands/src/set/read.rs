@@ -87,7 +87,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn looking() {
+    fn members_are_counted_tested_and_listed() {
         Store::check(
             r#"
             sadd s 10 -2 3 => :3

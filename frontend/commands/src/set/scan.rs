@@ -26,7 +26,7 @@ pub(super) static SSCAN: Command = Command {
 fn sscan(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let cursor = next_cursor(&mut args)?;
-    // Redis looks at the options of a key that exists only.
+    // Redis checks the options only if the key exists.
     let options = Options::parse(args, None);
     Ok(Call::read(key, move |view| {
         let Some(set) = view.set_of(0)? else { return Ok(page(0, Vec::new())) };

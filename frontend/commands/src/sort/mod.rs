@@ -93,7 +93,7 @@ fn call(mut args: Args, may_store: bool) -> Result<Call, CommandError> {
             (offset, count) = (args.next_i64()?, args.next_i64()?);
         } else if args.len() > 1 && args.take_keyword("BY") {
             let pattern = Pattern::by(args.next_bytes()?);
-            // One that names no key cannot be taken back.
+            // A BY pattern that names no key turns sorting off, and a later BY cannot undo that.
             if by != Pattern::Nothing {
                 by = pattern;
             }
@@ -109,7 +109,7 @@ fn call(mut args: Args, may_store: bool) -> Result<Call, CommandError> {
         by.check_slot("BY", &source)?;
         get.iter().try_for_each(|pattern| pattern.check_slot("GET", &source))?;
     }
-    // A pattern may find the destination, which has to be shown then.
+    // A pattern may name the destination, so the view must then show that key's old value.
     let finds_keys = by.finds_keys() || get.iter().any(Pattern::finds_keys);
     let access = if finds_keys { Access::Update } else { Access::Overwrite };
     let is_stored = destination.is_some();
@@ -149,7 +149,8 @@ fn store(view: &mut View<'_>, items: Vec<Option<Bytes>>) -> Reply {
 }
 
 impl Options {
-    /// Returns the elements that the command answers or stores.
+    /// Returns the elements that SORT answers with or stores: the sorted items, or the values that the GET
+    /// patterns name for them. A value that a pattern does not find is `None`.
     fn result(&self, view: &View<'_>) -> Result<Vec<Option<Bytes>>, CommandError> {
         let items = self.items(view)?;
         if self.get.is_empty() {
@@ -160,7 +161,8 @@ impl Options {
         pairs.map(|(pattern, item)| pattern.find(view, item)).collect()
     }
 
-    /// Returns the items of the result, in order.
+    /// Returns the items of the source key in the order that SORT gives them, limited to those that LIMIT
+    /// selects.
     fn items(&self, view: &View<'_>) -> Result<Vec<Bytes>, CommandError> {
         let Some(Entry { value, .. }) = view.entry(0) else { return Ok(Vec::new()) };
         let order = match value {
@@ -182,7 +184,8 @@ impl Options {
         order.sort(view, items, window, self.descending)
     }
 
-    /// Returns the items of the result in the order that the value itself has.
+    /// Returns the items that LIMIT selects from `value` when SORT does no sorting. They keep the
+    /// collection's own order, which DESC reverses for a list or sorted set.
     fn unsorted(&self, value: &Value) -> Result<Vec<Bytes>, CommandError> {
         let stretch = |len: usize| match self.window(len) {
             window if self.descending => len - window.end..len - window.start,
@@ -193,7 +196,7 @@ impl Options {
             Value::SortedSet(set) => {
                 set.range(stretch(set.len())).map(|(member, _)| member.clone()).collect()
             }
-            // It has no order that could be turned around.
+            // A set has no order that DESC could reverse.
             Value::Set(set) => {
                 let window = self.window(set.len());
                 return Ok(set.iter().skip(window.start).take(window.len()).collect());

@@ -8,12 +8,12 @@ use crate::{CommandError, View};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Pattern {
-    /// `#`: the item itself.
+    /// The pattern `#`, which stands for the item itself.
     Item,
     /// A pattern without `*`, which finds no value for any item.
     Nothing,
-    /// `before*after`: the string at this key, with the item in the place of `*`.
-    /// `before*after->field`: this field of the hash.
+    /// A pattern of the form `before*after`, which names the string at the key that has the item in place of
+    /// `*`. With `->field` at its end, it names that field of the hash at that key.
     Key { before: Bytes, after: Bytes, field: Option<Bytes> },
 }
 
@@ -53,8 +53,8 @@ impl Pattern {
         )))
     }
 
-    /// Returns the key to look at for an item of what is sorted. `None` also where it would be too long to
-    /// exist.
+    /// Returns the key that this pattern names for `item`, in the database of the key `sorted`. Returns
+    /// `None` if the pattern names no keys, or if the name would be too long for a key.
     pub(super) fn key(&self, sorted: &Key, item: &Bytes) -> Option<Key> {
         let Self::Key { before, after, .. } = self else { return None };
         let is_short = before.len() + item.len() + after.len() <= KEY_BYTES_MAX;

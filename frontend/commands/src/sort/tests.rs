@@ -1,3 +1,5 @@
+//! Tests of SORT and SORT_RO.
+
 use bytes::Bytes;
 
 use crate::testing::Store;
@@ -42,7 +44,7 @@ fn numbers_are_sorted_by_size() {
 }
 
 #[test]
-fn words_that_are_no_numbers() {
+fn non_numeric_items_are_refused() {
     let mut store = Store::default();
     for word in ["a", "3 ", " ", "nan", "1e400", "1e-400", "0x", "1e"] {
         store.script("ltrim l 1 0 => +OK");
@@ -52,7 +54,7 @@ fn words_that_are_no_numbers() {
 }
 
 #[test]
-fn a_part_of_the_result() {
+fn limit_selects_a_part_of_the_result() {
     check(
         r#"
         sort l limit 1 2 => ["1", "2"]
@@ -96,7 +98,7 @@ fn unsorted_where_by_names_no_key() {
 }
 
 #[test]
-fn values_of_other_keys() {
+fn get_returns_the_values_of_other_keys() {
     check(
         r#"
         sort l get # get w_* => ["-1", nil, "1", "5", "2", "4", "3", "3", "10", "2"]
@@ -109,7 +111,7 @@ fn values_of_other_keys() {
 }
 
 #[test]
-fn no_key_is_as_long_as_that() {
+fn a_pattern_that_makes_an_overlong_key_finds_nothing() {
     let mut store = Store::default();
     let pattern = format!("*{}", "x".repeat(64 * 1024));
     store.script("rpush l 2 1 => :2");

@@ -44,9 +44,9 @@ pub(crate) struct Rules {
     pub only_new: bool,
     /// XX: only members that are in the set already get a score.
     pub only_known: bool,
-    /// GT: known members get higher scores only.
+    /// GT: a member that is in the set already gets the new score only if that is higher.
     pub only_up: bool,
-    /// LT: known members get lower scores only.
+    /// LT: a member that is in the set already gets the new score only if that is lower.
     pub only_down: bool,
 }
 
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn rules() {
+    fn options_decide_which_members_get_a_score() {
         Store::check(
             r#"
             zadd z xx 1 a => :0
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn increments() {
+    fn scores_are_incremented() {
         Store::check(
             r#"
             zincrby z 1.5 a => ,1.5

@@ -7,7 +7,7 @@ use tercet_common::value::{Score, SortedSet};
 
 use crate::{CommandError, double, index, parse_i64};
 
-/// The unit of a range's bounds.
+/// The kind of range by which members of a sorted set are selected: by rank, by score or by name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum By {
     Rank,

@@ -208,7 +208,8 @@ fn parse(
     Ok(Call::new(keys, move |view| {
         let sources = (first..first + count).map(|at| Source::of(view, at)).collect::<Result<Vec<_>, _>>()?;
         let options = options.clone()?;
-        // Sums of fractions depend on the order; this is Redis's.
+        // Sums of fractions depend on the order of the sources, so they are taken in the same order as in
+        // Redis.
         let mut weighted: Vec<_> = sources.iter().zip(options.weights.iter().copied()).collect();
         weighted.sort_by_key(|(source, _)| source.len());
         let members = match operation {
@@ -232,7 +233,8 @@ fn parse(
     }))
 }
 
-/// A key's value, as members with scores: those of a plain set have 1.
+/// An input of a union, intersection or difference: a key's value, seen as members with scores. The members
+/// of a plain set have the score 1.
 enum Source {
     Missing,
     Plain(Set),

@@ -62,7 +62,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn counting() {
+    fn members_are_counted_in_ranges() {
         Store::check(
             r#"
             zcard z => :0

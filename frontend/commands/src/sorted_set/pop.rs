@@ -83,8 +83,8 @@ fn pop_from(set: &mut SortedSet, end: End, count: usize) -> Popped {
     popped
 }
 
-/// Pops up to `count` members off the first of these keys that has any, and says which key it was.
-/// Keys behind it are not looked at.
+/// Pops up to `count` members from the first of the view's keys at `places` that has any, and returns that
+/// key's name with the members. Later keys are not checked.
 pub(super) fn pop_first(
     view: &mut View<'_>,
     places: Range<usize>,
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn popping_from_the_first_key_that_has_something() {
+    fn zmpop_pops_from_the_first_nonempty_set() {
         Store::check(
             r#"
             zmpop 2 x y min => nil-array

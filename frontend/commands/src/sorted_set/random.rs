@@ -59,7 +59,7 @@ mod tests {
     use crate::testing::{Store, words};
 
     #[test]
-    fn drawing() {
+    fn zrandmember_draws_random_members() {
         let mut store = Store::default();
         store.limits.value_bytes_max = 10_000;
         store.script(

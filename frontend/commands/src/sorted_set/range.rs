@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn storing() {
+    fn zrangestore_stores_the_range() {
         Store::check(
             r#"
             zadd z 1 a 2 b 3 c => :3

@@ -96,7 +96,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn removing() {
+    fn members_are_removed_by_name_or_range() {
         Store::check(
             r#"
             zrem z a => :0

@@ -28,7 +28,7 @@ pub(super) static ZSCAN: Command = Command {
 fn zscan(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let cursor = next_cursor(&mut args)?;
-    // Redis looks at the options of a key that exists only.
+    // Redis checks the options only if the key exists.
     let options = Options::parse(args, Some("NOSCORES"));
     Ok(Call::read(key, move |view| {
         let Some(set) = view.sorted_set(0)? else { return Ok(page(0, Vec::new())) };

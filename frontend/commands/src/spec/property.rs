@@ -37,9 +37,9 @@ pub enum Property {
     Probe,
     /// The command's arguments may hold passwords, which MONITOR and the slow log must hide.
     Secrets {
-        /// The words that introduce secrets, in any case.
+        /// The keywords that precede a secret among the command's arguments. They match regardless of case.
         after: &'static [&'static str],
-        /// The number of words that are hidden after each of these.
+        /// The number of words that are hidden after each keyword in `after`.
         count: usize,
     },
 

@@ -6,7 +6,8 @@ use tercet_common::value::{Group, Stream};
 
 use crate::{CommandError, Event, View, quoted};
 
-/// Returns the group of the first key, for XPENDING, XCLAIM and XAUTOCLAIM.
+/// Returns the consumer group `name` of the stream in the view's first key. If the key or the group is
+/// missing, it fails with the NOGROUP error of XPENDING, XCLAIM and XAUTOCLAIM.
 pub(super) fn of_key(view: &View<'_>, name: &Bytes) -> Result<Group, CommandError> {
     let group = view.stream(0)?.and_then(|stream| stream.group(name));
     group.ok_or_else(|| {
@@ -15,7 +16,8 @@ pub(super) fn of_key(view: &View<'_>, name: &Bytes) -> Result<Group, CommandErro
     })
 }
 
-/// Returns the group of a stream that exists, for XGROUP and XINFO.
+/// Returns the consumer group `name` of an existing stream. If the group is missing, it fails with the
+/// NOGROUP error of XGROUP and XINFO, which names `key`.
 pub(super) fn of_stream(stream: &Stream, key: &Key, name: &Bytes) -> Result<Group, CommandError> {
     stream.group(name).ok_or_else(|| {
         let (key, name) = (quoted(key.as_bytes()), quoted(name));

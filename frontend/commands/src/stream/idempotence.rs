@@ -41,7 +41,8 @@ pub(super) static XIDMPRECORD: Command = Command {
 pub(crate) const DURATION_SECS_MAX: u64 = 86_400;
 pub(crate) const RECEIPTS_MAX: u64 = 10_000;
 
-/// The sender of a message, from XADD's options.
+/// The producer and message id of an idempotent XADD, from its option IDMP or IDMPAUTO. A message that
+/// repeats them is not added again.
 pub(super) struct Sender {
     producer: Bytes,
     /// The id that the producer gave the message, or `None` if the id is derived from the entry's content.
@@ -72,7 +73,8 @@ impl Sender {
         Ok(true)
     }
 
-    /// Returns the producer and its id for the message with these fields and values.
+    /// Returns the producer's name and the id of its message. If the client gave no id, it is a hash of
+    /// `words`, the entry's fields and values.
     pub(super) fn identify(self, words: &[Bytes]) -> (Bytes, Bytes) {
         (self.producer, self.message.unwrap_or_else(|| content_id(words)))
     }
@@ -96,7 +98,7 @@ fn content_id(words: &[Bytes]) -> Bytes {
 
 fn xcfgset(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    // Redis looks at the key first, and then minds the options.
+    // Redis checks the key before the options.
     let limits = parse_limits(&mut args);
     Ok(Call::update(key, move |view| {
         let stream = existing_mut(view)?;
@@ -225,7 +227,8 @@ mod tests {
         );
     }
 
-    /// The commands that Redis writes to its replicas and append-only files.
+    /// Checks the forms of XADD and XIDMPRECORD by which Redis passes receipts to its replicas and
+    /// append-only files.
     #[test]
     fn receipts_can_be_replayed() {
         Store::check(

@@ -64,7 +64,8 @@ fn one_more(deliveries: u64) -> u64 {
     deliveries.saturating_add(1).min(DELIVERIES_MAX)
 }
 
-/// Returns the stream of the first key, for commands that do not create one.
+/// Returns the stream in the view's first key, to be changed in place. Unlike `View::stream_mut`, it fails if
+/// the key is missing, and does not create a stream.
 fn existing_mut<'a>(view: &'a mut View<'_>) -> Result<&'a mut Stream, CommandError> {
     view.stream(0)?.ok_or(CommandError::text("ERR no such key"))?;
     view.stream_mut(0)

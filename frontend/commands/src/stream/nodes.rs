@@ -12,7 +12,9 @@ use crate::rdb::listpack::{EMPTY_BYTES, integer_bytes, item_bytes};
 /// assumed to be like the last one measured.
 const MEASURED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Returns how many of the first `wanted` entries lie in nodes that end within the first `limit` entries.
+/// Returns how many of the stream's first `wanted` entries an approximate trim may remove: those that lie in
+/// nodes which end within the first `limit` entries. A node is one of the blocks in which Redis would store
+/// the entries.
 pub(super) fn in_whole_nodes(stream: &Stream, limits: &EncodingLimits, wanted: usize, limit: usize) -> usize {
     if wanted == 0 || limit >= stream.len() {
         return wanted;
@@ -39,7 +41,7 @@ pub(super) fn in_whole_nodes(stream: &Stream, limits: &EncodingLimits, wanted: u
 
 struct Node<'a> {
     first_id: StreamId,
-    /// The fields of the first entry. An entry with the same ones stores only its values.
+    /// The field names of the node's first entry. A later entry with the same names stores only its values.
     fields: Vec<&'a [u8]>,
     len: usize,
     /// The size of the node's listpack in bytes, without the item that holds `len`.
@@ -56,7 +58,8 @@ impl<'a> Node<'a> {
         node
     }
 
-    /// Returns whether the entry fits. Redis judges that by its plain length, before it packs it.
+    /// Adds an entry to the node's size if it fits within `bytes_max`, and returns whether it did. Like
+    /// Redis, it decides that by the entry's plain length, before packing.
     fn add(&mut self, entry: &StreamEntry, bytes_max: usize) -> bool {
         let (mut pairs, mut plain, mut values, mut has_same_fields) = (0, 0, 0, true);
         let mut words = entry.borrowed_words();

@@ -29,7 +29,8 @@ pub(super) fn read_after(stream: &Stream, group: &Group, id: StreamId) -> Option
     counted.or_else(|| added_up_to(stream, id))
 }
 
-/// Returns how many entries were ever added up to this id, where that can be said.
+/// Returns the number of entries that were ever added to the stream with ids up to and including `id`.
+/// Returns `None` if the stream's counters cannot tell, as for an id in the middle of the stream.
 pub(crate) fn added_up_to(stream: &Stream, id: StreamId) -> Option<u64> {
     let counters = stream.counters();
     let (added, len) = (counters.entries_added, stream.len() as u64);
@@ -50,12 +51,14 @@ fn first_id(stream: &Stream) -> StreamId {
     stream.first().map_or(StreamId::MIN, |entry| entry.id)
 }
 
-/// Whether all entries that exist are ahead of the group.
+/// Returns whether the consumer group's last delivered id lies before the stream's first entry, so that it
+/// has read none of the existing entries.
 fn is_behind_all(stream: &Stream, group: &Group) -> bool {
     group.last_delivered_id < first_id(stream)
 }
 
-/// Whether an entry from this id on was deleted out of the middle.
+/// Returns whether the stream is not empty, and an entry with this id or a higher one was deleted singly, as
+/// by XDEL, rather than trimmed.
 fn has_holes_after(stream: &Stream, id: StreamId) -> bool {
     let deleted = stream.counters().max_deleted_id;
     !stream.is_empty() && deleted != StreamId::MIN && id <= deleted
@@ -66,7 +69,8 @@ mod tests {
     use crate::Reply;
     use crate::testing::{Store, show, words};
 
-    /// Checks XINFO GROUPS for the only group: entries read, and lag.
+    /// Asserts the number of entries read and the lag that XINFO GROUPS reports for the only group of the
+    /// stream `s`.
     #[track_caller]
     fn check(store: &mut Store, read: &str, lag: &str) {
         let Reply::Array(groups) = store.run(&words("xinfo groups s")) else { panic!("there is no stream") };

@@ -48,7 +48,7 @@ pub(super) enum From {
     After(StreamId),
     /// `$`: read only the entries that are added after the command arrives.
     End,
-    /// `+`: the last entry.
+    /// `+`: read the stream's last entry.
     Last,
     /// `>`: read the entries that have not been delivered to any consumer of the group.
     New,
@@ -64,7 +64,7 @@ impl Reading {
             if has_value && args.take_keyword("block") {
                 block = Some(next_millis(args)?);
             } else if has_value && args.take_keyword("count") {
-                // Zero and less mean all.
+                // A COUNT of zero or less means all entries.
                 let given = usize::try_from(args.next_i64()?).unwrap_or(0);
                 count = if given == 0 { usize::MAX } else { given };
             } else if has_value && args.take_keyword("streams") {

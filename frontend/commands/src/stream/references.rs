@@ -28,7 +28,9 @@ impl References {
         given.is_some()
     }
 
-    /// Prepares the deletion of an id, and says whether it is allowed.
+    /// Applies this option to the groups before the entry `id` is deleted, and returns whether it may be
+    /// deleted. DELREF removes it from the pending entries of all groups. ACKED allows the deletion only if
+    /// all groups have read and acknowledged it.
     pub(super) fn settle(self, stream: &mut Stream, id: StreamId) -> bool {
         match self {
             Self::Keep => true,

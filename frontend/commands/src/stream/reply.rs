@@ -27,7 +27,8 @@ pub(super) fn number(number: u64) -> Reply {
     Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-/// Returns the name of the consumer that holds an entry; empty for a nacked one.
+/// Returns the name of the consumer that holds a pending entry, as a reply. It is empty for an entry that
+/// XNACK has given back to its group.
 pub(super) fn holder(stream: &Stream, pending: &Pending) -> Reply {
     Reply::Bulk(stream.holder(pending).map(|consumer| consumer.name).unwrap_or_default())
 }

@@ -28,7 +28,7 @@ enum Keep {
 }
 
 impl Trim {
-    /// Trims a stream and says how many entries went.
+    /// Trims `stream` as these options say, and returns the number of entries that were removed.
     pub(super) fn apply(self, stream: &mut Stream, limits: &EncodingLimits) -> usize {
         let len = stream.len();
         let surplus = match self.keep {
@@ -45,7 +45,7 @@ impl Trim {
         let count = match self.references {
             _ if !self.is_approximate => surplus,
             References::Keep => in_whole_nodes(stream, limits, surplus, limit.min(surplus)),
-            // These look at single entries, so only the limit counts in nodes.
+            // These options treat entries one by one, so only the limit is rounded to whole nodes.
             References::Delete | References::Respect => in_whole_nodes(stream, limits, surplus, limit),
         };
         match self.references {
@@ -65,7 +65,8 @@ impl Trim {
     }
 }
 
-/// Makes the first entries cease to be pending in all groups.
+/// Removes the stream's first `count` entries from the pending entries of all consumer groups, before they
+/// are trimmed with DELREF.
 fn release_first(stream: &mut Stream, count: usize) {
     let before = stream.clone();
     let Some(first) = before.first() else { return };
@@ -181,7 +182,7 @@ mod tests {
     use crate::testing::words;
 
     #[test]
-    fn approximately_means_whole_nodes() {
+    fn approximate_trimming_removes_only_whole_nodes() {
         let (mut stream, field) = (Stream::default(), [Bytes::from("f"), Bytes::from("v")]);
         for ms in 1..=1_250 {
             assert!(stream.add(StreamEntry::new(StreamId { ms, seq: 0 }, &field)));

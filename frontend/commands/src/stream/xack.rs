@@ -23,7 +23,7 @@ pub(super) static XACK: Command = Command {
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let (key, name) = (args.next_key()?, args.next_bytes()?);
-    // Redis looks at the key first: without a group, it does not mind what the ids look like.
+    // Redis checks the key first, and does not validate the ids if the group is missing.
     let ids: Result<Vec<_>, _> = args.rest().iter().map(|word| id::parse(word)).collect();
     Ok(Call::update(key, move |view| {
         let group = view.stream(0)?.and_then(|stream| stream.group(&name)).map(|group| group.number);

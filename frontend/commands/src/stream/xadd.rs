@@ -66,7 +66,8 @@ struct Addition {
     creates: bool,
     trim: Option<Trim>,
     id: NewId,
-    /// A producer and its id for this message.
+    /// The producer's name and its id for this message, if the option IDMP or IDMPAUTO makes the addition
+    /// idempotent.
     message: Option<(Bytes, Bytes)>,
     /// The field names and values of the new entry, alternately.
     words: Vec<Bytes>,

@@ -74,7 +74,7 @@ impl Sweep {
     fn run(&self, stream: &mut Stream, group: u64, name: &Bytes, now: UnixMillis) -> Reply {
         let consumer = stream.see_consumer(group, name, now);
         let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
-        // A copy costs nothing, and stands still while the stream changes.
+        // The copy is cheap, and stays unchanged while the stream is modified.
         let before = stream.clone();
         let mut all = before.pending_from(group, self.start);
         for pending in all.by_ref().take(self.count.saturating_mul(ATTEMPTS_PER_CLAIM)) {
@@ -109,7 +109,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn idle_entries_are_swept_up() {
+    fn xautoclaim_claims_idle_entries() {
         Store::check(
             r#"
             xadd s 1 f a => "1-0"

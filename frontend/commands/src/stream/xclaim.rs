@@ -31,7 +31,7 @@ pub(super) static XCLAIM: Command = Command {
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let (key, name, consumer) = (args.next_key()?, args.next_bytes()?, args.next_bytes()?);
-    // Redis looks for the group first, and then minds the other arguments.
+    // Redis looks for the group before it checks the other arguments.
     let claim = Claim::parse(&mut args);
     Ok(Call::update(key, move |view| {
         let group = group::of_key(view, &name)?;
@@ -110,7 +110,7 @@ impl Claim {
 
     fn take(&self, stream: &mut Stream, consumer: &Consumer, id: StreamId, now: UnixMillis) -> Option<Reply> {
         let Some(entry) = stream.get(id) else {
-            // Nobody can do anything with an entry that is deleted.
+            // A deleted entry cannot be claimed, so it is dropped from the pending entries.
             stream.release(consumer.group, id);
             return None;
         };

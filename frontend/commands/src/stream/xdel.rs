@@ -22,7 +22,7 @@ pub(super) static XDEL: Command = Command {
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    // Redis looks at the key first: without one, it does not mind what the ids look like.
+    // Redis checks the key first, and does not validate the ids if it is missing.
     let ids: Result<Vec<_>, _> = args.rest().iter().map(|word| id::parse(word)).collect();
     Ok(Call::update(key, move |view| {
         if view.stream(0)?.is_none() {

@@ -37,14 +37,14 @@ pub(super) static XACKDEL: Command = Command {
     ..XDELEX
 };
 
-// The reply for one id.
+// The status codes with which the reply reports on each id.
 const MISSING: Reply = Reply::Integer(-1);
 const DELETED: Reply = Reply::Integer(1);
 const REFERENCED: Reply = Reply::Integer(2);
 
 fn xdelex(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    // Redis looks at the key's type first, and then minds the other arguments.
+    // Redis checks the key's type before the other arguments.
     let deletion = Deletion::parse(&mut args);
     Ok(Call::update(key, move |view| {
         let exists = view.stream(0)?.is_some();

@@ -105,7 +105,7 @@ fn parse_groups(mut args: Args) -> Result<Call, CommandError> {
 
 fn parse_stream(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    // Redis looks at the key first, and then minds the options.
+    // Redis checks the key before the options.
     let count = parse_full(&mut args);
     Ok(Call::read(key, move |view| {
         let stream = existing(view)?;

@@ -26,7 +26,7 @@ pub(super) static XNACK: Command = Command {
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let (key, name) = (args.next_key()?, args.next_bytes()?);
-    // Redis looks for the group first, and then minds the other arguments.
+    // Redis looks for the group before it checks the other arguments.
     let nack = Nack::parse(&mut args);
     Ok(Call::update(key, move |view| {
         let group = group::of_key(view, &name)?.number;
@@ -37,14 +37,19 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     .unwatched())
 }
 
+/// The parsed arguments of XNACK, which gives pending entries back to their consumer group, so that they can
+/// be delivered again.
 struct Nack {
     ids: Vec<StreamId>,
     deliveries: Deliveries,
-    /// Whether entries of the stream that are not pending in the group are made pending.
+    /// Whether XNACK has the option FORCE. XNACK gives entries back to their consumer group for redelivery,
+    /// and normally skips an id that is not pending there. With FORCE, such an entry is added to the group's
+    /// pending entries, without a consumer, provided that it exists in the stream.
     force: bool,
 }
 
-/// The change to an entry's delivery count.
+/// The way XNACK changes the delivery count of an entry that it gives back: SILENT subtracts one, FAIL keeps
+/// it, and FATAL or RETRYCOUNT sets it.
 #[derive(Clone, Copy)]
 enum Deliveries {
     OneLess,

@@ -78,7 +78,7 @@ impl Selection {
             idle_ms_min = integer(&words[1])?;
             words = &words[2..];
         }
-        // Like Redis, this minds no word behind the consumer.
+        // Like Redis, this ignores any words after the consumer.
         let [start, end, count, consumer @ ..] = words else { return Err(CommandError::SYNTAX) };
         let count = usize::try_from(integer(count)?).unwrap_or(0);
         let ids = id::parse_interval(start, end)?;

@@ -62,7 +62,9 @@ pub(super) fn entries(
     Some(found).filter(|found| !found.is_empty())
 }
 
-/// Hands the entries that have been idle longest to the consumer. Deleted ones stay where they are.
+/// Implements the option CLAIM of XREADGROUP. It transfers to `consumer` up to `count` of the group's pending
+/// entries that have been idle for at least `idle_ms_min`, the longest idle first, and returns their replies.
+/// Pending entries that were deleted from the stream are skipped, and stay pending.
 fn claim(
     stream: &mut Stream,
     consumer: &Consumer,

@@ -50,7 +50,7 @@ fn delex(mut args: Args) -> Result<Call, CommandError> {
     if args.len() != 2 {
         return Err(args.wrong_arity());
     }
-    // Redis looks at the key first, and then minds the condition.
+    // Redis checks the key before the condition.
     let comparison = Comparison::take(&mut args);
     Ok(Call::update(key, move |view| {
         view.notify_miss(0);

@@ -32,7 +32,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     if ttl == TtlOption::Unsaid {
         return Ok(Call::read(key, |view| Ok(Reply::bulk_or_null(view.string(0)?))));
     }
-    // As in Redis, a missing key is answered before a senseless deadline is.
+    // As in Redis, a missing key is answered before an invalid expiry is reported.
     let deadline = ttl.deadline(GETEX.name, args.clock());
     Ok(Call::update(key, move |view| {
         view.notify_miss(0);

@@ -41,7 +41,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn indexes() {
+    fn getrange_counts_indexes_from_either_end() {
         Store::check(
             r#"
             getrange missing 0 -1 => ""

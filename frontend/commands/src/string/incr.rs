@@ -96,7 +96,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn counting() {
+    fn integers_are_incremented_and_decremented() {
         Store::check(
             r#"
             incr k => :1
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_64_bits() {
+    fn overflow_of_64_bits_is_refused() {
         Store::check(
             r#"
             set k 9223372036854775806 => +OK

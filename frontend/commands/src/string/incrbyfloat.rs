@@ -52,7 +52,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn adding() {
+    fn floats_are_added() {
         Store::check(
             r#"
             incrbyfloat k 1.5 => "1.5"

@@ -29,7 +29,8 @@ pub(super) static INCREX: Command = Command {
     run: Some(parse),
 };
 
-/// The options as they were given. The type of the bounds is known only at the end.
+/// The options of INCREX as the client gave them. The bounds are still unparsed, because only the increment,
+/// which may come later, tells whether they are integers or floats.
 #[derive(Default)]
 struct Options {
     increment: Option<Increment>,

@@ -107,7 +107,7 @@ impl Options {
         if self.get {
             view.notify_miss(0);
         }
-        // Only GET and a comparison look at the old value, so only they mind its type.
+        // Only GET and a comparison read the old value, so only they check its type.
         let old = if self.get { view.string(0)? } else { None };
         let allowed = match &self.comparison {
             Some(comparison) => comparison.holds(view)?,
@@ -132,7 +132,7 @@ mod tests {
     use crate::testing::Store;
 
     #[test]
-    fn conditions() {
+    fn conditions_decide_whether_the_key_is_set() {
         Store::check(
             r#"
             set k a xx => nil

@@ -23,7 +23,7 @@ impl View<'_> {
     }
 
     /// Returns the JSON document of key number `at`, to be changed in place. Returns `None` for a missing
-    /// key, and `WRONGTYPE` for another type.
+    /// key, and the error `NOT_JSON` for another type.
     pub fn json_mut(&mut self, at: usize) -> Result<Option<&mut Json>, CommandError> {
         self.json(at)?;
         Ok(match self.slot_mut(at).entry.as_mut().map(|entry| &mut entry.value) {

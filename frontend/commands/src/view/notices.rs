@@ -25,7 +25,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Records the event for all keys. One that is named twice is `new` only once.
+    /// Records the keyspace event for each key of the view. A key that the command names twice gets the event
+    /// `new` only once.
     pub fn notify_all(&mut self, event: Event) {
         self.notify_each(event, None);
     }
@@ -74,7 +75,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Records this event, without `new` and `del` around it.
+    /// Records exactly this keyspace event for key number `at`. Unlike [`Self::notify`], it adds neither
+    /// `new` for a created key nor `del` for an emptied collection.
     pub fn notify_only(&mut self, at: usize, event: Event) {
         self.slot_mut(at).has_event = true;
         if self.event_classes.selects(event) {

@@ -1,3 +1,5 @@
+//! Compares the replies to random hash commands with those of a real Redis server.
+
 use tercet_commands::Random;
 
 use crate::same::{check, one_of};

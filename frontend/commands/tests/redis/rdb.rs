@@ -1,5 +1,5 @@
-//! Values of all types and encodings, dumped there and restored here, then dumped here and restored
-//! there.
+//! Checks DUMP and RESTORE for all types and encodings: values are dumped by a real Redis and restored by
+//! Tercet, and then the other way round.
 
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc};
@@ -8,7 +8,8 @@ use tercet_commands::{Limits, Reply, rdb};
 
 use crate::server::Server;
 
-/// A key's content, whatever its encoding.
+/// Reads a key from Redis, and returns its type and content as text that does not depend on its encoding, for
+/// comparison.
 fn content(redis: &mut Server, key: &str) -> String {
     let Reply::Simple(data_type) = redis.line(&format!("type {key}")) else { panic!("no type") };
     let (command, width) = match &*data_type {
@@ -54,7 +55,7 @@ fn check_payload(redis: &mut Server, key: &str, theirs: &[u8]) {
 }
 
 #[test]
-fn values_of_all_types_go_to_and_fro() {
+fn values_of_all_types_round_trip_through_redis() {
     let Some(mut redis) = Server::start() else { return };
     let numbers = "0 127 128 -1 4095 -4096 4096 -5000 32767 -32769 8388607 -8388609 2147483647 -2147483649 \
                    9223372036854775807 -9223372036854775808 007";
@@ -93,7 +94,7 @@ fn values_of_all_types_go_to_and_fro() {
 }
 
 #[test]
-fn streams_go_to_and_fro() {
+fn streams_round_trip_through_redis() {
     let Some(mut redis) = Server::start() else { return };
     let mut run = |line: &str| {
         let reply = redis.line(line);
@@ -122,7 +123,7 @@ fn streams_go_to_and_fro() {
     check(&mut redis, "k");
 }
 
-/// Payloads as earlier versions wrote them, which the server still reads.
+/// Checks that Tercet reads the payloads of earlier Redis versions in the same way as the Redis server does.
 #[test]
 fn old_forms_are_read_as_redis_reads_them() {
     let Some(mut redis) = Server::start() else { return };

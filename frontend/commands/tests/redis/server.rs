@@ -21,7 +21,7 @@ impl Server {
         Some(Self { peer: redis.connect().expect("a connection"), _redis: redis })
     }
 
-    /// The reply to a command written as in scripts.
+    /// Sends a command to Redis, and returns its reply. `line` is split into words as in test scripts.
     pub(crate) fn line(&mut self, line: &str) -> Reply {
         self.run(&words(line))
     }

@@ -1,3 +1,5 @@
+//! Compares the replies to random sorted set and geospatial commands with those of a real Redis server.
+
 use tercet_commands::Random;
 
 use crate::same::{check, one_of};

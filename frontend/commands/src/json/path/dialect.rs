@@ -22,7 +22,8 @@ const NESTING_MAX: usize = 24;
 /// The maximum nesting depth of function calls in a path. The parser backtracks, and may read each level four
 /// times.
 const CALL_NESTING_MAX: u32 = 4;
-/// The largest integer of RFC 9535.
+/// The largest integer that a JSONPath may contain according to RFC 9535. Doubles hold integers up to it
+/// exactly.
 const INTEGER_MAX: i128 = (1 << 53) - 1;
 
 const TOO_NESTED: CommandError = super::error("ERR the path is nested too deeply");

@@ -82,7 +82,7 @@ impl Selection<'_> {
         match comparable {
             Comparable::Literal(literal) => self.literal(literal),
             Comparable::Function(function) => self.call(function, current),
-            // The dialect has made a call of `value` of each.
+            // `dialect` has wrapped each such query in a call of `value`, so none can occur here.
             Comparable::SingularQuery(_) => Err(INVALID),
         }
     }
@@ -90,7 +90,8 @@ impl Selection<'_> {
     fn call(&mut self, function: &TestFunction, current: &Node) -> Result<Vec<Node>, CommandError> {
         let number = |count: usize| Node::Text(Text::from_integer(count as i64));
         match function {
-            // See the dialect for both meanings.
+            // `value` has two meanings, which the table in `dialect` shows: a 64-bit integer, and all matches
+            // of a query.
             TestFunction::Value(FnArg::Literal(Literal::String(digits))) => {
                 self.budget.scan(digits.len())?;
                 Ok(vec![Node::Text(Text::parse(digits).map_err(|_| INVALID)?)])

@@ -24,7 +24,8 @@ const PATH_BYTES_MAX: usize = 64 * 1024;
 
 const INVALID: CommandError = error("ERR invalid JSONPath");
 
-/// The index of a child for each level below the root. Locations sort in the order of the document.
+/// The location of a value within a JSON document: the index of the child to take at each level below the
+/// root. Locations sort in the order of the document.
 pub(super) type Location = SmallVec<[u32; 6]>;
 
 #[derive(Clone)]
@@ -42,7 +43,7 @@ pub(super) struct Query(Vec<Segment>);
 /// A path that is parsed once and applied to many documents, each time within the default limits.
 pub struct ParsedPath(Query);
 
-/// The last step of a path that names one place.
+/// The last step of a JSON path that consists only of names and indexes: a member's name, or an array index.
 pub(super) enum LastStep {
     Name(String),
     Index,

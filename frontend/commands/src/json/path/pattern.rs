@@ -71,7 +71,8 @@ fn compile(source: &str, budget: &mut Budget) -> Result<Option<Pattern>, Command
     Ok(Some(Pattern { regex: Regex::new(source).map_err(|_| TOO_LARGE)?, states: size(&tree, |_| 1) }))
 }
 
-/// Returns the size of a pattern with its repetitions written out.
+/// Returns the size that a regular expression would have with its counted repetitions written out. `of_class`
+/// gives the size of a character class.
 fn size(tree: &Hir, of_class: fn(&Class) -> usize) -> usize {
     let (mut total, mut waiting) = (0_usize, vec![(tree, 1_usize)]);
     while let Some((tree, mut copies)) = waiting.pop() {
