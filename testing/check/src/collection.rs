@@ -5,18 +5,19 @@
 
 use crate::Answer;
 
-/// A change to a collection. Elements are not empty and contain no space.
+/// A change to a collection, as a command in a key's history. Elements must not be empty or contain a space, because
+/// the model joins them with spaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// HSET, SADD or ZADD. Answers 1 if the member is new, else 0.
+    /// Adds a member, as HSET, SADD or ZADD do. The answer is 1 if the member is new, and otherwise 0.
     Add(String),
-    /// HDEL, SREM or ZREM. Answers 1 if the member was there, else 0.
+    /// Removes a member, as HDEL, SREM or ZREM do. The answer is 1 if the member was there, and otherwise 0.
     Remove(String),
-    /// RPUSH or XADD.
+    /// Appends an element to a list or a stream, as RPUSH or XADD do.
     Push(String),
-    /// LPOP. Answers the element.
+    /// Removes the first element of a list, as LPOP does. The answer is that element, if there is one.
     Pop,
-    /// LTRIM or XTRIM: keeps the last so many elements.
+    /// Keeps only this many elements at the end of a list or a stream, as LTRIM or XTRIM do.
     Trim(usize),
 }
 
@@ -55,7 +56,8 @@ mod tests {
     use super::*;
     use crate::{Command, Operation, StringModel, check};
 
-    /// Whether a read may see `seen` after these edits, made one after the other.
+    /// Whether the checker accepts a history in which these edits are made one after the other, and a read then sees
+    /// `seen`.
     fn may_see(edits: &[(Edit, Answer)], seen: Option<&str>) -> bool {
         let edits = edits.iter().cloned().map(|(edit, answer)| (Command::Edit(edit), answer));
         let steps = edits.chain([(Command::Get, Answer::Value(seen.map(Into::into)))]).zip((0..).step_by(2));

@@ -10,12 +10,12 @@ use std::collections::HashMap;
 /// All clients' observations of one counter that starts at 0 and only ever sees INCR and GET.
 #[derive(Clone, Debug, Default)]
 pub struct Counter {
-    /// How often INCR returned each number. More than once is a fault.
+    /// The number of times that INCR returned each value. A value that was returned more than once is a fault.
     made: HashMap<i64, u64>,
     uncertain: u64,
 }
 
-/// How a counter contradicts its clients.
+/// A way in which a counter's final value, or the replies to its increments, contradict what its clients did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CounterFault {
     MadeTwice { number: i64 },
@@ -54,7 +54,8 @@ impl Counter {
         }
     }
 
-    /// Checks the counter's final value (0 if it is absent) against the clients' replies.
+    /// Checks the counter's final value (0 if it is absent) against the clients' replies, and returns every
+    /// contradiction.
     pub fn faults(&self, value: i64) -> Vec<CounterFault> {
         let acknowledged = self.made.values().sum::<u64>().cast_signed();
         let uncertain = self.uncertain.cast_signed();

@@ -1,20 +1,22 @@
-//! The operations that clients record.
+//! The operations that clients record for the checker: each has a command, the time of its call, and an outcome that is
+//! an answer, a refusal or uncertain.
 
 /// How an operation ended, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<A> {
     Answered {
         answer: A,
-        /// When the answer arrived. Never before the call.
+        /// The time at which the answer arrived. It is never before the time of the call.
         at: u64,
     },
-    /// The store promised that it has not taken effect and never will.
+    /// The store refused the operation, and so promised that it has not taken effect and never will.
     NotApplied,
     /// The operation may have taken effect, or may do so at any later time.
     Uncertain,
 }
 
-/// One operation of one client. Times are of any one clock that all clients share, in any unit.
+/// One operation of one client: its command, the time of its call, and its outcome. Times may be in any unit, but must
+/// come from one clock that all clients share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation<C, A> {
     pub command: C,
@@ -22,8 +24,7 @@ pub struct Operation<C, A> {
     pub outcome: Outcome<A>,
 }
 
-/// The time in which an operation took effect, if it did: not before `called`, not after
-/// `returned`.
+/// The interval in which an operation took effect, if it did: not before `called`, and not after `returned`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub called: u64,

@@ -30,6 +30,6 @@ pub use history::{Operation, Outcome, Span};
 pub use search::{Model, Verdict, check};
 pub use string::{Answer, Command, StringModel, StringState};
 
-/// Configurations that a search may visit unless told otherwise. Histories of a few hundred
-/// operations by a handful of clients take some thousands.
+/// The usual limit on the configurations that [`check`] may visit before it gives up. Histories of a few hundred
+/// operations by a handful of clients take a few thousand.
 pub const DEFAULT_BUDGET: usize = 1_000_000;

@@ -15,7 +15,8 @@ use std::hash::Hash;
 
 use crate::history::{Operation, Outcome, Span};
 
-/// The behaviour of one key, one operation at a time.
+/// A sequential specification: how one object, usually a key, behaves when operations run one at a time. Histories are
+/// checked against it.
 pub trait Model {
     type Command;
     type Answer;
@@ -32,9 +33,9 @@ pub trait Model {
         None
     }
 
-    /// The states that can follow `state` if `command` takes effect within `span` and returns
-    /// `answer` (`None` matches any answer). There are several if time alone may have changed the
-    /// state first, and none if the answer is impossible.
+    /// Returns the states that can follow `state` if `command` takes effect within `span` and returns `answer` (`None`
+    /// matches any answer). There are several if time alone may have changed the state first, and none if the answer is
+    /// impossible.
     fn step(
         &self,
         state: &Self::State,
@@ -50,10 +51,11 @@ pub enum Verdict {
     /// The history is linearizable, and `order` explains every answer. Uncertain operations that are not in it need
     /// never have happened.
     Linearizable { order: Vec<usize> },
-    /// No order explains all answers. This one explains the most; one of `next` had to follow, and
-    /// none can.
+    /// The history is not linearizable. `order` is the longest order that could be explained. One of the operations in
+    /// `next` had to follow it, and none can.
     Violation { order: Vec<usize>, next: Vec<usize> },
-    /// The search ran out of budget. This is not a pass.
+    /// The search ran out of budget after `visited` configurations, so the history may or may not be linearizable.
+    /// Callers must not count this as a pass.
     Undecided { visited: usize },
 }
 
@@ -69,16 +71,16 @@ pub fn check<M: Model>(model: &M, history: &[Operation<M::Command, M::Answer>], 
     Search::new(model, history).run(budget)
 }
 
-/// The operations that have taken effect. `Search::required` and `Search::open` are sorted by call
-/// time, so the required ones are a prefix plus a few more. That is cheap to hash however long the
-/// history is.
+/// The set of operations that have taken effect in one configuration of the search. `Search::required` and
+/// `Search::open` are sorted by call time, so the required ones in the set are a prefix plus a few more. That is cheap
+/// to hash however long the history is.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Done {
-    /// The length of the longest prefix of required operations that are done.
+    /// The length of the longest prefix of `Search::required`, the answered operations, that has taken effect entirely.
     prefix: usize,
-    /// The required operations done beyond that prefix, sorted.
+    /// The sorted indexes in `Search::required` of the answered operations that have taken effect beyond `prefix`.
     ahead: Vec<usize>,
-    /// The open operations done, sorted.
+    /// The sorted indexes in `Search::open` of the uncertain operations that have taken effect.
     open: Vec<usize>,
 }
 
@@ -91,7 +93,8 @@ impl Done {
     }
 }
 
-/// How a configuration was reached, for reconstructing the order.
+/// One step of the search: an operation, and the step that it followed. Following these links back gives the order that
+/// led to a configuration.
 struct SearchNode {
     from: Option<usize>,
     operation: usize,
@@ -101,9 +104,9 @@ struct SearchNode {
 struct Search<'a, M: Model> {
     model: &'a M,
     history: &'a [Operation<M::Command, M::Answer>],
-    /// The answered operations, by call time.
+    /// The indexes in the history of the answered operations, sorted by call time. Every order must contain them all.
     required: Vec<usize>,
-    /// The uncertain operations, by call time.
+    /// The indexes in the history of the uncertain operations, sorted by call time. An order may leave any of them out.
     open: Vec<usize>,
     /// The index in `open` of the nearest earlier interchangeable operation, if any, for each entry of `open`.
     equal_before: Vec<Option<usize>>,
@@ -134,7 +137,7 @@ impl<'a, M: Model> Search<'a, M> {
         let mut steps: Vec<SearchNode> = Vec::new();
         let (mut seen, mut visited) = (HashMap::<_, Vec<Vec<usize>>>::new(), 0);
         let mut deepest: (Option<usize>, Done) = (None, start.clone());
-        // By promise, and then the latest first.
+        // Configurations are taken by priority and, among equals, the latest first.
         let mut frontier = BTreeMap::from([((0, 0), (start, self.model.initial(), None::<usize>))]);
         while let Some((_, (done, state, reached))) = frontier.pop_last() {
             if done.prefix == self.required.len() {
@@ -183,8 +186,8 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// The operations that may come next. The likeliest, answered ones in call order, go last so
-    /// that they are tried first.
+    /// Returns the operations that may take effect next, after those in `done`. The likeliest, answered ones in call
+    /// order, go last so that they are tried first.
     fn candidates(&self, done: &Done) -> impl Iterator<Item = Pick> + use<M> {
         let (mut required, mut connections) = (Vec::new(), Vec::new());
         let mut horizon = u64::MAX;
@@ -249,8 +252,8 @@ mod tests {
 
     use super::*;
 
-    /// A register of numbers, to test the search by itself: writes return nothing, reads what they
-    /// saw.
+    /// The model of a register of numbers, with which the search is tested by itself. A write returns nothing, and a
+    /// read returns the value that it saw.
     struct Register;
 
     #[derive(Clone, Debug, PartialEq)]
@@ -362,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_takes_effect_late_or_never_but_only_once() {
+    fn an_uncertain_write_takes_effect_at_most_once_after_its_call() {
         let unknown = || Operation::uncertain(Access::Write(7), 2);
         assert!(judge(&[unknown(), read(0, 3, 4)]).is_linearizable());
         assert!(judge(&[unknown(), read(0, 3, 4), read(7, 5, 6)]).is_linearizable());
@@ -391,14 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn equal_unknown_writes_do_not_multiply() {
+    fn equal_uncertain_writes_do_not_enlarge_the_search() {
         let mut history: Vec<_> = (0..40).map(|_| Operation::uncertain(Access::Write(1), 0)).collect();
         history.push(read(99, 1, 2));
         assert!(matches!(check(&Register, &history, 1000), Verdict::Violation { .. }));
     }
 
     #[test]
-    fn a_long_history_is_judged_within_a_few_configurations_each() {
+    fn a_long_history_needs_few_configurations_per_operation() {
         let mut history = Vec::new();
         for i in 0..5000u32 {
             let at = u64::from(i) * 10;

@@ -1,11 +1,10 @@
-//! One key that holds a string or nothing, with expiry: the commands that the fault tests send.
-//! A collection counts as the string of its elements (see [`Edit`]).
+//! The model of one key that holds a string or nothing, with expiry, under the commands that the fault tests send. A
+//! collection counts as the string of its elements (see [`Edit`]).
 //!
-//! TTLs are in the unit of the history's clock. Expiry follows the owner's clock, which the checker
-//! cannot see, so it uses a range: a key expires between *call + ttl* and *return + ttl*, give or
-//! take the [tolerance](StringModel::tolerance). An operation entirely before that range must see
-//! the value, one entirely after it must not, and one that overlaps it may do either. Once a key
-//! has been seen expired, it stays expired.
+//! TTLs are in the unit of the history's clock. Expiry follows the owner's clock, which the checker cannot see, so it
+//! uses a range: a key expires between *call + ttl* and *return + ttl*, give or take the
+//! [tolerance](StringModel::tolerance). An operation entirely before that range must see the value, one entirely after
+//! it must not, and one that overlaps it may do either. Once a key has been seen expired, it stays expired.
 
 use std::sync::Arc;
 
@@ -30,30 +29,31 @@ pub enum Command {
     },
     Incr,
     Del,
-    /// EXPIRE or PEXPIRE.
+    /// EXPIRE or PEXPIRE, with the time to live in the unit of the history's clock.
     Expire {
         ttl: u64,
     },
     Edit(Edit),
 }
 
-/// The server's reply.
+/// The server's reply to a [`Command`], as the model compares it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The reply OK to a SET.
+    /// A reply that says only that the command succeeded: OK to a SET, or the reply to a push or a trim.
     Done,
-    /// The answer to GET.
+    /// The value that GET read or that a pop removed, or `None` if there was none.
     Value(Option<Vec<u8>>),
-    /// The answer to INCR and APPEND, and 0 or 1 to SETNX, DEL and EXPIRE.
+    /// An integer reply: the result of INCR, the new length after APPEND, or 0 or 1 for SETNX, DEL, EXPIRE, and adding
+    /// or removing a member.
     Number(i64),
-    /// INCR on a text, or on the highest number: an error that changes nothing.
+    /// The error that INCR gives if the value is no integer, or is the highest one. The key stays unchanged.
     NotAnInteger,
 }
 
-/// The value of a key, if it has one.
+/// The state of a key in the string model: its value and expiry, or `None` if it is absent.
 pub type StringState = Option<Stored>;
 
-/// A value and its expiry.
+/// The value that a key holds in the string model, and the range of times in which it expires, if it does.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Stored {
     value: Arc<[u8]>,
@@ -70,8 +70,9 @@ struct Expiry {
 /// The sequential model of [`Command`] on a string key that starts absent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StringModel {
-    /// How far the clock that judges expiry may be from the clients', and how exact both are.
-    /// `u64::MAX` makes every expiry possible at any time after it was set.
+    /// The margin, in the unit of the history's clock, by which a key may expire early or late. It covers the
+    /// difference between the server's clock and the clients', and the resolution of both. `u64::MAX` makes every
+    /// expiry possible at any time after it was set.
     pub tolerance: u64,
 }
 
@@ -101,7 +102,7 @@ impl StringModel {
         }
     }
 
-    /// The command's answer in `state`, and the resulting state.
+    /// Returns the answer that `command` gives in `state` when it runs within `span`, and the resulting state.
     fn apply(self, state: &StringState, command: &Command, span: Span) -> (Answer, StringState) {
         let existed = Answer::Number(i64::from(state.is_some()));
         match command {
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_in_order() {
+    fn a_correct_sequential_history_of_every_command_is_accepted() {
         assert!(fits(&[
             sees(0, None),
             number(10, Command::Incr, 1),
@@ -286,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_ends_within_the_range_of_its_expiry() {
+    fn a_value_expires_within_the_tolerance_of_its_ttl() {
         // Ends between 100 and 101, give or take 5.
         let history = |event| [done(0, set_px("a", 100)), event];
         assert!(!fits(&history(sees(90, None))), "too early");
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_expiry_may_end_the_value_or_not() {
+    fn an_uncertain_expire_may_or_may_not_take_effect() {
         let unknown = Operation::uncertain(Command::Expire { ttl: 100 }, 10);
         let history = |event| [done(0, set("a")), unknown.clone(), event];
         assert!(fits(&history(sees(300, Some("a")))));
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_increments_count_once_each_or_not_at_all() {
+    fn uncertain_increments_count_at_most_once_each() {
         let unknown = |called| Operation::uncertain(Command::Incr, called);
         let history = |made| [unknown(0), unknown(1), number(10, Command::Incr, made)];
         for made in 1..=3 {
