@@ -27,10 +27,10 @@ struct Case {
     since: String,
     command: Vec<String>,
     result: Vec<Value>,
-    /// The commands contain escapes such as `\x00`.
+    /// Whether the case's commands contain escapes such as `\x00`, which must be decoded.
     #[serde(default)]
     command_binary: bool,
-    /// Arrays may come in any order.
+    /// Whether the elements of arrays in the case's replies may come in any order.
     #[serde(default)]
     sort_result: bool,
     #[serde(default)]
@@ -41,7 +41,8 @@ struct Case {
 /// a table for people.
 #[derive(Debug, Default)]
 pub struct Shares {
-    /// Passed cases and all cases, by the major and minor version that introduced them.
+    /// The numbers of passed cases and of all cases, by the major and minor Redis version that introduced their
+    /// commands.
     by_version: BTreeMap<(u32, u32), (u32, u32)>,
     pub failures: Vec<String>,
 }
@@ -60,7 +61,8 @@ impl fmt::Display for Shares {
     }
 }
 
-/// Runs every case, each on a new connection and an empty store. Refuses a Tercet that holds keys.
+/// Runs every case in `json` against the Tercet at `address`, each on a new connection and an empty store. Refuses a
+/// Tercet that holds keys, because it flushes all databases.
 pub fn run(json: &str, address: SocketAddr) -> anyhow::Result<Shares> {
     let cases: Vec<Case> = serde_json::from_str(json).context("reading the cases")?;
     let mut cleaner = crate::tercet::connect_to_empty(address)?;
@@ -117,7 +119,8 @@ impl Case {
     }
 }
 
-/// Splits at spaces outside double quotes. `None` for a broken escape or an unclosed quote.
+/// Splits a case's command line into words, at spaces outside double quotes. Returns `None` for a broken escape or an
+/// unclosed quote.
 fn split(line: &str, has_escapes: bool) -> Option<Command> {
     let (mut words, mut word, mut is_quoted) = (Vec::new(), None::<Vec<u8>>, false);
     let mut bytes = line.bytes();

@@ -16,7 +16,7 @@ pub const INVALIDATED: &str = "invalidated:";
 /// command.
 pub const INVALIDATED_BEFORE: &str = "invalidated before:";
 
-/// A command and both stores' replies.
+/// A command, with the replies that Redis and Tercet gave to it.
 #[derive(Clone, Copy)]
 pub struct Exchange<'a> {
     pub command: &'a [Vec<u8>],
@@ -34,7 +34,7 @@ impl Exchange<'_> {
         self.command.get(at).map_or(String::new(), |word| String::from_utf8_lossy(word).to_ascii_lowercase())
     }
 
-    /// Whether any word is this option, given in lower case.
+    /// Whether any word of the command equals `option`, ignoring the word's case. `option` must be in lower case.
     pub fn has(&self, option: &str) -> bool {
         (0..self.command.len()).any(|at| self.word(at) == option)
     }
@@ -71,7 +71,8 @@ pub fn number(bytes: &[u8]) -> Option<f64> {
     str::from_utf8(bytes).ok()?.parse().ok()
 }
 
-/// A reply of XINFO, XPENDING or CLAIM without its clock readings, and without the fields in `ignored`.
+/// Returns a reply of XINFO, XPENDING or XREADGROUP with CLAIM, with its clock readings removed or zeroed and without
+/// the fields in `ignored`, so that it can be compared between servers.
 pub fn timeless(reply: &Reply, ignored: &[&str]) -> Reply {
     const TIMES: &[&str] = &["idle", "inactive", "seen-time", "active-time"];
     let is_among = |name: &Reply, names: &[&str]| names.iter().any(|n| *name == Reply::Bulk((*n).into()));
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_times_may_be_a_little_apart() {
+    fn only_replies_about_time_are_compared_with_a_tolerance() {
         let equal = |name: &str, a, b| {
             let command = [name.as_bytes().to_vec()];
             let exchange =
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_in_any_order_but_all_of_them() {
+    fn same_members_ignores_order_but_not_missing_members() {
         let (a, b) = (Reply::Bulk(b"a".to_vec()), Reply::Bulk(b"b".to_vec()));
         assert!(same_members(&[a.clone(), b.clone()], &[b.clone(), a.clone()]));
         assert!(!same_members(&[a.clone(), b.clone()], &[a.clone(), a]));

@@ -1,4 +1,5 @@
-//! Where Tercet departs from Redis on purpose. Nothing else may differ.
+//! The table of the ways in which Tercet departs from Redis on purpose. Each entry gives its reason, and recognises the
+//! replies that it excuses. Nothing else may differ.
 
 pub mod newer;
 
@@ -6,6 +7,7 @@ use tercet_harness::resp::Reply;
 
 use crate::comparison::{Exchange, INVALIDATED, WATCHED, number, same_members, timeless};
 
+/// A deliberate difference from Redis: what it concerns, its reason, and a test for the exchanges that it excuses.
 pub struct Difference {
     pub about: &'static str,
     pub reason: &'static str,

@@ -1,4 +1,4 @@
-//! An example of every command, so that something can be tried with all of them.
+//! An example of every command, for the tests that try something on all commands.
 
 /// The commands that create the keys which the examples use.
 pub const KEYS: &[&str] = &[
@@ -226,7 +226,7 @@ pub const DATA: &[&str] = &[
     "ZUNIONSTORE new 2 zset zset2 WEIGHTS 1 2 AGGREGATE MAX",
 ];
 
-/// Blocking commands. They return at once if data is available.
+/// Examples of the blocking commands. They return at once if data is available.
 pub const BLOCKING: &[&str] = &[
     "BLMOVE list list LEFT RIGHT 0.1",
     "BLMPOP 0.1 2 missing list LEFT COUNT 2",
@@ -242,7 +242,7 @@ pub const BLOCKING: &[&str] = &[
     "XREADGROUP GROUP group alice BLOCK 10 STREAMS stream >",
 ];
 
-/// Commands on the connection and the server. What they answer differs from server to server.
+/// Examples of the commands on the connection and the server. Their replies differ from server to server.
 pub const SERVER: &[&str] = &[
     "ACL WHOAMI",
     "CLIENT GETNAME",
@@ -291,7 +291,7 @@ pub const SERVER: &[&str] = &[
     "WAIT 0 0",
 ];
 
-/// The words of an example.
+/// Splits an example command into its words, at spaces.
 pub fn words(line: &str) -> Vec<Vec<u8>> {
     line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }

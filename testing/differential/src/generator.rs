@@ -1,4 +1,5 @@
-//! Random commands out of the grammar.
+//! Generates random commands from the [grammar](crate::grammar). It fills each slot of a line with an argument from a
+//! small pool, so that commands meet each other's keys and values, and sometimes adds a deliberate mistake.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -13,7 +14,8 @@ pub type Command = Vec<Vec<u8>>;
 pub const KEYS: &[&[u8]] =
     &[b"a", b"b", b"c", b"{t}d", b"{t}e", b"", b"\x00\xff\r\n", b"long-key-of-some-length"];
 
-/// The keys that commands on collections mostly use. Each starts with the name of its slot.
+/// The keys that commands on collections mostly use. Each starts with the name of the grammar's slot that it fills,
+/// such as `hash` for `<hash>`.
 pub const COLLECTIONS: &[&str] =
     &["hash:1", "hash:2", "list:1", "list:2", "set:1", "set:2", "zset:1", "zset:2", "stream:1", "stream:2"];
 /// Keys that are kept from commands of other types, because Redis leaves the results undefined: a position whose score
@@ -96,7 +98,7 @@ const SECONDS: &[&str] = &[
     "",
 ];
 const MILLIS: &[&str] = &["0", "-1", "-100000000", "9223372036854775807", "-9223372036854775808", "x"];
-/// Unix times long ago or far away.
+/// Arguments where a Unix time in seconds is expected: times long ago or far in the future, and invalid ones.
 const SECOND: &[&str] = &[
     "4000000000",
     "5000000000",
@@ -148,7 +150,8 @@ const PLACES: &[&str] = &[
     "#9223372036854775807",
 ];
 const COUNTS: &[&str] = &["1", "2", "10", "1000", "0", "-1", "9223372036854775807", "x"];
-/// Replacements for an argument. None is a valid time close to now.
+/// The words with which a deliberate mistake replaces an argument, or which it inserts. None of them is a valid time
+/// close to the present.
 const JUNK: &[&[u8]] = &[
     b"",
     b"-1",
@@ -180,11 +183,13 @@ const MISTAKE_ONE_IN: u32 = 12;
 pub struct Generator {
     rng: StdRng,
     groups: Vec<Vec<Vec<Item>>>,
-    /// The group that most commands of this round come from, so that its values get a history.
+    /// The index of the grammar's group that most commands of this round come from, so that the values of its type go
+    /// through many changes.
     focus: usize,
-    /// The first part of the last stream id that was handed out.
+    /// The milliseconds part of the last stream id that the generator has handed out.
     last_ms: u64,
-    /// Whether this round began with [`Self::large_values`], so that arguments reach further.
+    /// Whether this round began with [`Self::large_values`], so that arguments are drawn from ranges that suit large
+    /// values.
     is_large: bool,
     value_bytes_max: usize,
 }
@@ -205,13 +210,13 @@ impl Generator {
         }
     }
 
-    /// Turns to the next group of commands.
+    /// Begins a new round, in which most commands come from the next group of the grammar.
     pub fn next_round(&mut self) {
         self.focus = (self.focus + 1) % self.groups.len();
         self.is_large = false;
     }
 
-    /// Commands that create a value of each type that is too large for one page.
+    /// Returns commands that create a value of each type that is too large for one page.
     pub fn large_values(&mut self) -> Vec<Command> {
         self.is_large = true;
         let start = |name: &str, key: &str| vec![name.into(), key.into()];
@@ -236,7 +241,7 @@ impl Generator {
         commands
     }
 
-    /// A command by one of these lines of grammar, without a deliberate mistake.
+    /// Returns a random command that follows one of these lines of grammar, without a deliberate mistake.
     pub fn command_from(&mut self, lines: &[&'static str]) -> Command {
         let (line, mut command) = (grammar::parse(self.pick(lines)), Vec::new());
         self.fill(&line, &mut command);
@@ -276,7 +281,8 @@ impl Generator {
         self.pick(&keys).as_bytes().to_vec()
     }
 
-    /// A stream id near the latest ones.
+    /// Returns a random stream id, usually near the latest ones that were handed out, and sometimes an odd or invalid
+    /// one.
     fn id(&mut self) -> Vec<u8> {
         let ms = (self.last_ms + 1).saturating_sub(self.rng.random_range(0..8));
         match self.rng.random_range(0..20) {
@@ -442,7 +448,8 @@ impl Generator {
         (0..len).map(|_| self.rng.random_range(of.clone())).collect()
     }
 
-    /// A place in a value, in units of which `per_byte` make a byte; sometimes at the limit.
+    /// Returns a random offset into a string, as a command's argument. `per_byte` is 1 for an offset in bytes, and 8
+    /// for one in bits. Some offsets lie at the limit on values, or are invalid.
     fn offset(&mut self, per_byte: usize) -> Vec<u8> {
         let end = self.value_bytes_max * per_byte;
         match self.rng.random_range(0..400) {
@@ -456,7 +463,7 @@ impl Generator {
         }
     }
 
-    /// A RESTORE payload, usually invalid. The run itself restores real dumps.
+    /// Returns a random payload for RESTORE, which is usually invalid. Real dumps are restored by the run itself.
     fn payload(&mut self) -> Vec<u8> {
         // "x" in RDB version 9.
         const SOUND: &[u8] = b"\x00\x01\x78\x09\x00\xf2\x72\xd7\x93\xe9\x6e\x2b\x61";
@@ -472,7 +479,7 @@ impl Generator {
         }
     }
 
-    /// Removes, adds or replaces one argument.
+    /// Makes a deliberate mistake in a command, by removing, adding or replacing one argument.
     fn mistake(&mut self, command: &mut Command) {
         if command.len() < 2 {
             command.push(self.pick(JUNK).to_vec());

@@ -10,12 +10,13 @@
 //! #{a b}       the same, after the number of times
 //! ```
 
-/// All commands on keys, by type. A line or a group that is listed twice is drawn twice as often.
+/// The grammar of all commands on keys, in one group of lines for each data type. A line or a group that is listed
+/// twice is drawn twice as often.
 pub const GROUPS: &[&[&str]] =
     &[STRINGS, STRINGS, HASHES, LISTS, SETS, SORTED_SETS, SORTED_SETS, STREAMS, STREAMS, GEO, SKETCHES];
 
-/// Lines for newer servers only: a command by which to know such a server, the group that the lines
-/// join, and the lines.
+/// The lines of grammar that only newer servers understand. Each entry has a command by which to recognise such a
+/// server, the group that the lines join, and the lines.
 const NEWER: &[(&str, &[&str], &[&str])] = &[
     ("increx", STRINGS, REDIS_8_8_STRINGS),
     (
@@ -49,7 +50,8 @@ const NEWER: &[(&str, &[&str], &[&str])] = &[
     ),
 ];
 
-/// [`GROUPS`], with the newer lines that a server understands. `knows` says whether it has a command.
+/// Returns the groups of [`GROUPS`], each extended by the newer lines that a server understands. `knows` says whether
+/// the server has a command.
 pub fn groups_for(knows: impl Fn(&str) -> bool) -> Vec<Vec<&'static str>> {
     let lines = |group: &&[&'static str]| {
         let newer = NEWER.iter().filter(|(command, joined, _)| joined == group && knows(command));
@@ -58,7 +60,7 @@ pub fn groups_for(knows: impl Fn(&str) -> bool) -> Vec<Vec<&'static str>> {
     GROUPS.iter().map(lines).collect()
 }
 
-/// Commands on strings, and on keys of any type.
+/// The grammar of the commands on strings, and of those on keys of any type.
 const STRINGS: &[&str] = &[
     "APPEND <key> <value>",
     "BITCOUNT <key>",

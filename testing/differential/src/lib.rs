@@ -1,4 +1,4 @@
-//! The same random commands to a real Redis and to Tercet: their replies must be equal.
+//! Sends the same random commands to a real Redis and to Tercet, and checks that their replies are equal.
 //!
 //! ```text
 //!              ┌─▶ a private redis-server ──────────────────▶ reply ─┐

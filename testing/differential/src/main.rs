@@ -1,4 +1,5 @@
-//! Compares Tercet with the Redis that is installed: see the library.
+//! The program `tercet-differential`, which compares Tercet with the installed Redis. The library's documentation
+//! explains how.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

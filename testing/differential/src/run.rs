@@ -26,7 +26,7 @@ use crate::tercet::{Tercet, connect_to_empty};
 
 /// The value limit of the in-process Tercet and its Redis. It is the lowest that Redis accepts.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
-/// The number of commands in a round. After each round all data is compared, and the stores are emptied.
+/// The number of commands in a round. After each round, the databases in use are compared and emptied.
 const ROUND: u64 = 300;
 /// The number of unexplained differences after which a run ends.
 const DIFFERENCES_MAX: usize = 50;
@@ -34,13 +34,13 @@ const DIFFERENCES_MAX: usize = 50;
 const HISTORY_SHOWN: usize = 15;
 /// The most characters of a command or a reply that a report shows.
 const CHARACTERS_SHOWN: usize = 2_000;
-/// One command in so many lets a key expire.
+/// One pipeline in this many is replaced by a check that a key with a very short time to live expires.
 const EXPIRY_ONE_IN: u32 = 400;
 /// The inverse of the chance that a pipeline ends after any one command.
 const PIPELINE_ENDS_ONE_IN: u32 = 4;
-/// One pipeline in so many is a transaction instead, and about as many are scripts.
+/// One pipeline in this many is sent as a transaction instead, and about as many as a script.
 const BATCH_ONE_IN: u32 = 8;
-/// One pipeline in so many is a single command that a second client observes.
+/// One pipeline in this many is replaced by a single command whose keys a second client watches and tracks.
 const OBSERVED_ONE_IN: u32 = 5;
 /// The number of rounds from one with several clients to the next. Like [`LARGE_EVERY`], it is coprime to the number of
 /// groups in the grammar.
@@ -52,11 +52,11 @@ const USED_DATABASES: [u16; 3] = [0, 1, 9];
 /// A command that clears `errno` in Redis. Redis's SORT checks `errno` without clearing it, and so fails after any
 /// command with a number that was out of range. Parsing a valid number clears it.
 const CLEAR_ERRNO: &[&str] = &["ZADD", "no such key", "XX", "1.5", "member"];
-/// One round in so many ends with a comparison of all databases, and with FLUSHALL.
+/// One round in this many ends with a comparison of all databases, and with FLUSHALL.
 const FLUSH_ONE_IN: u32 = 10;
 /// How long to wait for a key to expire. It exceeds the longest time to live that [`Run::expire`] sets.
 const EXPIRY_WAIT: Duration = Duration::from_millis(20);
-/// How often to poll a cluster until its key count includes the latest writes.
+/// The most times that a cluster is asked for its key count, while that does not yet include the latest writes.
 const COUNTS_MAX: usize = 100;
 const COUNT_PAUSE: Duration = Duration::from_millis(20);
 /// A scan of a few keys that takes more calls than this is assumed to loop forever.
@@ -110,7 +110,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Runs the comparison. Blocks the thread.
+/// Runs the comparison of Tercet with a private Redis, and returns its report. Blocks the calling thread.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
     let own = match options.tercet {
         None => Some(Tercet::start(VALUE_BYTES_MAX)?),
@@ -176,20 +176,21 @@ struct Run {
     is_newer: bool,
     /// The addresses of Redis and of Tercet, in this order.
     addresses: [SocketAddr; 2],
-    /// The database of this round.
+    /// The number of the database in which the current round runs.
     database: u16,
     rounds: u64,
     redis: Peer,
     tercet: Peer,
-    /// How often DBSIZE may be asked until it is right.
+    /// The most times that DBSIZE is sent until both stores give the same count.
     counts_max: usize,
-    /// The commands since both stores were last empty.
+    /// The commands of the current round so far, from which a report shows those that led to a difference.
     history: Vec<Command>,
     report: Report,
 }
 
 impl Run {
-    /// Some commands on stores that begin empty and are compared as a whole at the end.
+    /// Runs one round: sends random commands to both stores, which begin empty, and then compares and deletes their
+    /// data. A round with one client ends early when the run has compared `commands_max` commands.
     fn round(&mut self, commands_max: u64) -> anyhow::Result<()> {
         let until = commands_max.min(self.report.commands + ROUND);
         self.rounds += 1;
@@ -225,7 +226,8 @@ impl Run {
         Ok(())
     }
 
-    /// Random commands of all kinds, until the run has compared this many.
+    /// Sends random commands of all kinds from one client, until the run has compared `until` commands in all. Returns
+    /// `false` if the stores may have diverged.
     fn one_client(&mut self, until: u64) -> anyhow::Result<bool> {
         let mut observer = Connection::open(self)?;
         let mut sound = true;
@@ -288,7 +290,8 @@ impl Run {
         }
     }
 
-    /// A random command that this Redis knows. `is_wanted` gets its name in lower case.
+    /// Draws a random command that this Redis knows, and for which `is_wanted` is true. `is_wanted` gets the command's
+    /// name in lower case.
     fn draw(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Command {
         loop {
             let command = self.generator.command();
@@ -350,13 +353,15 @@ impl Run {
         Ok(sound)
     }
 
-    /// Compares what another client has noticed of a command.
+    /// Compares the effect that a command had on a second client of each store, such as an aborted EXEC or an
+    /// invalidation. `effect` is its label in reports. Returns false if the two differ without an excuse.
     fn compare_effect(&mut self, effect: &str, command: &Command, (redis, tercet): &(Reply, Reply)) -> bool {
         let command = [&words(&[effect])[..], command].concat();
         !matches!(self.judge(&Exchange { command: &command, redis, tercet }), Verdict::Different)
     }
 
-    /// Records a difference, if there is one.
+    /// Decides whether both replies of an exchange are equal, differ deliberately, or differ without an excuse, and
+    /// records any difference in the report.
     fn judge(&mut self, exchange: &Exchange<'_>) -> Verdict {
         let explain = if self.is_7_2 { differences::deliberate } else { differences::explanation };
         if exchange.is_equal() {
@@ -403,8 +408,8 @@ impl Run {
         Ok(sound && self.same(vec![b"GET".to_vec(), key])?)
     }
 
-    /// Compares key counts. In a cluster, one replica counts each partition and may briefly lag a
-    /// write.
+    /// Compares the replies to DBSIZE, and asks again for a while if they differ. In a cluster, one replica counts each
+    /// partition, and it may briefly lag a write.
     fn count(&mut self, command: Command) -> anyhow::Result<bool> {
         // Redis counts expired keys until it meets them, and a scan meets all.
         self.redis.call(&["SCAN", "0", "COUNT", "1000"])?;
@@ -474,7 +479,7 @@ impl Run {
         Ok(sound)
     }
 
-    /// Compares the whole value of a key, and its expiry.
+    /// Compares the whole value of a key, and its expiry, between both stores. Returns `false` if they may differ.
     fn compare_key(&mut self, key: &[u8]) -> anyhow::Result<bool> {
         let read = match &*self.redis.call(&[b"TYPE", key])?.to_string() {
             "hash" => "HGETALL ?",
@@ -509,7 +514,8 @@ impl Run {
     }
 }
 
-/// The members that a scan finds from its first page on, each once, in order.
+/// Continues a scan from its `first` page to its end, and returns the elements that it found, sorted and each once. The
+/// cursor is argument `cursor_at`, and an element takes `width` items of a page.
 fn scan_on(
     peer: &mut Peer,
     command: &[Vec<u8>],

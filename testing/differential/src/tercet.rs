@@ -1,4 +1,4 @@
-//! Tercet's RESP gateway over an engine in memory, in this process.
+//! Starts Tercet's RESP gateway over an in-memory engine in this process, for the comparisons that need no cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Each command with the same words to Redis and to Tercet. The random runs go deeper into fewer
-//! commands.
+//! Sends an example of every command to both Redis and Tercet, and compares replies, errors, descriptions and
+//! permissions. The random runs go deeper into fewer commands.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -75,14 +75,15 @@ fn items(reply: &Reply) -> &[Reply] {
     }
 }
 
-/// Parses a row of COMMAND INFO: name, then a name for each property and its value.
+/// Parses one command's entry in the reply to COMMAND INFO into the properties that are compared, each as a name and
+/// its value as text. Returns `None` if the server does not know the command.
 fn row(reply: &Reply) -> Option<Vec<(&'static str, String)>> {
     let Reply::Array(fields) = reply else { return None };
     let set = |at: usize| items(&fields[at]).iter().map(text).collect::<BTreeSet<_>>();
     let mut row = vec![("arity", fields[1].to_string()), ("flags", format!("{:?}", set(2)))];
     row.push(("keys", format!("{} {} {}", fields[3], fields[4], fields[5])));
     row.push(("categories", format!("{:?}", set(6))));
-    // Tips tell clients of a Redis Cluster which shards to ask: Tercet has none.
+    // The tips, which tell clients of a Redis Cluster which shards to ask, are not compared here.
     row.push(("key specifications", fields[8].to_string()));
     Some(row)
 }
@@ -119,7 +120,7 @@ fn commands_are_described_as_by_redis() {
     assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// The types in a reply, without values that depend on chance or server state.
+/// Describes the types in a reply without its values, which may depend on chance or on the server's state.
 fn shape(reply: &Reply) -> String {
     let all = |items: &[Reply]| {
         items.iter().map(shape).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" ")
@@ -187,7 +188,7 @@ fn is_error(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(_))
 }
 
-/// Replacements for an argument.
+/// The wrong words with which each argument of an example is replaced, to compare the errors.
 const JUNK: [&str; 5] = ["", "junk", "-1", "0x10", "9223372036854775808"];
 /// The commands whose replies depend on chance or time, although their errors do not.
 const VARY: [&str; 9] =

@@ -1,4 +1,4 @@
-//! Short runs with a fixed seed; the program makes long ones.
+//! Short differential runs with a fixed seed. The program `tercet-differential` makes the long ones.
 
 use tercet_differential::{Options, behaviour, run};
 use tercet_harness::tools::skip_without;

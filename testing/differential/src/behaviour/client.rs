@@ -36,10 +36,10 @@ pub enum Behaviour {
     MutesReplies,
 }
 
-/// One way to reach a server.
+/// One way to reach a server: an address, with or without TLS.
 #[derive(Clone)]
 pub(super) struct Route {
-    /// Describes the route in a report.
+    /// The description of the route in reports, such as "through a standby".
     pub(super) name: String,
     pub(super) address: SocketAddr,
     pub(super) tls: Option<Tls>,
@@ -81,7 +81,7 @@ impl Behaviour {
         }
     }
 
-    /// Reads up to the last reply of a load, or to the end of the connection.
+    /// Reads replies as a client with this behaviour does, up to the last reply of a load or the end of the connection.
     async fn read_replies(self, reader: &mut (impl AsyncRead + Unpin)) -> anyhow::Result<Vec<Reply>> {
         let (mut decoder, mut replies, last) =
             (Decoder::default(), Vec::new(), Reply::bulk(load::LAST_REPLY));
@@ -110,7 +110,7 @@ impl Client {
         write(&mut self.stream, &Vec::from_iter(encoded)).await
     }
 
-    /// The next reply, or `None` if the server has closed the connection.
+    /// Reads the next reply, or returns `None` if the server has closed the connection.
     pub(super) async fn reply(&mut self) -> anyhow::Result<Option<Reply>> {
         read(&mut self.stream, &mut self.decoder).await
     }

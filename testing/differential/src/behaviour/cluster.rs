@@ -1,4 +1,5 @@
-//! Two whole frontends over three workers whose disks are in memory, in this process.
+//! The cluster against which client behaviours are tested: two whole frontends and three workers whose disks are in
+//! memory, all in this process.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -34,7 +35,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts only the frontends. They accept clients, but keep starting until [`Self::start_workers`].
+    /// Starts the two frontends without any worker. They accept clients, but cannot serve until [`Self::start_workers`]
+    /// is called.
     pub(super) async fn start_frontends() -> anyhow::Result<Self> {
         let certificates = tempfile::tempdir()?;
         let authority = Authority::open(certificates.path())?;
@@ -94,7 +96,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// One route to each frontend, of which one has TLS. Which one that is changes with each turn.
+    /// Returns one route to each frontend, exactly one of them with TLS. The frontend that gets TLS alternates with
+    /// `turn`.
     pub(super) fn pair_of_routes(&self, turn: u64) -> [Route; 2] {
         let places = if turn.is_multiple_of(2) { [0, 3] } else { [1, 2] };
         places.map(|place| self.routes[place].clone())

@@ -1,4 +1,4 @@
-//! Listings of keys that expire or are renewed while the loads run.
+//! Checks SCAN and KEYS on keys that expire or are renewed while the loads run.
 //!
 //! No check depends on speed. A key has existed throughout a listing if PEXPIRE still finds it afterwards, since
 //! nothing creates it again meanwhile. A key has expired before a listing if EXISTS has not found it.
@@ -18,7 +18,7 @@ use super::client::{Client, Route};
 const KEY_COUNT: usize = 12;
 /// The times to live of the renewed keys. The next one is tried if the machine is too busy to renew any key in time.
 const RENEWED_TTLS_MS: [u64; 4] = [600, 2_400, 9_600, 38_400];
-/// The time to live of the other keys. It is shorter than one [`SCAN_PAUSE`].
+/// The time to live, in milliseconds, of the keys that are left to expire. It is shorter than one [`SCAN_PAUSE`].
 const EXPIRING_TTL_MS: u64 = 150;
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// A scan pauses for this long after each page, so that it outlasts the first of [`RENEWED_TTLS_MS`].
@@ -26,7 +26,7 @@ const SCAN_PAUSE: Duration = Duration::from_millis(200);
 /// The pattern of every listing, which leaves out the keys of the loads.
 const PATTERN: &str = "ttl:*";
 
-/// Lists the keys by each route in turn.
+/// Checks over each route that listings show every renewed key and no expired one, and adds the results to `report`.
 pub(super) async fn check_listings(routes: &[Route], report: &mut Report) -> anyhow::Result<()> {
     for route in routes {
         let checked_before = report.renewed_keys;

@@ -1,4 +1,4 @@
-//! Random pipelines whose replies depend on the order of their commands, and on nothing else.
+//! Generates *loads*: random pipelines whose replies depend on the order of their commands, and on nothing else.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -10,7 +10,8 @@ use super::client::{Behaviour, Client, Route};
 /// The reply to the last command of every load.
 pub(super) const LAST_REPLY: &str = "the load has ended";
 
-/// The steps of a load. `;` separates the commands of a step, and `#` stands for the number of the step.
+/// The templates from which the steps of a load are drawn. `;` separates the commands of a step, and `#` stands for the
+/// number of the step.
 const STEPS: [&str; 14] = [
     "INCR count",
     "RPUSH list #",
@@ -52,8 +53,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Draws a load that suits a behaviour. That of a client which closes early is small, so that it has arrived
-    /// whole before a reply can reset the connection.
+    /// Draws a random load that suits a client's behaviour. The load of a client that closes early is small, so that it
+    /// has arrived whole before a reply can reset the connection.
     pub(super) fn draw(rng: &mut StdRng, behaviour: Behaviour) -> Self {
         let page_bytes = match behaviour {
             Behaviour::SendsFirst => OVERFLOWING_PAGE_BYTES,

@@ -11,7 +11,7 @@ use super::cluster::POLL;
 /// A subscriber and a writer that have sent their first commands to a starting frontend.
 pub(super) struct EarlyClients {
     route: Route,
-    /// The name of their channel and of their counter.
+    /// The name of the channel that the subscriber listens on, which is also the key that the writer increments.
     name: String,
     subscriber: Client,
     writer: Client,
@@ -26,7 +26,8 @@ pub(super) async fn connect(route: Route) -> anyhow::Result<EarlyClients> {
     Ok(EarlyClients { route, name, subscriber, writer })
 }
 
-/// Behaves like go-redis, which subscribes once on each connection, ignores an error, and then only pings.
+/// Connects and subscribes to `channel` as go-redis does, which subscribes once on each connection, ignores an error,
+/// and then only pings.
 async fn subscribe(route: &Route, channel: &str) -> anyhow::Result<Client> {
     let mut client = Client::connect(route).await?;
     client.send(&[&format!("SUBSCRIBE {channel}"), "PING"]).await?;
@@ -38,7 +39,8 @@ fn is_loading(reply: &Reply) -> bool {
 }
 
 impl EarlyClients {
-    /// Waits until the cluster serves these clients. Returns the description of a difference, if there is one.
+    /// Waits until the cluster serves these clients, and checks that no refused INCR was applied and that the
+    /// subscriber receives a message. Returns the description of a difference from Redis, if there is one.
     pub(super) async fn check(self) -> anyhow::Result<Option<String>> {
         let Self { route, name, mut subscriber, mut writer } = self;
         let count = until(HANG, POLL, async || {

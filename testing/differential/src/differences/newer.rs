@@ -1,4 +1,4 @@
-//! Where Tercet departs on purpose from Redis 8.8 and Valkey 9.1, and only from those.
+//! The deliberate differences from Redis 8.8 and Valkey 9.1 that do not apply to older servers.
 
 use tercet_harness::resp::Reply;
 
@@ -86,7 +86,8 @@ pub fn explanation(exchange: &Exchange<'_>) -> Option<&'static Difference> {
     AFTER_7_2.iter().find(|difference| (difference.explains)(exchange))
 }
 
-/// The fields of XINFO STREAM that Tercet leaves out, and in which Redis has counted nothing.
+/// Returns the fields of XINFO STREAM that Tercet's reply leaves out and that count nothing in Redis's reply, so that
+/// the comparison may ignore them.
 fn unused_fields(e: &Exchange<'_>) -> Vec<&'static str> {
     // RESP2 has a flat list where RESP3 has a map.
     let [redis, tercet] = [e.redis, e.tercet].map(|reply| reply.to_string().replace(':', ","));

@@ -62,7 +62,8 @@ impl Run {
         commands.into_iter().flat_map(prepared).collect()
     }
 
-    /// Sends `whole`, whose reply is an array of the replies to `commands`.
+    /// Sends `whole`, an EXEC or a script whose reply is an array of the replies to `commands`, to both stores, and
+    /// compares those replies one by one. Returns `false` if the stores may have diverged.
     fn compare_each(&mut self, whole: Command, commands: Vec<Command>) -> anyhow::Result<bool> {
         match self.ask(&whole, &whole)? {
             (Reply::Array(a), Reply::Array(b)) if a.len() == commands.len() && b.len() == commands.len() => {

@@ -1,4 +1,5 @@
-//! A further client, connected to both servers over RESP3.
+//! An additional client beside the run's main one, connected to both Redis and Tercet over RESP3. It collects the
+//! invalidations that each server pushes.
 
 use std::collections::BTreeSet;
 
@@ -15,15 +16,15 @@ pub(super) struct Connection {
     pub(super) id_in_redis: i64,
 }
 
-/// The connection to one of the servers.
+/// A client's connection to one of the two servers, Redis or Tercet.
 pub(super) struct Side {
     peer: Peer,
-    /// The keys in the invalidations that were read so far.
+    /// The keys in the invalidation messages that were read on this connection, and not yet taken for a comparison.
     pub(super) invalidated: BTreeSet<Vec<u8>>,
 }
 
 impl Side {
-    /// The next reply that is not a push.
+    /// Reads the next reply that is not a push. The keys of any invalidations before it are added to `invalidated`.
     pub(super) fn reply(&mut self) -> std::io::Result<Reply> {
         loop {
             match self.peer.reply()? {
@@ -40,7 +41,7 @@ impl Side {
 }
 
 impl Connection {
-    /// Connects, and selects the database of the round.
+    /// Connects to both servers over RESP3, and selects the database of the current round.
     pub(super) fn open(run: &Run) -> anyhow::Result<Self> {
         let [redis, tercet] = run
             .addresses
@@ -54,7 +55,7 @@ impl Connection {
         Ok(Self { id_in_redis, ..connection })
     }
 
-    /// Sends a pipeline, and returns the replies to its last command.
+    /// Sends a pipeline to both servers, and returns their replies to its last command, Redis's first.
     pub(super) fn ask(&mut self, commands: &[Command]) -> anyhow::Result<(Reply, Reply)> {
         self.redis.send(commands)?;
         self.tercet.send(commands)?;
@@ -68,7 +69,7 @@ impl Connection {
         Ok((self.redis.reply().context("Redis's reply")?, self.tercet.reply().context("Tercet's reply")?))
     }
 
-    /// The keys that each server has invalidated since the last call, sorted.
+    /// Returns the keys that each server has invalidated since the last call, as two sorted arrays, Redis's first.
     pub(super) fn take_invalidated(&mut self) -> (Reply, Reply) {
         let take = |side: &mut Side| {
             Reply::Array(std::mem::take(&mut side.invalidated).into_iter().map(Reply::Bulk).collect())

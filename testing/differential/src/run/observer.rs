@@ -1,4 +1,5 @@
-//! Which keys a command counts as written, as seen by a second client that watches and tracks them.
+//! Compares which keys a command counts as written in Redis and in Tercet. A second client watches and tracks the
+//! command's keys, and must see the same aborted transaction and the same invalidations from both.
 
 use super::connection::Connection;
 use super::{Run, all_keys, blocks, takes_steps, words};

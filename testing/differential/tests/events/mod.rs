@@ -1,4 +1,4 @@
-//! Keyspace events: the same names, keys and order as from Redis.
+//! Checks that commands cause the same keyspace events as in Redis, with the same names, keys and order.
 
 use tercet_differential::examples::{BLOCKING, DATA, words};
 use tercet_harness::peer::Peer;
@@ -32,7 +32,8 @@ pub(super) const EDGES: &str = "
 const OTHER_MISSES: &[&str] =
     &["PFMERGE", "SMOVE set set ", "XACK", "XAUTOCLAIM", "XCLAIM", "XINFO", "XPENDING", "XREAD"];
 
-/// The events since the last call.
+/// Returns the keyspace events that the subscriber has received since the last call, each as its channel and payload.
+/// Events of the kind `keymiss` are left out unless `with_misses` is set.
 fn events(subscriber: &mut Peer, with_misses: bool) -> Vec<String> {
     subscriber.send(&["PING"]).unwrap();
     let next = || match items(&subscriber.reply().unwrap()) {

@@ -1,11 +1,11 @@
-//! WATCH: the same commands abort a transaction as in Redis.
+//! Checks that the same commands abort a transaction that watches their keys as in Redis.
 
 use tercet_differential::examples::{DATA, words};
 
 use super::Both;
 use super::events::EDGES;
 
-/// Writes that leave the value as it is.
+/// Write commands that leave their key's value as it is. `;` separates the commands of a line.
 const IDLE_WRITES: &str = "
     SET number 10; INCRBY number 0; INCRBYFLOAT number 0; SETRANGE number 0 1; GETSET number 10
     BITFIELD text INCRBY u8 0 0; BITOP OR text text; PEXPIREAT text 4000000000000; PEXPIREAT text 4000000000000
@@ -17,7 +17,7 @@ const IDLE_WRITES: &str = "
 ";
 
 #[test]
-fn each_command_touches_the_same_keys() {
+fn each_command_aborts_the_same_watches_as_in_redis() {
     let Some(mut both) = Both::start() else { return };
     let mut wrong = Vec::new();
     let lines = DATA.iter().copied().chain(EDGES.trim().lines()).chain(IDLE_WRITES.trim().lines());
