@@ -8,7 +8,7 @@ pub use targets::TARGETS;
 /// A fuzz target: a function that runs one input, and panics if it shows a bug.
 pub type Target = fn(&[u8]) -> Corpus;
 
-/// Whether an input is worth mutating further.
+/// A fuzz target's verdict on whether its input should stay in the fuzzer's corpus, to be mutated further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Corpus {
     Keep,

@@ -70,14 +70,15 @@ impl Store {
         reply
     }
 
-    /// Runs a command by name. It must exist and fit its row.
+    /// Looks a data command up by its first words, runs it, and returns its reply. Panics if the command does not exist
+    /// or has the wrong number of arguments.
     pub(crate) fn call(&self, words: &[&[u8]]) -> Reply {
         let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         self.run(TABLE.resolve(&words).expect("a command of the table"), &words)
     }
 }
 
-/// How many whole replies these bytes are; `None` if they are anything else.
+/// Returns the number of RESP replies in `bytes`, or `None` if the bytes are not a sequence of whole, valid replies.
 pub(crate) fn count_replies(bytes: &[u8]) -> Option<usize> {
     let mut decoder = Decoder::default();
     decoder.input.extend_from_slice(bytes);

@@ -63,8 +63,8 @@ fn run(store: &Store, input: &[u8]) -> Corpus {
     Corpus::Keep
 }
 
-/// The command's table entry. If the input names no data command, one is picked and its name
-/// replaces the first word.
+/// Returns the table entry of the command in `words`. If they name no data command, one is picked by the bytes of the
+/// first word, which its name then replaces.
 fn choose(words: &mut Vec<Bytes>) -> Option<&'static Entry> {
     let named = TABLE.resolve(words).ok().filter(|entry| entry.is_data());
     if named.is_some() {

@@ -55,11 +55,11 @@ fn run(store: &Store, switches: u8, stream: &[u8]) -> Corpus {
     Corpus::Keep
 }
 
-/// Properties of the commands in a stream.
+/// The properties of the commands in a fuzzed input stream that decide which checks apply to it.
 struct Seen {
-    /// Whether some command waits for a real clock, as CLIENT PAUSE and DEBUG SLEEP do.
+    /// Whether some command in the stream may wait for a real clock, as CLIENT PAUSE and DEBUG SLEEP do.
     waits: bool,
-    /// Whether the replies depend on the stream alone.
+    /// Whether the replies depend on the input stream alone, and not on time, chance or the server's state.
     repeatable: bool,
 }
 
@@ -86,7 +86,8 @@ impl Seen {
     }
 }
 
-/// Everything that the server sends until it hangs up.
+/// Sends `stream` to a new connection in pieces of `piece` bytes, and returns everything that the server sends until it
+/// hangs up. With `password`, the server requires authentication.
 fn converse(store: &Store, stream: &[u8], piece: usize, password: bool) -> Vec<u8> {
     store.clear();
     let mut config = Config::new(Vec::new());

@@ -34,7 +34,7 @@ pub(super) fn fuzz(input: &[u8]) {
 enum Token {
     Star,
     Any,
-    /// Byte ranges, and whether the class is negated.
+    /// A character class such as `[a-z]`: its inclusive ranges of bytes, and whether it is negated.
     Class(Vec<(u8, u8)>, bool),
 }
 

@@ -21,7 +21,8 @@ const SCRIPTS: [&str; 6] = [
 
 static SANDBOXES: LazyLock<Pool> = LazyLock::new(|| Pool::new(Limits::TRIAL));
 
-/// Kills the script after so many checks, because a pattern can take exponential time.
+/// A host for fuzzed scripts that kills a script after a fixed number of cancellation checks, because a pattern can
+/// take exponential time.
 struct LimitedHost(std::ops::Range<u32>);
 
 impl Host for LimitedHost {

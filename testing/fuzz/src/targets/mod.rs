@@ -1,4 +1,5 @@
-//! One target for each parser of bytes from outside.
+//! The fuzz targets, one for each parser of bytes from outside. Each module says what its target checks, and how it
+//! reads its input.
 
 mod codec;
 mod commands;

@@ -96,9 +96,10 @@ pub(super) fn fuzz(input: &[u8]) {
     });
 }
 
-/// Changes bytes near the ends of pages and roots, where lengths, counts and page numbers lie.
+/// Runs the fuzz target on inputs that change bytes near the ends of pages and roots, where lengths, counts and page
+/// numbers lie.
 #[test]
-fn changed_bytes_do_no_harm() {
+fn corrupted_pages_and_roots_cause_no_panic() {
     let mut random = tercet_commands::Random::new(1);
     for _ in 0..500 {
         let [_, high, middle, low] = (random.below(80) as i32 - 40).to_be_bytes();

@@ -129,7 +129,8 @@ impl Server {
     }
 }
 
-/// `%XX` to bytes, once; `None` for a broken escape.
+/// Decodes the `%XX` escapes in a path once, as the reference for the gateway's decoding. Returns `None` for a broken
+/// escape.
 fn decode(raw: &str) -> Option<Vec<u8>> {
     let (mut key, mut rest) = (Vec::new(), raw.as_bytes());
     while let [first, tail @ ..] = rest {

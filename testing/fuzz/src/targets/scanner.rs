@@ -44,7 +44,7 @@ fn scan<'a>(chunks: impl IntoIterator<Item = &'a [u8]>, limits: &Limits) -> Scan
     (commands, Ok(()))
 }
 
-/// Pieces of one to eight bytes, drawn by a xorshift generator.
+/// Cuts `stream` into pieces of one to eight bytes, whose lengths a xorshift generator draws from `seed`.
 fn cut(mut stream: &[u8], seed: u8) -> Vec<&[u8]> {
     let (mut pieces, mut state) = (Vec::new(), u32::from(seed) + 1);
     while !stream.is_empty() {
@@ -58,8 +58,8 @@ fn cut(mut stream: &[u8], seed: u8) -> Vec<&[u8]> {
     pieces
 }
 
-/// Reads whole flat arrays off the stream with the oracle, for as long as both should agree. Where
-/// one is over a limit, the scanner must have stopped.
+/// Checks the commands that the scanner found in `stream` against the `redis-protocol` crate, for as long as the stream
+/// consists of whole flat arrays. Where an array is over a limit, the scanner must have stopped with an error.
 fn check_against_oracle(mut stream: &[u8], whole: &ScannedCommands, limits: &Limits) {
     let mut commands = whole.0.iter();
     while let Some(len) = flat_array(stream) {
@@ -94,8 +94,9 @@ fn fits(items: &[Vec<u8>], limits: &Limits) -> bool {
     known && longest <= limits.bulk_bytes_max && weight <= limits.command_bytes_max
 }
 
-/// The length of the array of bulk strings at the start, in canonical numbers and whole. The oracle
-/// recurses into nested arrays, and takes more than commands: it must only see what passes here.
+/// Returns the length in bytes of the array of bulk strings at the start of `stream`, if it is whole, its numbers are
+/// canonical, and it has at most 64 items. The reference decoder must see only such input, because it recurses into
+/// nested arrays, and accepts more than commands.
 fn flat_array(stream: &[u8]) -> Option<usize> {
     let (count, mut at) = header(stream, 0, b'*')?;
     if count > 64 {
@@ -112,7 +113,8 @@ fn flat_array(stream: &[u8]) -> Option<usize> {
     Some(at)
 }
 
-/// The number of a header line, and where the line ends.
+/// Parses the RESP header line at offset `at`, which must begin with the type byte `kind`. Returns its number and the
+/// offset after the line, or `None` if it is incomplete or not canonical.
 fn header(stream: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let line = stream.get(at..)?.strip_prefix(&[kind])?;
     let end = line.iter().take(8).position(|b| !b.is_ascii_digit())?;

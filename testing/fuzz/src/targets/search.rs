@@ -60,7 +60,7 @@ fn server() -> Server {
     server
 }
 
-/// The words of a command, with the input in the place of `?`.
+/// Splits `command` into words, and puts the fuzzer's input in the place of each `?`.
 fn fill(command: &str, input: &[u8]) -> Vec<Bytes> {
     let words = command.split(' ').map(|word| if word == "?" { input } else { word.as_bytes() });
     words.map(Bytes::copy_from_slice).collect()
