@@ -10,14 +10,15 @@ use tokio::process::Command;
 /// The time limit of one run of the binary. It is long enough for a backup of ten million keys.
 const CALL_DEADLINE: Duration = Duration::from_secs(900);
 
-/// The threads of each part in tests. On a machine with two cores the default is one, which hides races.
+/// The number of threads that each frontend and worker gets in tests. On a machine with two cores the default is one,
+/// which hides races.
 pub const TEST_THREADS: u16 = 4;
 
 #[derive(Clone, Debug)]
 pub struct Binary {
     path: PathBuf,
-    /// The number of threads of each part. `None` leaves threads and writers at their defaults, which depend on the
-    /// machine.
+    /// The number of threads of each frontend and worker that this binary starts. `None` leaves threads and writers at
+    /// their defaults, which depend on the machine.
     threads: Option<u16>,
 }
 
@@ -26,12 +27,14 @@ impl Binary {
         Self { path, threads: None }
     }
 
-    /// Gives every part so many threads. A worker gets two writers, or one if it has one thread.
+    /// Makes every frontend and worker that this binary starts use `threads` threads. A worker also gets two writers,
+    /// or one if it has one thread.
     pub fn with_threads(self, threads: u16) -> Self {
         Self { threads: Some(threads), ..self }
     }
 
-    /// The given binary, or else this workspace's, which is built first if we run under cargo.
+    /// Finds the `tercet` binary: `explicit` if it is given, and otherwise the one beside the running program. Under
+    /// cargo, that one is built first.
     pub async fn locate(explicit: Option<PathBuf>) -> anyhow::Result<Self> {
         if let Some(path) = explicit {
             let path = path.canonicalize().with_context(|| format!("--tercet {}", path.display()))?;
@@ -60,7 +63,8 @@ impl Binary {
         &self.path
     }
 
-    /// A command with these arguments, ignoring settings and S3 credentials in the caller's environment.
+    /// Builds a command that runs the binary with these arguments. It does not inherit Tercet's settings or S3
+    /// credentials from the caller's environment.
     pub fn command<A: AsRef<std::ffi::OsStr>>(&self, args: &[A]) -> Command {
         let mut command = Command::new(&self.path);
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
@@ -78,14 +82,14 @@ impl Binary {
         command
     }
 
-    /// Runs the binary to completion, whatever its exit status.
+    /// Runs the binary with these arguments to completion, and returns its output whatever its exit status.
     pub async fn output(&self, args: &[&str]) -> anyhow::Result<Output> {
         let call = || format!("tercet {}", args.join(" "));
         let output = tokio::time::timeout(CALL_DEADLINE, self.command(args).output()).await;
         output.with_context(|| format!("{} took too long", call()))?.with_context(call)
     }
 
-    /// Runs the binary to completion, and fails unless it succeeds.
+    /// Runs the binary with these arguments to completion, and returns its standard output. Fails unless it succeeds.
     pub async fn call(&self, args: &[&str]) -> anyhow::Result<String> {
         let output = self.output(args).await?;
         if !output.status.success() {

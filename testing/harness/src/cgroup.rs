@@ -16,7 +16,7 @@ const MEMBERS: &str = "cgroup.procs";
 const REMOVAL_ATTEMPTS: usize = 100;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(50);
 
-/// The name of a cgroup's file, and what to write there.
+/// One limit of a cgroup: the name of its control file, and the text to write to that file.
 pub type Limit = (&'static str, String);
 
 /// A cgroup that this process has created. Dropping it lets its processes out and removes it.
@@ -40,7 +40,8 @@ impl Cgroup {
         Ok(group)
     }
 
-    /// Moves in those of the processes that still exist. Their later children follow them.
+    /// Moves these processes into the cgroup, skipping any that have exited. The children that they start later belong
+    /// to it too.
     pub fn admit(&self, pids: &[i32]) -> anyhow::Result<()> {
         pids.iter().try_for_each(|pid| match fs::write(self.0.join(MEMBERS), pid.to_string()) {
             Err(error) if error.raw_os_error() == Some(Errno::ESRCH as i32) => Ok(()),

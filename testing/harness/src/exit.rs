@@ -1,11 +1,12 @@
-//! How a program ends.
+//! Helpers for ending a test program: waiting for a signal to stop, and turning its result into an exit code.
 
 use std::process::ExitCode;
 
 use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Catches SIGINT and SIGTERM, and completes at the first. The caller then drops its servers, which ends them.
+/// Catches SIGINT and SIGTERM, and returns a future that completes when the first of them arrives. The caller should
+/// then drop its servers, which ends them.
 pub fn interruption() -> anyhow::Result<impl Future<Output = ()> + Unpin> {
     let mut interrupt = signal(SignalKind::interrupt()).context("watching for signals")?;
     let mut terminate = signal(SignalKind::terminate()).context("watching for signals")?;

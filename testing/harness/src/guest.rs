@@ -1,5 +1,5 @@
-//! A part of a cluster that is run in place of the one from `tercet up`, with other arguments. This
-//! is how a proxy gets between two parts.
+//! Runs a frontend or a worker in place of the one that `tercet up` started, with other arguments. This is how a test
+//! puts a proxy between two parts of a cluster.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -48,7 +48,7 @@ pub fn value<'a>(args: &'a [String], flag: &str) -> Option<&'a str> {
     args.iter().find_map(|arg| arg.strip_prefix(flag)?.strip_prefix('='))
 }
 
-/// `args` with other values for these flags.
+/// Returns a copy of the command line `args` in which each flag in `ours` has the given value, as `flag=value`.
 pub fn replaced(args: &[String], ours: &[(&str, String)]) -> Vec<String> {
     let kept = args.iter().filter(|arg| !ours.iter().any(|(flag, _)| arg.starts_with(&format!("{flag}="))));
     kept.cloned().chain(ours.iter().map(|(flag, value)| format!("{flag}={value}"))).collect()

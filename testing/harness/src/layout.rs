@@ -1,4 +1,4 @@
-//! Which frontend serves which hash slots.
+//! Reads from a cluster's status which frontend serves which hash slots.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 const SLOTS: u16 = 16_384;
 
-/// The `frontends` of a cluster's status.
+/// The frontends of a cluster and the shards that each serves, as the field `frontends` of its status lists them.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Layout(pub Vec<Frontend>);
 
@@ -43,7 +43,8 @@ impl Frontend {
 }
 
 impl Layout {
-    /// The shards in order, so the leader's comes first. `None` unless every slot is served.
+    /// Returns each shard's slots with the frontend that serves it, in the order of the slots, so the leader's comes
+    /// first. Returns `None` unless every slot is served.
     pub fn shards(&self) -> Option<Vec<(RangeInclusive<u16>, &Frontend)>> {
         let mut shards: Vec<_> =
             self.0.iter().flat_map(|it| it.served().into_iter().map(move |slots| (slots, it))).collect();

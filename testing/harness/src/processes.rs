@@ -1,5 +1,5 @@
-//! Processes as /proc shows them. A signal is only ever sent to those of our own cluster's
-//! directory.
+//! Finds and inspects processes through /proc. Signals are only ever sent to the processes that belong to the directory
+//! of the test's own cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -41,7 +41,7 @@ pub fn resident_bytes(pid: i32) -> Option<u64> {
     memory(pid, "VmRSS:")
 }
 
-/// The highest [`resident_bytes`] since the process started.
+/// Returns the highest resident memory of a process since it started, in bytes.
 pub fn peak_resident_bytes(pid: i32) -> Option<u64> {
     memory(pid, "VmHWM:")
 }
@@ -52,7 +52,7 @@ fn memory(pid: i32, field: &str) -> Option<u64> {
     Some(line.trim_end_matches("kB").trim().parse::<u64>().ok()? << 10)
 }
 
-/// The program that a process runs.
+/// Returns the path of the executable that a process runs.
 pub fn program(pid: i32) -> Option<PathBuf> {
     std::fs::read_link(format!("/proc/{pid}/exe")).ok()
 }
@@ -71,24 +71,26 @@ pub fn caller(pids: &[i32], from: u16, to: u16) -> Option<i32> {
     })
 }
 
-/// Every process of a PostgreSQL: all of them, and only they, work in its data directory.
+/// Returns the ids of all processes of the PostgreSQL with the data directory `data`. They, and no others, have it as
+/// their working directory.
 pub fn of_database(data: &Path) -> Vec<i32> {
     all().filter(|pid| place(*pid).as_deref() == Some(data)).collect()
 }
 
-/// The processes of a cluster: they name its directory or work in it.
+/// Returns the ids of the processes of the cluster in `dir`: those that name the directory in an argument, or work in
+/// it.
 pub fn of_cluster(dir: &Path) -> Vec<i32> {
     let name = dir.display().to_string();
     let names_it = |pid: i32| arguments(pid).iter().any(|argument| argument.contains(&name));
     all().filter(|pid| place(*pid).is_some_and(|place| place.starts_with(dir)) || names_it(*pid)).collect()
 }
 
-/// The command lines of [`of_cluster`].
+/// Returns the id and the command line of each process of the cluster in `dir`, as [`of_cluster`] finds them.
 pub fn of_directory(dir: &Path) -> Vec<String> {
     of_cluster(dir).into_iter().map(|pid| format!("{pid} {}", arguments(pid).join(" "))).collect()
 }
 
-/// Signals those of the processes that still exist.
+/// Sends `signal` to each of these processes that still exists.
 pub fn signal(pids: &[i32], signal: Signal) {
     for pid in pids.iter().filter(|pid| **pid > 1) {
         let _ = kill(Pid::from_raw(*pid), signal);

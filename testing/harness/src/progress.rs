@@ -24,7 +24,7 @@ impl Progress {
         Self { bar, begun: Instant::now() }
     }
 
-    /// Prints a line that stays on the screen.
+    /// Prints a line with the elapsed time, which stays on the screen above the progress bar.
     pub fn say(&self, text: &str) {
         let line = format!("{:>7.1}s {text}", self.begun.elapsed().as_secs_f64());
         match self.bar.is_hidden() {
@@ -33,7 +33,7 @@ impl Progress {
         }
     }
 
-    /// Updates the bar's position and text.
+    /// Moves the progress bar to `done`, the part of the run's time that has passed, and shows `text` beside it.
     pub fn at(&self, done: Duration, text: String) {
         self.bar.set_position(done.as_secs());
         self.bar.set_message(text);

@@ -46,7 +46,8 @@ impl Redis {
         Self::launch(directory, Some(file), &["--sentinel"], "+monitor master")
     }
 
-    /// Runs the server in `directory` with its configuration `file`, and waits for the line of its log that contains `ready`.
+    /// Runs the server in `directory` with its configuration `file`, and waits for the line of its log that contains
+    /// `ready`.
     fn launch(directory: TempDir, file: Option<&str>, flags: &[&str], ready: &str) -> anyhow::Result<Self> {
         let address = free_port()?;
         let mut command = Command::new(PROGRAM);

@@ -1,4 +1,5 @@
-//! RESP2 and RESP3 as a client sees them.
+//! A RESP2 and RESP3 codec for test clients: it encodes commands, and decodes replies without losing the details that
+//! tests compare.
 
 use std::net::SocketAddr;
 use std::{fmt, io};
@@ -8,7 +9,8 @@ use redis_protocol::resp3::decode::complete::decode_range;
 use redis_protocol::resp3::types::RangeFrame;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// A reply as it came. Tests write expected replies in the notation of `Display`.
+/// A RESP2 or RESP3 reply, with the type that it had on the wire. Tests write expected replies in the notation of its
+/// `Display`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reply {
     Simple(String),
@@ -39,7 +41,7 @@ impl Reply {
         Self::Simple("OK".to_owned())
     }
 
-    /// The text of an error, or a failure of the test.
+    /// Returns the text of this error reply. Panics, and so fails the test, if the reply is not an error.
     pub fn expect_error(&self) -> &str {
         match self {
             Self::Error(text) => text,
@@ -90,7 +92,7 @@ impl fmt::Display for Reply {
     }
 }
 
-/// The error that sends a client to another frontend.
+/// A parsed `MOVED` error, which sends a client to the frontend that serves a hash slot.
 #[derive(Clone, Copy, Debug)]
 pub struct Moved {
     pub slot: u16,
@@ -104,7 +106,7 @@ impl Moved {
     }
 }
 
-/// A command as clients send it.
+/// Encodes a command as clients send it, as a RESP array of bulk strings.
 pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut out = Vec::new();
     append(&mut out, args);
@@ -131,7 +133,7 @@ pub fn header(out: &mut Vec<u8>, kind: u8, count: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a number without going through the formatter.
+/// Appends the decimal digits of `number` to `out`, without the cost of the formatting machinery.
 #[inline]
 pub fn decimal(out: &mut Vec<u8>, mut number: u64) {
     let mut digits = [0; 20];
@@ -147,7 +149,7 @@ pub fn decimal(out: &mut Vec<u8>, mut number: u64) {
     out.extend_from_slice(&digits[at..]);
 }
 
-/// Quotes the bytes, leaving out the middle if they are long.
+/// Returns the bytes as quoted and escaped text for a message, leaving out the middle if they are long.
 pub fn shown(bytes: &[u8]) -> String {
     // Enough for INFO, which tests match in this form.
     const SHOWN_MAX: usize = 8_000;
@@ -167,7 +169,7 @@ pub fn shown(bytes: &[u8]) -> String {
 /// what tests compare: the order in maps and sets, and which of RESP2's two nulls was sent.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// The caller appends received bytes here.
+    /// The received bytes that are not decoded yet. The caller appends new ones here.
     pub input: BytesMut,
     /// Incomplete aggregates, outermost first: type byte, number of items, and the items so far.
     open: Vec<(u8, usize, Vec<Reply>)>,
@@ -179,8 +181,8 @@ impl Decoder {
         self.input.is_empty() && self.open.is_empty()
     }
 
-    /// The next reply, or `None` if the connection is closed or reset first. Fails if the bytes are not RESP.
-    /// Cancel-safe.
+    /// Reads the next reply from `stream`, or returns `None` if the connection is closed or reset first. Fails if the
+    /// bytes are not RESP. This method is cancel-safe.
     pub async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Reply>> {
         const READ_BYTES: usize = 16 << 10;
         loop {
@@ -194,7 +196,7 @@ impl Decoder {
         }
     }
 
-    /// The next reply, or `None` if more input is needed.
+    /// Decodes the next reply from `input`, or returns `None` if more input is needed.
     pub fn decode(&mut self) -> io::Result<Option<Reply>> {
         loop {
             let reply = match self.open.pop_if(|(_, count, items)| items.len() == *count) {

@@ -45,7 +45,7 @@ struct Partitions {
 #[derive(Clone, Debug, Deserialize)]
 struct Ring {
     change: Option<serde::de::IgnoredAny>,
-    /// Why a pending ring change has not started.
+    /// The reason why a pending ring change has not started, if one is waiting.
     waiting: Option<String>,
 }
 
@@ -60,7 +60,7 @@ impl Status {
         self.ring.change.is_some() || self.partitions.moving > 0
     }
 
-    /// How many partitions a worker holds; 0 for an unknown worker.
+    /// Returns the number of partitions of which a worker is a replica, or 0 if the status does not list the worker.
     pub fn holds(&self, worker: &str) -> usize {
         self.workers.iter().find(|it| it.id == worker).map_or(0, |it| it.partitions)
     }
@@ -79,14 +79,12 @@ impl Status {
         self.workers.iter().any(|it| it.id == worker && it.role == "leaving")
     }
 
-    /// Why the cluster is unhealthy. `None` if every worker that is not retired is alive, gets
-    /// requests and has its share of the ring, and every key has all its replicas, none of them
-    /// moving.
+    /// Describes why the cluster is unhealthy. Returns `None` if every worker that is not in `retired` is alive, gets
+    /// requests and has its share of the ring, and every key has all its replicas, none of them moving.
     ///
-    /// A flapping worker waits longer each time before it gets its share back. That counts as
-    /// healthy, because all keys have their replicas elsewhere. Its role meanwhile depends on how
-    /// far its removal had got: it is a spare, a member without partitions, or its id still refers
-    /// to data that it lost.
+    /// A flapping worker waits longer each time before it gets its share back. That counts as healthy, because all keys
+    /// have their replicas elsewhere. Its role meanwhile depends on how far its removal had got: it is a spare, a
+    /// member without partitions, or its id still refers to data that it lost.
     pub fn flaw(&self, retired: &BTreeSet<String>) -> Option<String> {
         let damps = self.ring.waiting.as_deref().is_some_and(|why| why.contains("has come back"));
         for worker in self.workers.iter().filter(|worker| !retired.contains(&worker.id)) {

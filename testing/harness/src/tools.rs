@@ -22,7 +22,7 @@ pub fn skip_without(program: &str) -> bool {
     is_missing
 }
 
-/// Says that the calling test is skipped.
+/// Prints to standard error that the calling test is skipped, and why, in a way that the test runner does not hide.
 pub fn report_skip(reason: &str) {
     // The test runner hides what a passing test prints with `eprintln!`.
     let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));

@@ -1,4 +1,5 @@
-//! A running `tercet up`. It belongs to no async runtime, so tests can share it.
+//! Starts and controls a local cluster that `tercet up` runs. The handle belongs to no async runtime, so tests can
+//! share it.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -27,7 +28,7 @@ const STATUS_POLL: Duration = Duration::from_millis(200);
 /// How long `tercet up` may take to end. It is long enough for each PostgreSQL to write its final checkpoint.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A part, as `tercet node list --json` shows it.
+/// One part of a local cluster, which is a frontend, a worker or a database, as `tercet node list --json` shows it.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Part {
     pub id: String,
@@ -40,19 +41,20 @@ pub struct Part {
     pub log: PathBuf,
 }
 
+/// A running local cluster: the process `tercet up`, with the addresses and the directory that it has reported.
 #[derive(Debug)]
 pub struct Up {
     pub binary: Binary,
     child: KillOnDrop,
     ready: Ready,
-    /// The environment variables for [`Self::start_again`].
+    /// The environment variables with which the cluster was started, and which [`Self::start_again`] sets again.
     pub env: Vec<(String, String)>,
     /// The cluster's temporary directory, if it owns one. Dropping the cluster then kills its processes and removes the
     /// directory.
     pub own_dir: Option<tempfile::TempDir>,
 }
 
-/// The fields of the `ready` line.
+/// The addresses and the data directory in the `ready` line that `tercet up` prints once the cluster serves.
 #[derive(Debug)]
 struct Ready {
     resp: SocketAddr,
@@ -60,7 +62,8 @@ struct Ready {
     dir: PathBuf,
 }
 
-/// A new directory under `within` that a PostgreSQL running as another user can traverse.
+/// Creates a temporary directory under `within`, with permissions that let a PostgreSQL running as another user
+/// traverse it.
 pub fn directory(within: &Path) -> anyhow::Result<tempfile::TempDir> {
     let mode = std::fs::Permissions::from_mode(0o711);
     let dir = tempfile::Builder::new().prefix("tercet-test-").permissions(mode).tempdir_in(within);
@@ -94,7 +97,7 @@ impl Up {
         Ok(Self { binary: binary.clone(), child, ready, env: Vec::new(), own_dir: None })
     }
 
-    /// Kills everything at once, as a power cut does, and waits until nothing is left.
+    /// Kills all processes of the cluster at once, as a power cut does, and waits until none is left.
     pub async fn cut_power(&mut self) -> anyhow::Result<()> {
         let ended = async {
             while !processes::of_cluster(self.dir()).is_empty() {
@@ -143,7 +146,7 @@ impl Up {
         self.binary.output(&[args, &["--data-dir", &self.dir().to_string_lossy()]].concat()).await
     }
 
-    /// Runs `tercet node ACTION ID`.
+    /// Runs `tercet node ACTION ID` against this cluster, to act on one of its parts, and fails unless that succeeds.
     pub async fn node(&self, action: &str, id: &str) -> anyhow::Result<()> {
         self.tercet(&["node", action, id]).await.map(drop)
     }
@@ -162,8 +165,8 @@ impl Up {
         serde_json::from_str(&text).context("reading tercet node list --json")
     }
 
-    /// Waits until `frontends` frontends are ready, and each has its share of `shards` shards. One that keeps failing
-    /// gets none for about a minute.
+    /// Waits until `frontends` frontends are ready and each has its share of `shards` shards, and returns that layout.
+    /// A frontend that keeps failing gets no shard for about a minute.
     pub async fn even_layout(&self, shards: usize, frontends: usize) -> anyhow::Result<Layout> {
         until(SHARE_DEADLINE, STATUS_POLL, async || {
             let layout = self.status().await?.frontends;
@@ -179,7 +182,7 @@ impl Up {
         Ok([both[0].clone(), both[1].clone()])
     }
 
-    /// Signals `tercet up` unless it has ended, and blocks until it has.
+    /// Sends `signal` to `tercet up` unless it has ended, blocks until it has, and returns its exit status.
     pub fn signal_and_wait(&mut self, signal: Signal) -> anyhow::Result<ExitStatus> {
         let child = &mut self.child.0;
         if child.try_wait()?.is_none() {
@@ -200,8 +203,8 @@ impl Up {
         Ok(())
     }
 
-    /// Kills every process that names or uses our directory. A hung one would not notice that we
-    /// exit.
+    /// Sends SIGKILL to every process that names or works in the cluster's directory. That is needed because a hung
+    /// process would not notice that the test exits.
     pub fn kill(&self) {
         processes::signal(&processes::of_cluster(self.dir()), Signal::SIGKILL);
     }
