@@ -16,8 +16,8 @@ use tercet_worker::store::{MemoryStore, RingRegister, Store};
 
 use crate::calls::Envelope;
 
-/// Every register state written to a disk. Encoding 1024 rows would dominate the run time, so the
-/// store holds only an index into this list. Losing or rolling back the disk affects that index.
+/// Every state of the ring register that a worker has written to its disk. Encoding 1024 rows would dominate the run
+/// time, so the store holds only an index into this list. Losing or rolling back the disk affects that index.
 #[derive(Clone, Default)]
 pub(crate) struct Archive(Vec<RegisterState>);
 
@@ -48,7 +48,8 @@ struct Keeping {
     kept: Option<bool>,
 }
 
-/// A worker process's in-memory register state.
+/// A worker process's Paxos acceptor for ring configurations: the register's state in memory, the calls that wait, and
+/// the step that is being stored.
 #[derive(Default)]
 pub(crate) struct Acceptor {
     state: RegisterState,
@@ -57,7 +58,8 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Loads the register from the store.
+    /// Loads the register's state from `kept`, the record in the worker's store. Returns the newest configuration that
+    /// it knows to be decided.
     pub(crate) fn load(&mut self, archive: &Archive, kept: &RingRegister) -> Option<Arc<RingConfig>> {
         self.state = archive.find(kept);
         self.state.decided.clone()
@@ -80,8 +82,8 @@ impl Acceptor {
         self.keeping.is_some()
     }
 
-    /// Handles waiting calls until one needs a write to the store. `uuid` identifies this worker's
-    /// data; calls for another uuid are not meant for it.
+    /// Handles the waiting calls to the register until one needs a write to the store, and appends the answers to
+    /// `answers`. `uuid` identifies this worker's data, and calls for another uuid are dropped.
     pub(crate) fn go_on(&mut self, uuid: &str, answers: &mut Vec<(Envelope, RegisterState)>) {
         while self.keeping.is_none() {
             let Some(envelope) = self.waiting.pop_front() else { return };
@@ -96,8 +98,8 @@ impl Acceptor {
         }
     }
 
-    /// Persists the pending step. With `fails` set the store reports an error, and the step is
-    /// written anyway if it is `Some(true)`.
+    /// Writes the register's pending step to the store. With `fails` set, the store reports an error: after writing the
+    /// step if it is `Some(true)`, and without writing it if it is `Some(false)`.
     pub(crate) fn keep(&mut self, store: &MemoryStore, archive: &mut Archive, fails: Option<bool>) {
         let Some(keeping) = &mut self.keeping else { return };
         let kept = fails != Some(false)
@@ -105,8 +107,8 @@ impl Acceptor {
         keeping.kept = Some(kept && fails.is_none());
     }
 
-    /// Finishes the pending step, and answers it if the write succeeded. Returns the decided
-    /// configuration if it is new to the worker.
+    /// Finishes the register's pending step, and appends its answer to `answers` if the write succeeded. Returns the
+    /// decided configuration if it is new to the worker.
     pub(crate) fn kept(&mut self, answers: &mut Vec<(Envelope, RegisterState)>) -> Option<Arc<RingConfig>> {
         let Keeping { envelope, next, .. } =
             self.keeping.take_if(|keeping| keeping.kept.is_some()).filter(Keeping::is_kept)?;

@@ -3,13 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Microseconds since the start of the schedule.
+/// A simulated time in microseconds since the start of the schedule, or a duration in microseconds.
 pub type Time = u64;
 
 pub const MILLISECOND: Time = 1_000;
 pub const SECOND: Time = 1_000 * MILLISECOND;
 
-/// Events with the same time run in the order in which they were scheduled.
+/// The queue of a simulation's future events, ordered by time. Events with the same time run in the order in which they
+/// were scheduled.
 pub struct Agenda<E> {
     order: BinaryHeap<Reverse<(Time, u64, usize)>>,
     /// The scheduled events, at the indexes that the heap refers to. They are stored outside it, so that large events
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_in_the_order_of_time_and_then_of_planning() {
+    fn events_are_ordered_by_time_and_then_by_insertion() {
         let mut agenda = Agenda::default();
         for (at, event) in [(5, 'c'), (1, 'a'), (5, 'd'), (3, 'b')] {
             agenda.plan(at, event);

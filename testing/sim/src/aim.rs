@@ -19,7 +19,8 @@ use crate::world::{Event, World};
 /// The most aimed faults in one schedule. Without a limit, a fault that is aimed at recovery would repeat forever.
 const STRIKES_MAX: u32 = 8;
 
-/// A fault that strikes in `percent` of the times that a branch is reached.
+/// An aimed fault: `fault` is injected in `percent` percent of the times that the core reaches the rare branch
+/// `branch`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Aim {
     pub branch: Branch,
@@ -27,14 +28,15 @@ pub(crate) struct Aim {
     pub percent: u64,
 }
 
-/// How often each branch was reached.
+/// The number of times that each rare branch of the core was reached.
 pub type Reached = BTreeMap<Branch, u64>;
 
 #[derive(Default)]
 pub(crate) struct Aiming {
     pub reached: Reached,
     strikes: u32,
-    /// One worker for each of the next active frontends, in order, which that frontend suspects and so does not use.
+    /// The workers that the next active frontends will suspect, and so not use: one for each frontend, in order. This
+    /// decides whether a frontend finds the last in-doubt write.
     unheard: VecDeque<usize>,
     /// A follow-up fault, with the number of client operations that must still end before it strikes.
     sequel: Option<(u64, Fault)>,
@@ -45,14 +47,15 @@ pub(crate) struct Aiming {
 pub(crate) struct InDoubtWrite {
     partition: PartitionId,
     keeper: usize,
-    /// A replica of the partition other than `keeper`.
+    /// A replica of the partition that does not get the in-doubt write.
     other: usize,
-    /// The time until which puts are held back. It is `None` until the first put is sent.
+    /// The time until which the puts to the other replicas are dropped. It is `None` until the first put is sent.
     ends_at: Option<Time>,
 }
 
 impl World {
-    /// Counts the branches that were just reached, and strikes before their requests are sent.
+    /// Counts the rare branches that the core has just reached, and injects the faults that are aimed at them. Call it
+    /// before the core's requests are sent, so that the faults can affect those.
     pub(crate) fn strike_at_branches(&mut self) {
         for branch in rare::take_reached() {
             *self.aiming.reached.entry(branch).or_default() += 1;
@@ -80,7 +83,8 @@ impl World {
         self.agenda.plan(self.now + delay, Event::Strike(fault));
     }
 
-    /// Returns the frontend with the latest claim or, with shards, a random running tenure.
+    /// Returns the index of the active frontend: the one with the latest claim or, with shards, a random running
+    /// tenure.
     pub(crate) fn active(&mut self) -> Option<usize> {
         let formed = (0..self.frontends.len()).filter(|nth| self.frontends[*nth].core.is_some());
         if self.plan.has_shards() {
@@ -112,7 +116,8 @@ impl World {
         }
     }
 
-    /// Takes two replicas of one partition away, and spares the other partition if it can.
+    /// Makes the active frontend lose the quorum of one partition, by suspecting two of its replicas until `until`. The
+    /// quorum of another partition is spared if possible.
     pub(crate) fn cut_quorum(&mut self, until: Time) {
         let Some(nth) = self.active() else { return };
         let (ends, cut) = (self.ends(nth), usize::from(self.random.percent(30)));
@@ -133,7 +138,8 @@ impl World {
         self.frontends[nth].in_doubt = Some(InDoubtWrite { partition, keeper, other, ends_at: None });
     }
 
-    /// Whether a request is lost to make an in-doubt write. Its frontend usually dies soon after.
+    /// Decides whether a request from frontend `nth` to `worker` is dropped, so that a staged in-doubt write reaches
+    /// only one replica. The first such put usually also schedules a failover.
     pub(crate) fn is_held_back(&mut self, nth: usize, worker: usize, request: &ReplicaRequest) -> bool {
         let (Some(in_doubt), ReplicaRequest::Put { row }) = (&mut self.frontends[nth].in_doubt, request)
         else {
@@ -154,14 +160,16 @@ impl World {
         worker != keeper
     }
 
-    /// Lets a frontend's puts through again, and makes it miss its own in-doubt write for a while.
+    /// Ends a frontend's staged in-doubt write, so that its puts get through again. The frontend then suspects the one
+    /// replica that has the write, and so misses it for a while.
     pub(crate) fn hide_in_doubt_write(&mut self, nth: usize) {
         if let Some(InDoubtWrite { keeper, .. }) = self.frontends[nth].in_doubt.take() {
             self.suspect(nth, keeper, self.now + self.plan.fault_duration);
         }
     }
 
-    /// Makes a new active frontend miss the last in-doubt write, or find it.
+    /// Makes the new active frontend `nth` suspect one chosen worker, so that its quorums either miss the last in-doubt
+    /// write or find it.
     pub(crate) fn choose_quorum(&mut self, nth: usize) {
         let Some(worker) = self.aiming.unheard.pop_front().filter(|_| !self.calm) else { return };
         self.suspect(nth, worker, self.now + self.plan.fault_duration);
@@ -178,7 +186,8 @@ impl World {
         self.aiming.sequel = Some((self.random.below(4), fault)).filter(|_| self.random.percent(80));
     }
 
-    /// Counts an operation of a client towards the sequel of the last fault.
+    /// Counts one finished client operation towards the planned follow-up fault, and injects that fault when its count
+    /// has run out.
     pub(crate) fn approach_sequel(&mut self) {
         match self.aiming.sequel.take() {
             Some((0, fault)) => self.strike_within(0, fault),

@@ -1,5 +1,6 @@
-//! An archive that is fed by the frontends' taps. In the end it must hold what the replicas hold, and it
-//! may have a gap only after a frontend without a tap.
+//! A model of the continuous archive, which is fed by the frontends' *taps*: their feeds of durable batches of the
+//! transaction log. In the end the archive must hold what the replicas hold, and it may have a gap only after a
+//! frontend without a tap.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +48,8 @@ impl Archive {
     }
 }
 
-/// Starts a client's operation as the real frontend does.
+/// Starts a client's operation as the real frontend does: a write runs as a transaction if the archive's tap must see
+/// it, and any other operation goes straight to the core.
 pub(crate) fn submit(transactions: &mut Transactions, is_tapped: bool, core: &mut Core, op: Op) {
     match op {
         Op::Write(op) if is_tapped && tap::covers(&op.key) => transactions.handle(core, Event::Write(op)),
@@ -112,7 +114,7 @@ impl World {
                 let after = || match redo {
                     Redo::Put(content) => Some(content),
                     Redo::Overflow { name, expires_at, .. } => {
-                        // A successor without a tap may have deleted it.
+                        // A successor without a tap may have deleted the overflow row.
                         let is_there =
                             |found: &Content| *found != Content::Tombstone || !archive.has_untapped_tenures;
                         Some(self.on_disks(&name).filter(is_there)?.expiring(expires_at))

@@ -26,7 +26,8 @@ fn read(store: &MemoryStore, key: &Key, body: Body) -> Option<Bytes> {
 }
 
 impl World {
-    /// The store of a worker, if a call from this frontend gets through.
+    /// Returns a worker's store if a call from this frontend gets through: the link is usable, the message is not lost,
+    /// and the store is open.
     fn reach(&mut self, frontend: usize, worker: WorkerIx) -> Option<&MemoryStore> {
         let link = self.frontends[frontend].links[usize::from(worker)];
         let is_lost = self.is_lost(!link.usable || link.cut_to > self.now);
@@ -96,7 +97,8 @@ impl World {
             .is_ok_and(|copy| self.give(frontend, worker, piece(&key, Body { root, ..body }), copy))
     }
 
-    /// Ends an operation. A read fetches the value's bytes first.
+    /// Delivers the result of an operation that a frontend's core has completed. A read of a large value fetches its
+    /// bytes first, and fails if they cannot be had.
     pub(crate) fn complete(&mut self, frontend: usize, mut completion: Completion) {
         if let Completion::Read { result, whole: true, .. } = &mut completion
             && let Ok(Some(found)) = result
@@ -120,7 +122,8 @@ impl World {
         completion.deliver();
     }
 
-    /// Looks up the bodies that a request names, as a worker does before its replica sees it.
+    /// Looks up the bodies that a request's rows name in the worker's store, as a real worker does before its replica
+    /// sees the request. Returns the refusal if one is missing or the store is closed.
     pub(crate) fn find_bodies(&self, worker: usize, request: &mut ReplicaRequest) -> Result<(), Refusal> {
         for row in request.rows_mut() {
             let Content::Large { body, .. } = &mut row.content else { continue };

@@ -6,7 +6,7 @@ use tercet_membership::ring_manager::{Call, WorkerCall};
 
 use crate::network::Stream;
 
-/// A call and its sender.
+/// A call from a frontend's ring manager to a worker, together with the connection on which it travels.
 #[derive(Clone, Debug)]
 pub(crate) struct Envelope {
     pub stream: Stream,

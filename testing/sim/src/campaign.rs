@@ -29,7 +29,7 @@ pub struct Campaign {
     pub violations_max: usize,
 }
 
-/// Totals of the runs so far.
+/// The summed results of the schedules that a campaign has run so far.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     pub schedules: u64,
@@ -47,12 +47,13 @@ impl Totals {
         self.schedules as f64 / self.took.as_secs_f64().max(1e-9)
     }
 
-    /// The rare branches that no schedule has reached.
+    /// Returns the rare branches of the core that no schedule of the campaign has reached.
     pub fn unreached(&self) -> Vec<Branch> {
         Branch::ALL.iter().copied().filter(|branch| !self.reached.contains_key(branch)).collect()
     }
 
-    /// The milestones of shards that no schedule has passed.
+    /// Returns the milestones, which are notable events in the life of shards, that no schedule of the campaign has
+    /// passed.
     pub fn unpassed(&self) -> Vec<Milestone> {
         let all = <Milestone as clap::ValueEnum>::value_variants();
         all.iter().copied().filter(|milestone| !self.passed.contains_key(milestone)).collect()
@@ -71,7 +72,7 @@ impl Totals {
     }
 }
 
-/// Runs the schedule of a seed; a panic in it is a violation too.
+/// Runs the schedule of a seed and returns its report. A panic is caught, and reported as a violation.
 pub fn run_caught(seed: u64) -> Report {
     catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());

@@ -31,11 +31,12 @@ use crate::world::{Event, World};
 
 /// The number of partition copies that may fail before a ring change is aborted.
 const COPIES_MAX: u32 = 6;
-/// The chance, in percent, that a check of a joint configuration aborts it for no reason.
+/// The chance, in percent, that the simulated driver aborts a ring change for no reason, each time that it looks at a
+/// joint partition.
 const WHIMS: u64 = 2;
 
 impl World {
-    /// Requests a ring change at one frontend, or a different change at each of them.
+    /// Makes an operator request a random ring change at one frontend, or a different change at each of them.
     pub(crate) fn change_request(&mut self) {
         let everywhere = self.random.percent(self.plan.rivals);
         let one = self.random.index(self.frontends.len());
@@ -104,7 +105,8 @@ impl World {
         !configuration.is_joint() && !lost.any(|worker| configuration.is_voter(&worker.voter))
     }
 
-    /// Checks the outcome of the frontend's proposal. Returns true while it is undecided.
+    /// Returns whether the frontend's proposed configuration is still undecided. If another configuration has won or
+    /// the proposal's time is up, it withdraws the proposal and releases the puts that it held back.
     fn is_deciding(&mut self, nth: usize, configuration: &Configuration) -> bool {
         let now = self.now;
         let frontend = &mut self.frontends[nth];
@@ -155,7 +157,8 @@ impl World {
         self.plan_drive(nth, until);
     }
 
-    /// The real planner's next configuration, given this frontend's view.
+    /// Returns the configuration that the real planner would propose next from this frontend's view, or `None` if it
+    /// wants no change at present.
     fn next_by_plan(&mut self, nth: usize, configuration: &Configuration) -> Option<RingConfig> {
         let change_request = self.frontends[nth].driver.change_request.take();
         if let Some(ChangeRequest::Mark { worker, leaving }) = change_request.filter(|_| !self.calm)
@@ -189,7 +192,7 @@ impl World {
         }
     }
 
-    /// The workers registered at the frontend, as input for the planner.
+    /// Returns the frontend's view of its registered workers, as input for the planner of ring changes.
     fn sightings(&mut self, nth: usize) -> Vec<Sighting> {
         let now = self.now;
         let Some(view) = self.ring_manager(nth).map(|manager| manager.view(now)) else { return Vec::new() };
@@ -248,7 +251,8 @@ impl World {
         None
     }
 
-    /// Picks a running worker to replace the lost replica, or any replica if none is lost.
+    /// Picks a running worker to replace the replica at index `lost`, or a random replica if none is lost. Returns
+    /// `None` if no worker outside `replicas` can join.
     fn replacement(&mut self, replicas: Vec<WorkerIx>, lost: Option<usize>) -> Option<RingTransition> {
         let able = |slot: &usize| {
             let worker = &self.workers[*slot];
@@ -263,7 +267,7 @@ impl World {
         Some(RingTransition::Begin { out: lost.unwrap_or(out), joining })
     }
 
-    /// Forgets the copies of other epochs.
+    /// Drops a frontend's records of partition copies that belong to other epochs than those in `configuration`.
     fn forget_copies(&mut self, nth: usize, configuration: &Configuration) {
         let groups = &configuration.groups;
         let is_current = |(partition, epoch, joining): &CopyName| {
@@ -278,7 +282,8 @@ impl World {
         }
     }
 
-    /// Starts a copy for each joining replica not known to have copied. Another frontend may do the same.
+    /// Starts copying each of the frontend's joint partitions to its joining replicas, unless that copy is running or
+    /// has succeeded. Another frontend may make the same copy.
     fn start_copies(&mut self, nth: usize, configuration: &Configuration) {
         for (partition, group) in configuration.groups.iter().enumerate() {
             if !self.frontends[nth].has(self.partition_id(partition)) {

@@ -1,4 +1,5 @@
-//! Builds the coordinator's operations and collects their results.
+//! Turns the model's commands into operations for the real coordinator core, and collects their results for the
+//! history.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +15,7 @@ use crate::values::Values;
 /// The true Unix time at which every schedule begins, in milliseconds.
 const BEGAN: i64 = 1_700_000_000_000;
 
-/// The time on a clock that is `skew` milliseconds ahead.
+/// Returns the Unix time that a wall clock which is `skew` milliseconds ahead shows at the simulated time `now`.
 pub(crate) fn wall(now: Time, skew: i64) -> UnixMillis {
     UnixMillis(BEGAN + (now / MILLISECOND).cast_signed() + skew)
 }
@@ -27,7 +28,7 @@ fn time_of(wall: UnixMillis) -> Time {
     (wall.0 - BEGAN).cast_unsigned() * MILLISECOND
 }
 
-/// How an operation ended.
+/// The result of a finished client operation, with the operation's number in the history.
 pub(crate) struct Ended {
     pub operation: usize,
     pub result: Result<ClientReply, OpError>,
@@ -35,7 +36,7 @@ pub(crate) struct Ended {
 
 pub(crate) struct ClientReply {
     pub answer: Answer,
-    /// The version that was read or written; `None` if the answer came from no row.
+    /// The ballot and vector clock of the version that was read or written, or `None` if the answer came from no row.
     pub version: Option<(Ballot, VectorClock)>,
 }
 
@@ -46,7 +47,8 @@ pub(crate) struct Answers(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     ended: Vec<Ended>,
-    /// The bytes of each body, as its frontend wrote them.
+    /// The bytes of each large value's body, as its frontend wrote them. Checks compare the replicas' copies with
+    /// these.
     bodies: BTreeMap<BodyId, Bytes>,
     values: Values,
 }
@@ -93,7 +95,7 @@ impl Answers {
         }
     }
 
-    /// The callback that records a flush's result.
+    /// Returns the callback that records the result of a flush as the answer to `operation`.
     pub(crate) fn flushed(&self, operation: usize) -> Box<dyn FnOnce(Result<(), OpError>) + Send> {
         let answers = self.clone();
         Box::new(move |result| {
@@ -101,7 +103,8 @@ impl Answers {
         })
     }
 
-    /// The coordinator's operation for any command but a flush.
+    /// Builds the core's operation for `command`, which must not be a flush. Its result is recorded as the answer to
+    /// `operation`.
     pub(crate) fn operation(&self, operation: usize, key: Key, command: Command, level: ReadLevel) -> Op {
         if command == Command::Get {
             let answers = self.clone();

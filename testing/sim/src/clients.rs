@@ -26,7 +26,7 @@ impl World {
         let mut frontend = client.saturating_sub(others) % self.plan.frontends;
         let routed_key = self.plan.has_shards().then(|| self.draw_key());
         if let Some(key) = routed_key {
-            // A host itself serves nobody.
+            // If no tenure takes the key, the client is left with a host, which serves no command, and so it waits.
             frontend = self.route(key).unwrap_or(frontend);
         } else if self.plan.transactions {
             // Pick any frontend that believes it is active.

@@ -1,5 +1,5 @@
-//! Damaged copies. One worker is the victim for each key: again and again, its row or its pieces are changed or lost.
-//! Pages and the log's batches are rows like any others.
+//! Damages copies of rows, and checks that they are repaired. Each key has one *victim*, a worker whose copy of its row
+//! or of its pieces is changed or lost again and again. Pages and the log's batches are rows like any others.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -145,7 +145,7 @@ impl World {
         self.start_worker(successor);
     }
 
-    /// Checks that every copy is intact.
+    /// Checks that no replica of any partition has a damaged copy left, and reports a violation otherwise.
     pub(crate) fn check_whole(&mut self) {
         let Some(configuration) = self.newest() else { return };
         for (nth, group) in configuration.groups.iter().enumerate() {
@@ -157,8 +157,9 @@ impl World {
         }
     }
 
-    /// Rewrites the clients' rows, in one schedule of five, as a release before 0.4 would have stored them, and
-    /// corrupts one copy of each.
+    /// Tests the repair of rows without checksums, in one of five calls. It rewrites the clients' rows as a release
+    /// before 0.4 would have stored them, corrupts one copy of each, and checks that the replicas become equal and
+    /// intact again.
     pub(crate) fn meet_unchecked_rows(&mut self) {
         let Some(configuration) = self.newest().filter(|_| self.random.percent(20)) else { return };
         for key in self.keys.clone() {

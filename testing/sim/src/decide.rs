@@ -24,13 +24,14 @@ use crate::ring::Configuration;
 use crate::ring_manager::{RingManager, address, slot_of};
 use crate::world::{Event, World};
 
-/// Every configuration that any process considered decided, by number. All copies seen are kept,
-/// because comparing two is slow.
+/// Every ring configuration that any process considered decided, by number. Each allocation that was seen is kept, so
+/// that it is recognised by its pointer the next time, because comparing two configurations is slow.
 #[derive(Default)]
 pub(crate) struct Ledger(BTreeMap<u64, Vec<Arc<RingConfig>>>);
 
 impl Ledger {
-    /// Records a decision. Returns false if a different configuration has the same number.
+    /// Records that a process considers this configuration decided. Returns false if a different configuration has the
+    /// same number.
     fn note(&mut self, ring: &Arc<RingConfig>) -> bool {
         let copies = self.0.entry(ring.epoch.0).or_default();
         let is_known = copies.iter().any(|copy| Arc::ptr_eq(copy, ring));
@@ -47,7 +48,8 @@ impl Ledger {
 }
 
 impl World {
-    /// The newest configuration known anywhere. No simulated process has this global view.
+    /// Returns the newest ring configuration that any process knows to be decided. No simulated process has this global
+    /// view.
     pub(crate) fn newest(&self) -> Option<Configuration> {
         self.ledger.newest().map(|ring| self.configuration(ring))
     }
@@ -96,7 +98,8 @@ impl World {
         }
     }
 
-    /// Acts on a configuration that has come into force.
+    /// Makes frontend `nth` act on a ring configuration that has come into force, unless it already has that one or may
+    /// not use it.
     fn adopt(&mut self, nth: usize, ring: &Arc<RingConfig>) {
         if self.frontends[nth].number() >= ring.epoch.0 || !self.may_adopt(nth, ring) {
             return;
@@ -109,7 +112,8 @@ impl World {
         }
     }
 
-    /// Gives the core a configuration, whether the first or a later one.
+    /// Gives a ring configuration to the core of frontend `nth`. The first one creates the core and, with transactions,
+    /// begins the frontend's tenure.
     pub(crate) fn configure(&mut self, nth: usize, configuration: Arc<Configuration>) {
         self.frontends[nth].configuration = Some(configuration.clone());
         let groups = configuration.groups.iter().enumerate();
@@ -132,7 +136,8 @@ impl World {
         self.plan_drive(nth, at);
     }
 
-    /// Updates which workers get data requests: members with intact data whose link is up.
+    /// Updates which workers get data requests from frontend `nth`, and tells its core: the members with intact data
+    /// whose link is up, and which it does not suspect.
     pub(crate) fn look_at_peers(&mut self, nth: usize) {
         for worker in 0..self.workers.len() {
             let now = self.now;
@@ -201,8 +206,8 @@ impl World {
         self.agenda.plan(at, Event::Call(envelope));
     }
 
-    /// Delivers a call to the process at the worker's address, which refuses calls for another
-    /// life.
+    /// Delivers a ring manager's call to the process at the worker's address. The call is dropped if it is meant for
+    /// another uuid or boot generation, or if the worker's store is not open.
     pub(crate) fn deliver_call(&mut self, envelope: Envelope) {
         let slot = envelope.stream.worker;
         let worker = &mut self.workers[slot];
@@ -240,7 +245,7 @@ impl World {
         }
     }
 
-    /// Tells the ring manager that the caller has given up on a call.
+    /// Tells the ring manager of frontend `nth` that one of its calls to a worker has timed out.
     pub(crate) fn call_failed(&mut self, nth: usize, worker_call: &WorkerCall) {
         let now = self.now;
         let ring_manager = self.frontends[nth].ring_manager.as_mut();
@@ -265,7 +270,7 @@ impl World {
         self.plan_attend(nth, now);
     }
 
-    /// Sends the answers of a worker's register, and records its decisions.
+    /// Sends the pending answers of a worker's ring register, and records the decided configurations that they name.
     pub(crate) fn send_decided(&mut self, slot: usize) {
         for (envelope, state) in std::mem::take(&mut self.workers[slot].decided) {
             if let Some(ring) = &state.decided {
@@ -297,7 +302,8 @@ impl World {
         (!self.is_lost(false)).then_some(beat)
     }
 
-    /// Runs one round of heartbeats from all workers.
+    /// Runs one heartbeat interval at frontend `nth`: delivers a heartbeat from each worker, triggers the frontend's
+    /// periodic work, and schedules the next interval.
     pub(crate) fn pulse(&mut self, nth: usize) {
         for worker in 0..self.workers.len() {
             self.beat(nth, worker);
@@ -317,7 +323,7 @@ impl World {
         }
         self.plan_pulse(nth);
         if self.runtime.is_some() {
-            // Its tasks may have timers.
+            // The gateway's tasks may have timers that are due.
             cores.iter().for_each(|nth| self.with_core(*nth, |_| ()));
         }
         self.send_report(nth);

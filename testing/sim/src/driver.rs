@@ -1,4 +1,5 @@
-//! A frontend's planned ring change, and its view of the change under way.
+//! The state with which a simulated frontend drives ring changes: the operator's request, its open proposal, and the
+//! partition copies. The code that uses it is in [`crate::change`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,10 +11,10 @@ use tercet_membership::sightings::Sightings;
 
 use crate::agenda::Time;
 
-/// Identifies a copy by partition, joint epoch and destination.
+/// Identifies the copying of a partition to a joining replica, by partition index, joint epoch and destination.
 pub(crate) type CopyName = (usize, Epoch, WorkerIx);
 
-/// A change requested by an operator.
+/// A ring change that an operator has requested.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ChangeRequest {
     /// Replace one of the partition's replicas, for no particular reason.
@@ -22,13 +23,13 @@ pub(crate) enum ChangeRequest {
     Mark { worker: WorkerId, leaving: bool },
 }
 
-/// A configuration that was proposed.
+/// A ring configuration that a frontend has proposed, and whose outcome it is waiting for.
 #[derive(Clone, Debug)]
 pub(crate) struct Deciding {
     pub next: Arc<RingConfig>,
     /// The partitions whose puts are held back while the proposal is open.
     pub held: Vec<usize>,
-    /// When the proposal is withdrawn.
+    /// The time at which the proposal is withdrawn if it is still undecided.
     pub until: Time,
 }
 
@@ -40,14 +41,15 @@ pub(crate) struct Driver {
     /// The partition copies that have succeeded in the current configuration.
     pub copied: BTreeSet<CopyName>,
     pub running: BTreeSet<CopyName>,
-    /// How many copies failed or could not start.
+    /// The number of partition copies that have failed or could not start during the current ring change.
     pub failed: u32,
-    /// When the driver runs next.
+    /// The time at which the ring change driver is scheduled to run next, if it is.
     pub look_at: Option<Time>,
-    /// Whether the driver's last run found nothing to do.
+    /// Whether the last run of the ring change driver found nothing to do.
     pub rests: bool,
-    /// The production planner.
+    /// The product's own planner of ring changes, which is used in the schedules that do not draw their changes at
+    /// random.
     pub planner: Planner,
-    /// The production record of worker sightings.
+    /// The product's own record of when each worker was seen, which is the planner's input.
     pub sightings: Sightings,
 }

@@ -1,5 +1,6 @@
-//! A frontend that ends its life as one of release 0.1 could: it takes a key out of the log with
-//! exit markers, and writes to it directly. Its successors have to cope with any part of that.
+//! Simulates a frontend of release 0.1 that makes an *exit*: it takes a key out of the transaction log by writing exit
+//! markers, and then writes to the key directly. It crashes at a random point, and its successors have to recover the
+//! log from any part of that sequence.
 
 use prost::Message;
 use tercet_common::{Ballot, Content, Row, UnixMillis};
@@ -23,7 +24,7 @@ struct Exit {
     key: usize,
     tenure: u64,
     version: Content,
-    /// The number of puts that have succeeded.
+    /// The number of the exit's puts that have succeeded, which selects the next one.
     puts: usize,
 }
 
@@ -42,7 +43,8 @@ impl Update for ExitPut {
 }
 
 impl World {
-    /// Begins an exit, if the key's changes are durable and none is being put.
+    /// Makes the active frontend begin to take a key out of the log with exit markers, and schedules its crash. Does
+    /// nothing unless the key's changes are durable and no put is under way.
     pub(crate) fn begin_exit(&mut self) {
         let Some(nth) = self.active().filter(|nth| self.frontends[*nth].serves()) else { return };
         let Some(tenure) = self.stored_tenure(nth) else { return };
@@ -74,7 +76,8 @@ impl World {
         }
     }
 
-    /// Starts the put after the one with this ballot. Any of them may become an in-doubt write.
+    /// Starts the next put of an exit from the log. `ballot` is that of the previous put. Any of the puts may become an
+    /// in-doubt write.
     fn continue_exit(&mut self, exit: Exit, ballot: Ballot) {
         if exit.puts > 0 && self.random.percent(if exit.puts < 4 { 20 } else { 80 }) {
             self.leave_in_doubt_write();
@@ -86,7 +89,7 @@ impl World {
             (names::exit_marker(&key), Content::string(marker.encode_to_vec(), None))
         };
         let (key, content) = match exit.puts {
-            // This one says nothing new, and yields a ballot to announce.
+            // The first marker says nothing new. It only yields a ballot for the next marker to announce.
             0 => marker(earlier, None),
             1 => marker(earlier, all),
             2 => (key, exit.version.clone()),

@@ -1,4 +1,5 @@
-//! Injects faults and schedules their end.
+//! Injects the faults of a schedule's plan, at random times and on random workers and frontends, and schedules the end
+//! of each.
 
 use tercet_check::Outcome;
 
@@ -119,7 +120,7 @@ impl World {
     pub(crate) fn stop_frontend(&mut self, frontend: usize) {
         let life = self.frontends[frontend].life;
         self.frontends[frontend].kill();
-        // Its clients see a broken connection: what they asked may have happened, or may yet.
+        // The frontend's clients see a broken connection: their writes may have taken effect, or may do so later.
         for operation in self.record.open_at(frontend, life) {
             let issued = &self.record.issued[operation];
             let read = issued.command == Command::Get;

@@ -1,5 +1,5 @@
-//! A frontend process: a ring manager that says which configuration is in force, a core once there is
-//! one, its links, and the queue of what replicas missed.
+//! The state of a simulated frontend process: a ring manager that says which configuration is in force, a core once
+//! there is a configuration, its links to the workers, and the queue of writes that replicas have missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,10 +29,11 @@ pub(crate) struct Link {
     /// A number that changes whenever the stream breaks. Requests of earlier generations get no answer.
     pub generation: u32,
     pub up: bool,
-    /// Whether the worker may get data requests: the link is up, and it is a member with intact
-    /// data.
+    /// Whether the worker may get data requests: the link is up, the frontend does not suspect the worker, and the
+    /// worker is a member with intact data.
     pub usable: bool,
-    /// The worker's life when this stream was opened.
+    /// The value of the worker's counter of starts and deaths, `life`, when this stream was opened. Requests reach the
+    /// worker only while it is unchanged.
     pub worker_life: u64,
     /// Messages to the worker are dropped until this time.
     pub cut_to: Time,
@@ -42,6 +43,7 @@ pub(crate) struct Link {
     pub suspected_until: Time,
 }
 
+/// A simulated frontend process or, in a schedule with shards, one tenure that such a process runs.
 pub(crate) struct Frontend {
     /// The index of the process that this frontend runs in: its own, or that of its host if it is a shard's tenure. See
     /// [`crate::shards`].
@@ -64,7 +66,8 @@ pub(crate) struct Frontend {
     pub incarnation: Incarnation,
     /// The time at which the frontend's current incarnation started.
     pub began: Time,
-    /// Counts the incarnations of this frontend.
+    /// The number of times that this frontend has been started. Events carry it, so that those of an earlier
+    /// incarnation are ignored.
     pub life: u64,
     /// How far this frontend's wall clock is ahead of the true time, in milliseconds.
     pub skew: i64,
@@ -77,7 +80,7 @@ pub(crate) struct Frontend {
     pub missed_keys: BTreeSet<(WorkerIx, Key)>,
     pub missed_flushes: BTreeMap<(WorkerIx, PartitionId), (Ballot, VectorClock)>,
     pub repair_planned: bool,
-    /// The configuration in force, as far as this frontend knows.
+    /// The ring configuration in force, as far as this frontend knows.
     pub(crate) configuration: Option<Arc<Configuration>>,
     pub tasks: Tasks,
 }
@@ -131,7 +134,7 @@ impl Frontend {
         self.ring_manager = Some(RingManager::new(self.incarnation, first, grace, pulse, self.links.len()));
     }
 
-    /// Creates the core, once the cluster has formed.
+    /// Creates the frontend's coordinator core for the partitions in `groups`. Call it once the cluster has formed.
     pub(crate) fn form(
         &mut self,
         tuning: Tuning,
@@ -166,7 +169,7 @@ impl Frontend {
         self.held.as_ref().is_some_and(Held::has_ended)
     }
 
-    /// The connection to a worker as it is now.
+    /// Returns the identity of this frontend's present connection to a worker. `nth` is the frontend's own index.
     pub(crate) fn stream(&self, nth: usize, worker: usize) -> Stream {
         Stream { frontend: nth, life: self.life, worker, generation: self.links[worker].generation }
     }
@@ -202,7 +205,7 @@ impl Frontend {
             && self.core.as_ref().is_some_and(|core| core.in_flight() == (0, 0, 0) && core.waiting() == 0)
     }
 
-    /// Tells the core what time it is.
+    /// Sets the monotonic time and the skewed wall clock of this frontend's core to the simulated time `now`.
     pub(crate) fn set_time(&mut self, now: Time) {
         if let Some(core) = &mut self.core {
             core.at(Duration::from_micros(now), wall(now, self.skew));
@@ -217,7 +220,8 @@ impl Frontend {
         self.missed_flushes.retain(|(worker, _), _| ring.has_member(*worker));
     }
 
-    /// Keeps what replicas missed until the next round of repair.
+    /// Queues the keys and flushes that replicas have missed, for the next round of repair. Workers that are no longer
+    /// members are left out.
     pub(crate) fn note_missed(&mut self, missed: Vec<(WorkerIx, Missed)>) {
         let ring = self.configuration.clone();
         let is_member = |worker: WorkerIx| ring.as_ref().is_some_and(|ring| ring.has_member(worker));

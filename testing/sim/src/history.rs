@@ -1,4 +1,5 @@
-//! All operations of a schedule, and the histories of its keys.
+//! Records every operation of a schedule with its outcome, and extracts the history of each key for the linearizability
+//! check.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +10,14 @@ use tercet_core::WorkerIx;
 use crate::agenda::Time;
 use crate::model::{Answer, Command};
 
-/// Why an operation was issued.
+/// The reason why an operation was issued, which decides how its outcome is handled and checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     Client(usize),
     /// The operation is a further command of the transaction that the previous operation belongs to.
     Part,
-    /// The first command of a transaction that is sent behind another, without waiting for its answer.
+    /// The operation begins a transaction that is sent behind another without waiting for its answer, or is the direct
+    /// write of an exit from the log. No client waits for it.
     Pipelined,
     /// The repair queue reads a key that this worker missed.
     Repair(WorkerIx),
@@ -39,13 +41,14 @@ pub(crate) struct Issued {
 }
 
 impl Issued {
-    /// Whether the checker sees this operation. There are too many repair reads to check.
+    /// Whether this operation is included in the linearizability check. Reads of the repair queue are left out, because
+    /// there are too many of them.
     pub(crate) fn counts(&self) -> bool {
         !matches!(self.purpose, Purpose::Repair(_))
     }
 }
 
-/// A version that a client has seen, and that is therefore chosen.
+/// A version of a key that a client has read or written, and that is therefore chosen.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     pub key: usize,
@@ -57,7 +60,7 @@ pub(crate) struct Version {
 pub(crate) struct Record {
     pub issued: Vec<Issued>,
     pub versions: Vec<Version>,
-    /// The partitions and promises under which vector clocks were pruned.
+    /// The partitions whose vector clocks an owner has pruned, each with the promise under which it did.
     pub pruned: BTreeSet<(PartitionId, Promise)>,
     unanswered: usize,
 }
@@ -69,7 +72,7 @@ impl Record {
         self.issued.len() - 1
     }
 
-    /// Records an outcome. Returns false if the operation had already ended.
+    /// Records the outcome of an operation. Returns false if the operation had already ended.
     pub(crate) fn end(&mut self, operation: usize, outcome: Outcome<Answer>) -> bool {
         let before = self.issued[operation].outcome.replace(outcome);
         self.unanswered -= usize::from(before.is_none());
@@ -86,14 +89,14 @@ impl Record {
         self.unanswered
     }
 
-    /// The unfinished operations of one life of a frontend.
+    /// Returns the numbers of the unfinished operations that a frontend took in its incarnation `life`.
     pub(crate) fn open_at(&self, frontend: usize, life: u64) -> Vec<usize> {
         let open = |o: &Issued| o.outcome.is_none() && o.frontend == frontend && o.life == life;
         (0..self.issued.len()).filter(|&i| open(&self.issued[i])).collect()
     }
 
-    /// A key's history, including its partition's flushes. `same_partition` selects that
-    /// partition's keys.
+    /// Returns the history of a key, including the flushes of its partition. `same_partition` says whether the key with
+    /// a given index is in that partition.
     pub(crate) fn history(
         &self,
         key: usize,

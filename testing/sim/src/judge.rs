@@ -1,4 +1,5 @@
-//! The invariants that are checked at the end of a schedule.
+//! The checks at the end of a schedule: each key's replicas are equal, vector clocks agree with ballots, and each key's
+//! history is linearizable.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,8 +14,8 @@ use crate::agenda::MILLISECOND;
 use crate::model::{Answer, Command, Register};
 use crate::world::World;
 
-/// Configurations that the search for an order may visit. Schedules are small enough that it never
-/// comes near.
+/// The most configurations that the linearizability check may visit for one history. Schedules are so small that it
+/// never comes near this limit.
 pub(crate) const BUDGET: usize = 2_000_000;
 
 impl World {

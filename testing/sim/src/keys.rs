@@ -4,10 +4,10 @@ use std::sync::LazyLock;
 
 use tercet_common::{Database, Key, KeyHash, PartitionId};
 
-/// The most partitions of one schedule.
+/// The most partitions that one schedule may use.
 const PARTITIONS_MAX: usize = 4;
 
-/// A key with what is derived from it.
+/// A key of the simulated clients, with its partition and its hash computed in advance.
 #[derive(Clone, Debug)]
 pub(crate) struct SimKey {
     pub key: Key,

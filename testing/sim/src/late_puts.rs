@@ -1,4 +1,6 @@
-//! A thread submits the put of a key's steps after it has left the transactions' mutex, so other threads can get in between.
+//! Simulates a race between a frontend's threads. A real thread submits the put of a key's logged steps after it has
+//! left the transactions' mutex, so other threads can get in between. In some schedules, such puts therefore reach the
+//! core some turns late.
 
 use tercet_common::PartitionId;
 use tercet_core::Core;
@@ -15,7 +17,7 @@ impl Plan {
     }
 }
 
-/// A frontend's core, as its transactions see it.
+/// The access of a frontend's transactions to its core, which can delay the puts of logged steps.
 pub(crate) struct SharedCore<'a> {
     pub core: &'a mut Core,
     /// The mailbox in which puts of logged steps wait for a later turn. Without one, they reach the core at once.

@@ -36,7 +36,8 @@ impl Rate {
     }
 }
 
-/// The true time, for the cores' lease clocks.
+/// The true simulated time in microseconds, shared with the cores so that their drifting lease clocks can be computed
+/// from it.
 #[derive(Clone, Default)]
 pub(crate) struct SharedTime(Arc<AtomicU64>);
 
@@ -66,7 +67,8 @@ impl Plan {
 }
 
 impl World {
-    /// Gives each worker its clock, and makes some of them as old as release 0.3.0.
+    /// Draws the speed of each worker's clock, and makes about a tenth of the workers ignore requests for leases, as
+    /// those of release 0.3.0 do.
     pub(crate) fn draw_grantors(&mut self) {
         for worker in &mut self.workers {
             worker.rate = Rate::draw(&mut self.random);
@@ -74,7 +76,8 @@ impl World {
         }
     }
 
-    /// Draws the setting and the clock of a new core.
+    /// Draws the length of read leases and the speed of the lease clock for the new core of frontend `nth`. Does
+    /// nothing in a schedule without leases.
     pub(crate) fn draw_lease(&mut self, nth: usize) {
         let Some(longest) = self.plan.lease else { return };
         let length = Duration::from_micros(*self.random.pick(&[0, longest / 4, longest, longest, longest]));

@@ -23,7 +23,8 @@ use crate::ring::Configuration;
 use crate::worker::Worker;
 use crate::world::World;
 
-/// A copy of a disk, and its position at the time.
+/// A snapshot of a worker's disk, with the configuration number, boot generation and journal seq that the worker had at
+/// the time.
 #[derive(Clone)]
 pub(crate) struct Backup {
     snapshot: Snapshot,
@@ -51,7 +52,7 @@ impl World {
     /// Crashes a worker and makes it lose its data, if the assumptions of this module allow that. Its disk is emptied
     /// or set back to a backup or, in a schedule with damage, loses its promises.
     pub(crate) fn lose_disk(&mut self, slot: usize, until: Time) {
-        // Beside another worker's damage, it would be a second lost copy.
+        // A lost disk beside another worker's damaged rows would be a second lost copy.
         let slot = match self.plan.victims {
             Some(Victims::ByKey) => return,
             Some(Victims::One(victim)) => victim,
@@ -95,7 +96,7 @@ impl World {
             && (0..self.frontends.len()).any(|nth| self.knows_others(nth, slot, newest))
     }
 
-    /// Slots of the members whose data is not lost.
+    /// Returns the slots of the configuration's members whose data is not lost.
     fn members(&self, configuration: &Configuration) -> Vec<usize> {
         let member = |slot: &usize| {
             let worker = &self.workers[*slot];
@@ -141,7 +142,8 @@ impl World {
         others.iter().filter(|other| remembers(other)).count() >= majority(others.len())
     }
 
-    /// Tells a worker that its data was rolled back. Returns its new uuid.
+    /// Makes the worker in `slot` take a new identity, as a frontend orders when it finds its data rolled back. The
+    /// worker restarts in its successor's slot. Returns the new uuid, and reports a violation if there was no rollback.
     pub(crate) fn renew(&mut self, slot: usize) -> Option<String> {
         let Some(successor) = self.workers[slot].set_back.as_ref().map(|(_, successor)| *successor) else {
             self.violate(format!("w{} is told to be another one, but has lost nothing", slot + 1));

@@ -93,8 +93,8 @@ fn main() -> ExitCode {
     conclude(campaign, &run(campaign, mutant, true))
 }
 
-/// Runs a campaign with a rule broken, or none, showing progress and, if wanted, each violation as
-/// it is found.
+/// Runs a campaign with `mutant` switched on, if there is one, and returns its totals. Shows the progress and, with
+/// `show_violations`, each violation as it is found.
 fn run(campaign: Campaign, mutant: Option<Mutant>, show_violations: bool) -> Totals {
     let mut progress = Progress::new(campaign.seeds);
     let mut shown = 0;
@@ -110,7 +110,7 @@ fn run(campaign: Campaign, mutant: Option<Mutant>, show_violations: bool) -> Tot
     totals
 }
 
-/// Runs each mutant in turn and reports when it is caught.
+/// Runs the campaign once for each mutant, and prints the first seed that catches it. Fails if any mutant survives.
 #[expect(clippy::print_stdout, reason = "the output of a command")]
 fn kill_all(campaign: Campaign) -> ExitCode {
     // Some mutants panic. That is reported as a violation, so silence the hook.

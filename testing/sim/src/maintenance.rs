@@ -44,8 +44,8 @@ impl World {
         self.plan_maintenance();
     }
 
-    /// Plans sweeps around the time at which an expiry becomes final, since clients would mostly find the key before a
-    /// sweep at a random time does.
+    /// Schedules several collections of a partition's expired keys around the time at which `expiry` becomes final. If
+    /// they came only at random times, clients would mostly find the key first.
     pub(crate) fn plan_sweeps(&mut self, partition: usize, expiry: Time) {
         for skews in 0..4 {
             let at = expiry.max(self.now) + skews * self.plan.skew + 2 * MILLISECOND;
@@ -79,7 +79,8 @@ impl World {
         self.start_task(nth, Job::CollectExpired(group.clone(), rows, clocks));
     }
 
-    /// The names of the clients' keys in a partition, whether they are deleted or not.
+    /// Returns a selection of all the clients' keys in a partition, whether they are deleted or not, for a collection
+    /// of tombstones.
     fn names_in(&self, partition: usize) -> Selection {
         let keys = self.keys.iter().filter(|key| key.partition.index() == partition);
         let mut hashes = Vec::from_iter(keys.map(|key| key.hash));

@@ -11,7 +11,8 @@ use crate::agenda::Time;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     Get,
-    /// SET. `expires_at` is by the clock of the frontend that took the command.
+    /// SET of a value, with an optional expiry. `expires_at` is a time on the clock of the frontend that took the
+    /// command.
     Set {
         value: u128,
         expires_at: Option<Time>,
@@ -27,11 +28,11 @@ pub(crate) enum Command {
     Expire {
         at: Time,
     },
-    /// Deletes all keys of the partition.
+    /// A flush by ballots, which deletes all keys of the key's partition.
     Flush,
-    /// This key's part of a flush of its database.
+    /// The effect that a flush of its database has on this key: the key is deleted.
     Clear,
-    /// This key's part of a swap of both databases.
+    /// The part that this key has in a swap of both databases. Only the model of all keys together gives it an effect.
     Swap,
 }
 
@@ -47,7 +48,8 @@ impl Command {
         matches!(self, Self::Set { .. } | Self::Flush | Self::Clear | Self::Swap)
     }
 
-    /// The value after this command, or `Err` if the command changes nothing.
+    /// Returns the key's value after this command, given the value `before` it, or `Err` if the command changes
+    /// nothing.
     pub(crate) fn apply(self, before: Option<u128>) -> Result<Option<u128>, Unchanged> {
         match (self, before) {
             (Self::Get | Self::Swap, _)
@@ -63,7 +65,7 @@ impl Command {
         }
     }
 
-    /// The expiry after this command, given the previous one.
+    /// Returns the key's expiry time after this command, given the one `before` it.
     pub(crate) fn expiry(self, before: Option<Time>) -> Option<Time> {
         match self {
             Self::Set { expires_at, .. } => expires_at,
@@ -73,7 +75,7 @@ impl Command {
     }
 }
 
-/// An operation that leaves the key as it is.
+/// The result of applying a command that leaves its key as it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unchanged;
 
@@ -83,7 +85,7 @@ pub(crate) struct Register {
     pub skew: Time,
 }
 
-/// The value and its expiry.
+/// The state of a key in the model: its value and its expiry time, or `None` if it is absent.
 pub(crate) type State = Option<(u128, Option<Time>)>;
 
 impl Model for Register {
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_in_order() {
+    fn sequential_commands_are_checked_against_the_model() {
         let saw = |value| Answer::Saw(Some(value));
         assert!(fits(&[
             (Command::Incr, Answer::Saw(None), 0),
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_ends_at_its_time_give_or_take_the_clocks_and_stays_gone() {
+    fn a_value_expires_within_the_clock_skew_and_stays_expired() {
         let put = (set(1, Some(100)), Answer::Done, 0);
         let sees = |at| (Command::Get, Answer::Saw(Some(1)), at);
         let gone = |at| (Command::Get, Answer::Saw(None), at);

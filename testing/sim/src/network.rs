@@ -1,4 +1,5 @@
-//! The network between frontends and workers, and what workers do with what they get.
+//! The simulated network between frontends and workers, which delays, loses and duplicates messages. This module also
+//! hands requests to the workers, advances them, and sends their answers back.
 
 use tercet_common::{ReplicaReply, ReplicaRequest};
 use tercet_core::{CallId, WorkerIx};
@@ -10,7 +11,8 @@ use crate::trace::{show_reply, show_request};
 use crate::worker::{Pace, WorkerEvent};
 use crate::world::{Event, World};
 
-/// One connection of one frontend's life to one worker.
+/// Identifies one connection from an incarnation of a frontend to a worker. A reply is delivered only if that
+/// connection still exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Stream {
     pub(crate) frontend: usize,
@@ -32,7 +34,7 @@ impl Stream {
 }
 
 impl World {
-    /// Draws the time that a message takes. Each has its own, so messages overtake each other.
+    /// Draws the delay of one message. Each message has its own, so messages can overtake each other.
     pub(crate) fn delay(&mut self) -> Time {
         let (usual, worst) = self.plan.delay;
         if !self.calm && self.random.permille(self.plan.late) {
@@ -179,7 +181,8 @@ impl World {
         }
     }
 
-    /// Decides whether a message is dropped.
+    /// Decides whether a message is dropped: always if its link is `cut`, and otherwise at the plan's rate of loss,
+    /// until the faults end.
     pub(crate) fn is_lost(&mut self, cut: bool) -> bool {
         cut || !self.calm && self.random.permille(self.plan.lost)
     }

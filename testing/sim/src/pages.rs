@@ -1,8 +1,7 @@
-//! Writes and sweeps pages, and checks that every chosen root has all of its own.
+//! Writes and sweeps the pages of large collections, and checks that all pages of every chosen root are durable.
 //!
-//! Pages are put and deleted through the cores, like any rows. Reading one cannot wait for the
-//! network here, so reads use a copy. The frontend's real version of this is
-//! `frontend/cluster/src/pages`.
+//! Pages are put and deleted through the cores, like any rows. Reading one cannot wait for the network here, so reads
+//! use a copy. The frontend's real version of this is `frontend/cluster/src/pages`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,16 +15,17 @@ use tercet_core::{Packing, Waiter};
 use crate::agenda::MILLISECOND;
 use crate::world::{Event, World};
 
-/// The pages of one schedule.
+/// The simulation's record of all pages of large collections in one schedule, and of the page writes under way.
 #[derive(Default)]
 pub(crate) struct Pages {
-    /// Every page ever sent. A deposed frontend may read one that is deleted, before it finds
-    /// out that it must not answer.
+    /// Every page that a frontend has ever sent to the workers. Deleted ones stay, because a deposed frontend may read
+    /// one before it finds out that it must not answer.
     pub(crate) sent: Arc<MemorySource>,
     /// The pages that a quorum has stored, and whose deletion has not begun.
     durable: Arc<MemorySource>,
     deleted: Arc<Mutex<BTreeSet<Key>>>,
-    /// Steps that have become due, each with its frontend and life.
+    /// The page steps that callbacks have left to be scheduled, each with the index of its frontend and that frontend's
+    /// incarnation counter, `life`.
     due: Arc<Mutex<Vec<(usize, u64, PageStep)>>>,
     writes: BTreeMap<u64, Write>,
 }
@@ -38,9 +38,9 @@ struct Write {
 
 pub(crate) enum PageStep {
     Pack(Packing),
-    /// A page of this write is stored, or has failed.
+    /// The put of one page of the write with this id has ended. The flag says whether the page was stored.
     Answered(u64, bool),
-    /// The key's pages have been listed.
+    /// A sweep of this key's unused pages begins, with the names of the pages that were listed.
     BeginSweep(Key, Vec<PageName>),
     EndSweep(Sweep),
 }
@@ -124,7 +124,8 @@ impl World {
         self.with_core(frontend, |core| core.put_page(key, content, Box::new(done)));
     }
 
-    /// Sometimes starts a sweep. Sweeps rely on there being one active frontend, as transactions do.
+    /// Sometimes starts a sweep, which deletes the unused pages of a random key. It does so only in schedules with
+    /// transactions, because sweeps too rely on there being one active frontend.
     pub(crate) fn maybe_sweep(&mut self, frontend: usize) {
         let may_sweep = self.plan.transactions && !self.calm && self.frontends[frontend].serves();
         if !may_sweep || self.pages.durable.0.lock().is_empty() || !self.random.permille(self.plan.sweeps) {

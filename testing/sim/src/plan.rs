@@ -51,14 +51,14 @@ impl Kind {
     }
 }
 
-/// A kind of trouble, which comes at a random moment or at a rare branch.
+/// A kind of fault, which is injected at a random moment or when the core reaches a rare branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// A worker process dies at once, and comes back with its disk.
     WorkerCrash,
     /// A frontend process dies with all it knows, and comes back under a new incarnation.
     FrontendCrash,
-    /// A link breaks, and both ends know.
+    /// The connection between a frontend and a worker breaks, and both ends know.
     LinkReset,
     /// A link silently drops all messages in one direction for a while.
     OneWayCut,
@@ -68,7 +68,7 @@ pub(crate) enum Fault {
     DiskFull,
     /// A worker loses its database connections; commits under way have no outcome, and may land.
     DatabaseLost,
-    /// A worker hears nothing for a while, and then everything at once.
+    /// A worker is paused for a while, and then receives all the messages of that time at once.
     Pause,
     /// An operator requests a ring change.
     RingChange,
@@ -118,6 +118,8 @@ impl Fault {
     ];
 }
 
+/// The parameters of one schedule, drawn from its seed: the cluster's size, the clients' workload, the timing and the
+/// faults.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub workers: usize,
@@ -129,43 +131,45 @@ pub(crate) struct Plan {
     pub keys: usize,
     pub clients: usize,
     pub operations: usize,
-    /// How long clients wait between their operations, at most.
+    /// The longest time that a client waits between two of its operations.
     pub think_time: Time,
-    /// The usual and the worst message delay.
+    /// The usual and the worst delay of a message, in this order.
     pub delay: (Time, Time),
     /// The number of messages per 1,000 that take longer than the usual delay.
     pub late: u64,
     pub lost: u64,
-    /// Duplicates per 1,000 requests other than puts.
+    /// The number of requests per 1,000 that are delivered twice. Puts and clients' flushes never are.
     pub doubled: u64,
     /// The most commits that one worker has under way at once.
     pub writers: usize,
-    /// How long a commit takes, at most.
+    /// The longest time that a worker's commit takes.
     pub commit_time: Time,
     /// The number of commits per 1,000 that fail or end with an unknown outcome.
     pub failing_commits: u64,
     pub faults: Vec<Fault>,
     pub victims: Option<Victims>,
-    /// The longest read lease of any frontend.
+    /// The longest read lease that any frontend asks for, or `None` in a schedule without leases.
     pub lease: Option<Time>,
     /// The percentage of commands that are turned into reads.
     pub extra_reads: u64,
-    /// Slow disks are the only trouble, so commands may fail only where transactions are in their way.
+    /// Whether slow disks are the schedule's only fault. Commands may then fail only where transactions are in their
+    /// way.
     pub is_only_slow: bool,
-    /// The longest gap between two faults.
+    /// The longest time between two random faults.
     pub fault_interval: Time,
     pub fault_duration: Time,
     /// How far the clock of a frontend may be from the true time.
     pub skew: Time,
     pub tuning: Tuning,
-    /// The first key is a counter that sees only INCR and GET.
+    /// Whether the first key is a counter that sees only INCR and GET.
     pub counter: bool,
     pub flushes: bool,
     pub swaps: bool,
-    /// Clients mostly read and swap. Their few writes are plain SETs, which tend to reach only one replica.
+    /// Whether the schedule tests database swaps amid in-doubt writes. Clients then mostly read and swap, and their few
+    /// writes are plain SETs, which tend to reach only one replica.
     pub swaps_in_doubt_writes: bool,
     pub blocks: bool,
-    /// One frontend is active at a time, and it has a transaction log.
+    /// Whether the schedule has transactions. One frontend is then active at a time, and it has a transaction log.
     pub transactions: bool,
     /// The percentage of clients' turns that begin a transaction.
     pub transacts: u64,
@@ -175,38 +179,40 @@ pub(crate) struct Plan {
     pub types: Vec<DataType>,
     pub padding: usize,
     pub page_sizes: Sizes,
-    /// Sweeps per 1,000 events of a core.
+    /// The number of a core's events per 1,000 after which a sweep of unused pages starts.
     pub sweeps: u64,
     /// The percentage of commands that overwrite their key.
     pub sets: u64,
-    /// The percentage of commands that go to the last key.
+    /// The percentage of commands that are directed to the last key, to make it contended. The others pick any key.
     pub hot_key: u64,
-    /// Checkpoints come so late that most frontends leave their whole log to the next.
+    /// Whether checkpoints come so late that most frontends leave their whole transaction log to their successor.
     pub lazy_checkpoints: bool,
     /// Whether the puts of logged steps reach their core some turns late. See [`crate::late_puts`].
     pub late_puts: bool,
-    /// Replicas are compared, tombstones collected and journals read all the time.
+    /// Whether healing runs at random times throughout the schedule: replicas are compared, tombstones collected and
+    /// journals read.
     pub maintenance: bool,
     /// The percentage of commands that delete.
     pub deletes: u64,
     pub expiry: bool,
-    /// The real planner says how the ring changes; else any replica is replaced by any worker.
+    /// Whether the real planner decides how the ring changes. Otherwise any replica may be replaced by any worker.
     pub planned: bool,
     /// The percentage of ring change requests that go to all frontends at once.
     pub rivals: u64,
-    /// The heartbeat interval.
+    /// The interval between a worker's heartbeats.
     pub pulse: Time,
-    /// How long a majority of the first workers waits for the others.
+    /// How long a frontend that has heard a majority of the initial workers waits for the others before it forms the
+    /// cluster.
     pub grace: Time,
     /// The number of virtual nodes that each worker has on the real hash ring.
     pub virtual_nodes: u32,
-    /// Clients go through a [`crate::gateway`].
+    /// Whether clients go through the real runner and coordinator. See [`crate::gateway`].
     pub gateways: bool,
     /// The indexes of the partitions that have keys, in a schedule with shards. It is empty otherwise.
     pub slots: Vec<usize>,
-    /// The percentage of shards' tenures that end without waiting for their commands.
+    /// The percentage of shards' tenures that end without waiting for their running commands.
     pub hasty: u64,
-    /// The percentage of steps in moves and reshardings that a fault follows.
+    /// The percentage of the steps of shard moves and reshardings after which a fault is injected.
     pub strikes_at_milestones: u64,
 }
 
@@ -328,7 +334,8 @@ impl Plan {
             [5, 50, 50, 150].map(Duration::from_millis);
     }
 
-    /// Turns the plan into one in which shards move and change their number every few commands. Each slot has two keys.
+    /// Turns the plan into one in which shards move and change their number every few commands. Two partitions have
+    /// keys, two each.
     fn shard(&mut self, random: &mut Random) {
         if random.percent(10) {
             self.use_databases(random);
@@ -367,7 +374,7 @@ impl Plan {
         (self.hasty, self.strikes_at_milestones) = (*random.pick(&[0, 30, 100]), *random.pick(&[0, 10, 25]));
     }
 
-    /// Picks a few rare branches, and for each the trouble that strikes there.
+    /// Picks a few of the core's rare branches at random, and for each the fault to inject when it is reached.
     fn aim(&mut self, random: &mut Random) {
         let share = *random.pick(&[0, 10, 20, 30]);
         for &branch in Branch::ALL {

@@ -1,5 +1,5 @@
-//! splitmix64 (Steele, Lea, Flood 2014): everything that happens in a schedule is a function of its
-//! seed.
+//! The seeded random number generator, splitmix64 (Steele, Lea, Flood 2014). Every choice in a schedule comes from it,
+//! so everything that happens is a function of the seed.
 
 /// A stream of pseudo-random numbers.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ impl Random {
         self.below(100) < percent
     }
 
-    /// True with a probability of `permille` in 1,000.
+    /// Returns true with a probability of `permille` in 1,000.
     pub(crate) fn permille(&mut self, permille: u64) -> bool {
         self.below(1_000) < permille
     }

@@ -21,8 +21,8 @@ impl World {
         }
     }
 
-    /// A round of the repair queue, as the shell does it: flushes are sent again, keys are read
-    /// from all replicas.
+    /// Runs one round of a frontend's repair queue, as the real frontend does: missed flushes are sent again, and
+    /// missed keys are read from all replicas, which repairs them.
     pub(crate) fn repair(&mut self, nth: usize) {
         let frontend = &mut self.frontends[nth];
         frontend.repair_planned = false;

@@ -16,10 +16,11 @@ use tercet_core::{Group, Replicas, WorkerIx};
 
 use crate::random::Random;
 
-/// The cluster id of all members.
+/// The cluster id in every simulated ring configuration.
 const CLUSTER: &str = "simulated";
 
-/// A configuration, and what it says of the partitions that have keys.
+/// A ring configuration, together with the replica groups of the partitions that have keys. The groups name workers by
+/// their slots, which are their indexes in the simulation's list of workers.
 #[derive(Clone, Debug)]
 pub(crate) struct Configuration {
     pub(crate) ring: Arc<RingConfig>,
@@ -58,7 +59,7 @@ impl Configuration {
         self.is_joint
     }
 
-    /// Whether a worker is a replica of any partition, also of those without keys.
+    /// Whether a worker is a replica of any partition, including those without keys.
     pub(crate) fn is_voter(&self, voter: &Voter) -> bool {
         let index = self.ring.index_of_identity(&voter.id, &voter.uuid);
         index.is_some_and(|index| {
@@ -66,7 +67,7 @@ impl Configuration {
         })
     }
 
-    /// Whether some member's uuid is still unknown.
+    /// Whether the uuid of any member is still unknown, as in the first configuration.
     pub(crate) fn is_nameless(&self) -> bool {
         self.ring.members.iter().any(|member| member.uuid.is_empty())
     }
@@ -82,9 +83,9 @@ fn member(voter: &Voter, virtual_nodes: u32) -> Member {
     Member { uuid: voter.uuid.clone(), ..Member::named(voter.id.clone(), virtual_nodes, "") }
 }
 
-/// Configuration 1, as given by every frontend's settings, with no uuids yet. With `placed`,
-/// replicas follow the real hash ring, so [`tercet_common::ring_change`] has nothing to move.
-/// Otherwise their placement is arbitrary.
+/// Builds ring configuration 1, as given by every frontend's settings, with no uuids yet. With `placed`, replicas
+/// follow the real hash ring, so [`tercet_common::ring_change`] has nothing to move. Otherwise their placement is
+/// random.
 pub(crate) fn first(
     voters: &[Voter],
     partitions: usize,
@@ -118,18 +119,18 @@ pub(crate) fn first(
     RingConfig { identity: Some(tercet_common::ClusterIdentity(1)), ..ring.expect("within every limit") }
 }
 
-/// The planned step for a partition.
+/// One step of a ring change in a single partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum RingTransition {
-    /// One replica (an index among the replicas) hands over to this worker.
+    /// The partition becomes joint: the worker `joining` is to replace the replica at index `out` of its replicas.
     Begin { out: usize, joining: Voter },
-    /// The next replicas take over.
+    /// The ring change of a joint partition completes, and its next replicas take over.
     Complete,
-    /// The change is abandoned.
+    /// The ring change of a joint partition is abandoned, and its old replicas stay.
     Abort,
 }
 
-/// The next configuration, with `step` applied to a partition.
+/// Returns the ring configuration that follows `ring` when `step` is applied to a partition.
 pub(crate) fn after(ring: &RingConfig, partition: usize, step: &RingTransition) -> RingConfig {
     let mut next = RingConfig { epoch: Epoch(ring.epoch.0 + 1), ..ring.clone() };
     let wanted = next.partitions[partition].next.take();
@@ -149,7 +150,8 @@ pub(crate) fn after(ring: &RingConfig, partition: usize, step: &RingTransition) 
     next
 }
 
-/// Adds a worker as a member and returns its index.
+/// Inserts a worker into the ring's sorted list of members, adjusts the partitions' indexes, and returns the new
+/// member's index.
 fn place(ring: &mut RingConfig, voter: &Voter) -> u16 {
     let before = |member: &Member| (&member.id, &member.uuid) < (&voter.id, &voter.uuid);
     let at = ring.members.partition_point(before) as u16;
@@ -163,7 +165,7 @@ fn place(ring: &mut RingConfig, voter: &Voter) -> u16 {
     at
 }
 
-/// Removes the members that are gone and hold no partition.
+/// Removes the members for which `gone` is true from the ring, unless they still hold a partition.
 pub(crate) fn without(ring: &mut RingConfig, gone: impl Fn(&Member) -> bool) {
     for at in (0..ring.members.len()).rev() {
         let ix = at as u16;
@@ -191,7 +193,8 @@ mod tests {
         Voter { id: WorkerId::new(&format!("w{n}")).expect("a name"), uuid: format!("u{n}") }
     }
 
-    /// Runs the production validation that decoded tables must pass.
+    /// Whether a ring passes the validation that the product applies to decoded tables. Its few rows are repeated to
+    /// fill all partitions.
     fn is_sound(ring: &RingConfig) -> bool {
         let RingConfig { cluster_id, epoch, replicas, members, partitions, .. } = ring.clone();
         let rows = partitions.into_iter().cycle().take(usize::from(PARTITIONS)).collect();
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_replaced_and_its_rows_follow() {
+    fn replacing_a_replica_updates_the_partition_table() {
         let voters: Vec<Voter> = [1, 3, 4].map(voter).to_vec();
         let first = first(&voters, 2, 1, false, &mut Random::new(7));
         assert!(is_sound(&first));

@@ -39,13 +39,13 @@ pub(crate) type BeatStream = (u32, u64);
 pub(crate) struct RingManager {
     rules: Rules,
     members: Members,
-    /// The number of the registry's configuration.
+    /// The number of the ring configuration that the registry of workers was last given.
     number: Epoch,
     /// The registered workers, as of the last refresh.
     workers: Vec<Registered>,
-    /// Indexes into `workers`, by slot.
+    /// The index in `workers` of the worker in each slot, or `None` if that worker is not registered.
     places: Vec<Option<usize>>,
-    /// Whether the registry has changed since the last refresh.
+    /// Whether the registry of workers has changed since `workers` was last copied from it.
     stale: bool,
     /// The current heartbeat stream of each worker and its session in the registry, indexed by slot.
     streams: Vec<Option<(BeatStream, Session)>>,
@@ -109,7 +109,7 @@ impl RingManager {
         self.stale = false;
     }
 
-    /// Applies the rules to the registered workers until nothing changes any more.
+    /// Applies the membership rules to the registered workers until nothing changes any more.
     pub(crate) fn look(&mut self, now: Time) {
         loop {
             if self.stale {
@@ -144,32 +144,35 @@ impl RingManager {
         self.worker(slot).is_some_and(is_it) && self.is_member(slot)
     }
 
-    /// All workers as of now.
+    /// Returns the registry's view of all workers at the time `now`.
     pub(crate) fn view(&self, now: Time) -> MembersView {
         self.members.view(Duration::from_micros(now))
     }
 
-    /// Schedules the periodic reminders to members.
+    /// Schedules a reminder for every member, which tells it the other workers' high-water marks. A real frontend does
+    /// this periodically.
     pub(crate) fn remind(&mut self) {
         self.rules.remind();
     }
 
-    /// Reads all registers again, because another frontend knows a newer configuration.
+    /// Makes the ring manager read the workers' registers again. Call it when another frontend knows a newer
+    /// configuration.
     pub(crate) fn reread(&mut self) {
         self.rules.reread();
     }
 
-    /// The calls to make now.
+    /// Returns the calls to workers that the ring manager wants to make at the time `now`.
     pub(crate) fn due(&mut self, now: Time) -> Vec<WorkerCall> {
         self.rules.due(&self.workers, CALLS_MAX, Duration::from_micros(now))
     }
 
-    /// When the ring manager must run next if no message arrives.
+    /// Returns the time at which the ring manager must run next if no message arrives, or `None` if it has no timer.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
         self.rules.wakes_at(true).map(|at| at.as_micros() as Time)
     }
 
-    /// Handles a call's reply, or `None` if it failed. Returns true if there may be new work.
+    /// Handles the end of a call to a worker, with `reply` being `None` if the call failed. Returns true if the ring
+    /// manager may have new work.
     pub(crate) fn answered(&mut self, worker_call: &WorkerCall, reply: Option<Reply>, now: Time) -> bool {
         let taken = self.rules.answered(worker_call, reply, Duration::from_micros(now));
         if let Taken::Renewed(_) = taken {

@@ -11,18 +11,20 @@ use crate::trace::Trace;
 use crate::worker::Worker;
 use crate::world::World;
 
-/// Simulated time that the clients of one schedule may take.
+/// The longest simulated time for which a schedule's clients work amid faults. The calm phase begins then at the
+/// latest.
 const RUSH_MAX: u64 = 5 * SECOND;
-/// Faults end after this many events. Longer schedules are mostly frontends that outbid each other.
+/// The number of events after which faults end in a schedule without shards. Longer schedules are mostly frontends that
+/// outbid each other.
 const RUSH_EVENTS_MAX: u64 = 5_000;
 /// The number of events after which faults end in a schedule with shards. It is enough for several reshardings.
 const SHARDS_RUSH_EVENTS_MAX: u64 = 3_500;
 
-/// The result of a schedule.
+/// The result of one schedule: its violation, if there was one, and counts of what it covered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub seed: u64,
-    /// The invariant that was violated, if any.
+    /// A description of the first invariant that the schedule violated, if any.
     pub violation: Option<String>,
     pub events: u64,
     pub answered: u64,
@@ -46,7 +48,7 @@ impl Report {
     }
 }
 
-/// Runs the schedule of a seed.
+/// Runs the schedule of a seed without a trace, and returns its report.
 pub fn run(seed: u64) -> Report {
     run_traced(seed, Trace::Off).0
 }
@@ -146,7 +148,8 @@ impl World {
         }
     }
 
-    /// Checks that all outstanding work finishes.
+    /// Runs the simulation until all outstanding work has finished, and reports a violation if that takes too long.
+    /// `when` names the phase in that report.
     pub(crate) fn settle(&mut self, when: &str) {
         let until = self.now + self.settling_time();
         if !self.run(until, Self::is_idle) && self.violation.is_none() {

@@ -12,7 +12,7 @@ use crate::random::Random;
 use crate::world::{Event, World};
 
 impl Plan {
-    /// Gives one seed in eleven slow disks: beside its other trouble, or in its place.
+    /// Adds slow disks to the plan of one seed in eleven, either beside its other faults or in their place.
     pub(crate) fn with_slow_disks(mut self, seed: u64, random: &mut Random) -> Self {
         if seed % 11 != 5 {
             return self;
@@ -32,7 +32,8 @@ impl Plan {
 }
 
 impl World {
-    /// Pauses all disks, or about half of them.
+    /// Pauses the disks of all workers, or of about half of them, until `until`. Those workers send keepalives
+    /// meanwhile.
     pub(crate) fn slow_disks(&mut self, until: Time) {
         let percent = *self.random.pick(&[50, 100]);
         for (nth, worker) in self.workers.iter_mut().enumerate() {
@@ -63,7 +64,8 @@ impl World {
         }
     }
 
-    /// Whether a worker has yet to be admitted, or to learn the configuration. Commands may fail until then.
+    /// Whether any worker has yet to be admitted by the first frontend, or to learn its configuration. Commands may
+    /// fail until then.
     pub(crate) fn is_starting(&self) -> bool {
         let frontend = &self.frontends[0];
         let knows = |register: &RegisterState| number(register.decided.as_ref()).0 == frontend.number();
@@ -71,8 +73,9 @@ impl World {
             .any(|nth| !frontend.links[nth].usable || !self.workers[nth].register().is_some_and(knows))
     }
 
-    /// Whether a command has failed with no other cause in sight. Transactions are also refused to avoid
-    /// deadlocks, or given up by their clients. A swap does not wait for slow take-overs.
+    /// Whether nothing but slow disks can explain a command's `error`, which makes it a violation. That is so if they
+    /// are the schedule's only fault, with exceptions for transactions: those are also refused to avoid deadlocks or
+    /// given up by their clients, and a swap does not wait for slow take-overs.
     pub(crate) fn is_caused_by_slowness(&self, error: &OpError) -> bool {
         self.plan.is_only_slow
             && !(self.plan.transactions

@@ -1,5 +1,5 @@
-//! The healing procedures of a frontend, polled by hand: the real code, over [`Peers`] that put
-//! requests on the simulated network.
+//! Runs a frontend's real healing procedures. The simulation polls their futures itself, and gives them [`Peers`] that
+//! put their requests on the simulated network.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -70,12 +70,14 @@ enum Order {
 #[derive(Default)]
 struct TaskState {
     orders: Vec<Order>,
-    /// The core's current view, by partition.
+    /// The core's current view of each partition that it owns, indexed by partition, for the healing procedures to
+    /// read.
     views: Vec<Option<OwnerView>>,
     stables: Vec<Option<Stable>>,
 }
 
-/// State shared between a frontend's procedures and the simulation.
+/// The state that a frontend's healing procedures share with the simulation: their requests to it, and a copy of the
+/// core's view.
 #[derive(Clone, Default)]
 struct SharedTaskState(Arc<Mutex<TaskState>>);
 
@@ -84,7 +86,8 @@ impl SharedTaskState {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a request. A worker that lacks its bodies is given them, and then asked again.
+    /// Sends a request to a worker, and waits for the answer. A worker that lacks the bodies which the request names is
+    /// given them, and then asked again.
     async fn send(&self, worker: WorkerIx, request: ReplicaRequest) -> Answer {
         let answer = self.send_once(worker, request.clone()).await;
         if !matches!(answer, Err(Unanswered::Refused(Refusal::NoBody))) {
@@ -174,7 +177,7 @@ impl Owner for SharedTaskState {
     }
 }
 
-/// The procedures under way at a frontend.
+/// The healing procedures that are under way at a frontend, with their unanswered requests.
 #[derive(Default)]
 pub(crate) struct Tasks {
     shared_state: SharedTaskState,
@@ -189,7 +192,7 @@ impl Tasks {
         self.running.is_empty()
     }
 
-    /// Fails the requests that were waiting on this link.
+    /// Fails the healing procedures' unanswered requests to `worker`, whose link has broken.
     pub(crate) fn link_lost(&mut self, worker: WorkerIx) {
         self.asks.retain(|_, (asked, _)| *asked != worker);
     }
@@ -246,7 +249,7 @@ impl World {
         self.poll_tasks(nth);
     }
 
-    /// Polls the procedures until none can make progress.
+    /// Polls the healing procedures of frontend `nth`, and carries out their requests, until none can make progress.
     pub(crate) fn poll_tasks(&mut self, nth: usize) {
         if self.frontends[nth].tasks.running.is_empty()
             || std::mem::replace(&mut self.frontends[nth].tasks.polling, true)
@@ -273,7 +276,7 @@ impl World {
         self.frontends[nth].tasks.polling = false;
     }
 
-    /// Copies the core's current view to the shared state.
+    /// Copies the current view of the core of frontend `nth` to the state that its healing procedures read.
     fn show_core(&mut self, nth: usize) {
         let frontend = &self.frontends[nth];
         let (Some(core), Some(configuration)) = (&frontend.core, &frontend.configuration) else { return };
@@ -350,7 +353,7 @@ impl World {
             Done::Compare { compared, result } => {
                 self.found_equal += usize::from(result.is_ok() && compared.was_equal())
             }
-            // The gateway goes on.
+            // Let the gateway, which waits for this result, go on.
             Done::Settle => self.with_core(nth, |_| ()),
             Done::Other => {}
         }

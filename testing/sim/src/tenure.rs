@@ -18,7 +18,7 @@ use crate::gateway::Gateway;
 use crate::late_puts::SharedCore;
 use crate::world::{Event, World};
 
-/// Messages that callbacks leave for the frontend's next turn.
+/// A piece of work that a callback leaves for the frontend's next turn, in which its transactions handle their events.
 pub(crate) enum Mail {
     Event(transactions::Event),
     Op(tercet_core::op::Op),
@@ -65,7 +65,8 @@ impl Mailbox {
     }
 }
 
-/// A frontend's state while it believes it is active.
+/// A frontend's state while it believes that it is active: its transactions, their mailbox and, in some schedules, a
+/// gateway.
 pub(crate) struct Tenure {
     pub gateway: Option<Gateway>,
     pub transactions: Transactions,
@@ -94,8 +95,8 @@ impl Tenure {
 }
 
 impl World {
-    /// Whether the frontend may use this configuration. If not, one that has not served yet claims
-    /// the cluster, and one that has stops.
+    /// Returns whether frontend `nth` may use this ring configuration. If the configuration names another frontend as
+    /// active, one that has not served yet proposes its own claim, and one that has served is stopped as deposed.
     pub(crate) fn may_adopt(&mut self, nth: usize, ring: &RingConfig) -> bool {
         let frontend = &mut self.frontends[nth];
         if self.plan.has_shards() {
@@ -117,7 +118,7 @@ impl World {
             && frontend.claimed.replace(ring.epoch) != Some(ring.epoch)
         {
             let active = Active { incarnation: frontend.incarnation, address: format!("f{nth}") };
-            // If it is stale, a newer configuration comes into force and is claimed.
+            // If the claim is stale, a newer configuration comes into force, and is claimed in turn.
             let _ = ring_manager.propose(Arc::new(ring.claimed_by(active)), self.now);
         }
         false

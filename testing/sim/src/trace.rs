@@ -1,4 +1,4 @@
-//! A readable trace of a schedule.
+//! The readable trace of a schedule: its destination, and the formatting of requests and replies in it.
 
 use tercet_common::{Content, ReplicaReply, ReplicaRequest, Row};
 

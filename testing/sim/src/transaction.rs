@@ -16,12 +16,12 @@ use crate::model::{Answer, Command, Register, State};
 use crate::tenure::Mailbox;
 use crate::world::World;
 
-/// A transaction on its way through the frontend.
+/// A client's transaction on its way through the frontend. Each of its `parts` is one command on one key.
 struct Running {
     id: u64,
     mailbox: Mailbox,
     parts: Vec<WriteOp>,
-    /// How many of the parts have run.
+    /// The number of the transaction's commands that have run.
     done: usize,
     changes: Vec<KeyChange>,
     /// The number of keys that the transaction names when it begins.
@@ -37,7 +37,8 @@ impl Running {
         self.lock(count, event);
     }
 
-    /// Asks for the keys of the next `count` parts.
+    /// Requests the locks on the keys of the transaction's next `count` commands, and runs those commands when the
+    /// locks are granted.
     fn lock(self, count: usize, event: fn(Lock) -> Event) {
         let parts = &self.parts[self.done..][..count];
         let need_of = |part: &WriteOp| match (part.blind, part.update.looks_at_bytes()) {
@@ -83,13 +84,14 @@ impl Running {
     }
 }
 
-/// All keys as one object. Its linearizability is the strict serializability of transactions.
+/// The sequential model of all keys as one object, with a transaction as one operation. A history that is linearizable
+/// under it is strictly serializable.
 struct Store {
     register: Register,
     keys: usize,
 }
 
-/// Commands, each with the index of its key.
+/// The commands of one transaction, each with the index of its key.
 pub(crate) type Commands = Vec<(usize, Command)>;
 
 impl Model for Store {
@@ -132,7 +134,8 @@ impl Model for Store {
 }
 
 impl World {
-    /// Starts a transaction over one or more keys, beginning with `first`.
+    /// Starts a client's random transaction at frontend `nth`, over one or more keys beginning with the one at index
+    /// `first`. Sometimes a second transaction is pipelined behind it.
     pub(crate) fn issue_transaction(&mut self, nth: usize, client: usize, first: usize, only_reads: bool) {
         let Some(mailbox) = self.frontends[nth].tenure.as_ref().map(|tenure| tenure.mailbox.clone()) else {
             return;
@@ -170,13 +173,14 @@ impl World {
             let operation = self.begin_operation(nth, purpose, key, command);
             parts.push(self.answers.write(operation, self.keys[key].key.clone(), command));
         }
-        // Some find out their keys one by one, as scripts do.
+        // Some transactions discover their keys one by one, as scripts do.
         let declared = if self.random.percent(25) { 1 } else { parts.len() };
         let begin = if only_reads && declared == parts.len() { Event::BeginRead } else { Event::Begin };
         Running { id: id as u64, mailbox, parts, done: 0, changes: Vec::new(), declared, begin, next: None }
     }
 
-    /// Checks that one order of all transactions and single commands explains every answer.
+    /// Checks that the history is strictly serializable: one order of all transactions and single commands must explain
+    /// every answer.
     pub(crate) fn check_serializable(&mut self) {
         let transactions = self.record.issued.chunk_by(|_, next| next.purpose == Purpose::Part);
         let mut history = Vec::new();

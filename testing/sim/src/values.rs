@@ -1,7 +1,7 @@
-//! How the model's numbers are stored: as strings, hashes or lists.
+//! Translates between the model's values, which are numbers, and stored strings, hashes or lists.
 //!
-//! A command edits a few elements of a collection, and the whole result is recorded. So a lost edit,
-//! or one that is applied to the wrong version, shows as a value that nobody wrote.
+//! A command edits a few elements of a collection, and the whole result is recorded. So a lost edit, or one that is
+//! applied to the wrong version, shows as a value that no command wrote.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,14 +17,15 @@ pub(crate) const TORN: u128 = 10_u128.pow(35);
 /// The time that is passed to operations on collections. No field expires, so any time will do.
 const NOW: UnixMillis = UnixMillis(0);
 
-/// The values of one schedule.
+/// The translation between the model's numbers and the stored values of one schedule. It remembers every collection
+/// that a command has made.
 #[derive(Default)]
 pub(crate) struct Values {
-    /// A new value has one of these types.
+    /// The data types from which the type of a new value is drawn.
     types: Vec<DataType>,
     /// An element that most collections get, to make them large.
     padding: Bytes,
-    /// The number of each collection that a command has made, by its elements.
+    /// The model's number for each collection that a command has made, keyed by the collection's elements.
     written: BTreeMap<Vec<Bytes>, u128>,
 }
 
@@ -33,7 +34,8 @@ impl Values {
         Self { types, padding: vec![b'.'; padding].into(), written: BTreeMap::new() }
     }
 
-    /// The content that holds `number`, made by editing `before` if that is an open collection.
+    /// Returns the content that stands for the model's value `number`. If `before` is an open collection, the content
+    /// is made by editing that.
     pub(crate) fn content(
         &mut self,
         operation: usize,

@@ -37,7 +37,7 @@ use crate::calls::Envelope;
 use crate::leases::Rate;
 use crate::random::Random;
 
-/// The most look-ups that one worker has under way at once.
+/// The most reads, and also the most scans, that one worker has under way in its store at once.
 const READERS: usize = 2;
 
 const LIMITS: Limits = Limits {
@@ -49,7 +49,7 @@ const LIMITS: Limits = Limits {
     batch_bytes_max: 16 * 1024,
 };
 
-/// A step that a worker schedules for itself.
+/// A step of a simulated worker's own work, such as the end of a commit, which it schedules on the agenda.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WorkerEvent {
     CommitEnds(u64),
@@ -88,12 +88,12 @@ impl WorkerEvent {
     }
 }
 
-/// The database's current speed and failure rate.
+/// The current speed and failure rate of a worker's simulated database.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     pub writers: usize,
     pub commit_time: Time,
-    /// Failures per 1,000 commits.
+    /// The number of writes to the database per 1,000 that fail or end with an unknown outcome.
     pub failing: u64,
 }
 
@@ -109,7 +109,8 @@ struct Scanning {
     outcome: Option<Result<ScanResult, StoreError>>,
 }
 
-/// The owner of a database transaction.
+/// The replica's work that a database transaction carries out, and that is told its outcome: a group commit, or a
+/// change to a partition.
 #[derive(Clone, Copy)]
 enum Ending {
     Commit(CommitId),
@@ -132,12 +133,13 @@ struct Process {
     keeping: Option<Keeping>,
     acceptor: Acceptor,
     is_keeping_lease: bool,
-    /// The replica's lease timer, if that is on the agenda.
+    /// The time on the worker's own clock for which the replica's lease timer is scheduled, if it is.
     lease_timer: Option<Duration>,
     reopening: bool,
     probing: bool,
 }
 
+/// A simulated worker in one slot: its disk, its identity, the faults that affect it, and its process while that runs.
 pub(crate) struct Worker {
     pub disk: MemoryDisk,
     /// A counter of the worker's starts and deaths. Steps that were scheduled in an earlier life are ignored.
@@ -152,9 +154,10 @@ pub(crate) struct Worker {
     archive: Archive,
     /// Whether the worker's data is lost. A worker that returns with the same id is a new member, in another slot.
     pub is_gone: bool,
-    /// The slot is reserved for another worker's successor.
+    /// Whether this unused slot is reserved for the new identity of a worker whose disk was rolled back.
     pub is_reserved: bool,
-    /// After a rollback: the disk as it was before, and the slot reserved for the new identity.
+    /// The disk as it was before a rollback, and the slot reserved for the worker's new identity. It is `None` unless
+    /// the worker runs on a rolled-back disk.
     pub set_back: Option<(MemoryDisk, usize)>,
     pub rate: Rate,
     pub knows_leases: bool,
@@ -164,9 +167,9 @@ pub(crate) struct Worker {
     pub gives_signs: bool,
     pub database_down_until: Time,
     pub disk_full: bool,
-    /// Steps to put on the agenda: after how long, and what.
+    /// The steps that the worker wants put on the agenda, each with its delay.
     pub planned: Vec<(Time, WorkerEvent)>,
-    /// Answers of the register that are to be sent.
+    /// The answers of the worker's ring register that are yet to be sent, each with the call that it answers.
     pub decided: Vec<(Envelope, RegisterState)>,
 }
 
@@ -254,7 +257,7 @@ impl Worker {
         self.planned.push((0, WorkerEvent::Reopen));
     }
 
-    /// Kills the process. Its commits in flight may still land.
+    /// Kills the worker's process. Its commits in flight may still reach the disk.
     pub(crate) fn kill(&mut self) {
         self.process = None;
         self.life += 1;
@@ -501,7 +504,7 @@ fn new_disk(name: &str, partitions: usize) -> MemoryDisk {
     disk
 }
 
-/// A worker's membership in a configuration.
+/// Returns a worker's membership in a ring configuration, in the form that its replica needs.
 fn membership(ring: &RingConfig, voter: &Voter) -> Membership {
     Membership::from_config(ring, &voter.id, &voter.uuid)
 }

@@ -45,7 +45,8 @@ pub(crate) enum Event {
     Client(usize),
     Request {
         stream: Stream,
-        /// The worker's life when the stream was opened.
+        /// The value of the worker's counter of starts and deaths, `life`, when the stream was opened. The request is
+        /// dropped if that has changed.
         worker_life: u64,
         call: CallId,
         request: ReplicaRequest,
@@ -68,20 +69,20 @@ pub(crate) enum Event {
         frontend: usize,
         life: u64,
     },
-    /// A frontend finds a link up again.
+    /// A frontend's link to a worker comes up, if the worker runs and the frontend does not suspect it.
     LinkUp {
         frontend: usize,
         life: u64,
         worker: usize,
     },
-    /// A frontend learns that a worker's life has ended.
+    /// A frontend notices that a worker's process has died, and its link goes down.
     LinkDown {
         frontend: usize,
         life: u64,
         worker: usize,
         worker_life: u64,
     },
-    /// A frontend's transactions handle their events.
+    /// A frontend takes a turn, in which its transactions handle their waiting events and timers.
     Turn {
         frontend: usize,
         life: u64,
@@ -91,13 +92,14 @@ pub(crate) enum Event {
     EndFull(usize),
     Keepalive(usize),
     LandOrphans(usize),
-    /// A heartbeat of a worker comes to a frontend.
+    /// A worker's heartbeat arrives at a frontend.
     Beat {
         frontend: usize,
         life: u64,
         worker: usize,
     },
-    /// A value's bytes have reached their destination.
+    /// A transfer of a large value's bytes between a frontend and the workers takes place, and its core is told the
+    /// result.
     Moved {
         frontend: usize,
         life: u64,
@@ -108,30 +110,32 @@ pub(crate) enum Event {
         life: u64,
         step: Box<PageStep>,
     },
-    /// A body arrives at a replica that lacked it.
+    /// A frontend copies a large value's body to a replica that lacked it.
     Provide {
         frontend: usize,
         life: u64,
         lacking: Lacking,
     },
-    /// A round of heartbeats from all workers.
+    /// A heartbeat interval has passed at a frontend, which gets a heartbeat from each worker.
     Pulse {
         frontend: usize,
         life: u64,
     },
-    /// A call to a worker as a whole, and its answer.
+    /// A ring manager's call arrives at a worker. It concerns the worker as a whole, and not one partition.
     Call(Envelope),
+    /// The answer to a ring manager's call arrives at its frontend.
     Answer(Box<(Envelope, Reply)>),
     CallTimeout {
         frontend: usize,
         life: u64,
         worker_call: Arc<WorkerCall>,
     },
-    /// A frontend runs its ring manager (`Attend`) or its ring change driver (`Drive`).
+    /// A frontend runs its ring manager.
     Attend {
         frontend: usize,
         life: u64,
     },
+    /// A frontend runs its ring change driver.
     Drive {
         frontend: usize,
         life: u64,
@@ -142,11 +146,11 @@ pub(crate) enum Event {
         life: u64,
         ask: u64,
     },
-    /// Some healing procedure begins somewhere.
+    /// A random healing procedure begins at a random frontend.
     Maintenance,
     /// The frontends collect the expired versions of the partition with this index.
     Sweep(usize),
-    /// Some copy is damaged.
+    /// A random copy of a row is damaged or lost, on the worker that is the victim for its key.
     Damage,
     Fault,
     Strike(Fault),
@@ -155,7 +159,7 @@ pub(crate) enum Event {
         frontend: usize,
         life: u64,
     },
-    /// A host looks after its shards.
+    /// A frontend process with shards runs its reconciler, and advances its tenures.
     Look {
         frontend: usize,
         life: u64,
@@ -174,7 +178,8 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    /// Returns the frontend that must be running for this event to be handled, if there is one.
+    /// Returns the frontend that handles this event, if there is one. The event is postponed while that frontend's
+    /// process is paused.
     fn frontend(&self) -> Option<usize> {
         match self {
             Self::Reply { stream, .. } => Some(stream.frontend),
@@ -201,6 +206,8 @@ impl Event {
     }
 }
 
+/// The whole state of one schedule: its plan, the agenda, the frontends and workers, and the record of the clients'
+/// operations.
 pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) random: Random,
@@ -208,16 +215,17 @@ pub(crate) struct World {
     pub(crate) shared_time: SharedTime,
     pub(crate) agenda: Agenda<Event>,
     pub(crate) keys: Vec<SimKey>,
-    /// Every client's key that was ever put, under its stored database.
+    /// Every key of a client that was ever put, under the database in which it was stored.
     pub(crate) stored_keys: BTreeSet<Key>,
     pub(crate) names: Vec<WorkerId>,
-    /// The initial ring, from the frontends' settings.
+    /// The first ring configuration, as the frontends' settings give it.
     first: Arc<RingConfig>,
     /// Every configuration that any process knows to be decided.
     pub(crate) ledger: Ledger,
-    /// Each worker's backup, if one was taken.
+    /// The backup of each worker's disk, if one was taken, indexed by slot.
     pub(crate) backups: Vec<Option<Backup>>,
-    /// How many comparisons have found the replicas equal since this was reset.
+    /// The number of comparisons and scrubs that have found a partition's replicas equal in the current round of the
+    /// final check.
     pub(crate) found_equal: usize,
     pub(crate) frontends: Vec<Frontend>,
     pub(crate) workers: Vec<Worker>,
@@ -237,7 +245,7 @@ pub(crate) struct World {
     pub(crate) steady_at: Time,
     pub(crate) events: u64,
     pub(crate) trace: Trace,
-    /// The first violation found.
+    /// A description of the first violation that was found, which ends the schedule.
     pub(crate) violation: Option<String>,
     /// The asynchronous runtime, which exists only if clients go through a [`crate::gateway`].
     pub(crate) runtime: Option<Runtime>,
@@ -345,8 +353,8 @@ impl World {
         self.violation.get_or_insert(what);
     }
 
-    /// Runs events until `done` holds, `until` passes or a violation occurs. Returns false if not
-    /// done.
+    /// Runs events until `done` holds, the time `until` passes or a violation occurs. Returns true only if `done`
+    /// holds.
     pub(crate) fn run(&mut self, until: Time, done: impl Fn(&Self) -> bool) -> bool {
         loop {
             if self.violation.is_some() {
@@ -463,12 +471,13 @@ impl World {
         }
     }
 
-    /// Whether this life of the frontend is still running.
+    /// Whether a frontend is still running in the incarnation that its counter `life` names.
     fn lives(&self, frontend: usize, life: u64) -> bool {
         self.frontends[frontend].life == life && self.frontends[frontend].is_running()
     }
 
-    /// Lets orphaned commits reach the disk, unless a worker has reopened it since.
+    /// Lets the orphaned commits of worker `nth`, which had lost their connection, reach its disk. Reports a violation
+    /// if they change the disk after the worker has reopened it.
     fn land_orphans(&mut self, nth: usize) {
         let disk = &self.workers[nth].disk;
         let held = || {
@@ -495,7 +504,8 @@ impl World {
         }
     }
 
-    /// How many frontends run before and after all trouble.
+    /// Returns how many frontends run at the start, and again after the faults have ended. With transactions and no
+    /// shards that is one, and otherwise all.
     pub(crate) fn lasting_frontends(&self) -> usize {
         if self.plan.transactions && !self.plan.has_shards() { 1 } else { self.frontends.len() }
     }
@@ -621,7 +631,8 @@ impl World {
         }
     }
 
-    /// Ends all trouble: from now on the network is whole and everybody runs.
+    /// Ends all faults: from this call on the network loses nothing, and all workers and the lasting frontends run.
+    /// Clients begin no further operations.
     pub(crate) fn calm_down(&mut self) {
         self.trace.say(self.now, || "all trouble ends".to_owned());
         self.calm = true;
@@ -676,7 +687,8 @@ impl World {
         members.all(|slot| frontend.links[slot].usable)
     }
 
-    /// Describes the work still in progress.
+    /// Describes the work that is still in progress at the frontends and workers, for the report of a schedule that
+    /// does not settle.
     pub(crate) fn left(&self) -> String {
         let mut left = format!("{} operations unanswered;", self.record.unanswered());
         for (nth, frontend) in self.frontends.iter().enumerate() {

@@ -6,8 +6,8 @@ use tercet_common::mutants::{Mutant, switch};
 use tercet_sim::Kind;
 use tercet_sim::campaign::run_caught;
 
-/// For each mutant, a seed that catches it. Unrelated changes shift schedules, so the following
-/// seeds are accepted too.
+/// A seed that catches each of these mutants. Unrelated changes shift schedules, so the seeds that follow the listed
+/// one are accepted too.
 const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::GetFromOwnerMemory, 0),
     (Mutant::ProofOfOne, 4_864),
@@ -193,7 +193,7 @@ fn every_broken_rule_is_noticed() {
 }
 
 #[test]
-fn every_rule_has_somebody_who_notices() {
+fn every_mutant_has_a_seed_or_a_directed_test() {
     let seeded = |wanted: &Mutant| KILLERS.iter().any(|(mutant, _)| mutant == wanted);
     let missing: Vec<_> =
         Mutant::ALL.iter().filter(|mutant| !seeded(mutant) && !DIRECTED.contains(mutant)).collect();
@@ -201,7 +201,7 @@ fn every_rule_has_somebody_who_notices() {
 }
 
 #[test]
-fn the_same_seeds_are_fine_when_no_rule_is_broken() {
+fn the_seeds_that_catch_mutants_pass_without_them() {
     for (mutant, seed) in KILLERS {
         assert_eq!(run_caught(*seed).violation, None, "seed {seed} of {mutant:?}");
     }

@@ -1,4 +1,4 @@
-//! Some hundred schedules, as every change must survive them; `tercet-sim` runs the millions.
+//! Runs a few hundred schedules, which every change must pass. The program `tercet-sim` runs the millions.
 
 use tercet_sim::{Campaign, Kind, Milestone, Totals, Trace, run_traced};
 
@@ -16,26 +16,26 @@ fn survive(from: u64, seeds: u64) -> Totals {
 }
 
 #[test]
-fn schedules_break_no_promise() {
+fn schedules_violate_no_invariant() {
     survive(0, 350);
     survive(Kind::LATE_PUTS_FROM, 150);
 }
 
 #[test]
-fn damage_to_one_copy_breaks_no_promise() {
+fn schedules_with_damaged_copies_violate_no_invariant() {
     survive(Kind::DAMAGE_FROM, 200);
 }
 
 #[test]
-fn read_leases_break_no_promise() {
+fn schedules_with_read_leases_violate_no_invariant() {
     survive(Kind::LEASES_FROM, 60);
     survive(Kind::SHARDS_FROM + Kind::LEASES_FROM, 10);
 }
 
 #[test]
-fn shards_break_no_promise() {
+fn schedules_with_shards_violate_no_invariant() {
     let mut unpassed = survive(Kind::SHARDS_FROM, 100).unpassed();
-    // These need a gateway, which few schedules have.
+    // These milestones need a gateway, which few schedules have.
     unpassed.retain(|milestone| !matches!(milestone, Milestone::SplitRenumbered | Milestone::ShardFlushed));
     assert_eq!(unpassed, []);
 }

@@ -19,7 +19,8 @@ use crate::world::World;
 type Started = BoxFuture<'static, Result<Reply, Failure>>;
 
 impl World {
-    /// Draws a client's next request and starts it.
+    /// Draws a client's next request, which may be `command` on `key`, a flush, a swap or a blocking call, and starts
+    /// it at the gateway of frontend `nth`.
     pub(crate) fn issue_to_gateway(&mut self, nth: usize, purpose: Purpose, key: usize, command: Command) {
         let (count, stride, own) = (self.keys.len(), self.plan.stride(), self.frontends[nth].partitions());
         let other = (key + stride * (1 + self.random.index(count / stride - 1))) % count;
@@ -120,7 +121,8 @@ impl World {
         })
     }
 
-    /// Records the commands as one transaction, whose outcome is that of the request.
+    /// Starts `request` on the real coordinator of frontend `nth`, and records `commands` in the history as one
+    /// transaction, whose outcome is that of the request.
     fn start(
         &mut self,
         nth: usize,
@@ -142,7 +144,7 @@ impl World {
                         Reply::Number(digits) => digits.parse().ok(),
                         _ => None,
                     })),
-                    // A blocked client's time has passed, so nothing may have been taken for it.
+                    // A blocked client's wait has timed out, so the command must not have taken effect.
                     Ok(_) => Err(OpError::NotTaken),
                     Err(Failure::Op(error)) => Err(error.clone()),
                     Err(Failure::Command(error)) => panic!("{error}"),

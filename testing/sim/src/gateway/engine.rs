@@ -1,4 +1,5 @@
-//! The engine under a simulated frontend's real coordinator. It passes everything on as mail.
+//! Implements the engine traits that a simulated frontend's real coordinator calls. The engine posts the work to the
+//! tenure's mailbox, and the simulation runs it in the frontend's next turn.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use crate::tasks::Job;
 use crate::tenure::{Mail, Mailbox};
 use crate::world::World;
 
-/// A listing that takes this many pages makes a database count as large.
+/// The most pages of one listing, which is enough for the coordinator to count a database as large.
 const LARGE_PAGES: usize = 10;
 
 type Asked<T, E = OpError> = BoxFuture<'static, Result<T, E>>;
@@ -42,7 +43,8 @@ pub(super) struct SimEngine {
     pub partitions: Vec<PartitionId>,
     pub mailbox: Mailbox,
     pub numbering: CurrentNumbering,
-    /// The next flush by ballots fails. Database 0 then stays under a spare's number, or is emptied later.
+    /// Whether the next flush by flush ballots is to fail. Database 0 then stays under a spare database's number, or is
+    /// emptied later.
     pub fails_flush: AtomicBool,
     pub next_id: AtomicU64,
     pub under_replicated: AtomicUsize,
@@ -70,7 +72,8 @@ impl Values for SimEngine {
         Box::pin(async move { Ok(Some(bytes)) })
     }
 
-    /// Simulated clients create no search index.
+    /// Returns true only for the key that lists the search indexes. That key is always absent, because simulated
+    /// clients create no index.
     fn remembers_absence(&self, key: &Key) -> bool {
         *key == tercet_core::transactions::names::indexes()
     }
@@ -97,7 +100,8 @@ impl Listings for SimEngine {
         unreachable!("simulated clients do not list keys")
     }
 
-    /// Flushes count keys only to find spares that an earlier setting has filled. There are none.
+    /// Returns no counts. Flushes count keys only to find spare databases that an earlier setting has filled, and the
+    /// simulation has none.
     fn count(&self, _: Accuracy) -> Asked<KeyCounts> {
         ready(Ok(KeyCounts::new())).boxed()
     }
@@ -196,8 +200,9 @@ impl Properties for SimEngine {
 }
 
 impl World {
-    /// The values of one partition on the disks that a frontend can reach. Half of the listings go on
-    /// through empty partitions, so that a few keys take the path of a million.
+    /// Returns one page of a listing: the rows of `partition` that may have a value, read directly from the disks that
+    /// frontend `nth` can reach. Half of the listings go on through empty partitions, so that a few keys take the same
+    /// code path as a million.
     fn copies(
         &mut self,
         nth: usize,

@@ -23,7 +23,8 @@ use self::engine::SimEngine;
 use crate::tenure::{Mail, Mailbox};
 use crate::world::World;
 
-/// The runtime of one schedule. It has to be entered while the schedule runs.
+/// The asynchronous runtime, with a paused clock, on which the real runner and coordinator of one schedule run. It has
+/// to be entered while the schedule runs.
 pub(crate) struct Runtime {
     pub tokio: tokio::runtime::Runtime,
     origin: Instant,
@@ -42,7 +43,8 @@ pub(crate) struct Gateway {
     engine: Arc<SimEngine>,
     coordinator: Coordinator,
     tasks: JoinSet<()>,
-    /// The task that reads the numbering of databases.
+    /// The start-up task, which reads the mapping from clients' databases to stored ones. The gateway serves only after
+    /// it has finished.
     start: AbortHandle,
 }
 
@@ -115,7 +117,8 @@ impl World {
         }))
     }
 
-    /// Lets the tasks of all frontends go on as far as they can.
+    /// Advances the runtime's clock to the simulated time, and runs the tasks of all frontends' gateways until they
+    /// wait.
     pub(crate) fn run_gateways(&mut self) {
         let Some(runtime) = &self.runtime else { return };
         for frontend in &mut self.frontends {

@@ -1,4 +1,5 @@
-//! Operators' orders, and trouble between frontends.
+//! The faults of schedules with shards: operators order reshardings and stops, and frontend processes crash, pause, lag
+//! or lose touch with each other.
 
 use super::milestones::Milestone;
 use crate::agenda::Time;
@@ -6,7 +7,7 @@ use crate::plan::Fault;
 use crate::world::{Event, World};
 
 impl World {
-    /// Orders any other number of shards.
+    /// Makes the operator order a random number of shards that differs from the present one.
     pub(crate) fn order_shards(&mut self) {
         let (most, count) =
             (self.plan.partitions, self.ledger.newest().map_or(1, |ring| ring.shards.len().max(1)));
@@ -54,7 +55,8 @@ impl World {
         self.plan_look(process, until);
     }
 
-    /// Lets the report that all logs are closed outlive its tenures, until the next order comes.
+    /// Sometimes makes a host keep repeating its report that all its logs are closed, and schedules another resharding
+    /// meanwhile. The report then outlives the tenures that it describes.
     pub(super) fn maybe_lag_as_closed(&mut self, process: usize) {
         if !self.calm && self.plan.faults.contains(&Fault::Lag) && self.random.percent(25) {
             let at = self.now + self.random.between(5, 30) * self.plan.round_trip();

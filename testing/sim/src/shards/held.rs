@@ -1,4 +1,6 @@
-//! Takes the core and the log of one tenure to the end that the reconciler asks for, often too early.
+//! The life cycle of one shard's tenure in the simulation: it recovers, serves, drains, and closes or releases its log,
+//! as the reconciler asks. Tenures often skip the waits between these phases, so that the core's own rules must keep
+//! them safe.
 
 use tercet_common::shards::Shard;
 use tercet_common::shards::plan::Stage;
@@ -31,7 +33,7 @@ pub(crate) struct Held {
     /// Whether the tenure leaves safety to the core: it closes without waiting for recovery or commands, and commands
     /// that were admitted long ago may begin for as long as it runs.
     is_hasty: bool,
-    /// Whether a look by the tenure's host is already on the agenda.
+    /// Whether a run of the tenure's host, which will advance the tenure, is already scheduled.
     is_due: bool,
 }
 
@@ -63,7 +65,8 @@ impl World {
         self.frontends[nth].held.as_mut().expect("the place has a tenure")
     }
 
-    /// Gives a new tenure a place. It gets its core with its first configuration.
+    /// Creates a tenure of `process` for `shard`, in a free place of the list of frontends. The tenure gets its core
+    /// with its first configuration.
     pub(super) fn hold(&mut self, process: usize, shard: Shard) {
         let free = (self.plan.frontends..self.frontends.len()).find(|nth| !self.frontends[*nth].is_running());
         let nth = free.unwrap_or(self.frontends.len());
@@ -107,7 +110,7 @@ impl World {
         }
     }
 
-    /// Wakes the host if its tenure can go on.
+    /// Schedules a run of the host of tenure `nth` if the tenure is ready for its next phase.
     pub(crate) fn watch_tenure(&mut self, nth: usize) {
         if self.can_advance(nth) && !std::mem::replace(&mut self.held(nth).is_due, true) {
             let at = self.now + self.random.spread(1, self.plan.round_trip());
@@ -115,7 +118,7 @@ impl World {
         }
     }
 
-    /// Takes a tenure as far as it can go.
+    /// Moves tenure `nth` through the phases of its life cycle until it has to wait or has ended.
     pub(super) fn advance(&mut self, nth: usize) {
         self.held(nth).is_due = false;
         while self.can_advance(nth) {
@@ -183,7 +186,8 @@ impl World {
         }
     }
 
-    /// The number under which a tenure stores database 0.
+    /// Returns the stored database in which tenure `nth` keeps the clients' database 0. A flush may have changed its
+    /// number.
     pub(super) fn stored_database(&self, nth: usize) -> Database {
         let gateway = self.frontends[nth].tenure.as_ref().and_then(|tenure| tenure.gateway.as_ref());
         gateway.map_or(Database::ZERO, |gateway| gateway.stored(Database::ZERO))

@@ -1,4 +1,5 @@
-//! A frontend process among others. It carries out the actions of the real [`Reconciler`].
+//! A *host*: a frontend process in a schedule with shards. It carries out the actions of the real [`Reconciler`], which
+//! begin and end its tenures and propose configurations.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -58,7 +59,7 @@ impl World {
         self.frontends[nth].host.as_mut().expect("the process runs")
     }
 
-    /// Schedules [`Self::look`] for a frontend's process.
+    /// Schedules a run of the host ([`Self::look`]) of the process to which frontend `nth` belongs, at the time `at`.
     pub(crate) fn plan_look(&mut self, nth: usize, at: Time) {
         let frontend = self.frontends[nth].process;
         if self.frontends[frontend].host.is_some() {
@@ -122,7 +123,8 @@ impl World {
         }
     }
 
-    /// Carries one round of actions out. Returns whether another one is due.
+    /// Asks the reconciler of host `nth` for its next actions, and carries them out. Returns whether they changed the
+    /// situation, so that it must be asked again.
     fn reconcile(&mut self, nth: usize, configuration: &Arc<Configuration>) -> bool {
         let (now, ring, host) = (self.now, &*configuration.ring, self.host(nth));
         let held = host.held.values().map(|(shard, _)| Held {
@@ -186,7 +188,7 @@ impl World {
     /// still open.
     fn propose_shards(&mut self, nth: usize, next: RingConfig) {
         let (now, next) = (self.now, Arc::new(next));
-        // If it is stale, a newer configuration is about to come into force.
+        // If the proposal is stale, a newer configuration is about to come into force.
         if self.host(nth).proposal.is_none()
             && self.ring_manager(nth).is_some_and(|manager| manager.propose(next.clone(), now).is_ok())
         {

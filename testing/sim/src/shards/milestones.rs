@@ -1,4 +1,5 @@
-//! Counts what happens to shards, so that a run shows what it has covered. Faults are aimed at these moments too.
+//! Counts *milestones*, the notable events in the life of shards, so that a run shows what it has covered. Faults are
+//! aimed at these moments too.
 
 use std::collections::BTreeMap;
 
@@ -54,15 +55,16 @@ pub enum Milestone {
     ReshardingWithLostDisk,
 }
 
-/// How often each milestone was passed.
+/// The number of times that each milestone of shards was passed.
 pub type Passed = BTreeMap<Milestone, u64>;
 
 #[derive(Default)]
 pub(crate) struct Chronicle {
     pub passed: Passed,
-    /// The tenures that have ended of their own accord.
+    /// The shard and final stage of each tenure that has ended in an orderly way, and not by a crash or by being
+    /// deposed.
     ended: Vec<(Shard, Stage)>,
-    /// A tenure that a resharding has ended before it had closed.
+    /// The first shard that had not closed its log when a resharding took effect. That is a violation.
     unclosed: Option<Shard>,
 }
 
@@ -84,7 +86,8 @@ impl World {
         }
     }
 
-    /// Compares a configuration that has just been decided with the one before it.
+    /// Counts the milestones that the step from configuration `old` to the newly decided `new` passes, and notes any
+    /// shard that a resharding has ended before it had closed.
     pub(crate) fn note_successor(&mut self, old: &RingConfig, new: &RingConfig) {
         if !old.is_sharded() && !new.is_sharded() {
             return;

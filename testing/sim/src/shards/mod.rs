@@ -23,8 +23,8 @@ pub(crate) struct Sharding {
     /// A number of shards that the operator keeps asking for, until a leader takes the order.
     pub order: Option<usize>,
     pub chronicle: Chronicle,
-    /// The last incarnation number that was handed out. They count up, which stands in for a fresh poll: the higher of
-    /// two is the present one.
+    /// The last incarnation number that was handed out to a host or a tenure. The numbers count up, so the higher of
+    /// two is the present one. That stands in for the fresh poll by which a real frontend finds out.
     last_incarnation: u64,
 }
 
@@ -36,7 +36,8 @@ impl Sharding {
 }
 
 impl World {
-    /// Moves the bounds of new shards into the schedule's partitions. The last one takes all others too.
+    /// Returns `ring` with the bounds of its shards moved so that they divide the schedule's few partitions evenly. The
+    /// last shard also takes all partitions beyond those.
     fn narrowed(&self, mut ring: RingConfig) -> RingConfig {
         let count = ring.shards.len();
         let start = |nth| nth * self.plan.partitions / count;
@@ -48,20 +49,22 @@ impl World {
         ring
     }
 
-    /// The places of a process's tenures, also of those that have ended but still run.
+    /// Returns the indexes, in the list of frontends, of a process's tenures, including those that have ended but still
+    /// run.
     pub(crate) fn tenures_of(&self, process: usize) -> Vec<usize> {
         let is_own =
             |nth: &usize| self.frontends[*nth].process == process && self.frontends[*nth].is_running();
         (self.plan.frontends..self.frontends.len()).filter(is_own).collect()
     }
 
-    /// The ring manager of a frontend's process.
+    /// Returns the ring manager of the process that frontend `nth` runs in, or `None` if that process is down.
     pub(crate) fn ring_manager(&mut self, nth: usize) -> Option<&mut RingManager> {
         let process = self.frontends[nth].process;
         self.frontends[process].ring_manager.as_mut()
     }
 
-    /// The first frontend with a core for this partition. Once shards are at rest, there is no other.
+    /// Returns the index of the first frontend that has a core for this partition, or 0 if none has. Once the shards
+    /// have settled, there is only one.
     pub(crate) fn owner(&self, partition: PartitionId) -> usize {
         self.frontends
             .iter()
@@ -69,7 +72,8 @@ impl World {
             .unwrap_or(0)
     }
 
-    /// Any tenure that would take a command for this key, deposed or not.
+    /// Picks a random tenure that would take a command for this key, even a deposed one. Returns its index in the list
+    /// of frontends, or `None` if there is none.
     pub(crate) fn route(&mut self, key: usize) -> Option<usize> {
         let is_late = self.random.percent(30);
         let takes = |nth: &usize| {

@@ -1,4 +1,5 @@
-//! What hosts tell each other, on every change and with every pulse. Reports may be late, lost or stale.
+//! The reports in which hosts tell each other the state of their tenures, on every change and in every heartbeat
+//! interval. Reports may be late, lost or stale.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -77,7 +78,8 @@ impl Host {
         }
     }
 
-    /// The other hosts that it has heard, or that the configuration names.
+    /// Returns the reconciler's view of the other hosts: those from which this host has a report, and those that the
+    /// configuration names.
     pub(super) fn peers(&self, ring: &RingConfig, now: Time) -> Vec<Peer> {
         let mut peers = Vec::<Peer>::new();
         for active in
@@ -102,7 +104,7 @@ impl World {
         3 * self.plan.pulse
     }
 
-    /// The finished copies that a frontend has made or heard of.
+    /// Returns the finished partition copies that frontend `nth` has made itself, or has heard of in hosts' reports.
     pub(crate) fn copies_known(&self, nth: usize) -> BTreeSet<CopyName> {
         let frontend = &self.frontends[nth];
         let host = self.frontends[frontend.process].host.iter();
@@ -110,7 +112,8 @@ impl World {
         reports.flat_map(|report| &report.copied).chain(&frontend.driver.copied).copied().collect()
     }
 
-    /// Sends a host's report if it has changed.
+    /// Builds the report of host `nth`, and sends it to the other hosts if it has changed. A lagging host keeps its old
+    /// report.
     pub(super) fn publish(&mut self, nth: usize) {
         let tenures = self.tenures_of(nth).into_iter();
         let copied = tenures.flat_map(|tenure| &self.frontends[tenure].driver.copied).copied().collect();
@@ -163,7 +166,8 @@ impl World {
         }
     }
 
-    /// Whether a host is up to date with all others, and will hear from each before it loses patience.
+    /// Whether host `nth` has the current report of every other host, none of which is stopping, and will hear from
+    /// each again before it would consider that one failed.
     pub(super) fn hears_all(&self, nth: usize) -> bool {
         let contacts = self.frontends[nth].host.iter().flat_map(|host| &host.contacts);
         contacts.zip(&self.frontends).filter(|(_, other)| other.process != nth).all(|(contact, other)| {

@@ -21,8 +21,8 @@ impl Worker {
         self.set_back = Some((std::mem::replace(&mut self.disk, disk), successor));
     }
 
-    /// Whether a restart could hide that its disk is set back. The journal has grown since the start,
-    /// and may have reached the witnesses' mark.
+    /// Whether a restart of this worker could hide that its disk was rolled back. That is so once its journal has grown
+    /// since the start, because it may then have reached the high-water mark that the witnesses hold.
     pub(crate) fn would_hide_rollback(&self) -> bool {
         self.set_back.is_some() && self.disk.journal_seq() > self.opened_seq
     }
@@ -32,7 +32,8 @@ impl Worker {
         self.process.as_ref()?.store.renew_identity().now_or_never()?.ok()
     }
 
-    /// Takes over the process state and disk of a worker that has changed its identity.
+    /// Makes this worker the successor of `of`, which has changed its identity to `uuid`. It takes over that worker's
+    /// id, disk and register states, and `of` is killed and marked as gone.
     pub(crate) fn succeed(&mut self, of: &mut Self, uuid: String) {
         of.kill();
         of.is_gone = true;
@@ -75,7 +76,7 @@ impl Worker {
         })
     }
 
-    /// The boot generation from when its store was last opened.
+    /// Returns the boot generation that the worker got when it last opened its store.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
@@ -85,7 +86,8 @@ impl Worker {
         (&self.voter.uuid, self.generation)
     }
 
-    /// The register's durable state, as far as the worker knows; `None` while it is down.
+    /// Returns the durable state of the worker's ring register, as far as the worker knows it, or `None` while the
+    /// worker is down or its replica is closed.
     pub(crate) fn register(&self) -> Option<&RegisterState> {
         self.process.as_ref().filter(|p| p.replica.is_open()).map(|p| p.acceptor.state())
     }
