@@ -1,4 +1,4 @@
-//! Damage to the rows of one worker, and whether they are repaired in the end.
+//! Damages or deletes rows on the first worker's disk, and checks that they are repaired after the faults.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(crate) fn inflict(run: &Run) {
             _ => disk.damage_row(place, |row| row.content = Content::string(b"-1".to_vec(), None)),
         }
     }
-    // That empties the worker's cache, which hides the damage.
+    // A restart of the database empties the worker's cache, which would hide the damage.
     if is_lost || chance(0.7) {
         run.act(machine, Action::RestartDatabase);
     }

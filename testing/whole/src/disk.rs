@@ -1,4 +1,5 @@
-//! A worker's database: the store in memory, made to take time, to stall and to fill.
+//! A worker's simulated database. It wraps the in-memory store, so that commits take time, and so that faults can stall
+//! the disk or fill it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,16 +36,16 @@ pub(crate) struct Disk {
     pub(crate) capacity: Arc<Mutex<Option<Capacity>>>,
 }
 
-/// The versions that take space on a disk of limited size, by their place.
+/// The ballot of each cold row, by the row's place. Only these versions take space on a disk of limited size.
 pub(crate) type ColdRows = Arc<BTreeMap<Place, Ballot>>;
 
-/// The size of a disk. Only cold rows use it up. No client writes those again, so only copies and repairs can fill the
-/// disk, and no client may be refused because of it.
+/// The size limit of a simulated disk. Only cold rows count against it. No client writes those again, so only copies
+/// and repairs can fill the disk, and no client may be refused because of it.
 pub(crate) struct Capacity {
     total_bytes: u64,
     cold: ColdRows,
     reserve: Reserve,
-    /// The least free space that has been measured.
+    /// The least free space, in bytes, that has been measured on the disk since it got its size limit.
     pub(crate) least_free_bytes: u64,
 }
 
@@ -53,7 +54,8 @@ impl Capacity {
     /// The bytes that PostgreSQL's own files take on a disk. They keep the reserve below a quarter of the disk.
     const OTHER_BYTES: u64 = 4 * Self::RESERVE_BYTES;
 
-    /// A capacity that leaves `free_bytes` beside the cold rows that the disk has.
+    /// Creates a size limit for `disk` that leaves `free_bytes` free, given the cold rows that the disk holds at
+    /// present.
     pub(crate) fn leaving(free_bytes: u64, cold: ColdRows, disk: &Disk) -> Self {
         let total_bytes = Self::OTHER_BYTES + disk.partition_bytes(&cold).iter().sum::<u64>() + free_bytes;
         Self { total_bytes, cold, reserve: Reserve::new(Self::RESERVE_BYTES), least_free_bytes: free_bytes }
@@ -70,7 +72,7 @@ impl Disk {
         }
     }
 
-    /// Another disk with the same contents.
+    /// Creates another disk, called `name`, with the same contents as this one.
     pub(crate) fn copy(&self, name: &str) -> Self {
         let copy = Self::new(name);
         copy.memory.restore(&self.memory.snapshot());
@@ -92,7 +94,8 @@ impl Disk {
         sizes
     }
 
-    /// Measures the free space, and lets the product's rules judge it.
+    /// Measures the disk's free space, and returns its usage as the worker's real rules for the reserve judge it. Also
+    /// records the least free space seen. A disk without a size limit reports no usage.
     pub(crate) fn usage(&self) -> Usage {
         let Some(capacity) = &mut *self.capacity.lock() else { return Usage::default() };
         let Capacity { total_bytes, cold, reserve, least_free_bytes } = capacity;
@@ -216,7 +219,8 @@ impl SlowStore {
     }
 }
 
-/// Methods that pass the call on when the disk does not stall.
+/// Defines methods of [`Store`] that wait until the disk no longer stalls, and then pass the call on to the in-memory
+/// store.
 macro_rules! after_stalls {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {$(
         fn $name(&self, $($argument: $type),*) -> BoxFuture<'_, Result<$output, StoreError>> {

@@ -1,4 +1,7 @@
-//! What clients have asked of each group of keys, and whether the replies can be explained.
+//! Records the clients' operations on each group of keys, and checks at the end that each group's history is
+//! linearizable. A *group* is two keys with the same hash tag; see [`crate::model`].
+//!
+//! The check first tries cheap searches among the likely orders, and searches all orders only if those find none.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,27 +16,33 @@ use crate::os::clock;
 use crate::run::Violation;
 use crate::trace::note;
 
-/// The hash tag of each group. There are strings and lists in every quarter of the slots.
+/// The hash tag of each group of keys. The tags are chosen so that every quarter of the hash slots has a group of
+/// strings and a group of lists.
 pub(crate) const TAGS: [&str; 10] = ["b", "c", "d", "a", "f", "g", "h", "e", "j", "i"];
-/// The groups before this one hold strings, and the next ones lists.
+/// The index of the first group of keys that holds lists, which clients use as queues. The groups before it hold
+/// strings.
 pub(crate) const FIRST_QUEUE: usize = 4;
 /// The indexes of the groups that hold hashes and have a search index. The one number in each hash is used like a
 /// string.
 pub(crate) const DOCUMENTS: Range<usize> = 8..TAGS.len();
 
-/// After a long fault, dozens of commands end at once.
+/// The most configurations that the linearizability check may visit for one history. It is high because dozens of
+/// commands end at once after a long fault.
 const BUDGET: usize = 5_000_000;
-/// The spans that [`is_explained_near_answers`] tries: a few commits each.
+/// The lengths to which [`is_explained_near_answers`] shortens the time between a command's call and its answer. Each
+/// is as long as a few commits.
 const SHORT_SPANS: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(100), Duration::from_millis(200)];
 const OPEN_MAX: usize = 8;
-/// The number of clients' operations that allow one sample of the follower.
+/// The number of clients' operations that a group's history needs for each sample of the follower that it takes.
 const OPERATIONS_PER_SAMPLE: usize = 3;
-/// Samples count as reads of this connection, so that none may show an earlier state than the one before.
+/// The connection id under which samples of the follower are recorded. They count as reads on one connection, so no
+/// sample may show an earlier state than the one before it.
 const FOLLOWER_CONNECTION: u64 = u64::MAX;
 
 type History = Vec<Operation<Command, Vec<Numbers>>>;
 
+/// The histories of all groups of keys, in which the clients record their operations.
 #[derive(Default)]
 pub(crate) struct Histories {
     groups: Mutex<[History; TAGS.len()]>,
@@ -50,13 +59,14 @@ pub(crate) struct Entry {
 }
 
 impl Histories {
-    /// Nanoseconds, but never the same twice.
+    /// Returns the simulated time in nanoseconds, raised if necessary so that no two calls return the same timestamp.
     fn time(&self) -> u64 {
         self.last_time.fetch_max(clock::now().as_nanos() as u64, Ordering::Relaxed);
         self.last_time.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The operation is uncertain until something else is known.
+    /// Records the call of a command in a group's history, and returns its entry. The outcome is uncertain until an
+    /// answer or a refusal is recorded.
     pub(crate) fn call(&self, group: usize, command: Command) -> Entry {
         let history = &mut self.groups.lock()[group];
         history.push(Operation::uncertain(command, self.time()));
@@ -67,7 +77,8 @@ impl Histories {
         self.groups.lock()[entry.group][entry.index].outcome = Outcome::Answered { answer, at: self.time() };
     }
 
-    /// Like [`Self::answer`], and it must have taken effect after those that this connection sent before.
+    /// Records the answer to an operation, and that it came on connection `id`. The operation must then have taken
+    /// effect after the answered ones which that connection sent before it.
     pub(crate) fn answer_in_order(&self, entry: Entry, answer: Vec<Numbers>, id: u64) {
         self.answer(entry, answer);
         if let Command::Steps { connection, .. } = &mut self.groups.lock()[entry.group][entry.index].command {
@@ -79,20 +90,22 @@ impl Histories {
         self.groups.lock()[entry.group][entry.index].outcome = Outcome::NotApplied;
     }
 
-    /// Replaces what an operation asked for, when the replies have shown more about that.
+    /// Replaces the command of a recorded operation, when the replies have shown more precisely what it covered.
     pub(crate) fn amend(&self, entry: Entry, command: Command) {
         self.groups.lock()[entry.group][entry.index].command = command;
     }
 
-    /// Records a command that was called together with `entry`.
+    /// Records a command in the same group and with the same call time as `entry`, and returns its own entry. The
+    /// outcome is uncertain until an answer or a refusal is recorded.
     pub(crate) fn call_with(&self, entry: Entry, command: Command) -> Entry {
         let history = &mut self.groups.lock()[entry.group];
         history.push(Operation::uncertain(command, history[entry.index].called));
         Entry { index: history.len() - 1, ..entry }
     }
 
-    /// Records the follower's keys as a read that was called at `since` and ends now, unless the group has enough
-    /// samples. `since` must not fall from one call to the next.
+    /// Records `keys`, the follower's values of a group's two keys, as a read that was called at `since` and is
+    /// answered at the present time. Does nothing if the group has enough samples. `since` must not decrease from one
+    /// call to the next.
     pub(crate) fn offer_sample(&self, group: usize, database: usize, since: Duration, keys: [Numbers; 2]) {
         let operations = self.groups.lock()[group].len();
         let samples = &mut self.samples.lock()[group];
@@ -106,8 +119,9 @@ impl Histories {
         }
     }
 
-    /// How many more writes a group may get until a command is answered. Each order of uncertain writes gives
-    /// another list, so a dozen of them would exhaust the search.
+    /// Returns how many more writes a group may get before one of its commands is answered. Only groups of lists have a
+    /// limit: each order of uncertain writes gives another list, so a dozen of them would exhaust the linearizability
+    /// check.
     pub(crate) fn room(&self, group: usize) -> usize {
         let history = &self.groups.lock()[group];
         let latest = history.iter().rev().take_while(|operation| operation.answer().is_none());
@@ -159,10 +173,11 @@ impl Histories {
     }
 }
 
-/// Whether the history can be explained if every answered command took effect shortly before its answer.
+/// Whether the history is linearizable if every answered command took effect shortly before its answer.
 ///
 /// A paused frontend collects dozens of commands that all overlap, which have too many orders to try. But it runs them
-/// only when it goes on. Shortening a command's span allows no new order, so what this explains is explained.
+/// only when it resumes. Shortening a command's span allows no new order, so `true` proves that the original history is
+/// linearizable, while `false` proves nothing.
 fn is_explained_near_answers(history: &History) -> bool {
     SHORT_SPANS.iter().any(|span| {
         let mut history = history.clone();
@@ -179,8 +194,8 @@ fn is_explained_in_call_order(history: &History) -> bool {
     check(&InCallOrder(Group { excuses_flushes: false }), history, BUDGET / 10).is_linearizable()
 }
 
-/// Reports a violation if the follower's samples cannot be explained, in a history that can be explained without them.
-/// The samples get the benefit of the doubt if the search is long.
+/// Reports a violation if `history`, which includes the follower's samples, is not linearizable. The caller has found
+/// it linearizable without them, so the follower is to blame. Nothing is reported if the search runs out of budget.
 fn judge_samples(tag: &str, history: &mut History, report: &impl Fn(Violation, String)) {
     narrow(history);
     if let Verdict::Violation { order, next } = check(&Group { excuses_flushes: false }, history, BUDGET / 10)
@@ -189,7 +204,8 @@ fn judge_samples(tag: &str, history: &mut History, report: &impl Fn(Violation, S
     }
 }
 
-/// The trace also gets the last operations that were explained.
+/// Describes a history that is not linearizable, by the operations in `next`, none of which can follow `order`. Also
+/// writes the last operations of `order` to the trace.
 fn describe_dead_end(tag: &str, history: &History, order: &[usize], next: &[usize]) -> String {
     for &index in &order[order.len().saturating_sub(12)..] {
         note!("explained: {}", describe(&history[index]));
@@ -198,8 +214,9 @@ fn describe_dead_end(tag: &str, history: &History, order: &[usize], next: &[usiz
     format!("nothing explains, on {{{tag}}}, {}", next.join(" or "))
 }
 
-/// Shortens the search without changing its verdict. An uncertain write whose unique value was seen has taken
-/// effect by then, and values that nobody has seen need not be told apart.
+/// Rewrites a history so that the linearizability check is faster and has the same verdict. An uncertain write whose
+/// unique value was seen is marked as having taken effect by then, and all values that no client has seen are made
+/// equal.
 fn narrow(history: &mut History) {
     let mut seen_at = BTreeMap::new();
     for operation in history.iter() {

@@ -30,10 +30,11 @@ use crate::faults::Fault;
 use crate::scenario::Choices;
 use crate::sites::plan::Story;
 
-/// A seed that takes more seconds of processor time is in a loop.
+/// The most seconds of processor time that one seed may take. A seed that takes more is assumed to be in a loop, and
+/// its process is ended.
 const PROCESSOR_SECONDS_MAX: u64 = if cfg!(debug_assertions) { 480 } else { 120 };
 const STACK_BYTES: usize = 16 << 20;
-/// Begins the lines with which a seed's process reports violations.
+/// The prefix of the output lines with which a seed's process reports violations to its parent.
 const VIOLATION: &str = "violation ";
 
 /// Runs whole frontends and workers under seeded faults, and judges what their clients saw.
@@ -76,7 +77,8 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// The order of the faults on the command line does not matter.
+    /// Returns the parts of the scenario that the command line fixes. The faults are put in a fixed order, so their
+    /// order on the command line does not matter.
     fn choices(&self) -> Choices {
         let chosen = Fault::value_variants().iter().copied().filter(|fault| self.only.contains(fault));
         let faults = (self.without_faults || !self.only.is_empty()).then(|| chosen.collect());
@@ -131,9 +133,9 @@ fn run_here(seed: u64, choices: Choices, mutant: Option<Mutant>) -> bool {
     outcome.violations.is_empty()
 }
 
-/// The seed's violations, each as its kind, a colon and a text.
+/// Runs one seed in a child process, and returns its violations, each as its kind, a colon and a description.
 fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
-    // Unlike the program's path, this stays valid when it is built again meanwhile.
+    // Unlike the program's path, this link stays valid if the program is rebuilt meanwhile.
     let mut child = Command::new("/proc/self/exe");
     child.args(["--seed", &seed.to_string()]).args(arguments.without_faults.then_some("--without-faults"));
     for fault in arguments.only.iter().filter_map(Fault::to_possible_value) {

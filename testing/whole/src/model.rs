@@ -1,6 +1,6 @@
-//! What a server that runs one command at a time does with a group: two keys of one hash slot, in
-//! each of two databases. A transaction is one command, so a history that is linearizable here is
-//! strictly serializable.
+//! The sequential model against which the histories are checked: a server that runs one command at a time on a *group*,
+//! which is two keys of one hash slot, in each of two databases. A transaction is one command, so a history that is
+//! linearizable here is strictly serializable.
 
 use tercet_check::{Model, Span};
 
@@ -10,20 +10,21 @@ pub(crate) type Numbers = Vec<i64>;
 /// The spacing of the unique values that clients write. It is so wide that INCR does not get from one to the next.
 pub(crate) const VALUE_SPACING: i64 = 1_000;
 
-/// One command of Redis. Its first field is the key, 0 or 1.
+/// A Redis command on the two keys of a group. The first field of a variant is the index of its key, 0 or 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyCommand {
     Get(usize),
     Set(usize, i64),
     Incr(usize),
     Del(usize),
-    /// LRANGE of everything.
+    /// LRANGE of the whole list at this key.
     Range(usize),
     Push(usize, i64),
     Pop(usize),
     /// Moves an element from the head of this key's list to the tail of the other key's.
     Move(usize),
-    /// Searches both keys, and answers how many exist, and their numbers in rising order.
+    /// FT.SEARCH over the group's two documents. It answers how many of them exist, and then their numbers in rising
+    /// order.
     Search,
 }
 
@@ -65,6 +66,7 @@ impl KeyCommand {
     }
 }
 
+/// One atomic operation in a group's history: a sequence of commands on its keys, a flush, or a swap of both databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     Steps {
@@ -83,8 +85,10 @@ pub(crate) enum Command {
     Swap,
 }
 
+/// The sequential model of one group of keys.
 pub(crate) struct Group {
-    /// Lets every flush spare the group, to tell whether a flush is to blame.
+    /// Whether every flush may leave the group's keys in place. A history that is linearizable only with this set shows
+    /// that a flush is to blame.
     pub(crate) excuses_flushes: bool,
 }
 
@@ -137,8 +141,9 @@ impl Model for Group {
     }
 }
 
-/// A [`Group`] in which uncertain commands take effect in the order of their calls, or never. That
-/// is what mostly happens, and it leaves few orders to try. What it explains, a group explains too.
+/// A [`Group`] in which uncertain commands take effect in the order of their calls, or never. That is what mostly
+/// happens, and it leaves few orders to try. A history that is linearizable under this model is also linearizable under
+/// [`Group`].
 pub(crate) struct InCallOrder(pub(crate) Group);
 
 impl Model for InCallOrder {

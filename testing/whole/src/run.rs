@@ -1,4 +1,5 @@
-//! One seed from beginning to end, and what its clients and faults share.
+//! Runs one seed from beginning to end: founds the cluster, starts the clients and the faults, checks the recovery, and
+//! judges the histories. [`Run`] holds the state that the clients and faults share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,19 +30,20 @@ use crate::sites::{Sites, drills};
 use crate::trace::note;
 use crate::world::{Action, Program, World};
 
-/// A worker drops leftovers when two looks, a minute apart, have found the same configuration.
+/// How long some seeds wait after the faults, so that workers drop their leftovers. A worker does that when two checks,
+/// a minute apart, have found the same configuration.
 const LONG_REST: Duration = Duration::from_secs(135);
-/// When a new cluster is ready, each worker reaches the remaining frontends within this time.
+/// The time within which each worker reaches the remaining frontends, once a new cluster is ready.
 const REGISTRATION_TIME: Duration = Duration::from_secs(1);
 
-/// A kind of violation.
+/// The kinds of misbehaviour of the cluster that a simulation can report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Violation {
     /// A command got no reply, though its connection stayed open.
     Unanswered,
     /// A command waited beyond all its deadlines, though no part of the cluster had a fault.
     Deadlock,
-    /// A reply that the command cannot have.
+    /// A command got a reply that is not a possible one for it.
     WrongReply,
     /// No order of the commands on some strings explains the replies.
     Strings,
@@ -51,27 +53,28 @@ pub(crate) enum Violation {
     Searches,
     /// The replies can be explained only if a flush that answered OK has left keys.
     Flush,
-    /// The search for an order ran out of budget.
+    /// The linearizability check ran out of budget before it reached a verdict.
     Undecided,
     StaleUser,
     StaleFunction,
-    /// A message came twice, came though it was refused, or did not come in a calm cluster.
+    /// A published message arrived twice, arrived though its PUBLISH was refused, or did not arrive after the faults
+    /// had ended.
     Messages,
     /// The cluster did not work again after the faults.
     NoRecovery,
-    /// Then `/readyz` said one thing, and clients saw another.
+    /// After the faults, `/readyz` disagreed with what clients saw.
     Readiness,
-    /// No condition named the fault while clients failed, or one stayed without a fault.
+    /// No health condition named the fault while clients failed, or a condition stayed after the faults.
     Health,
-    /// A damaged copy stayed.
+    /// A damaged or lost copy of a row was not repaired in time after the faults.
     Unrepaired,
     /// The disks have lost rows that no client deleted.
     Deleted,
-    /// Copies or repairs have used a disk's reserve.
+    /// Copies or repairs have used the space that a worker must keep free on its disk.
     Reserve,
-    /// A key or a field went early, stayed too long, or was to expire at the wrong time.
+    /// A key or a hash field expired early, stayed too long, or had the wrong expiry time.
     Lifetime,
-    /// Something foreign, cloned or rolled back was taken for a part of the cluster.
+    /// A foreign, cloned or rolled-back worker or frontend was taken for a part of the cluster.
     Adopted,
     /// The replication stream was malformed, or gave its follower other keys than the cluster had.
     Follower,
@@ -79,21 +82,22 @@ pub(crate) enum Violation {
     Site,
     /// A site gave up writes that its source lacks, or an acknowledged write is missing after a switch.
     GivenUp,
-    /// A site was copied again, though it could have continued.
+    /// A second site took a new full copy, though it could have continued from its position.
     Copies,
     /// A site was promoted without `--force`, though another one may take writes.
     Promotion,
 }
 
-/// When faults are drawn.
+/// The state of the *rounds* of faults, which are the periods in which faults may begin.
 #[derive(Default)]
 struct Rounds {
-    /// The end of the latest round.
+    /// The simulated time at which the latest round of faults ends.
     until: Duration,
-    /// How many [staged](Fault::is_staged) faults may still start another one.
+    /// The number of [staged](Fault::is_staged) faults that may still start another round of faults.
     staging: usize,
 }
 
+/// The state of one seed's run, which its clients, faults and checks share.
 pub(crate) struct Run {
     pub(crate) scenario: Scenario,
     pub(crate) histories: Histories,
@@ -105,20 +109,20 @@ pub(crate) struct Run {
     pub(crate) follower: Follower,
     pub(crate) shelters: Shelters,
     rounds: watch::Sender<Rounds>,
-    /// The commands that wait for a reply, by connection.
+    /// A description of each connection's oldest unanswered command, by connection id.
     pub(crate) open: Mutex<BTreeMap<u64, String>>,
-    /// When a client last got MOVED, by frontend and slot.
+    /// The simulated time at which a client last got MOVED, by frontend and hash slot.
     pub(crate) moved_at: Mutex<BTreeMap<(usize, u16), Duration>>,
     /// The machines that a fault has struck so far, without those of further sites and of importers.
     pub(crate) struck: Mutex<BTreeSet<usize>>,
     /// The machines of the workers that were drained and switched off for good.
     pub(crate) removed: Mutex<BTreeSet<usize>>,
-    /// Cancelled when the last fault has ended.
+    /// The token that is cancelled when the last fault has ended, which tells the clients to stop.
     pub(crate) calm: CancellationToken,
-    /// The first of each kind.
+    /// The description of the first violation of each kind that was reported.
     violations: Mutex<BTreeMap<Violation, String>>,
     actions: Sender<(usize, Action)>,
-    /// By frontend, the time until which clients could not reach it or it was paused.
+    /// The simulated time until which each frontend is paused or may be cut off from its clients, by frontend.
     out_of_reach_until: Mutex<BTreeMap<usize, Duration>>,
     events: Notify,
     last_number: AtomicU64,
@@ -141,12 +145,13 @@ impl Run {
         self.scenario.worker_machines().filter(|machine| !self.removed.lock().contains(machine)).collect()
     }
 
-    /// Whether the keys that were written first are still on a quorum of the remaining disks.
+    /// Checks that the keys which were written before the faults are still on a quorum of the remaining workers' disks.
     fn has_first_keys(&self) -> Result<(), String> {
         self.lifetimes.are_on(&Vec::from_iter(self.workers().into_iter().map(|it| self.disk(it).clone())))
     }
 
-    /// Says that a staged fault begins, which starts another round of the others, or that it is left out.
+    /// Records that a staged fault has stopped waiting for its preconditions. If `begins` is true, the fault happens,
+    /// and the other faults get another round. Otherwise it is left out.
     pub(crate) fn end_staging(&self, begins: bool) {
         self.rounds.send_modify(|rounds| {
             rounds.staging -= 1;
@@ -157,7 +162,8 @@ impl Run {
         self.announce();
     }
 
-    /// Waits for a moment within a round of faults. False if there will be none.
+    /// Waits until a round of faults is under way, so that a fault may begin. Returns false if the last round has ended
+    /// and no staged fault can start another.
     pub(crate) async fn await_round(&self) -> bool {
         let mut rounds = self.rounds.subscribe();
         while rounds.borrow_and_update().until <= clock::now() {
@@ -170,7 +176,7 @@ impl Run {
         true
     }
 
-    /// Notes that a frontend may not hear its clients for so long.
+    /// Records that a frontend may not hear its clients for `length`, counted from the present.
     pub(crate) fn put_out_of_reach(&self, frontend: usize, length: Duration) {
         let mut times = self.out_of_reach_until.lock();
         let until = times.entry(frontend).or_default();
@@ -186,18 +192,20 @@ impl Run {
         self.violations.lock().entry(violation).or_insert(text);
     }
 
-    /// A number that no other call returns.
+    /// Returns a positive number that no other call in this run returns. The numbers rise.
     pub(crate) fn unique(&self) -> u64 {
         self.last_number.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Says that something rare begins, such as a fault or a flush.
+    /// Announces that a rare event begins, such as a fault or a flush. That wakes some of the tasks that wait in
+    /// [`Self::dawdle`], so that their next actions overlap with the event.
     pub(crate) fn announce(&self) {
         self.events.notify_waiters();
     }
 
-    /// Waits for up to `longest`. Often that ends shortly after the next [announcement](Self::announce),
-    /// because rare things would otherwise seldom overlap.
+    /// Sleeps for a random time of up to `longest`. Half of the calls instead end shortly after the next
+    /// [announcement](Self::announce) of a rare event, if one comes in that time, because rare events would otherwise
+    /// seldom overlap.
     pub(crate) async fn dawdle(&self, longest: Duration) {
         let time = longest.mul_f64(within(0.0..1.0));
         if chance(0.5) {
@@ -232,7 +240,8 @@ impl Run {
         Ok(())
     }
 
-    /// Gives the workers the time to drop what they take for leftovers.
+    /// Waits for [`LONG_REST`], so that the workers drop the rows that they take for leftovers. Ends early if keys that
+    /// were written before the faults go missing.
     async fn rest(&self) {
         // New frontends know only what the workers tell them, and a foreigner may still be among those.
         for frontend in (0..self.scenario.frontends).filter(|_| self.scenario.has_foreigners()) {
@@ -269,7 +278,7 @@ impl Run {
         if scenario.has_long_rest {
             self.rest().await;
         }
-        // The check of the recovery ends with a flush.
+        // This check comes first, because the check of the recovery ends with a flush.
         if let Err(why) = self.has_first_keys() {
             self.report(Violation::Deleted, why);
         }
@@ -279,7 +288,8 @@ impl Run {
     }
 }
 
-/// Whether the condition comes true within `time`. It is tried at growing intervals.
+/// Waits until `condition` holds, and returns whether it did so within `time`. The condition is tried at growing
+/// intervals.
 pub(crate) async fn eventually(time: Duration, condition: impl Fn() -> bool) -> bool {
     let attempt = || std::future::ready(condition().then_some(()).ok_or_else(String::new));
     recovery::retry(Instant::now() + time, attempt).await.is_ok()
@@ -289,11 +299,12 @@ pub(crate) struct RunOutcome {
     pub(crate) violations: BTreeMap<Violation, String>,
     /// A digest of all traffic, which is equal for two runs that went the same way.
     pub(crate) digest: u64,
-    /// How many in the histories were answered.
+    /// The number of operations in the clients' histories that were answered.
     pub(crate) operations: usize,
 }
 
-/// Only once in a process, since the product's statics and threads stay behind.
+/// Runs the simulation of one seed, and returns its violations and totals. Call it only once in a process, since the
+/// product's statics and threads stay behind.
 pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     os::simulate(seed);
     let scenario = Scenario::draw(choices);

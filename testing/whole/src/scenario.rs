@@ -1,4 +1,4 @@
-//! What a seed draws first: the cluster, its settings, and which faults and clients there are.
+//! The scenario, which a seed draws first: the cluster, its settings, and which faults and clients there are.
 //!
 //! Each seed leaves out most kinds of faults and some clients, so that the others meet more often.
 
@@ -25,8 +25,11 @@ pub(crate) struct Choices {
     pub(crate) story: Option<Story>,
 }
 
-/// Machines are numbered: the frontends, then the workers, then the one of all clients. Those of the foreign
-/// frontend, the foreign worker and the clones follow, if the seed needs them, and then those of further sites.
+/// The cluster, settings, faults and clients of one seed.
+///
+/// The scenario also numbers the machines: the frontends, then the workers, then the one machine of all clients. Those
+/// of the foreign frontend, the foreign worker and the clones follow, if the seed needs them, and then those of further
+/// sites.
 #[derive(Debug)]
 pub(crate) struct Scenario {
     pub(crate) frontends: usize,
@@ -37,10 +40,11 @@ pub(crate) struct Scenario {
     pub(crate) faults: Vec<Fault>,
     /// The length of the period in which faults may begin.
     pub(crate) length: Duration,
-    /// After the faults, the workers get the time to drop their leftovers.
+    /// Whether the run waits after the faults until the workers have had the time to drop their leftovers.
     pub(crate) has_long_rest: bool,
     pub(crate) wrong_clock: WrongClock,
-    /// The workers' settings still have the address of the foreign frontend.
+    /// Whether the workers' settings still have the address of the foreign frontend, which is left from an earlier
+    /// cluster.
     lists_foreign_frontend: bool,
     pub(crate) latency_units_max: u32,
     pub(crate) commit_millis_max: u64,
@@ -51,18 +55,20 @@ pub(crate) struct Scenario {
     heartbeat_interval: Duration,
     scrub_interval: Duration,
     has_owner_cache: bool,
-    /// By frontend. The foreign one shares an entry.
+    /// The `read-lease` setting of each frontend, indexed by frontend. The foreign frontend and those of further sites
+    /// reuse these entries.
     read_leases: Vec<Duration>,
     pub(crate) clients: Clients,
-    /// Only if the cluster begins with one shard.
+    /// Whether a simulated follower reads the replication stream. It is set only if the cluster begins with one shard,
+    /// and the seed has no further sites.
     pub(crate) has_follower: bool,
-    /// The further sites, if the seed has any. Then each site has one shard.
+    /// The plan for further sites, if the seed has any. In such a seed, each site has one shard.
     pub(crate) sites: Option<Plan>,
     /// The scarce limits that replace the frontends' default settings, or `None` to keep the defaults.
     scarcity: Option<Scarcity>,
 }
 
-/// Pools and budgets that a few commands exhaust.
+/// Frontend settings for thread pools and budgets that are so small that a few commands exhaust them.
 #[derive(Debug)]
 struct Scarcity {
     pools: PoolSizes,
@@ -88,7 +94,8 @@ impl Scarcity {
     }
 }
 
-/// How [`Fault::ClockStep`] goes, if the seed has it.
+/// The details of [`Fault::ClockStep`], if the seed has it: which machine gets the wrong clock, and under which
+/// circumstances.
 #[derive(Debug)]
 pub(crate) struct WrongClock {
     pub(crate) machine: usize,
@@ -96,26 +103,29 @@ pub(crate) struct WrongClock {
     pub(crate) comes_with_restart: bool,
 }
 
+/// The numbers and kinds of clients that a scenario has.
 #[derive(Debug)]
 pub(crate) struct Clients {
-    /// How many use strings, and how many use lists as queues of jobs.
+    /// The number of clients that read and write strings.
     pub(crate) of_strings: usize,
+    /// The number of clients that use lists as queues of jobs.
     pub(crate) of_queues: usize,
-    /// How many write and search documents.
+    /// The number of clients that write and search documents.
     pub(crate) of_documents: usize,
-    /// A further queue has one producer and one consumer.
+    /// Whether one producer and one consumer pass jobs through a queue of their own.
     pub(crate) hand_jobs_over: bool,
     pub(crate) flush: bool,
-    /// There are so many keys that a flush does not delete them one by one.
+    /// Whether the flushing client first writes so many keys that its flush does not delete them one by one.
     pub(crate) fill: bool,
     /// Whether the clients use two databases, and swap them. Never set with several shards.
     pub(crate) swap: bool,
     pub(crate) change_users: bool,
     pub(crate) change_functions: bool,
     pub(crate) publish: bool,
-    /// One checks how long its keys live. Never with flushes or swaps.
+    /// Whether a client checks that its keys expire at the right time. Never set together with flushes or swaps.
     pub(crate) watch_lifetimes: bool,
-    /// Bursts that exhaust the pools take the place of one client of strings.
+    /// Whether a client that exhausts the frontends' pools with bursts of commands takes the place of one client of
+    /// strings.
     pub(crate) crowd: bool,
 }
 
@@ -200,7 +210,8 @@ impl Scenario {
         self.faults.iter().any(|fault| fault.is_foreign())
     }
 
-    /// Whether the faults leave the cluster's own parts running and in touch, so that clients may get no error.
+    /// Whether the seed's faults leave the cluster's own frontends and workers running and in touch. If so, clients
+    /// must not get any error.
     pub(crate) fn is_harmless(&self) -> bool {
         self.faults.iter().all(|fault| match fault {
             Fault::ClockStep => !self.wrong_clock.comes_with_restart,
@@ -246,14 +257,15 @@ impl Scenario {
         }
     }
 
-    /// The machines of each site. The first one is the cluster that every seed has.
+    /// Returns the machines of each site. The first site is the cluster that every seed has.
     pub(crate) fn layouts(&self) -> Vec<Layout> {
         let first = Layout { frontends: 0..self.frontends, workers: self.worker_machines() };
         let further = self.sites.iter().flat_map(|plan| plan.layouts(self.first_site_machine()));
         std::iter::once(first).chain(further).collect()
     }
 
-    /// The further site to which the machine belongs, with its number among all sites.
+    /// Returns the number and the machines of the further site to which `machine` belongs, or `None` if it belongs to
+    /// none. The first cluster counts as site 0.
     fn further_site_of(&self, machine: usize) -> Option<(usize, Layout)> {
         self.layouts().into_iter().enumerate().skip(1).find(|(_, layout)| layout.parts().contains(&machine))
     }

@@ -14,7 +14,7 @@ use crate::os::clock;
 static IS_ON: AtomicBool = AtomicBool::new(false);
 static MACHINE: Mutex<Option<Arc<str>>> = Mutex::new(None);
 
-/// Prints a line of the trace. The arguments are evaluated only if there is one.
+/// Prints a line of the trace, with arguments as for `format!`. They are evaluated only if tracing is on.
 macro_rules! note {
     ($($text:tt)*) => {
         if $crate::trace::is_on() {

@@ -1,4 +1,6 @@
-//! The machines, and the loop that moves the clock from one event to the next.
+//! The simulated machines, and the event loop that runs them. The loop moves the clock to the next timer or packet,
+//! delivers the packets, steps each process that is due, and then applies the [`Action`]s that the faults have asked
+//! for.
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -41,15 +43,15 @@ impl Program {
 #[derive(Clone)]
 pub(crate) enum Action {
     Install(Program),
-    /// Starts the process as soon as the last one has exited.
+    /// Starts the machine's program, as soon as its previous process has exited.
     Start,
     Kill,
-    /// Kills the process, and forgets a start that waits for its exit.
+    /// Kills the machine's process, and cancels any start that waits for its exit.
     SwitchOff,
     /// Switches the machine off, and ignores every later start.
     Remove,
-    /// Switches a worker off, and gives it its other address. The one that it leaves refuses connections,
-    /// or falls silent without a goodbye.
+    /// Switches a worker off, and gives it its other address. The old address then refuses connections or, with
+    /// `is_silent`, answers no packet at all.
     Move {
         is_silent: bool,
     },
@@ -66,7 +68,7 @@ pub(crate) enum Action {
     RestartDatabase,
     CutWireTo(usize),
     MendWireTo(usize),
-    /// The process finds all its connections reset. Their other ends learn of it only when they send.
+    /// Resets all connections of the machine's process. Their other ends learn of it only when they send.
     ResetConnections,
 }
 
@@ -79,12 +81,15 @@ struct Machine {
     should_start: bool,
     is_removed: bool,
     program: Option<Program>,
-    /// The number under which the network knows it at present.
+    /// The number of the network host, and so of the address, that the machine has at present. It changes when a worker
+    /// moves.
     host: usize,
-    /// The host that it has left in silence.
+    /// The network host that the machine left in its last move, if that host's wires were cut so that it answers no
+    /// packet.
     silent_host: Option<usize>,
     clock_error_millis: i64,
-    /// The product keeps it in a static, which all simulated processes would share.
+    /// The reference time of the machine's process, saved between its steps. The product keeps it in a static, which
+    /// all simulated processes would otherwise share.
     reference_time: Reference,
 }
 
@@ -100,6 +105,7 @@ impl Machine {
     }
 }
 
+/// The machines of a simulation, and the network between them.
 pub(crate) struct World {
     run: Arc<Run>,
     machines: Vec<Machine>,
@@ -126,7 +132,8 @@ impl World {
         Self { network: Network::new(scenario.hosts(), scenario.latency_units_max), machines, run }
     }
 
-    /// Runs until `clients` has ended.
+    /// Starts `clients` as the process of the clients' machine, and runs all machines until it has ended. Each action
+    /// that arrives on `actions` is applied to its machine.
     pub(crate) fn run(
         &mut self,
         clients: impl Future<Output = ()> + Send + 'static,

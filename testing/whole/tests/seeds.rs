@@ -1,16 +1,17 @@
-//! A few seeds. `.ci/run` runs hundreds.
+//! Runs a few seeds of the simulation of the whole program, to check that they repeat exactly and that mutants are
+//! detected. `.ci/run` runs hundreds.
 
 use std::process::Command;
 
-/// What the simulation prints, and whether it found no violation.
+/// Runs `tercet-whole-sim` with these arguments. Returns its standard output, and whether it found no violation.
 fn simulate(arguments: &[&str]) -> (String, bool) {
     let program = env!("CARGO_BIN_EXE_tercet-whole-sim");
     let output = Command::new(program).args(arguments).output().expect("the simulation starts");
     (String::from_utf8_lossy(&output.stdout).into(), output.status.success())
 }
 
-/// Looks for a seed that fails with the mutant, and only with it. A seed takes another course in another build, so no
-/// single one can be named.
+/// Asserts that one of the first 1,000 seeds fails with the mutant, and passes without it. A seed takes another course
+/// in another build, so no single one can be named.
 fn assert_is_noticed(mutant: &str, options: &[&str]) {
     let passes =
         |seed: &u32, more: &[&str]| simulate(&[&["--seed", &seed.to_string()], options, more].concat()).1;
@@ -28,7 +29,8 @@ fn a_seed_repeats_exactly_with_and_without_a_trace() {
     assert!(has_passed && report.contains("digest") && first.ends_with(&report), "{report}");
 }
 
-/// The importer, `tercet demote` and `tercet promote` run on threads, which must take their turns in the same order.
+/// Checks that a seed with a switch of sites passes, and gives the same output twice. The importer, `tercet demote` and
+/// `tercet promote` run on threads, which must take their turns in the same order.
 #[test]
 fn a_switch_of_sites_passes_and_repeats_exactly() {
     let [(first, has_passed), (second, _)] =
@@ -39,7 +41,7 @@ fn a_switch_of_sites_passes_and_repeats_exactly() {
 
 #[test]
 #[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
-fn each_broken_rule_of_sites_gets_noticed() {
+fn every_mutant_of_second_sites_is_caught() {
     for (mutant, story) in [
         ("follow-restored", "restored-source"),
         ("follow-stranger", "foreign-source"),
@@ -54,10 +56,10 @@ fn each_broken_rule_of_sites_gets_noticed() {
     }
 }
 
-/// About one seed in 70 notices it.
+/// Checks that the simulation detects the mutant `mirror-as-is`, as about one seed in 70 does.
 #[test]
 #[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
-fn a_mirror_that_is_searched_as_it_is_gets_noticed() {
+fn the_mutant_mirror_as_is_is_caught() {
     assert_is_noticed("mirror-as-is", &["--only", "failover,crash"]);
 }
 

@@ -1,4 +1,5 @@
-//! Writes keys that nobody reads or changes, and that only take space.
+//! Writes the cold keys: keys that no client reads or changes, and that only take space. They fill the disks for the
+//! fault `TightDisks`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ pub(crate) const VALUE_BYTES: u64 = 2_000;
 const PREFIX: &str = "cold:";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Tries once to write each key. Faults may leave some of them out.
+/// Tries once to write each cold key. Faults may keep some of them from being written.
 pub(crate) async fn write(run: &Arc<Run>) {
     let value = "c".repeat(VALUE_BYTES as usize);
     let set =

@@ -1,4 +1,5 @@
-//! A RESP connection that repeats nothing, and notes which commands wait for a reply.
+//! The RESP connection that the simulated clients use. It never repeats a command, and it records which commands still
+//! wait for a reply, so that an unanswered one can be reported at the end of the run.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -18,19 +19,21 @@ use crate::run::{Run, Violation};
 use crate::trace::note;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The errors which promise that nothing was applied. The last is that of a search.
+/// The first words of the error replies which promise that nothing was applied. `Timeout` is the error of a search.
 const REFUSALS: [&str; 8] =
     ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "NOREPLICAS", "EXECABORT", "Timeout"];
 
+/// A reply as the simulated clients see it. Errors are classified by whether the command may have been applied.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
     Nil,
-    /// A string of any kind, or a number.
+    /// The reply is a simple string, a bulk string or an integer, given here as text.
     Text(String),
     Array(Vec<Reply>),
     /// An error reply that is one of [`REFUSALS`].
     Refused(String),
-    /// `-UNCERTAIN`, or the connection has closed.
+    /// The command may or may not have been applied: the reply was `-UNCERTAIN`, or the connection closed before a
+    /// reply came.
     Uncertain,
     /// An error reply that is neither a refusal nor `-UNCERTAIN`.
     Error(String),
@@ -56,7 +59,8 @@ impl Reply {
         matches!(self, Self::Text(text) if text == wanted)
     }
 
-    /// Whether it is an error about the cluster, which any command may get.
+    /// Whether this reply is a refusal or an uncertain outcome. Any command may get those while the cluster has a
+    /// fault.
     pub(crate) fn is_trouble(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::Uncertain)
     }
@@ -65,13 +69,15 @@ impl Reply {
         matches!(self, Self::Error(text) if text.starts_with(start))
     }
 
-    /// The frontend that `-MOVED` names.
+    /// Returns the machine number of the frontend to which this reply redirects, or `None` if the reply is not
+    /// `-MOVED`.
     pub(super) fn moved_to(&self) -> Option<usize> {
         let Self::Refused(text) = self else { return None };
         Some(network::machine(Moved::parse(text)?.to.ip()))
     }
 
-    /// The numbers in it, without words such as OK and the names of keys. `None` if there is an error.
+    /// Returns the numbers in this reply, in order, leaving out words such as OK and the names of keys. Returns `None`
+    /// if the reply is or contains an error.
     pub(crate) fn numbers(&self) -> Option<Numbers> {
         match self {
             Self::Nil => Some(Vec::new()),
@@ -87,6 +93,7 @@ pub(super) async fn dial(frontend: usize) -> Option<Box<dyn Stream>> {
     timeout(CONNECT_TIMEOUT, network::connect(address)).await.ok()?.ok()
 }
 
+/// A simulated client's connection to one frontend.
 pub(crate) struct Connection {
     run: Arc<Run>,
     pub(super) id: u64,
@@ -94,7 +101,7 @@ pub(crate) struct Connection {
     /// The stream to the frontend, or `None` once the connection has closed.
     stream: Option<Box<dyn Stream>>,
     decoder: Decoder,
-    /// The commands without a reply, and when they were sent.
+    /// The commands that have no reply yet, oldest first, each with the simulated time at which it was sent.
     open: VecDeque<(String, Duration)>,
     last_answered: String,
 }
@@ -110,7 +117,8 @@ impl Connection {
         self.stream.is_none()
     }
 
-    /// Sends the commands together. Tabs separate the words of one that has any, and else spaces do.
+    /// Sends the commands in one write, without waiting for replies. A command is split into words at its tabs if it
+    /// has any, and otherwise at its spaces.
     pub(crate) async fn send(&mut self, commands: &[impl AsRef<str>]) {
         let mut bytes = Vec::new();
         for command in commands.iter().map(AsRef::as_ref) {
@@ -122,12 +130,13 @@ impl Connection {
         }
         self.publish_open();
         if let Some(stream) = &mut self.stream {
-            // Reading shows that the connection has failed, after the replies that came before.
+            // A failed write is ignored: reading reports the failure, after the replies that arrived before it.
             _ = stream.write_all(&bytes).await;
         }
     }
 
-    /// The reply to the oldest open command, or a message if there is none. Cancel-safe.
+    /// Reads the reply to the oldest unanswered command or, if no command is unanswered, the next published message.
+    /// Returns [`Reply::Uncertain`] if the connection has closed. This method is cancel-safe.
     pub(crate) async fn reply(&mut self) -> Reply {
         let frame = self.read().await;
         let command = self.open.pop_front().map(|(command, _)| command).unwrap_or_default();
@@ -151,7 +160,8 @@ impl Connection {
         self.reply().await
     }
 
-    /// Reports that the last reply is not one that its command can have.
+    /// Reports a violation because `reply`, the last one read on this connection, is not a possible reply to its
+    /// command.
     pub(crate) fn reject(&self, reply: &Reply) {
         let text = format!("{self} answered `{}` with {reply:?} at {:.4?}", self.last_answered, clock::now());
         self.run.report(Violation::WrongReply, text);
@@ -190,8 +200,8 @@ impl std::fmt::Display for Connection {
     }
 }
 
-/// Runs `work` as a task of its own, and waits for it for a while. A client that loses patience goes
-/// on with another connection, but the old one still has to get its replies.
+/// Runs `work` as a task of its own, and returns its result, or `None` if it takes longer than `patience`. The task
+/// then keeps running: the client goes on with another connection, but the old one still has to get its replies.
 pub(super) async fn with_patience<T: Send + 'static>(
     patience: Duration,
     work: impl Future<Output = T> + Send + 'static,
@@ -199,7 +209,7 @@ pub(super) async fn with_patience<T: Send + 'static>(
     timeout(patience, tokio::spawn(work)).await.ok()?.ok()
 }
 
-/// Sends one command to any frontend, and follows one MOVED.
+/// Sends one command to a random frontend, follows at most one MOVED redirection, and returns the reply.
 pub(super) async fn call_owner(run: Arc<Run>, command: String) -> Reply {
     let reply = call_once(run.clone(), within(0..run.scenario.frontends), command.clone()).await;
     match reply.moved_to() {
@@ -208,7 +218,8 @@ pub(super) async fn call_owner(run: Arc<Run>, command: String) -> Reply {
     }
 }
 
-/// Sends one command on a new connection.
+/// Sends one command to a frontend on a new connection, and returns the reply. A failure to connect counts as a
+/// refusal.
 pub(crate) async fn call_once(run: Arc<Run>, frontend: usize, command: String) -> Reply {
     match Connection::open(&run, frontend).await {
         Some(mut connection) => connection.call(&command).await,

@@ -1,4 +1,6 @@
-//! Bursts of commands that compete for threads, database 0, the room for large values and the pages of a hash.
+//! Bursts of commands that compete for threads, database 0, the room for large values and the pages of a hash. The
+//! bursts test the order of waits: if no part of the cluster has a fault, a command that waits beyond all its deadlines
+//! is reported as a deadlock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +14,21 @@ use crate::os::random::{millis, pick, within};
 use crate::run::{Run, Violation};
 use crate::sites::plan::Plan;
 
-/// With these, the hash lies in pages, and the command that fills it counts as large.
+/// The number of fields in the hash that the bursts use. It is large enough that the hash is stored in pages, and that
+/// the command which fills it counts as large.
 const FIELDS: usize = 70;
 const FIELD_BYTES: usize = 1_000;
 const BURSTS_MAX: usize = 4;
-/// Longer than `slow-timeout`, and shorter than the time after which a frontend gives up a stalled shard.
-/// That would end a deadlock, and so hide it.
+/// The longest time that a command may wait before it is reported as deadlocked. It is longer than `slow-timeout`, and
+/// shorter than the time after which a frontend gives up a stalled shard, which would end a deadlock and so hide it.
 const WAIT_MAX: Duration = Duration::from_secs(33);
 
-/// LCS counts as slow, so it needs a thread.
+/// A Lua call of LCS. That command counts as slow, so a script that calls it needs a thread.
 const COMPUTE: &str = "redis.call('LCS', '{p}x', '{p}y')";
 /// A Lua call of FT.SEARCH, which holds the database whether or not the index exists.
 const SEARCH: &str = "redis.pcall('FT.SEARCH', 'none', '*')";
-/// The two fields are always equal, whatever fails or is flushed.
+/// A Lua statement that increments the hash fields `a` and `z`, and returns both. The two must always be equal,
+/// whatever fails or is flushed.
 const COUNT: &str = "return {redis.call('HINCRBY', KEYS[1], 'a', 1), redis.call('HINCRBY', KEYS[1], 'z', 1)}";
 const READ: &str = "return redis.call('HMGET', KEYS[1], 'f0', 'f1')";
 const REPLACE: &str = "redis.call('DEL', KEYS[1]) return redis.call('HMSET', KEYS[1], unpack(ARGV))";

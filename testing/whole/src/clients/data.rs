@@ -1,4 +1,5 @@
-//! Clients that read and write strings, lists and documents: alone, in pipelines, in transactions and in scripts.
+//! Clients that read and write strings, lists and documents: alone, in pipelines, in transactions and in scripts. Each
+//! request works on one group of keys, and is recorded with its reply in that group's history.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +16,8 @@ use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::Run;
 
-/// Runs each argument as a command, whose words are separated by spaces.
+/// A Lua script that runs each of its arguments as a command, whose words are separated by spaces, and returns the
+/// replies.
 const SCRIPT: &str = "local r = {} for i, line in ipairs(ARGV) do local words = {} \
     for word in line:gmatch('%S+') do words[#words + 1] = word end r[i] = redis.call(unpack(words)) end return r";
 
@@ -23,7 +25,8 @@ pub(crate) fn key_name(group: usize, key: usize) -> String {
     format!("{{{}}}{key}", TAGS[group])
 }
 
-/// The step that reads all of a key in the group.
+/// Returns the command that reads the whole value of key `key` (0 or 1) in a group: `Range` if the group holds lists,
+/// and otherwise `Get`.
 pub(super) fn read_step(group: usize, key: usize) -> KeyCommand {
     if group < FIRST_QUEUE || DOCUMENTS.contains(&group) {
         KeyCommand::Get(key)
@@ -32,22 +35,24 @@ pub(super) fn read_step(group: usize, key: usize) -> KeyCommand {
     }
 }
 
-/// The commands that read both keys of the group.
+/// Returns the Redis commands, as text, that read the whole values of both keys of a group.
 pub(crate) fn read_commands(group: usize) -> Vec<String> {
     Request { group, form: Form::Plain, steps: vec![read_step(group, 0), read_step(group, 1)] }.commands()
 }
 
-/// How steps are sent.
+/// The form in which a request's commands are sent: as a plain command, as a blocking one, between MULTI and EXEC, or
+/// in a script.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Form {
-    /// One step, as its command.
+    /// The request is sent as an ordinary, non-blocking command.
     Plain,
-    /// One step that takes a job, as the command that waits for one.
+    /// The request takes one job from a list, and is sent as the blocking variant of its command (BLPOP or BLMOVE).
     Blocking,
     Multi,
     Script,
 }
 
+/// One atomic request of a client: the commands to run on a group of keys, and the form in which they are sent.
 pub(super) struct Request {
     pub(super) group: usize,
     pub(super) form: Form,
@@ -58,10 +63,11 @@ pub(super) struct Request {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Role {
     Anything,
-    /// Waits for jobs at one list, which is therefore mostly empty.
+    /// The client keeps waiting with BLPOP for jobs in the first list of its group, which is therefore mostly empty.
     Consumer,
-    /// Adds a job to that list and a record to the other. That shows whether an uncertain push was applied.
-    /// All jobs are alike, which keeps the search short.
+    /// The client pushes a job to the consumer's list and, in the same transaction, a record to the group's other list.
+    /// The record shows whether an uncertain push was applied. All jobs have the same value, which keeps the
+    /// linearizability check short.
     Producer,
 }
 
@@ -105,7 +111,7 @@ impl Request {
         let read = |group| Self { group, form: Form::Plain, steps: vec![read_step(group, within(0..2))] };
         match within(0..10) {
             _ if role != Role::Anything => vec![any(0)],
-            // The frontend squashes these.
+            // The frontend squashes these two kinds of pipelines.
             0 => (0..4).map(|_| read(group())).collect(),
             1 => (0..4).map(any).map(plain).collect(),
             _ => (0..pick(&[1, 1, 1, 2, 4])).map(any).collect(),
@@ -120,7 +126,7 @@ impl Request {
         let is_document = DOCUMENTS.contains(&self.group);
         match *step {
             KeyCommand::Search => {
-                // The first reads the documents, and the second only the index.
+                // With LIMIT the search reads the documents, and with RETURN only the index.
                 let fields = pick(&["LIMIT 0 2", "RETURN 1 n"]);
                 format!("FT.SEARCH {} * SORTBY n {fields}", TAGS[self.group])
             }
@@ -168,7 +174,7 @@ impl Session {
         let call = |request: &Request| run.histories.call(request.group, self.record(&request.steps));
         let entries: Vec<_> = requests.iter().map(call).collect();
         let mut commands: Vec<_> = requests.iter().flat_map(Request::commands).collect();
-        // Its reply comes in another place if a command has got two replies, or none.
+        // The reply to a final ECHO comes out of place if an earlier command has got two replies, or none.
         let echo = chance(0.2).then(|| format!("end{}", run.unique()));
         commands.extend(echo.iter().map(|echo| format!("ECHO {echo}")));
         self.connection.send(&commands).await;
@@ -206,7 +212,8 @@ impl Session {
         reply
     }
 
-    /// MULTI was refused, so the commands behind it ran one by one.
+    /// Reads the remaining replies of a request whose MULTI was refused. The commands behind the MULTI then ran one by
+    /// one, so each is recorded as an operation of its own. Returns the reply to EXEC.
     async fn receive_without_multi(&mut self, run: &Run, request: &Request, entry: Entry) -> Reply {
         run.histories.refuse(entry);
         let call = |step: &KeyCommand| run.histories.call_with(entry, self.record(&[*step]));
@@ -239,7 +246,8 @@ impl Session {
     }
 }
 
-/// One client. It stays with a frontend, whether active or standby, until that fails or answers MOVED.
+/// Runs one client, which sends random requests on the key groups in `groups` until the faults end. The client stays
+/// with a frontend, whether active or standby, until that fails or answers MOVED.
 pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
     let any_frontend = || within(0..run.scenario.frontends);
     let mut routes = [any_frontend(); TAGS.len()];

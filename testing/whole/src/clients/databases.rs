@@ -1,4 +1,4 @@
-//! Clients that flush and swap whole databases.
+//! Clients that flush and swap whole databases. A flush or a swap is recorded in the history of every group of keys.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use crate::os::network::{self, LATENCY_UNIT};
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::Run;
 
-/// More than a flush deletes one by one.
+/// The number of filler keys that are written before a flush. It is more than a flush would delete one by one.
 const FILL_KEYS: usize = 1_050;
-/// How long a client relies on the slots that a frontend has named.
+/// How long a flushing client relies on the slots that a frontend has named in its reply to CLUSTER SLOTS.
 const SLOTS_TRUSTED: Duration = Duration::from_millis(300);
 
 pub(super) async fn keep_flushing(run: Arc<Run>) {
@@ -55,7 +55,8 @@ pub(super) async fn keep_flushing(run: Arc<Run>) {
 
 type Slots = Vec<RangeInclusive<u16>>;
 
-/// Drops the ranges for which the frontend has answered MOVED since it named them.
+/// Returns `slots` without the ranges for which the frontend has answered MOVED since `named_at`, the time at which it
+/// named them as its own.
 fn without_moved(run: &Run, frontend: usize, mut slots: Slots, named_at: Duration) -> Slots {
     let moved_at = run.moved_at.lock();
     slots.retain(|it| {
@@ -64,7 +65,8 @@ fn without_moved(run: &Run, frontend: usize, mut slots: Slots, named_at: Duratio
     slots
 }
 
-/// The slots that a flush at this frontend covers, by its reply to CLUSTER SLOTS.
+/// Returns the hash slots that a flush at this frontend covers, according to its `reply` to CLUSTER SLOTS. Returns
+/// `None` if the reply is an unexpected error.
 fn own_slots(frontend: usize, reply: &Reply) -> Option<Slots> {
     let shards = match reply {
         Reply::Array(shards) => shards,
@@ -84,7 +86,8 @@ fn own_slots(frontend: usize, reply: &Reply) -> Option<Slots> {
     Some(shards.iter().filter_map(own).collect())
 }
 
-/// A reply that takes longer has been held up by more than the network, even through a standby.
+/// Returns the longest time in which a reply counts as prompt. A reply that takes longer has been held up by more than
+/// the network, even if it came through a standby.
 fn prompt(run: &Run) -> Duration {
     LATENCY_UNIT * 4 * (run.scenario.latency_units_max + 1)
 }
@@ -94,8 +97,11 @@ async fn ask_for_slots(run: &Arc<Run>, frontend: usize) -> Option<Slots> {
     own_slots(frontend, &timeout(prompt(run), connection.call("CLUSTER SLOTS")).await.ok()?)
 }
 
-/// Flushes, and records that for each group. An OK has to cover the slots that the frontend names in
-/// the same moment. If it lets that question wait, it has to cover those that it named just before.
+/// Sends the flush `command`, records it in the history of each group, and returns its reply.
+///
+/// CLUSTER SLOTS is sent together with the flush, and a flush that answers OK must have emptied the slots which that
+/// reply names. If that reply is late, the flush must have emptied `known` instead, the slots that the frontend named
+/// just before.
 pub(super) async fn flush(
     run: &Run,
     connection: &mut Connection,
@@ -132,7 +138,7 @@ fn settle(run: &Run, connection: &Connection, entries: &[Entry], reply: &Reply) 
     }
 }
 
-/// Writes many keys of one slot, at whichever frontend takes them.
+/// Writes [`FILL_KEYS`] filler keys into one hash slot, at whichever frontend takes them.
 async fn fill(run: Arc<Run>) {
     let tag = pick(&TAGS);
     let command =
@@ -141,7 +147,8 @@ async fn fill(run: Arc<Run>) {
     join_all(reply.moved_to().map(|frontend| call_once(run, frontend, command))).await;
 }
 
-/// Whether [`fill`] writes this key after its first one, which can stand for all of them.
+/// Whether `name` is one of the filler keys that [`fill`] writes, other than the first. Comparisons skip those, because
+/// the first can stand for all of them.
 pub(crate) fn is_further_filler(name: &str) -> bool {
     name.split_once("}x").is_some_and(|(_, number)| number != "0")
 }

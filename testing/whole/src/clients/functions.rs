@@ -1,4 +1,5 @@
-//! An administrator who replaces a function by its next version, and clients who call it.
+//! Simulates an administrator who keeps replacing a Lua function by its next version, and clients who call it. The
+//! function returns its version, so a call shows whether a frontend still runs one whose replacement was acknowledged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::run::{Run, Violation};
 struct Versions {
     /// The latest version of the function whose loading was acknowledged.
     current: Option<u64>,
-    /// The versions that may take effect at any time, or whose reply has not come yet.
+    /// The versions of the function whose loading has an uncertain outcome or no reply yet. They may take effect at any
+    /// time.
     uncertain: BTreeSet<u64>,
 }
 

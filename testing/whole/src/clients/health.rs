@@ -1,4 +1,5 @@
-//! Whether the conditions tell the truth: one names the fault while clients fail, and none stays afterwards.
+//! Checks the health conditions that frontends report: one must name the fault while clients' writes fail, and none may
+//! stay after the faults have ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,10 @@ use crate::scenario::frontend_name;
 const INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILING_MAX: Duration = Duration::from_secs(10);
-/// Writes may fail for so long after their cause has gone, until links and take-overs are tried again.
+/// How long writes may go on failing after their cause has gone, until links and take-overs are tried again.
 const AFTERMATH: Duration = Duration::from_secs(5);
-/// A worker that has flapped waits before it gets its share again.
+/// How long health conditions may take to clear after the faults. It is long because a worker that has flapped waits
+/// before it gets its share of the ring again.
 const FADING_TIME: Duration = Duration::from_secs(150);
 
 /// Fetches a frontend's `/admin/status`. Returns `None` if the frontend does not answer, which monitoring notices by
@@ -31,7 +33,8 @@ async fn conditions(frontend: usize) -> Option<Vec<Condition>> {
     Some(status(frontend).await?.conditions)
 }
 
-/// Whether a write succeeds. `None` if no frontend takes the connection.
+/// Sends a probing write to a frontend, following at most one MOVED, and returns whether it succeeded. Returns `None`
+/// if a frontend does not accept the connection.
 async fn write(run: Arc<Run>, mut frontend: usize) -> Option<bool> {
     for _ in 0..2 {
         match call_once(run.clone(), frontend, "INCR canary".to_owned()).await {
@@ -43,7 +46,8 @@ async fn write(run: Arc<Run>, mut frontend: usize) -> Option<bool> {
     Some(false)
 }
 
-/// Writes at one frontend until the faults end. If that has failed for long, it asks the same frontend why.
+/// Writes at one frontend until the faults end. Once the writes have failed for [`FAILING_MAX`], it reads that
+/// frontend's health conditions, and reports a violation if they do not explain the failure.
 pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
     let (mut served_at, mut silent_since) = (Instant::now(), None);
     while run.calm.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
@@ -67,20 +71,25 @@ pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
     }
 }
 
-/// A follower may well be behind or gone while writes fail, but that does not explain them.
+/// Returns the health conditions without those about followers. A follower may well be behind or gone while writes
+/// fail, but that does not explain the failure.
 fn without_follower(mut told: Vec<Condition>) -> Vec<Condition> {
     told.retain(|condition| !matches!(&*condition.name, "FollowerBehind" | "FollowerGone"));
     told
 }
 
-/// A frontend that has failed cannot speak, and the others know only its address, so any condition will do for it.
+/// Whether the health conditions in `told` explain why writes fail. If faults have struck only workers, a condition
+/// must name one of those. Otherwise any condition will do, because a failed frontend cannot report, and the others
+/// know only its address.
 fn names_culprit(run: &Run, told: &[Condition]) -> bool {
     let struck = run.struck.lock();
     let workers_only = !struck.is_empty() && struck.iter().all(|machine| *machine >= run.scenario.frontends);
     told.iter().any(|it| !workers_only || struck.iter().any(|machine| run.scenario.name(*machine) == it.part))
 }
 
-/// Waits until the conditions have ended, except for those whose cause is still there.
+/// Waits, after the faults, until every frontend has cleared its health conditions and no longer lists a removed
+/// worker. Conditions whose cause is still there may stay. Reports a violation if that takes longer than
+/// [`FADING_TIME`].
 pub(crate) async fn check_calm(run: &Run) {
     let scenario = &run.scenario;
     let is_true = |condition: &Condition| match &*condition.name {

@@ -1,4 +1,4 @@
-//! Requests to a frontend's REST port.
+//! A minimal HTTP client for requests to a frontend's REST port, over the simulated network.
 
 use std::net::SocketAddr;
 

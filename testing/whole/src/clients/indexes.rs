@@ -37,7 +37,8 @@ pub(super) async fn create(run: Arc<Run>, group: usize) -> Result<(), String> {
     }
 }
 
-/// Whether a search has found no index to use.
+/// Whether `reply` is the error of a search that has no index to use: the index does not exist, or the cluster has
+/// several shards.
 pub(super) fn is_missing(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.ends_with("no such index") || text.ends_with("with several shards"))
 }

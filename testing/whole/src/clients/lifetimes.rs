@@ -1,5 +1,6 @@
-//! A client that writes each of its keys and hash fields once: for good, for an hour, or for a moment.
-//! Nobody deletes them, so each has to live as long as it was told to. The client's clock is right.
+//! Checks that keys and hash fields expire when they should. A client writes each of them once, without an expiry, for
+//! an hour, or for a moment. No client deletes them, so each must live as long as its time to live says. The client's
+//! own clock is always right.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -32,22 +33,25 @@ const ENDLESS: i64 = -1;
 struct Item {
     key: String,
     field: Option<u64>,
-    /// The range of Unix milliseconds in which the item may expire, or `None` if it never does.
+    /// The range of Unix milliseconds in which the key or field may expire, or `None` if it has no expiry.
     end: Option<RangeInclusive<i64>>,
     is_short_lived: bool,
 }
 
+/// The keys and hash fields whose lifetimes are checked.
 #[derive(Default)]
 pub(crate) struct Lifetimes {
     items: Mutex<Vec<Item>>,
     /// The long-lived keys that were on a quorum of disks before the faults.
     stored: Mutex<Vec<Key>>,
-    /// Whether the last check is over. Flushes follow it, which a read that has been under way for long may see.
+    /// Whether the final check of lifetimes is over. Flushes follow that check, so a read that has been under way for
+    /// long may then rightly find a key missing.
     is_checked: AtomicBool,
 }
 
 impl Lifetimes {
-    /// Writes the first items, and waits until they are on the disks.
+    /// Writes the first long-lived keys and hash fields, before the faults begin, and waits until each is on a quorum
+    /// of `disks`.
     pub(crate) async fn lay_down(&self, run: &Arc<Run>, disks: &[Disk]) -> Result<(), String> {
         let deadline = Instant::now() + RECOVERY_TIME;
         let kinds = [(false, None), (false, Some(HOUR_MILLIS)), (true, Some(HOUR_MILLIS))].repeat(3);
@@ -59,7 +63,8 @@ impl Lifetimes {
         self.are_on(disks)
     }
 
-    /// Whether a quorum of the disks has each of the first items.
+    /// Checks that each key which was written before the faults is on a quorum of `disks`. The error lists the numbers
+    /// of copies.
     pub(crate) fn are_on(&self, disks: &[Disk]) -> Result<(), String> {
         let count = |key: &Key| disks.iter().filter(|disk| disk.holds(key)).count();
         let copies: Vec<_> = self.stored.lock().iter().map(count).collect();
@@ -69,7 +74,8 @@ impl Lifetimes {
         }
     }
 
-    /// Reads every item, and waits for the short-lived ones to go.
+    /// Runs the final check of lifetimes: reads every key and field that was written, and waits for the short-lived
+    /// ones to expire. A wrong lifetime is reported as a violation. Fails if the reads do not succeed by `deadline`.
     pub(super) async fn check(&self, run: &Arc<Run>, deadline: Instant) -> Result<(), String> {
         let (items, began) = (self.items.lock().clone(), UnixMillis::now().0);
         for item in &items {
@@ -113,7 +119,8 @@ impl Lifetimes {
 }
 
 impl Item {
-    /// Returns whether this item exists. Reports a violation if it has gone early, or is to expire at the wrong time.
+    /// Returns whether this key or hash field exists in the cluster. Reports a violation if it has gone early, or is to
+    /// expire at the wrong time.
     async fn exists(&self, run: &Arc<Run>) -> Result<bool, String> {
         let command = match self.field {
             Some(field) => format!("HPEXPIRETIME {} FIELDS 1 {field}", self.key),

@@ -1,4 +1,5 @@
-//! A publisher, and a subscriber at each frontend.
+//! Checks publish/subscribe with one publisher, and a subscriber at each frontend. No message may arrive twice, or
+//! arrive although its PUBLISH was refused. After the faults, a message must reach every subscriber.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -84,7 +85,8 @@ impl Subscribers {
         }
     }
 
-    /// Whether a message from this frontend reaches all who are subscribed.
+    /// Publishes a message at `frontend`, and checks that every connected subscriber receives it within
+    /// [`DELIVERY_TIME`]. Succeeds at once if the scenario has no publisher.
     pub(super) async fn are_reached(&self, run: &Arc<Run>, frontend: usize) -> Result<(), String> {
         if !run.scenario.clients.publish {
             return Ok(());

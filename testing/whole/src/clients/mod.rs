@@ -1,4 +1,5 @@
-//! The clients. They reach the cluster through its sockets, and only their checks look at its disks.
+//! The simulated clients, with one module for each kind of work and its checks. They reach the cluster through its
+//! sockets, and only their checks look at its disks.
 
 pub(crate) mod cold;
 pub(crate) mod connection;
@@ -24,7 +25,8 @@ use crate::history::{DOCUMENTS, FIRST_QUEUE};
 use crate::os::random::within;
 use crate::run::Run;
 
-/// Starts those that the scenario has. They begin nothing new once the faults have ended.
+/// Starts the clients that the scenario has, and returns the record of their subscriptions for the final check. The
+/// clients begin no new work once the faults have ended.
 pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
     let clients = &run.scenario.clients;
     if clients.crowd {

@@ -1,4 +1,4 @@
-//! Whether the cluster works: when it has started, and again when the faults have ended.
+//! Checks that the cluster works: when it has started, and again when the faults have ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use crate::run::{Run, Violation, eventually};
 use crate::scenario::frontend_name;
 use crate::sites::following::Following;
 
-/// How long the cluster may take, beyond `slow-timeout`. A flush waits for 30 s at most.
+/// How long the cluster may take to start, or to work again after the faults. After the faults it gets `slow-timeout`
+/// in addition. The time covers a flush, which waits for 30 s at most.
 pub(crate) const RECOVERY_TIME: Duration = Duration::from_secs(45);
 /// How long `/readyz` may say that all is well while commands fail, beyond `slow-timeout`.
 const READINESS_LAG: Duration = Duration::from_secs(5);
@@ -33,7 +34,8 @@ pub(crate) async fn await_start(run: &Arc<Run>, disks: &[Disk]) -> Result<(), St
     Ok(())
 }
 
-/// Waits for repairs, reads every key for the histories, and then tries every kind of command at every frontend.
+/// Checks that the cluster has recovered from the faults, and reports a violation if not. It waits for repairs, reads
+/// every key for the histories, and then tries every kind of command at every frontend.
 pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers, following: Option<&Following>) {
     let mut deadline = Instant::now() + run.scenario.slow_timeout + RECOVERY_TIME;
     if let Err(why) = retry(deadline, || damage::is_repaired(run)).await {
@@ -113,7 +115,8 @@ async fn change_everything(
     Ok(())
 }
 
-/// Tries at growing intervals, and gives the last error at the deadline.
+/// Repeats `attempt` at growing intervals until it succeeds. At `deadline`, it returns the last error, or an error of
+/// its own if an attempt is still waiting.
 pub(crate) async fn retry<T, F: Future<Output = Result<T, String>>>(
     deadline: Instant,
     mut attempt: impl FnMut() -> F,

@@ -1,4 +1,5 @@
-//! An administrator who creates and deletes one user after the other, and clients who try to be them.
+//! Simulates an administrator who creates and deletes one ACL user after the other, and clients who log in as those
+//! users. No frontend may accept a user whose deletion was acknowledged, or deny one that exists.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Steps of a wall clock. They all hit the same machine, because a part that is out of touch could
-//! otherwise know of two wrong clocks at once.
+//! The fault `ClockStep`, which sets a machine's wall clock wrong and later puts it right. All steps of a seed hit the
+//! same machine, because a part that is out of touch could otherwise know of two wrong clocks at once.
 
 use tokio::time::sleep;
 

@@ -1,5 +1,6 @@
-//! An earlier cluster with the same name, secret, settings and addresses, and the parts of it that were
-//! forgotten when it was set up anew.
+//! The faults `ForeignWorker` and `ForeignFrontend`. An earlier cluster with the same name, secret, settings and
+//! addresses runs first. One of its workers or frontends is forgotten when the cluster is set up anew, and comes back
+//! later. Neither cluster may then adopt the other's parts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::run::{Run, Violation};
 use crate::trace::note;
 use crate::world::{Action, Program};
 
-/// The uuids of the earlier cluster's workers begin with this.
+/// The prefix of the uuids of the earlier cluster's workers, which tells them from those of the cluster under test.
 const EARLIER: &str = "earlier";
 const ORDERS_MAX: usize = 40;
 const ORDER_INTERVAL: Duration = Duration::from_millis(150);

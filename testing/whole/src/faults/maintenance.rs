@@ -1,4 +1,5 @@
-//! What operators do to the whole cluster: they remove workers for good, and restart everything at once.
+//! The faults `Removal` and `FullRestart`, in which an operator removes workers for good, or restarts the whole cluster
+//! at once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,8 +39,8 @@ pub(super) async fn remove_workers(run: &Run) {
     }
 }
 
-/// Orders the drains that the cluster does not know of. Succeeds if one status shows them all finished, since a
-/// drained worker that crashes for long joins again.
+/// Orders a drain of each worker that is to be removed, unless the cluster already drains it. Succeeds only if a single
+/// status shows all those drains finished, since a drained worker that crashes for long joins again.
 async fn drain_leavers(run: &Run) -> Result<(), String> {
     let status = health::status(within(0..run.scenario.frontends)).await.ok_or("there is no status")?;
     let names: Vec<_> = run.scenario.leavers().map(|worker| run.scenario.name(worker)).collect();
@@ -53,7 +54,8 @@ async fn drain_leavers(run: &Run) -> Result<(), String> {
     }
 }
 
-/// Stops all parts, with or without a goodbye. They come back in any order, and one may be far behind the others.
+/// Stops all frontends and workers, by SIGTERM or by a crash, and starts them again. They come back in any order, and
+/// one may be far behind the others.
 pub(super) async fn restart_everything(run: &Run) {
     let parts: BTreeSet<_> = (0..run.scenario.client_machine()).collect();
     let _exposed = run.shelters.expose(&parts).await;

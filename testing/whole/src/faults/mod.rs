@@ -1,5 +1,5 @@
-//! What goes wrong, and what operators order meanwhile. Each kind comes again and again, whatever
-//! the other kinds do, except where a [shelter] holds it back.
+//! Injects the faults of a seed, and the orders that operators give meanwhile. Each kind of fault repeats at random
+//! times, independently of the other kinds, except where a [shelter] holds it back.
 
 pub(crate) mod clocks;
 pub(crate) mod foreign;
@@ -25,9 +25,9 @@ use crate::world::Action;
 
 /// How long an operator waits for the reply to an order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a fault, a part has opened its database and is in touch with all others within this time.
+/// The time within which a frontend or worker, after a fault, has opened its database and is in touch with all others.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
-/// How long a part may take to exit after SIGTERM.
+/// How long a frontend or worker may take to exit after SIGTERM.
 const EXIT_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -77,18 +77,19 @@ impl Fault {
         matches!(self, Self::ForeignWorker | Self::ForeignFrontend)
     }
 
-    /// Whether it is one of the mistakes that could lead the cluster to delete data.
+    /// Whether this fault is one of the operators' mistakes that could lead the cluster to delete data.
     pub(crate) fn is_mistake(self) -> bool {
         self.is_foreign() || matches!(self, Self::Clones | Self::RestoredDisk | Self::ClockStep)
     }
 
-    /// Whether it waits for its conditions, which may take longer than the other faults do. It comes once, and
-    /// those get another round beside it. A second restored disk could lose a second copy.
+    /// Whether this fault is *staged*: it waits for its preconditions, which may take longer than the other faults
+    /// last. When it begins, the other faults get another round beside it. A staged fault happens only once, because a
+    /// second restored disk could lose a second copy.
     pub(crate) fn is_staged(self) -> bool {
         matches!(self, Self::Clones | Self::RestoredDisk | Self::Removal)
     }
 
-    /// How likely a seed is to have it, beside the others.
+    /// Returns the relative weight of this kind of fault: the higher it is, the more seeds have the fault.
     pub(crate) fn weight(self) -> f64 {
         match self {
             Self::Failover | Self::Resharding => 1.6,
@@ -104,7 +105,8 @@ impl Fault {
         }
     }
 
-    /// Returns when the last one has ended, and no staged fault can start another round.
+    /// Injects this kind of fault again and again, at random times. Returns when its last occurrence has ended, and no
+    /// staged fault can start another round. A staged fault is injected only once.
     pub(crate) async fn repeat(self, run: Arc<Run>) {
         loop {
             run.dawdle(run.scenario.length).await;
@@ -206,13 +208,13 @@ impl Fault {
         steps.iter().for_each(|(machine, _, end)| run.act(*machine, end.clone()));
     }
 
-    /// Some outlast every timeout in the code.
+    /// Draws how long one occurrence of this fault lasts. A few of the lengths outlast every timeout in the product.
     pub(crate) fn draw_length(self) -> Duration {
         match within(0.0..1.0) {
             ..0.02 => millis(15_000.0, 40_000.0),
             ..0.1 => millis(4_000.0, 15_000.0),
             ..0.5 if matches!(self, Self::AllDisksStalled | Self::FullDisks) => millis(4_000.0, 15_000.0),
-            // The others have to happen meanwhile.
+            // Clones stay long enough for other faults to happen meanwhile.
             _ if self == Self::Clones => millis(600.0, 8_000.0),
             ..0.7 => millis(600.0, 4_000.0),
             _ => millis(5.0, 600.0),

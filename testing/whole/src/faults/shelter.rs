@@ -1,5 +1,5 @@
-//! Keeps other faults away from some machines for a moment. Clones and restored disks are survived
-//! only under conditions, and this brings those about while the other machines go on failing.
+//! Keeps other faults away from some machines for a moment. The cluster survives clones and restored disks only if
+//! certain machines are healthy at the time. A *shelter* ensures that, while the other machines go on failing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,14 +12,15 @@ use super::RECONNECT_TIME;
 use crate::os::clock;
 use crate::os::random::millis;
 
-/// By machine. The locks are taken in rising order, so no two faults wait for each other.
+/// The locks that keep faults away from sheltered machines, indexed by machine. They are taken in rising order, so no
+/// two faults wait for each other.
 pub(crate) struct Shelters(Vec<Machine>);
 
 #[derive(Default)]
 struct Machine {
-    /// Faults share it, and a shelter has it alone.
+    /// The machine's lock, which each fault holds shared while it lasts, and a shelter holds exclusively.
     access: RwLock<()>,
-    /// When the machine has got over its faults.
+    /// The simulated time by which the machine will have recovered from its faults so far.
     recovered_at: Mutex<Duration>,
 }
 
@@ -28,7 +29,8 @@ impl Shelters {
         Self((0..machines).map(|_| Machine::default()).collect())
     }
 
-    /// Waits until a fault may hit these machines. It has to hold the result while it lasts.
+    /// Waits until none of these machines is sheltered, so that a fault may hit them. The caller must hold the returned
+    /// guards while the fault lasts.
     pub(crate) async fn expose(&self, machines: &BTreeSet<usize>) -> Vec<RwLockReadGuard<'_, ()>> {
         let (asked, mut guards) = (clock::now(), Vec::new());
         for machine in machines {
@@ -49,7 +51,8 @@ impl Shelters {
         self.allow_recovery(&victims, RECONNECT_TIME);
     }
 
-    /// Waits for the faults of these machines to end. No other begins until the result is dropped.
+    /// Waits for the faults of these machines to end, and then shelters the machines: no other fault hits them until
+    /// the returned guards are dropped.
     pub(crate) async fn shelter(&self, machines: &BTreeSet<usize>) -> Vec<RwLockWriteGuard<'_, ()>> {
         let mut guards = Vec::new();
         for machine in machines {
@@ -58,7 +61,7 @@ impl Shelters {
         guards
     }
 
-    /// Notes that the machines may take so long to be in touch with all others.
+    /// Records that these machines may need `time`, counted from the present, to be in touch with all others again.
     pub(crate) fn allow_recovery(&self, machines: &BTreeSet<usize>, time: Duration) {
         for machine in machines {
             let mut recovered_at = self.0[*machine].recovered_at.lock();

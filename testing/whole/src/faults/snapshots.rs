@@ -1,4 +1,5 @@
-//! What people do with snapshots of the workers' disks: boot them beside the originals, or in their place.
+//! The faults `Clones` and `RestoredDisk`, in which an operator boots snapshots of the workers' disks beside the
+//! originals, or in their place.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::run::{Run, Violation, eventually};
 use crate::trace::note;
 use crate::world::{Action, Program};
 
-/// The time in which a clone starts and registers, and each frontend asks its original.
+/// The time that a cloned worker needs to start and register, and each frontend to ask the original worker, so that the
+/// clone is refused.
 const REFUSAL_TIME: Duration = Duration::from_millis(1_500);
 /// The time in which a high-water mark reaches the witnesses, unless other faults are in the way.
 const WITNESS_TIME: Duration = Duration::from_secs(8);

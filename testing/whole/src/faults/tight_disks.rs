@@ -1,4 +1,5 @@
-//! Disks with little room, while a worker is lost, is drained, or has writes to catch up on.
+//! The fault `TightDisks`: disks have little room while a worker is lost, is drained, or has writes to catch up on. The
+//! copies and repairs that follow must leave each disk's reserve free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use crate::run::{Run, Violation};
 use crate::trace::note;
 use crate::world::Action;
 
-/// The free space beyond the reserve and a half, as a share of the cold data. A survivor among four workers needs about
-/// a quarter.
+/// The choices for a tight disk's free space beyond 1.5 times its reserve, as shares of the size of the cold data. When
+/// one of four workers is lost, each survivor needs about a quarter.
 const ROOM_SHARES: [f64; 5] = [0.0, 0.05, 0.2, 0.3, 1.0];
 /// The least free space, in bytes, that a tight disk must keep. It is below the reserve because a put that a frontend
 /// sends again may bring a cold row too, so a few rows in the reserve prove nothing.
@@ -30,7 +31,7 @@ const REPORTING_TIME: Duration = Duration::from_millis(2_500);
 enum Event {
     Loss,
     Drain,
-    /// The worker is away while the cold keys are written.
+    /// A worker is away while the cold keys are written, and then returns and has to catch up on them.
     Return,
 }
 
@@ -54,7 +55,7 @@ pub(super) async fn happen(run: &Arc<Run>) {
         let capacity = Capacity::leaving(free_bytes, cold.clone(), disk);
         *disk.capacity.lock() = Some(capacity);
     }
-    // Otherwise a move may begin that does not fit, and the workers have to refuse it.
+    // Without this wait, a move may begin that does not fit, and the workers have to refuse it.
     if event != Event::Return && chance(0.6) {
         sleep(REPORTING_TIME).await;
     }

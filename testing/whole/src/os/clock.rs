@@ -1,5 +1,5 @@
-//! The one clock of all simulated machines. It stands still while a process runs.
-//! Only their wall clocks can differ.
+//! The simulated clock, which all machines share. It stands still while a process runs. Only the machines' wall clocks
+//! can differ, each by an offset that a fault sets.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 static NANOS: AtomicU64 = AtomicU64::new(0);
 static WALL_ERROR_MILLIS: AtomicI64 = AtomicI64::new(0);
 
-/// The time since the simulation began.
+/// Returns the simulated time since the simulation began.
 pub(crate) fn now() -> Duration {
     Duration::from_nanos(NANOS.load(Ordering::Relaxed))
 }

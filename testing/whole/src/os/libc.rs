@@ -20,14 +20,16 @@ const WALL_CLOCK_START: Duration = Duration::from_secs(1_800_000_000);
 /// looks back.
 const UPTIME_START: Duration = Duration::from_secs(1_000_000);
 
-/// False in the process that starts the simulations.
+/// Whether the C library's clock and random numbers are replaced by simulated ones in this process. It stays false in
+/// the parent process that starts the simulations.
 static IS_REPLACED: AtomicBool = AtomicBool::new(false);
 
 pub(super) fn replace() {
     IS_REPLACED.store(true, Ordering::Relaxed);
 }
 
-/// Applies to programs that this process starts. False if it was so already.
+/// Turns address space randomization off for the programs that this process starts. Returns false if it was off
+/// already.
 pub(super) fn stop_randomizing_addresses() -> io::Result<bool> {
     const QUERY: c_int = -1;
     // SAFETY: the call takes and returns numbers.
@@ -66,7 +68,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: c_uint) -
     len as isize
 }
 
-/// Simulated work takes no processor time.
+/// Replaces the C library's `getrusage` by one that reports zeros, because simulated work takes no processor time.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrusage(_who: c_int, usage: *mut libc::rusage) -> c_int {
     // SAFETY: the caller passes room for a `rusage`, which consists of numbers.
@@ -74,15 +76,17 @@ unsafe extern "C" fn getrusage(_who: c_int, usage: *mut libc::rusage) -> c_int {
     0
 }
 
-/// A socket that has not come from `tercet-os` must not reach the real network, which may have the same addresses.
+/// Replaces the C library's `connect` by one that always fails with `EPERM`. A socket that has not come from
+/// `tercet-os` must not reach the real network, which may have the same addresses as the simulated one.
 #[unsafe(no_mangle)]
 extern "C" fn connect(_socket: c_int, _address: *const c_void, _len: libc::socklen_t) -> c_int {
     Errno::EPERM.set();
     -1
 }
 
-/// A runtime calls this when it has nothing to do before its next timer. Only simulated processes
-/// have runtimes, and they have no real sockets, so there is never an event.
+/// Replaces the C library's `epoll_wait`, which a runtime calls when it has nothing to do before its next timer, and
+/// ends the step of the simulated process. It never returns an event: only simulated processes have runtimes, and they
+/// have no real sockets.
 #[unsafe(no_mangle)]
 extern "C" fn epoll_wait(_epoll: c_int, _events: *mut c_void, _events_max: c_int, millis: c_int) -> c_int {
     process::wait(u64::try_from(millis).ok().map(Duration::from_millis));

@@ -1,4 +1,5 @@
-//! The operating system, as the simulated processes see it.
+//! The operating system that the simulated processes see: its clock, random numbers, network and threads. Everything
+//! that it does follows from the seed, so a run repeats exactly.
 
 pub(crate) mod clock;
 mod libc;
@@ -16,8 +17,8 @@ use std::sync::Arc;
 
 use tercet_os::simulation::{self, BoxFuture, Listener, Simulator, Stream};
 
-/// Starts this program again without address space randomization, since hashbrown seeds its maps
-/// with addresses. Children inherit that.
+/// Starts this program again without address space randomization, unless that is off already. hashbrown seeds its maps
+/// with addresses, so a seed would otherwise not repeat exactly. Child processes inherit the setting.
 pub(crate) fn fix_addresses() -> io::Result<()> {
     if !libc::stop_randomizing_addresses()? {
         return Ok(());

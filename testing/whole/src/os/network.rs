@@ -1,7 +1,8 @@
-//! turmoil's TCP, and the wires between the machines.
+//! The simulated network: turmoil's TCP stacks, joined by *wires*, each of which carries packets in one direction
+//! between two machines.
 //!
-//! No packet is lost. A wire that is cut keeps its packets until it is mended, which is what
-//! programs see of retransmission.
+//! No packet is lost. A wire that is cut keeps its packets until it is mended, which looks to programs like
+//! retransmission.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -32,7 +33,7 @@ fn note_output() {
     HAS_OUTPUT.store(true, Ordering::Relaxed);
 }
 
-/// The address of the machine with this number.
+/// Returns the simulated IP address of the machine with this number.
 pub(crate) fn ip(machine: usize) -> IpAddr {
     IpAddr::from([10, 0, 0, machine as u8 + 1])
 }
@@ -42,7 +43,7 @@ pub(crate) fn machine(ip: IpAddr) -> usize {
     usize::from(ip.octets()[3]) - 1
 }
 
-/// One direction between two machines. Packets keep their order on it.
+/// The path of packets from one machine to another, in one direction. Packets keep their order on it.
 #[derive(Default)]
 struct Wire {
     /// The number of faults that currently cut this wire.
@@ -78,7 +79,8 @@ impl Network {
         self.stacks.set_current(self.hosts[machine]);
     }
 
-    /// A hash of all bytes that were sent, and when.
+    /// Returns a hash of all bytes that were sent on the network, and of their sending times. Two runs that went the
+    /// same way have the same hash.
     pub(crate) fn digest(&self) -> u64 {
         self.traffic.digest()
     }
@@ -87,7 +89,8 @@ impl Network {
         self.arrivals.keys().next().copied()
     }
 
-    /// Puts what the sockets have to send on the wires.
+    /// Takes the packets that the sockets have to send, and puts each on its wire. Its arrival is scheduled unless the
+    /// wire is cut.
     pub(crate) fn send(&mut self) {
         if !HAS_OUTPUT.swap(false, Ordering::Relaxed) {
             return;
@@ -121,7 +124,7 @@ impl Network {
         self.arrivals.entry(wire.last_arrival).or_default().push((from, to));
     }
 
-    /// Delivers the packets that are due, and names the machines that got one.
+    /// Delivers the packets that are due, and calls `notify` with the receiving machine of each.
     pub(crate) fn deliver(&mut self, mut notify: impl FnMut(usize)) {
         while let Some(due) = self.arrivals.first_entry().filter(|due| *due.key() <= clock::now()) {
             for (from, to) in due.remove() {
@@ -145,8 +148,8 @@ impl Network {
         }
     }
 
-    /// Says goodbye on the sockets of a process that has ended, and forgets them, since turmoil
-    /// would not let the next process have their ports.
+    /// Sends the last packets of a process that has ended, and then resets its sockets so that turmoil forgets them.
+    /// Otherwise turmoil would not let the machine's next process have their ports.
     pub(crate) fn forget_sockets(&mut self, machine: usize) {
         self.send();
         for socket in turmoil_net::netstat(ip(machine)).entries {
@@ -157,7 +160,8 @@ impl Network {
         self.send();
     }
 
-    /// Delivers an empty segment that nobody has sent.
+    /// Delivers an empty TCP segment with these flags to the simulated socket `to` at once, as if `from` had sent it.
+    /// This works around turmoil's keeping the ports of dead connections.
     fn forge(&self, (from, to): (SocketAddr, SocketAddr), flags: TcpFlags, ack: u32) {
         let (src_port, dst_port, payload) = (from.port(), to.port(), Bytes::new());
         let segment = TcpSegment { src_port, dst_port, seq: 0, ack, flags, window: u16::MAX, payload };
@@ -185,7 +189,7 @@ pub(crate) async fn connect(address: String) -> io::Result<Box<dyn Stream>> {
     Ok(Box::new(Socket(TcpStream::connect(address).await?)))
 }
 
-/// One of turmoil's sockets, which notes when it may have output.
+/// A wrapper around one of turmoil's sockets, which sets [`HAS_OUTPUT`] whenever the socket may have packets to send.
 struct Socket<T>(T);
 
 impl<T> Drop for Socket<T> {

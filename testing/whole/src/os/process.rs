@@ -1,7 +1,7 @@
 //! A simulated process: a tokio runtime that runs only when it is stepped.
 //!
-//! One that is not stepped is paused, and finds that the clock has jumped when it goes on. One that
-//! is dropped has crashed.
+//! A process that is not stepped is paused, and finds that the clock has jumped when it resumes. Dropping a process
+//! simulates its crash.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -18,7 +18,7 @@ use super::clock;
 const POLL_TIME: Duration = Duration::from_micros(1);
 
 thread_local! {
-    /// Ends the step that is under way.
+    /// The waker that ends the running process's current step. It is woken when that process becomes idle.
     static STEP: Cell<Option<Waker>> = const { Cell::new(None) };
     /// The time of the running process's next timer. It is set when that process has become idle.
     static IDLE_UNTIL: Cell<Option<Duration>> = const { Cell::new(None) };

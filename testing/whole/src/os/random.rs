@@ -35,7 +35,7 @@ pub(crate) fn pick<T: Clone>(choices: &[T]) -> T {
     choices[within(0..choices.len())].clone()
 }
 
-/// A time between two numbers of milliseconds. Each order of magnitude is as likely as the next.
+/// Draws a duration between `least` and `most` milliseconds. Each order of magnitude is as likely as the next.
 pub(crate) fn millis(least: f64, most: f64) -> Duration {
     Duration::from_secs_f64(within(least.ln()..=most.ln()).exp() / 1000.0)
 }

@@ -1,7 +1,7 @@
-//! Blocking work, on threads that take turns with the task that started them.
+//! Runs the simulated processes' blocking work, on threads that take turns with the task that started them.
 //!
-//! The thread runs only while that task is being polled, and the task waits for it meanwhile. So one
-//! thread runs at any time, and the order depends on nothing but the seed.
+//! Such a thread runs only while its task is being polled, and the task waits for it meanwhile. So one thread runs at
+//! any time, and the order depends on nothing but the seed.
 
 use std::cell::OnceCell;
 use std::future::poll_fn;
@@ -13,9 +13,10 @@ use std::thread;
 use tercet_common::mutants::{self, Mutant};
 use tokio::runtime::Handle;
 
-/// A thread's side of taking turns.
+/// The channels through which a blocking thread receives its turns from the task that started it, and hands them back.
 struct Turns {
-    /// Each turn comes with the waker that asks for another one.
+    /// The channel on which the thread is given a turn. Each turn comes with the waker by which the thread asks for
+    /// another.
     given: Receiver<Waker>,
     ended: Sender<Poll<()>>,
     waker: std::cell::RefCell<Waker>,

@@ -1,4 +1,4 @@
-//! Whether a site becomes equal to its source.
+//! Checks that a second site becomes equal to its source, by comparing the dumps and expiry times of their keys.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use crate::clients::databases::is_further_filler;
 use crate::clients::recovery::retry;
 use crate::history::TAGS;
 
-/// Waits until the two ends of the importer have the same keys, values and expiry times. Only a lasting difference
-/// counts, since slow commands and expiry still change keys.
+/// Waits until the importer's source and target have the same keys, values and expiry times, and fails if they do not
+/// by the deadline. Only a lasting difference counts, since slow commands and expiry still change keys.
 pub(super) async fn await_equality(sites: &Sites, importer: &Importer) -> Result<(), String> {
     let databases = 0..=usize::from(sites.run.scenario.clients.swap && !sites.story().is_drill());
     let deadline = deadline(&sites.run);
@@ -24,7 +24,8 @@ pub(super) async fn await_equality(sites: &Sites, importer: &Importer) -> Result
 }
 
 async fn compare(source: &Site, site: &Site, database: usize) -> Result<(), String> {
-    // KEYS may need more than the seed's `slow-timeout`, so the keys that are known to be in use do not depend on it.
+    // KEYS may need more than the seed's `slow-timeout`, so the keys that are known to be in use are compared even if
+    // it fails.
     let mut names = BTreeSet::from_iter(filled_keys());
     names.extend(BUSY_LISTS.map(String::from));
     names.extend((0..TAGS.len()).flat_map(|group| [key_name(group, 0), key_name(group, 1)]));
@@ -53,7 +54,8 @@ async fn list(site: &Site, database: usize) -> Option<Vec<String>> {
     names.into_iter().map(|name| if let Reply::Text(name) = name { Some(name) } else { None }).collect()
 }
 
-/// Sends the commands as one pipeline, and fails if one of them does.
+/// Sends the commands to a database of a site as one pipeline, and returns their replies. Fails if any reply is an
+/// error.
 async fn read(site: &Site, database: usize, commands: &[String]) -> Result<Vec<Reply>, String> {
     let (mut connection, mut replies) = (site.connect().await?, Vec::new());
     connection.send(&[&[format!("SELECT {database}")], commands].concat()).await;

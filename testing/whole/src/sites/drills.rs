@@ -1,5 +1,5 @@
-//! The stories in which sites change roles, or a source is not what it was. The [`Ledger`] is written and read throughout,
-//! and faults begin around each of the operator's steps.
+//! The *drills*: the stories in which sites change roles, or in which a source is restored, emptied or replaced. The
+//! [`Ledger`] is written and read throughout, and faults begin around each of the operator's steps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +19,17 @@ use crate::os::random::{chance, millis};
 use crate::run::Violation;
 use crate::trace::note;
 
-/// The faults of a step begin within this time.
+/// The time within which the faults that accompany an operator's step begin.
 const STIR_TIME: Duration = Duration::from_millis(800);
 /// How many clients push to each of the [`BUSY_LISTS`].
 const PUSHERS: usize = 2;
-/// How many elements each of those clients pushes at most.
+/// The most elements that one client pushes to one of the [`BUSY_LISTS`].
 const PUSHES_MAX: usize = 150;
-/// A list with an element of this size is sent as edits, so no later write makes up for one that a site has missed.
+/// The size in bytes of the first element of each busy list. A list with an element of this size is replicated as
+/// edits, so no later write makes up for one that a site has missed.
 const FIRST_ELEMENT_BYTES: usize = 200;
 
-/// Why a drill cannot go on.
+/// The reason why a drill cannot go on: the kind of violation to report, and its description.
 struct Failure(Violation, String);
 
 impl From<String> for Failure {
@@ -79,7 +80,9 @@ impl Drill {
         self.follow(source, site).await
     }
 
-    /// The operator may first try to promote the site too early, or after calling a switch off.
+    /// Runs the drill of a planned switch from the first site to the second and back, and returns the importer that
+    /// runs at the end. The operator may first try to promote the second site too early, or after calling a switch off,
+    /// which must fail.
     async fn switch_there_and_back(
         &self,
         first: &Arc<Site>,
@@ -102,7 +105,9 @@ impl Drill {
         self.follow(first, second).await
     }
 
-    /// The first site ends up demoted, with writes that the promoted second site lacks.
+    /// Runs the drill in which a promotion by force leaves the first site demoted, with writes that the promoted second
+    /// site lacks. The first site must refuse to follow the second until it is overwritten. Returns the importer that
+    /// runs at the end.
     async fn forced_promotion(&self, first: &Arc<Site>, second: &Arc<Site>) -> Result<Importer, Failure> {
         let importer = self.follow(first, second).await?;
         if chance(0.5) {
@@ -120,6 +125,9 @@ impl Drill {
         self.overwrite(second, first).await
     }
 
+    /// Runs the drill in which two second sites are both to be promoted, and only one may win. Returns the importers
+    /// that run at the end.
+    ///
     /// Afterwards the loser and the old source follow the winner without a copy, in either order. The loser may first
     /// go on following through the old source for a while.
     async fn rival_sites(
@@ -174,7 +182,9 @@ impl Drill {
         self.overwrite(site, source).await
     }
 
-    /// The site that has the only copy is a follower, or has just been demoted in a planned switch.
+    /// Runs the drill in which a source returns with empty disks, and the other site must refuse to follow it until it
+    /// is overwritten. That site, which has the only copy, is a follower or has just been demoted in a planned switch.
+    /// Returns the importer that runs at the end.
     async fn emptied_source(&self, first: &Arc<Site>, second: &Arc<Site>) -> Result<Importer, Failure> {
         let importer = self.follow(first, second).await?;
         let (source, site, importer) = match chance(0.5) {
@@ -190,7 +200,8 @@ impl Drill {
         self.overwrite(source, site).await
     }
 
-    /// Neither as a follower nor as a demoted site does a cluster take the stranger for its source.
+    /// Runs the drill in which an importer offers the unrelated cluster `stranger` as a source, first to a follower and
+    /// then to a demoted site. Both must refuse it. Returns the importer that runs at the end.
     async fn foreign_source(
         &self,
         first: &Arc<Site>,
@@ -207,7 +218,8 @@ impl Drill {
         self.follow(second, first).await
     }
 
-    /// Starts some of the seed's faults, which often begin just after the next thing that is announced.
+    /// Starts a random subset of the seed's faults for sites, in the background. Each begins within about
+    /// [`STIR_TIME`], often just after the next announced event.
     fn stir(&self) {
         for fault in self.sites.plan().faults.iter().copied().filter(|_| chance(0.4)) {
             let sites = self.sites.clone();
@@ -218,7 +230,8 @@ impl Drill {
         }
     }
 
-    /// Repeats a step until it succeeds, as an operator does while faults are in the way.
+    /// Repeats an operator's step until it succeeds, as an operator does while faults are in the way. Returns the last
+    /// error at the deadline.
     async fn insist<T, F>(&self, attempt: impl FnMut() -> F) -> Result<T, String>
     where
         F: Future<Output = Result<T, String>>,
@@ -234,8 +247,8 @@ impl Drill {
         Ok(importer)
     }
 
-    /// Like [`Self::follow`], while clients push to a few lists without a pause. So some writes wait for the page of
-    /// the copy that has their key, and commit right behind it.
+    /// Starts an importer and waits until the site has caught up, while clients push to a few of the source's lists
+    /// without a pause. So some writes wait for the page of the copy that has their key, and commit right behind it.
     async fn follow_busy_source(&self, source: &Arc<Site>, site: &Arc<Site>) -> Result<Importer, Failure> {
         // Dropping the set ends the clients.
         let mut pushers = JoinSet::new();
@@ -249,7 +262,8 @@ impl Drill {
         self.follow(source, site).await
     }
 
-    /// Waits until the importer's target follows, and has all that the source has now.
+    /// Waits until the importer's target follows its source, and has every ledger entry that the source has at the time
+    /// of the call. Fails if the importer is refused.
     async fn catch_up(&self, importer: &Importer) -> Result<(), Failure> {
         let Importer { source, target, .. } = importer;
         let catch_up = async {
@@ -266,7 +280,8 @@ impl Drill {
         }
     }
 
-    /// Demotes the importer's source, and promotes its target.
+    /// Makes a planned switch: demotes the importer's source, promotes its target, and checks that the target has every
+    /// acknowledged entry of the ledger.
     async fn switch(&self, importer: Importer) -> Result<(), Failure> {
         self.ledger.write_at(&[&importer.source, &importer.target]);
         self.stir();
@@ -276,7 +291,8 @@ impl Drill {
         Ok(self.insist(|| self.ledger.check_complete(&importer.target)).await?)
     }
 
-    /// Waits until a site serves from the disks that it was given. What it has acknowledged before is lost.
+    /// Waits until a site serves again after its disks were replaced, and tells the ledger that the entries which the
+    /// site had acknowledged may be lost.
     async fn resume_after_loss(&self, site: &Site) -> Result<(), Failure> {
         site.insist("EXISTS any").await?;
         self.ledger.write_off(site);
@@ -284,7 +300,8 @@ impl Drill {
         Ok(())
     }
 
-    /// Checks that the site does not follow this source, and that it keeps its entries.
+    /// Starts an importer from `source` to `site`, and checks that it is refused and that the site keeps its ledger
+    /// entries.
     async fn expect_refusal(&self, source: &Arc<Site>, site: &Arc<Site>) -> Result<(), Failure> {
         self.stir();
         let importer = Importer::start(&self.sites, source, site);
@@ -297,7 +314,7 @@ impl Drill {
         }
     }
 
-    /// Checks that the site is not promoted while the other one takes writes.
+    /// Tries to promote `site` without force, and checks that this fails, because `primary` still takes writes.
     async fn expect_no_promotion(&self, site: &Site, primary: &Site) -> Result<(), Failure> {
         match site.promote(false).await {
             Ok(()) => Err(Failure(Violation::Promotion, format!("{site} was promoted beside {primary}"))),
@@ -326,7 +343,7 @@ async fn promote_soon(site: &Site) -> Result<(), String> {
     site.promote(false).await
 }
 
-/// Ends early if its connection fails.
+/// Pushes up to [`PUSHES_MAX`] elements to a list at a site, without a pause. Ends early if its connection fails.
 async fn keep_pushing(site: Arc<Site>, list: &'static str) {
     let Ok(mut connection) = site.connect().await else { return };
     for element in 0..PUSHES_MAX {
@@ -338,9 +355,9 @@ async fn keep_pushing(site: Arc<Site>, list: &'static str) {
     }
 }
 
-/// Tries to promote a site whose rival has won. Returns false if that succeeds, and an error until the site has heard of
-/// the source's choice. A source that already follows the winner is no longer demoted, and the site hears that
-/// instead.
+/// Tries to promote a site whose rival has won. Returns true if the promotion is refused because the source has chosen
+/// another site, false if it succeeds, and an error while the site has not heard of that choice. A source that already
+/// follows the winner is no longer demoted, so a refusal for that reason also gives true.
 async fn knows_of_its_defeat(site: &Site, source: &Site) -> Result<bool, String> {
     let is_reversed = source.info().await?.get("tercet_role").is_some_and(|role| role == "follower");
     match site.promote(false).await {

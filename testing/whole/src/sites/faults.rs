@@ -1,4 +1,4 @@
-//! What goes wrong with the sites and their importers. None of it is a reason for a new copy.
+//! Injects faults into the sites and their importers. None of these faults may cause a site to take a new copy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::os::random::{chance, millis, pick, within};
 use crate::trace::note;
 use crate::world::Action;
 
-/// How many importers faults may run at once.
+/// The most stray importers that may run at once. A *stray* importer is one that a fault starts, beside those of the
+/// story.
 pub(super) const STRAY_IMPORTERS_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub(super) enum SiteFault {
     /// All parts of a site stop at once, and start again.
     Restart,
     Failover,
-    /// A drain that is cancelled a little later, which makes two ring changes.
+    /// A worker's drain is ordered and cancelled a little later, which makes two ring changes.
     Drain,
     /// An importer is cut off from a site, or its connections are reset, or both.
     LineBreak,
@@ -51,7 +52,8 @@ impl SiteFault {
         Self::SwappedAddresses,
     ];
 
-    /// An emptied cluster would rightly follow whichever source a stray importer brings it.
+    /// Whether this fault may be injected in `story`. Stray importers are left out where a source is emptied, because
+    /// an emptied cluster would rightly follow whichever source such an importer brings it.
     pub(super) fn suits(self, story: Story) -> bool {
         story != Story::EmptiedSource || !matches!(self, Self::SecondImporter | Self::SwappedAddresses)
     }
@@ -60,7 +62,8 @@ impl SiteFault {
         matches!(self, Self::Outage | Self::Restart | Self::Failover | Self::Drain)
     }
 
-    /// Outside of drills, the first site is left to the usual faults.
+    /// Injects this fault once, at a random site or importer. Outside of drills, the first site's frontends and workers
+    /// are spared, because they get the usual faults.
     pub(super) async fn happen(self, sites: &Arc<Sites>) {
         let site = pick(&sites.all[usize::from(!sites.story().is_drill())..]);
         let importers = Vec::from_iter(sites.importers.lock().clone());
@@ -100,7 +103,8 @@ impl SiteFault {
         }
     }
 
-    /// Makes the changes, and undoes them after a while.
+    /// Applies each change's first action to its machine, waits for the random length of the fault, and then applies
+    /// the actions that end it.
     async fn last(self, sites: &Sites, changes: Vec<Change>) {
         let (run, victims) = (&sites.run, BTreeSet::from_iter(changes.iter().map(|(machine, ..)| *machine)));
         let _exposed = run.shelters.expose(&victims).await;
@@ -114,7 +118,8 @@ impl SiteFault {
         changes.into_iter().for_each(|(machine, _, end)| run.act(machine, end));
     }
 
-    /// Until the second site follows, the addresses have no wrong order, and only a second importer can run.
+    /// Runs an additional importer for a while, in the true direction or, for `SwappedAddresses`, in the opposite one.
+    /// Until a site follows, there is no wrong direction, so only `SecondImporter` starts one.
     async fn run_stray_importer(self, sites: &Arc<Sites>) {
         let direction = sites.direction.lock().clone();
         let [source, target] = match (self, direction) {

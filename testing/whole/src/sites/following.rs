@@ -1,5 +1,5 @@
-//! The story in which a second site follows the cluster amid its usual clients and faults. The histories get samples of
-//! the site's keys.
+//! The story in which a second site follows the cluster amid its usual clients and faults. Samples of the site's keys
+//! are added to the clients' histories, and are judged as reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::os::clock;
 use crate::os::random::{chance, millis};
 use crate::run::Violation;
 
-/// Wall clocks show whole milliseconds.
+/// The margin that is added to a site's reported lag, because wall clocks show only whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
 pub(crate) struct Following {
@@ -27,7 +27,8 @@ pub(crate) struct Following {
 }
 
 impl Following {
-    /// Starts the importer soon, and adds the sites' own faults to the others.
+    /// Starts the story in which a second site follows: its importer begins after a short random wait, and the tasks
+    /// that inject the sites' own faults are added to `faults`.
     pub(crate) fn start(sites: Arc<Sites>, faults: &mut JoinSet<()>) -> Arc<Self> {
         for fault in sites.plan().faults.clone() {
             let sites = sites.clone();
@@ -56,7 +57,8 @@ impl Following {
         self.importer.get_or_init(start).await
     }
 
-    /// Takes samples until the faults have ended. The importer must never be refused.
+    /// Takes samples of the second site's keys until the faults have ended, and reports a violation if the importer is
+    /// ever refused.
     async fn watch(self: Arc<Self>) {
         let (run, began) = (&self.sites.run, clock::now());
         let importer = self.importer().await;
@@ -71,8 +73,11 @@ impl Following {
         tokio::join!(take_samples, async { run.report(Violation::Site, importer.refusal().await) });
     }
 
-    /// Reads the site's keys, unless its first copy is incomplete or it fails. They must hold every write that was
-    /// acknowledged before `complete_at`, which the site's lag moves on unless a clock may be wrong.
+    /// Reads the second site's keys, and offers them to the histories as a sample. Returns `None` if the site's first
+    /// copy is incomplete, or a read fails.
+    ///
+    /// The sample must hold every write that was acknowledged before `complete_at`. That time is advanced according to
+    /// the lag that the site reports, unless a clock may be wrong.
     async fn sample(&self, complete_at: &mut Duration) -> Option<()> {
         let (run, site, asked) = (&self.sites.run, &self.sites.all[1], clock::now());
         let lag = Duration::from_millis(site.info().await.ok()?.get("tercet_source_lag_ms")?.parse().ok()?);

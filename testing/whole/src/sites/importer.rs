@@ -1,4 +1,5 @@
-//! `tercet import --follow` as a service on a machine of its own, which is started again whenever it ends.
+//! Runs `tercet import --follow` as a service on a machine of its own. A supervisor starts the process again whenever
+//! it ends, and records what it reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::run::Violation;
 use crate::trace::note;
 use crate::world::{Action, Program};
 
-/// One process of an importer.
+/// One process of `tercet import --follow`: the addresses of its source and target, and the channel on which it
+/// reports.
 #[derive(Clone)]
 pub(crate) struct Import {
     source: String,
@@ -30,7 +32,7 @@ pub(crate) struct Import {
 /// A message from an importer's process to the service that runs it.
 enum Output {
     Event(Event),
-    /// The process has ended, with this error if it was refused.
+    /// The importer's process has ended, with this error if it was refused.
     End(Option<String>),
 }
 
@@ -51,16 +53,17 @@ impl Import {
 /// A record of what the processes of an importer have reported so far.
 #[derive(Default)]
 struct Record {
-    /// Whether one has begun or resumed a copy, or has followed.
+    /// Whether any process of the importer has begun or resumed a copy, or has followed the source.
     was_accepted: bool,
     has_followed: bool,
-    /// The last error that ended a process.
+    /// The last error that ended one of the importer's processes.
     refusal: Option<String>,
-    /// The last error after which a process has tried again.
+    /// The last error after which one of the importer's processes has tried again.
     obstacle: Option<String>,
 }
 
-/// The service. Dropping it switches its machine off.
+/// A running importer service, which carries the writes of `source` to `target` and restarts its process whenever that
+/// ends. Dropping it switches its machine off.
 pub(super) struct Importer {
     sites: Arc<Sites>,
     pub(super) source: Arc<Site>,
@@ -88,26 +91,27 @@ impl Importer {
         Self { sites, source, target, machine, record, supervisor: tokio::spawn(supervisor.work(crashes)) }
     }
 
-    /// Waits until a process is refused, and returns its error.
+    /// Waits until one of the importer's processes is refused, and returns a description with its error.
     pub(super) async fn refusal(&self) -> String {
         let mut record = self.record.clone();
         let record = record.wait_for(|it| it.refusal.is_some()).await.expect("the supervisor runs");
         format!("{self} was refused: {}", record.refusal.as_deref().unwrap_or_default())
     }
 
-    /// Waits until a process is accepted or refused, and returns whether one was accepted.
+    /// Waits until one of the importer's processes is accepted or refused, and returns whether one was accepted. A
+    /// process is accepted when it begins or resumes a copy, or follows the source.
     pub(super) async fn is_accepted(&self) -> bool {
         let mut record = self.record.clone();
         let has_answer = |it: &Record| it.was_accepted || it.refusal.is_some();
         record.wait_for(has_answer).await.expect("the supervisor runs").was_accepted
     }
 
-    /// Whether a process has seen the target follow the source, with its copy complete.
+    /// Whether one of the importer's processes has seen the target follow the source, with its copy complete.
     pub(super) fn has_followed(&self) -> bool {
         self.record.borrow().has_followed
     }
 
-    /// Adds the importer's last trouble to the text of a failed check.
+    /// Returns the text of a failed check, extended by the last error after which the importer has tried again.
     pub(super) fn explain(&self, failure: String) -> String {
         format!("{failure}; the last error of {self} was {:?}", self.record.borrow().obstacle)
     }
@@ -130,14 +134,15 @@ impl Drop for Importer {
 
 struct Supervisor {
     sites: Arc<Sites>,
-    /// The source and the target.
+    /// The importer's source site and its target site, in this order.
     ends: [Arc<Site>; 2],
     machine: usize,
     record: watch::Sender<Record>,
 }
 
 impl Supervisor {
-    /// Each process may get other frontends of the two sites.
+    /// Runs the importer's process, and starts it again whenever it ends. A duration received on `crashes` kills the
+    /// process for that long. Each new process may get other frontends of the two sites.
     async fn work(self, mut crashes: UnboundedReceiver<Duration>) {
         let (run, [source, target]) = (&self.sites.run, &self.ends);
         loop {

@@ -1,5 +1,5 @@
-//! The client of the drills. Each of its transactions appends a unique number, an *entry*, to a list and adds it to one of
-//! several sums. So a site's list says exactly which transactions it holds, and in which order.
+//! The client of the drills. Each of its transactions appends a unique number, an *entry*, to a list and adds it to one
+//! of several sums. So a site's list says exactly which transactions it holds, and in which order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use crate::os::random::{chance, millis, pick, within};
 use crate::run::{Run, Violation};
 
 const SUMS: usize = 6;
-/// A value of this size is not sent again when its expiry is renewed.
+/// The size in bytes of the session value that the ledger's transactions renew. A value of this size is not replicated
+/// again when only its expiry changes.
 const SESSION_BYTES: usize = 200;
 
 /// The entries that a site holds, oldest first.
@@ -24,20 +25,23 @@ pub(super) type Journal = Vec<i64>;
 
 /// An acknowledged transaction.
 struct Receipt {
-    /// The number of the site that took it.
+    /// The number of the site that acknowledged the transaction.
     site: usize,
-    /// The entry that was the last one there before it.
+    /// The last entry of the site's journal before this transaction appended its own, or `None` if the journal was
+    /// empty.
     previous: Option<i64>,
 }
 
+/// The client of the drills, with its record of which transactions were acknowledged and which entries each site has
+/// shown.
 pub(super) struct Ledger {
     run: Arc<Run>,
     /// The acknowledged transactions, keyed by their entry in the ledger.
     receipts: Mutex<BTreeMap<i64, Receipt>>,
-    /// By site, the number below which the entries that it has acknowledged may be lost.
+    /// The entry number below which a site's acknowledged entries may be lost without a violation, by site.
     written_off: Mutex<BTreeMap<usize, i64>>,
-    /// By site, the longest journal that was read there, which it must never give up. A site is missing while its
-    /// operator replaces its data.
+    /// The longest journal that was read at each site, which that site must never give up. A site is missing from the
+    /// map while its operator replaces its data.
     held: Mutex<BTreeMap<usize, Arc<Mutex<Journal>>>>,
     /// The sites at which the client tries its writes. Those that are read-only must refuse them.
     writable: Mutex<Vec<Arc<Site>>>,
@@ -45,7 +49,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Begins to write at the first site, and to read at all of them.
+    /// Creates the ledger, and starts the tasks that write entries at the first site and read the journals of all
+    /// sites.
     pub(super) fn open(run: &Arc<Run>, sites: &[Arc<Site>]) -> Arc<Self> {
         let (receipts, written_off, held, closed) = Default::default();
         let this = Arc::new(Self {
@@ -64,7 +69,7 @@ impl Ledger {
         this
     }
 
-    /// Ends the writes and the periodic reads.
+    /// Ends the ledger's background writes and its periodic reads.
     pub(super) fn close(&self) {
         self.closed.cancel();
     }
@@ -73,12 +78,12 @@ impl Ledger {
         *self.writable.lock() = sites.iter().copied().cloned().collect();
     }
 
-    /// From now on, the site must keep every entry that it shows.
+    /// Requires the site to keep every ledger entry that it shows after this call.
     pub(super) fn hold(&self, site: &Site) {
         self.held.lock().insert(site.number(), Arc::default());
     }
 
-    /// Lets the site give up its entries, until [`Self::hold`] is called.
+    /// Allows the site to give up its ledger entries, until [`Self::hold`] is called.
     pub(super) fn release(&self, site: &Site) {
         self.held.lock().remove(&site.number());
     }
@@ -88,7 +93,8 @@ impl Ledger {
         self.written_off.lock().insert(site.number(), self.run.unique() as i64);
     }
 
-    /// Pauses grow with the time since `began`, so that long faults stay cheap. False once the ledger is closed.
+    /// Sleeps for `time` plus a share of the time since `began`, so that long faults stay cheap to simulate. Returns
+    /// false once the ledger is closed.
     async fn pause(&self, time: Duration, began: Duration) -> bool {
         self.closed.run_until_cancelled(sleep(time + (clock::now() - began) / 50)).await.is_some()
     }
@@ -112,7 +118,8 @@ impl Ledger {
         }
     }
 
-    /// Tries one transaction. It also creates or renews a session, which expires unless it is renewed again soon.
+    /// Tries one transaction that appends a new entry at `site`, and records it if it is acknowledged. The transaction
+    /// also creates or renews a session key, which expires unless it is renewed again soon.
     pub(super) async fn write(&self, site: &Site) -> Result<(), String> {
         let (entry, life) = (self.run.unique() as i64, within(300..3_000));
         let commands = [
@@ -127,7 +134,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Reads a site's journal, and reports what is wrong with it.
+    /// Reads and returns a site's journal. Reports a violation if the site shows a state that its source never had, or
+    /// has lost an entry that it showed earlier.
     pub(super) async fn read(&self, site: &Site) -> Result<Journal, String> {
         let held = || self.held.lock().get(&site.number()).cloned();
         // Reads overlap, so this one is judged only by those that ended before it began.
@@ -156,7 +164,8 @@ impl Ledger {
         Ok(journal)
     }
 
-    /// Says why no site that takes writes has ever been in this state.
+    /// Describes why no site that takes writes can ever have had this journal and these sums: a sum does not match the
+    /// entries, or an entry follows the wrong predecessor. Returns `None` if the state is possible.
     fn flaw(&self, journal: &Journal, sums: &[Numbers]) -> Option<String> {
         let sum_of = |sum| journal.iter().filter(|entry| **entry as usize % SUMS == sum).sum::<i64>();
         if let Some(sum) = (0..SUMS).find(|sum| sums[*sum].iter().sum::<i64>() != sum_of(*sum)) {
@@ -175,7 +184,8 @@ impl Ledger {
         })
     }
 
-    /// Reports an acknowledged entry that the site lacks, unless it was written off.
+    /// Reads the site's journal, and reports a violation if it lacks an acknowledged entry whose loss was not allowed
+    /// by [`Self::write_off`]. Fails only if the journal cannot be read.
     pub(super) async fn check_complete(&self, site: &Site) -> Result<(), String> {
         let is_owed = |(entry, receipt): (&i64, &Receipt)| {
             self.written_off.lock().get(&receipt.site).is_none_or(|limit| entry > limit).then_some(*entry)

@@ -26,23 +26,26 @@ use self::site::Site;
 use crate::clients::recovery::RECOVERY_TIME;
 use crate::run::Run;
 
-/// The longest fault ends within this time.
+/// An upper bound on how long any one fault lasts.
 const FAULT_TIME_MAX: Duration = Duration::from_secs(45);
 
+/// All sites of a seed, and the importers that run between them.
 pub(crate) struct Sites {
     run: Arc<Run>,
-    /// The first one is the cluster that every seed has.
+    /// All sites, indexed by their number. The first is the cluster that every seed has.
     all: Vec<Arc<Site>>,
-    /// By machine, the importers that are in use. Sending a time crashes one for so long.
+    /// The importers that are in use, by machine. Sending a duration on an importer's channel crashes it for that long.
     importers: Mutex<BTreeMap<usize, UnboundedSender<Duration>>>,
-    /// Limits the importers that faults start, so that a story always finds a machine for its own.
+    /// The permits for stray importers, which faults start. They are limited so that a story always finds a machine for
+    /// its own importers.
     strays: Semaphore,
     /// The source and the target of the importer that has last begun to follow.
     direction: Mutex<Option<[Arc<Site>; 2]>>,
 }
 
 impl Sites {
-    /// Starts the further sites, if the seed has any, and gives the first one some keys for them to copy.
+    /// Starts the further sites, and writes some keys to the first site for them to copy. Returns `None` if the seed
+    /// has no further sites.
     pub(crate) async fn found(run: &Arc<Run>) -> Result<Option<Arc<Self>>, String> {
         if run.scenario.sites.is_none() {
             return Ok(None);

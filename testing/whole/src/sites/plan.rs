@@ -1,4 +1,4 @@
-//! What a seed with further sites draws: its story, the sites' sizes, and the faults that hit them.
+//! The plan that a seed with further sites draws: its story, the sites' sizes, and the faults that hit them.
 
 use std::ops::Range;
 
@@ -9,9 +9,9 @@ use crate::faults::Fault;
 use crate::os::random::{chance, pick};
 use crate::scenario::Choices;
 
-/// The shares of all seeds that have the story [`Story::Follow`], and that have a drill. They are small because such a
-/// seed runs two or three clusters.
+/// The share of all seeds that have the story [`Story::Follow`]. It is small because such a seed runs two clusters.
 const FOLLOW_SHARE: f64 = 0.06;
+/// The share of the remaining seeds that have a drill. It is small because such a seed runs two or three clusters.
 const DRILL_SHARE: f64 = 0.06;
 
 /// What happens to the sites. All stories but the first are *drills*, which have their own client and faults in the
@@ -46,14 +46,15 @@ impl Story {
 pub(crate) struct Plan {
     pub(super) story: Story,
     pub(super) faults: Vec<SiteFault>,
-    /// How many keys a page of a copy has. Small pages make a copy last.
+    /// The most keys in one page of a site's first copy. Small pages make the copy take longer.
     pub(crate) copy_page_keys: usize,
     /// How many frontends and how many workers each further site has.
     sizes: Vec<(usize, usize)>,
 }
 
 impl Plan {
-    /// If the command line names the faults, the sites get none of their own, and no drill is drawn.
+    /// Draws the plan for a seed's further sites, or returns `None` if it gets none. If the command line names the
+    /// faults, the sites get no faults of their own, and no drill is drawn.
     pub(crate) fn draw(choices: &Choices) -> Option<Self> {
         let draws_faults = choices.faults.is_none();
         let story = match choices.story {
@@ -71,7 +72,8 @@ impl Plan {
         Some(Self { story, faults, copy_page_keys: pick(&[2, 4, 16, 1_024]), sizes })
     }
 
-    /// Whether the first cluster may have this one of the usual faults. A source needs a single shard.
+    /// Whether the first cluster may have `fault`, one of the usual faults, under this plan. A drill allows none, and
+    /// no story allows a resharding, because a source needs a single shard.
     pub(crate) fn allows(&self, fault: Fault) -> bool {
         !self.story.is_drill() && fault != Fault::Resharding
     }
@@ -113,7 +115,8 @@ impl Layout {
         self.frontends.start..self.workers.end
     }
 
-    /// The name of a machine of the further site with this number, such as `b-f1` or `c-w3`.
+    /// Returns the name of `machine`, which belongs to the further site with the number `site`, such as `b-f1` or
+    /// `c-w3`.
     pub(crate) fn name(&self, site: usize, machine: usize) -> String {
         let (kind, machines) =
             if machine < self.workers.start { ('f', &self.frontends) } else { ('w', &self.workers) };
@@ -121,7 +124,7 @@ impl Layout {
     }
 }
 
-/// The sites are called a, b and c.
+/// Returns the letter that names the site with this number: `a` for site 0, `b` for site 1, and so on.
 pub(super) fn letter(site: usize) -> char {
     char::from(b'a' + site as u8)
 }

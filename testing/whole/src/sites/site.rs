@@ -1,4 +1,5 @@
-//! One cluster, and what its operator does with it.
+//! One site, which is a whole cluster, with the actions that an operator or a client takes on it: start it, replace its
+//! disks, send commands, and demote or promote it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -36,9 +37,9 @@ pub(super) struct Site {
     run: Arc<Run>,
     number: usize,
     pub(super) layout: Layout,
-    /// In the order of the workers.
+    /// The disks of the site's workers, in the order of the workers.
     pub(super) disks: Vec<Disk>,
-    /// Whether the story gives a reason for the next copy into this site.
+    /// Whether the story allows one more full copy into this site. A copy that begins without that is a violation.
     may_be_copied: AtomicBool,
 }
 
@@ -48,7 +49,8 @@ pub(super) fn filled_keys() -> impl Iterator<Item = String> {
 }
 
 impl Site {
-    /// The first site runs already, and the others begin empty, so each of them needs one copy.
+    /// Creates the handle of site `number`, without starting anything. Site 0 is the cluster that runs already. The
+    /// others begin with empty disks, so each of them is allowed one copy.
     pub(super) fn new(run: &Arc<Run>, number: usize, layout: Layout) -> Self {
         let disks = match number {
             0 => run.disks.clone(),
@@ -75,7 +77,8 @@ impl Site {
             .await
     }
 
-    /// Switches all machines off, changes their disks, and starts them again.
+    /// Switches all machines of the site off, calls `replace` with each worker's index and disk, and starts the
+    /// machines again.
     pub(super) async fn replace_disks(&self, replace: impl Fn(usize, &Disk)) {
         let _shelter = self.run.shelters.shelter(&BTreeSet::from_iter(self.layout.parts())).await;
         self.layout.parts().for_each(|part| self.run.act(part, Action::SwitchOff));
@@ -89,7 +92,7 @@ impl Site {
         within(self.layout.frontends.clone())
     }
 
-    /// Where Redis clients reach one of its frontends.
+    /// Returns the address at which Redis clients reach a random frontend of this site.
     pub(super) fn any_address(&self) -> String {
         SocketAddr::new(ip(self.any_frontend()), Config::RESP_PORT).to_string()
     }
@@ -109,12 +112,13 @@ impl Site {
         }
     }
 
-    /// Repeats a command until it succeeds.
+    /// Repeats a command at this site until it succeeds. Returns the last error at the deadline.
     pub(super) async fn insist(&self, command: &str) -> Result<(), String> {
         retry(deadline(&self.run), || async { self.call(command).await.map(drop) }).await
     }
 
-    /// Runs the commands as one transaction in a database, and returns the numbers in each reply. After an error it may still run.
+    /// Runs the commands as one transaction in a database of this site, and returns the numbers in each reply. The
+    /// transaction may still take effect after an error is returned.
     pub(super) async fn transact(
         &self,
         database: usize,
@@ -146,7 +150,7 @@ impl Site {
         timeout(REPLY_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(format!("{self} is silent")))
     }
 
-    /// The fields of `INFO replication`.
+    /// Asks a frontend of this site for `INFO replication`, and returns the fields by name.
     pub(super) async fn info(&self) -> Result<BTreeMap<String, String>, String> {
         let asked = timeout(REPLY_TIMEOUT, self.call("INFO replication")).await;
         let Reply::Text(text) = asked.map_err(|_| format!("{self} is silent"))?? else {
@@ -156,7 +160,7 @@ impl Site {
         Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    /// Runs `tercet demote` once.
+    /// Runs `tercet demote` once against a random frontend of this site.
     pub(super) async fn demote(&self, force: bool) -> Result<(), String> {
         note!("the operator demotes {self}, by force: {force}");
         self.run.announce();
@@ -165,7 +169,7 @@ impl Site {
         said.map(drop).map_err(|error| format!("demoting {self}: {error:#}"))
     }
 
-    /// Runs `tercet promote` once.
+    /// Runs `tercet promote` once against a random frontend of this site.
     pub(super) async fn promote(&self, force: bool) -> Result<(), String> {
         note!("the operator promotes {self}, by force: {force}");
         self.run.announce();
@@ -178,7 +182,8 @@ impl Site {
         self.may_be_copied.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that a copy into this site has begun, and returns whether that was allowed.
+    /// Records that a copy into this site has begun, and returns whether the story allowed one. The permission is used
+    /// up.
     pub(super) fn note_copy(&self) -> bool {
         self.may_be_copied.swap(false, Ordering::Relaxed)
     }

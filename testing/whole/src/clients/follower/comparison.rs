@@ -1,4 +1,4 @@
-//! Whether the follower becomes equal to the cluster once the faults have ended.
+//! Checks that the simulated follower becomes equal to the cluster once the faults have ended.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ async fn compare(run: &Arc<Run>) -> Result<(), String> {
     for database in 0..=usize::from(run.scenario.clients.swap) {
         let session = Session::open(run, within(0..run.scenario.frontends), database).await;
         let mut connection = session.ok_or("a frontend takes no client")?.connection;
-        // KEYS may need more than the seed's `slow-timeout`, so the groups do not depend on it.
+        // KEYS may need more than the seed's `slow-timeout`, so the groups' keys are compared even if it fails.
         let mut names = BTreeSet::from_iter(texts(connection.call("KEYS *").await).unwrap_or_default());
         names.extend((0..TAGS.len()).flat_map(|group| [key_name(group, 0), key_name(group, 1)]));
         names.extend(state.lock().keys.names(database));

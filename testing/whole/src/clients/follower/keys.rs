@@ -1,4 +1,4 @@
-//! The keys that a follower holds, and what the steps of the stream do to them.
+//! The keys that the simulated follower holds, and how each step of the replication stream changes them.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +62,8 @@ impl Keys {
         }
     }
 
-    /// Decodes and applies a sequence of the stream's steps. Returns the last moment among them, if they name any.
+    /// Decodes a sequence of the replication stream's steps, and applies them to the keys. Returns the time in the last
+    /// heartbeat (`Moment`) among them, if there is one. Fails if a step is malformed or does not fit the keys.
     pub(super) fn apply(&mut self, mut steps: &[u8]) -> Result<Option<UnixMillis>, String> {
         let mut moment = None;
         while !steps.is_empty() {

@@ -1,5 +1,6 @@
-//! A follower that takes the stream in memory from any frontend, as an importer of release 0.5 does. Redis followers get
-//! their writes from the same queue, which a real second site does not use. The histories get samples of its keys.
+//! A simulated follower that reads the in-memory replication stream from any frontend, as an importer of release 0.5
+//! does. Redis followers get their writes from the same queue, which a real second site does not use. Samples of the
+//! follower's keys are added to the clients' histories, and are judged as reads.
 
 pub(super) mod comparison;
 mod keys;
@@ -27,7 +28,7 @@ use crate::run::{Run, Violation};
 use crate::scenario::frontend_name;
 use crate::trace::note;
 
-/// Wall clocks show whole milliseconds.
+/// The margin that is added to the age of a heartbeat, because wall clocks show only whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
@@ -40,7 +41,7 @@ struct State {
     keys: Keys,
     /// The time before which every acknowledged write is reflected in `keys`.
     complete_at: Duration,
-    /// Why it is not following at present.
+    /// The reason why the follower is not following at present, or `None` while it is.
     obstacle: Option<String>,
 }
 
@@ -59,7 +60,7 @@ struct Position {
     offset: usize,
 }
 
-/// Why a connection ends.
+/// The reason why the follower's connection ended: an ordinary break, or a violation in the replication stream.
 enum End {
     Break(String),
     Violation(String),
@@ -114,7 +115,8 @@ async fn follow(run: &Run, frontend: usize, position: &mut Option<Position>) -> 
     Err(End::Break("it breaks off".to_owned()))
 }
 
-/// Continues at `position`, or loads a snapshot. One that is cut short changes nothing.
+/// Sends PSYNC to continue the stream at `position`, and loads a snapshot if the frontend sends one instead. Returns
+/// the position from which the stream goes on. A snapshot that is cut short leaves the follower unchanged.
 async fn synchronize<'a>(
     run: &Run,
     link: &mut Link,
@@ -143,7 +145,8 @@ async fn synchronize<'a>(
     }
 }
 
-/// Returns the moment of a heartbeat.
+/// Applies encoded steps of the replication stream to the follower's keys. Returns the time in the last heartbeat among
+/// them, if there is one.
 fn apply(run: &Run, steps: &[u8]) -> Result<Option<UnixMillis>, End> {
     let mut state = run.follower.state.lock();
     let moment = state.keys.apply(steps).map_err(End::Violation)?;
@@ -164,7 +167,8 @@ fn sample(run: &Run) {
     }
 }
 
-/// A connection on which frames come unasked, and acknowledgements get no reply.
+/// The follower's connection to a frontend. Unlike on a client's connection, frames arrive without a request, and
+/// acknowledgements get no reply.
 struct Link {
     stream: Box<dyn Stream>,
     decoder: Decoder,
@@ -176,7 +180,7 @@ impl Link {
     async fn send(&mut self, command: &str) {
         let mut bytes = Vec::new();
         append(&mut bytes, &Vec::from_iter(command.split(' ')));
-        // Reading shows that the connection has failed.
+        // A failed write is ignored, because the next read reports the failure.
         _ = self.stream.write_all(&bytes).await;
     }
 
