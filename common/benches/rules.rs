@@ -1,5 +1,5 @@
-//! The cost of the rules that every command goes through: where a key lives, whether its quorum is
-//! there, what its clock becomes.
+//! Benchmarks of the rules that every command goes through: finding a key's replicas, counting a quorum, and
+//! updating a vector clock.
 
 use divan::counter::ItemsCount;
 use divan::{Bencher, black_box};
@@ -8,7 +8,8 @@ use tercet_common::{
     VectorClock, WorkerId,
 };
 
-/// More than one, so that a look-up does not find everything where the last one left it.
+/// The number of different keys that a benchmark looks up. With a single key, each lookup would find its data in
+/// the processor's cache.
 const KEYS: usize = 1024;
 const VIRTUAL_NODES: u32 = 128;
 
@@ -25,7 +26,7 @@ fn keys() -> Vec<Key> {
     (0..KEYS).map(|n| Key::new(Database::ZERO, format!("user:{n}:session")).expect("a short key")).collect()
 }
 
-/// From a key to the numbers of its replicas.
+/// Measures finding the replicas of a key, in a ring with this many workers.
 #[divan::bench(args = [3, 8, 64])]
 fn ring_lookup(bencher: Bencher<'_, '_>, workers: usize) {
     let ring = RingConfig::new("bench", Epoch(1), REPLICAS, members(workers)).expect("a sound ring");
@@ -37,7 +38,7 @@ fn ring_lookup(bencher: Bencher<'_, '_>, workers: usize) {
     });
 }
 
-/// A table of all partitions, as a ring change makes it.
+/// Measures placing all partitions on this many workers, as a ring change does.
 #[divan::bench(args = [3, 8, 64])]
 fn ring_build(bencher: Bencher<'_, '_>, workers: usize) {
     let members = members(workers);
@@ -56,7 +57,8 @@ fn key_hash(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// One put: three replicas, of which two are waited for and the third comes late.
+/// Measures counting the answers to one put at three replicas, of which two make the quorum and the third comes
+/// late.
 #[divan::bench]
 fn quorum_of_three(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| put_to(QuorumTracker::new(black_box(&[0, 1, 3]))));
@@ -82,14 +84,16 @@ fn clock(entries: u64, first: u64) -> VectorClock {
     VectorClock::from_entries(entries.into_iter()).expect("sorted, each once")
 }
 
-/// An owner's work for every put: its context, joined with the put's own dot.
+/// Measures computing the clock of a put, which is the owner's context of `entries` entries joined with the put's
+/// own dot.
 #[divan::bench(args = [1, 2, 16])]
 fn clock_with_dot(bencher: Bencher<'_, '_>, entries: u64) {
     let context = clock(entries, 1);
     bencher.bench_local(|| black_box(&context).with_dot(Incarnation(1), 1_000));
 }
 
-/// Half of the other clock's entries are new to the one.
+/// Measures joining two vector clocks of `entries` entries each. About half of the second clock's entries are new
+/// to the first.
 #[divan::bench(args = [1, 2, 16])]
 fn clock_join(bencher: Bencher<'_, '_>, entries: u64) {
     let other = clock(entries, 1 + entries / 2 * 2);

@@ -71,8 +71,8 @@ impl Backoff {
         self.attempts
     }
 
-    /// A number from 0 to 1, by SplitMix64 (Steele, Lea and Flood 2014). It need not be
-    /// unpredictable.
+    /// Draws a pseudo-random number from 0 to 1 for the jitter, by SplitMix64 (Steele, Lea and Flood 2014). It need
+    /// not be unpredictable.
     fn unit(&mut self) -> f64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_policies_are_refused() {
         assert_eq!(BackoffPolicy::new(ms(0), ms(1), 0.0), Err(BackoffError::Zero));
         let above = BackoffError::MinAboveMax { min: ms(2), max: ms(1) };
         assert_eq!(BackoffPolicy::new(ms(2), ms(1), 0.0), Err(above));

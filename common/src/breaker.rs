@@ -41,11 +41,12 @@ pub enum FailureKind {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BreakerState {
-    /// Requests pass.
+    /// The breaker lets requests to the worker pass.
     Closed,
-    /// Requests do not pass.
+    /// The breaker keeps requests from being sent to the worker, until its wait is over.
     Open,
-    /// The wait is over: a probe is under way, or the next request will be it.
+    /// The breaker's wait is over. One request is under way as a probe of the worker, or the next request will be
+    /// that probe.
     HalfOpen,
 }
 
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_in_a_row_open_it() {
+    fn consecutive_failures_open_the_breaker() {
         let mut breaker = breaker();
         for _ in 0..2 {
             breaker.on_failure(ms(0), FailureKind::Timeout);
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_probes_double_the_wait_up_to_the_bound_and_a_success_ends_that() {
+    fn failed_probes_double_the_wait_and_a_success_resets_it() {
         let mut breaker = open_at_zero();
         let mut now = ms(100);
         for wait in [200, 400, 400] {
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_without_an_end_is_given_up() {
+    fn an_unanswered_probe_is_given_up() {
         let mut breaker = open_at_zero();
         assert!(breaker.allow(ms(100)));
         assert!(!breaker.allow(ms(599)));
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_connection_closes_it() {
+    fn a_new_connection_closes_the_breaker() {
         let mut breaker = open_at_zero();
         breaker.reset();
         assert!(breaker.allow(ms(1)));

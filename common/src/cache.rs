@@ -17,12 +17,13 @@ pub trait Footprint {
     fn footprint(&self) -> usize;
 }
 
-/// Usually, a value may take at most this share of the cache, so that a few huge ones do not evict
-/// everything else.
+/// The default divisor that limits the size of one value: a value may take at most the cache's capacity divided by
+/// this number, so that a few huge ones do not evict everything else.
 const SHARE: usize = 8;
 /// Bytes of an entry besides its value: key, hash and its place in the table.
 const ENTRY_BYTES: usize = 64;
-/// After this many marked entries in a row, the next one is evicted even if it is marked.
+/// The maximum number of entries marked as used that one eviction passes over. The next entry is evicted even if it
+/// is marked, which bounds the time that an eviction takes.
 const SCAN_STEPS_MAX: usize = 64;
 /// The index is split into this many hash tables. A table rehashes all its keys at once, while the cache's owner
 /// holds a lock, and one table of many millions would take tenths of a second.
@@ -37,7 +38,7 @@ pub fn allocated(bytes: usize) -> usize {
 
 struct Entry<K, V> {
     print: u32,
-    /// Used since the search for room last passed it.
+    /// Whether the entry was used since the eviction hand last passed it.
     used: bool,
     key: K,
     value: V,
@@ -59,7 +60,7 @@ pub struct Cache<K, V> {
     hasher: DefaultHashBuilder,
     bytes: usize,
     bytes_max: usize,
-    /// One value may take at most `bytes_max / share`.
+    /// The divisor that limits the size of one value, which may take at most `bytes_max / share` bytes.
     share: usize,
 }
 
@@ -68,7 +69,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         Self::sharing(bytes_max, SHARE)
     }
 
-    /// A cache that a single value may fill.
+    /// Creates a cache of `bytes_max` bytes in which a single value may take the whole capacity.
     pub fn unshared(bytes_max: usize) -> Self {
         Self::sharing(bytes_max, 1)
     }
@@ -84,7 +85,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         }
     }
 
-    /// Counts as a use.
+    /// Returns the key's value, and marks the entry as used, which delays its eviction.
     pub fn get(&mut self, key: &K) -> Option<&V> {
         let at = self.find(self.print(key), key)?;
         let entry = self.entries.get_mut(at)?;
@@ -92,14 +93,15 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         Some(&entry.value)
     }
 
-    /// Does not count as a use.
+    /// Returns the key's value without marking the entry as used, so the order of eviction is unaffected.
     pub fn peek(&self, key: &K) -> Option<&V> {
         let at = self.find(self.print(key), key)?;
         self.entries.get(at).map(|entry| &entry.value)
     }
 
-    /// Prefetches what [`Self::get`] will read for each of these keys, and what `look` reads of the
-    /// entries: waiting for all of them together takes far less time than for one after the other.
+    /// Brings the entries of these keys into the processor's cache, ahead of calls to [`Self::get`]. `look` should
+    /// read the parts of an entry that the caller will need. Waiting for all these memory reads together takes far
+    /// less time than for one after the other.
     pub fn warm<'a>(&self, keys: impl Iterator<Item = &'a K>, look: impl Fn(&K, &V) -> usize)
     where
         K: 'a,
@@ -116,18 +118,19 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         std::hint::black_box(read);
     }
 
-    /// Whether a value of this footprint is kept.
+    /// Whether a value that takes `footprint` bytes is small enough for the cache to keep it.
     pub fn keeps(&self, footprint: usize) -> bool {
         ENTRY_BYTES + footprint <= self.bytes_max / self.share
     }
 
-    /// Replaces the key's entry. A value that is too large is not kept; the old entry goes all the
-    /// same.
+    /// Adds or replaces the key's entry, and evicts others to make room. A value that is too large is not kept, but
+    /// the key's old entry is still removed.
     pub fn insert(&mut self, key: K, value: V) {
         self.insert_over(key, value, |_| true);
     }
 
-    /// Like [`Self::insert`], unless there is an entry for which `yields` is false.
+    /// Inserts a value like [`Self::insert`], unless the key already has a value for which `yields` returns false.
+    /// That value then stays.
     pub fn insert_over(&mut self, key: K, value: V, yields: impl FnOnce(&V) -> bool) {
         let print = self.print(&key);
         let found = self.find(print, &key);
@@ -172,7 +175,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         self.bytes_max = bytes_max.max(self.bytes);
     }
 
-    /// The weight of all entries.
+    /// Returns the memory that all entries take, in bytes, as it counts against the cache's limit.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -216,13 +219,14 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     }
 }
 
-/// Chooses a table by the highest bits, because the lowest ones choose the place within it.
+/// Returns the index of the hash table that holds a key with the hash `print`. It uses the highest bits, because
+/// the lowest ones choose the place within the table.
 fn table_of(print: u32) -> usize {
     (print >> (u32::BITS - TABLES.ilog2())) as usize
 }
 
-/// The table takes a key's place from the lowest bits of a hash and tells keys apart by its
-/// highest.
+/// Spreads a key's 32-bit hash over 64 bits. A hash table needs that, because it takes a key's place from the
+/// lowest bits and tells keys apart by the highest.
 fn spread(print: u32) -> u64 {
     u64::from(print).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -242,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_used_leaves_when_the_bytes_are_used_up() {
+    fn unused_entries_are_evicted_when_the_cache_is_full() {
         let each = weight(&"1234");
         let mut cache = Cache::new(each * 10);
         for key in 0..10 {
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn warming_looks_at_what_there_is_of_the_keys_and_is_no_use() {
+    fn warming_visits_cached_keys_without_marking_them_as_used() {
         let mut cache = Cache::new(weight(&"1234") * 10);
         for key in 0..10 {
             cache.insert(key, "1234");
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn where_all_are_used_some_leave_nevertheless() {
+    fn entries_are_evicted_even_if_all_were_used() {
         let each = weight(&"1234");
         let most = 3 * clock::PIECE;
         let mut cache = Cache::new(each * most);
@@ -286,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_to_keep_still_takes_the_place_of_what_was_there() {
+    fn a_value_too_large_to_keep_still_removes_the_old_entry() {
         let large = "x".repeat(1_000);
         let mut cache = Cache::new(1_000);
         cache.insert("a", "small");
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leaves_takes_its_bytes_along() {
+    fn removed_and_replaced_entries_release_their_bytes() {
         let mut cache = Cache::new(10_000);
         for key in 0..6 {
             cache.insert(key, "1234");

@@ -66,7 +66,8 @@ pub struct Piece {
 }
 
 impl Piece {
-    /// The `nth` piece of a key's body, with its checksum.
+    /// Creates piece number `nth` of a key's body from `data`, and computes its checksum, which also covers the
+    /// key, the body and the number.
     pub fn new(key: KeyHash, body: BodyId, nth: u32, data: Bytes) -> Self {
         let name = Checksum::default().and(&key.0).and_numbers([body.incarnation.0, body.seq, nth.into()]);
         Self { checksum: Some(name.and(&data)), data }
@@ -81,7 +82,7 @@ impl Piece {
     }
 }
 
-/// A piece without a checksum.
+/// Wraps bytes as a piece that has no checksum.
 impl From<Bytes> for Piece {
     fn from(data: Bytes) -> Self {
         Self { data, checksum: None }

@@ -215,8 +215,8 @@ mod tests {
             prop_assert_eq!(next.get(incarnation), counter);
         }
 
-        /// The form that is stored and sent: sorted, without zeros, so that equal clocks have equal
-        /// bytes.
+        /// Every clock is in the form that is stored and sent: sorted and without zeros, so that equal clocks have
+        /// equal bytes.
         #[test]
         fn every_clock_can_be_taken_from_its_entries(a in clocks(), b in clocks()) {
             let join = joined(&a, &b);

@@ -53,7 +53,8 @@ mod tests {
     use super::*;
     use crate::{Epoch, Member, WorkerId};
 
-    /// Each letter is the uuid of one of the workers w0, w1 and so on. A dash stands for none.
+    /// Builds the configuration with this number and cluster identity. Each letter of `uuids` is the uuid of one of
+    /// the workers w0, w1 and so on, and a dash stands for a worker without one.
     fn config(number: u64, identity: Option<u64>, uuids: &str) -> RingConfig {
         let member = |(nth, uuid): (usize, char)| Member {
             uuid: uuid.to_string().replace('-', ""),

@@ -97,7 +97,7 @@ impl Condition {
         if let Self::Unchecked(sum) = self { Some(sum) } else { None }
     }
 
-    /// Whether the row can be fetched.
+    /// Whether a row in this condition can be fetched, which is so unless its header or its value is damaged.
     pub fn is_readable(self) -> bool {
         !matches!(self, Self::DamagedValue | Self::DamagedHeader)
     }
@@ -152,7 +152,7 @@ impl Tally {
     }
 }
 
-/// Whether the highest version has no checksum, and only one replica has shown it.
+/// Whether the highest version among these answers has no stored checksum, and only one replica has shown it.
 pub fn is_unconfirmed(votes: &[Vote]) -> bool {
     let highest = votes.iter().filter(|vote| vote.flaw.is_none()).max_by_key(|vote| vote.ballot);
     highest.is_some_and(|highest| {
@@ -215,8 +215,9 @@ impl PieceCopies {
 mod tests {
     use super::*;
 
-    /// Each answer is a ballot and a letter: a flaw's initial (`o` for a hole), `x` or `y` for unchecked bytes,
-    /// `X` for the former with their checksum.
+    /// Tallies the replicas' answers, and returns the voters and the sources. Each word of `answers` is one
+    /// replica's ballot, as a digit, with an optional letter: `v`, `h` or `o` for a damaged value, a damaged header
+    /// or a hole, `x` or `y` for different bytes without a checksum, and `X` for the bytes `x` with their checksum.
     fn tally(answers: &str) -> (Vec<WorkerIx>, Vec<WorkerIx>) {
         let vote = |(worker, answer): (WorkerIx, &str)| {
             let (seq, letter) = answer.split_at(1);

@@ -1,4 +1,4 @@
-//! The failure detector: who is alive, judged by heartbeats.
+//! The failure detector: judges by their heartbeats which workers are alive.
 //!
 //! A worker beats every [`DetectorConfig::interval`] and says in each beat whether its database has
 //! just committed something. The verdict follows from two ages, that of the last beat and that of

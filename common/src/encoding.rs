@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_of_any_size_come_back() {
+    fn records_of_any_size_round_trip() {
         for len in [0, 1, 126, 127, 128, 16_383, 16_384, 70_000] {
             let (part, mut bytes) = (vec![b'x'; len], Vec::new());
             put_record(&mut bytes, &part, Some(&part));

@@ -74,7 +74,7 @@ impl ReplicaRequest {
         })
     }
 
-    /// The rows that it would store.
+    /// Returns the rows that the request asks the worker to store. Most kinds of request have none.
     pub fn rows(&self) -> &[Row] {
         match self {
             Self::Put { row } | Self::Replicate { row, .. } => std::slice::from_ref(row),
@@ -86,18 +86,19 @@ impl ReplicaRequest {
         }
     }
 
-    /// Whether it brings rows that other replicas hold already. No client waits for those, so a worker that is short
-    /// of space may refuse them.
+    /// Whether the request brings rows that other replicas hold already, as repair and ring changes do. No client
+    /// waits for those, so a worker that is short of space may refuse them.
     pub fn copies(&self) -> bool {
         !matches!(self, Self::Put { .. } | Self::Replicate { chosen: false, .. }) && !self.rows().is_empty()
     }
 
-    /// The keys and bodies that its rows name: a worker must have these before it takes the rows.
+    /// Returns the bodies of large values that the request's rows refer to, each with its key. A worker must have
+    /// these bodies before it accepts the rows.
     pub fn bodies(&self) -> Vec<(&Key, Body)> {
         self.rows().iter().filter_map(|row| Some((&row.key, row.content.body()?))).collect()
     }
 
-    /// The rows that [`Self::bodies`] looks at.
+    /// Returns the rows that the request asks the worker to store, like [`Self::rows`], but for changing them.
     pub fn rows_mut(&mut self) -> &mut [Row] {
         match self {
             Self::Put { row } | Self::Replicate { row, .. } => std::slice::from_mut(row),
@@ -109,7 +110,7 @@ impl ReplicaRequest {
         }
     }
 
-    /// Roughly what the request costs in memory, for byte bounds.
+    /// Estimates the memory that the request takes, in bytes, for queues that are bounded by size.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 96;
         match self {
@@ -125,33 +126,36 @@ impl ReplicaRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseRequest {
     pub holder: Incarnation,
-    /// Zero gives the lease back. The holder must never use one again.
+    /// The requested length of the lease. Zero gives the lease back, after which the holder must never use a lease
+    /// again.
     pub length: Duration,
 }
 
-/// A replica's answer. No answer at all means: unknown.
+/// A replica's answer to a [`ReplicaRequest`]. If no answer arrives, it is unknown whether the request was applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplicaReply {
     /// The promise is durable and every transaction accepted before it has ended.
     Prepared {
-        /// Join of the clocks of all that the replica holds of the partition.
+        /// The join of the vector clocks of everything that the replica holds of the partition.
         vector: VectorClock,
         /// Highest ballot that the replica has seen in the partition.
         highest: Ballot,
     },
-    /// Durable: the version, or a later put of the same term for the key, is committed.
+    /// The write is durable: the version, or a later put of the same term for the key, is committed.
     Stored,
     /// The replica's version of the key: see [`Held`].
     Version(Box<Held>),
-    /// The replica cannot vouch for its version. Only one in a hole comes with its row.
+    /// The replica cannot vouch for its version of the key, for the given reason. The row is included only if the
+    /// flaw is that the key lies in a hole.
     Flawed(Flaw, Box<Held>),
     /// The answer to [`ReplicaRequest::Promises`]: the promises that the worker has raised since the requested point.
     Promises(Promises),
     /// The reply to a sync request.
     Synced(Box<SyncReply>),
-    /// Not applied, and never will be.
+    /// The replica has not applied the request, and never will.
     Refused(Refusal),
-    /// The database did not say how the commit ended: it may have been applied.
+    /// The request may or may not have been applied, because the worker's database did not say how the commit
+    /// ended.
     Unknown,
 }
 
@@ -160,7 +164,8 @@ pub enum ReplicaReply {
 pub struct Promises {
     /// The request's `since`, echoed: the value of `upto` after which raised promises are listed.
     pub since: u64,
-    /// How many times one was raised since the worker's process began.
+    /// The number of times that the worker has raised a promise since its process began. A later request can pass
+    /// it as `since`.
     pub upto: u64,
     /// The current value of each promise raised after `since`. They bind, but may not be durable
     /// yet.

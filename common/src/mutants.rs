@@ -355,17 +355,18 @@ mod switch {
         static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
     }
 
-    /// Whether the rule is broken on this thread.
+    /// Whether this mutant is switched on for the current thread, so that the caller must break its rule.
     pub fn on(mutant: Mutant) -> bool {
         ON.get() == Some(mutant)
     }
 
-    /// Breaks one rule on this thread, or none.
+    /// Switches one mutant on for the current thread, which breaks its rule. `None` switches it off again.
     pub fn switch(mutant: Option<Mutant>) {
         ON.set(mutant);
     }
 
-    /// Whether a test, all of which runs on this thread, fails when the rule is broken.
+    /// Runs `test` with the mutant's rule broken, and returns whether the test panics. The whole test must run on
+    /// the current thread, since the switch affects no other.
     pub fn fails_without(mutant: Mutant, test: fn()) -> bool {
         switch(Some(mutant));
         let outcome = std::panic::catch_unwind(test);
@@ -377,7 +378,7 @@ mod switch {
 #[cfg(any(test, feature = "mutants"))]
 pub use switch::{fails_without, on, switch};
 
-/// Whether the rule is broken: never.
+/// Whether this mutant is switched on, which it never is in a build without the `mutants` feature.
 #[cfg(not(any(test, feature = "mutants")))]
 pub const fn on(_: Mutant) -> bool {
     false

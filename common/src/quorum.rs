@@ -81,7 +81,7 @@ impl Set {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuorumTracker {
     set: Set,
-    /// The new replicas, in a joint epoch.
+    /// The new set of replicas and their answers, in a joint epoch. `None` in a stable epoch.
     new: Option<Set>,
 }
 
@@ -148,7 +148,7 @@ impl QuorumTracker {
         self.members().filter(|m| self.has_acked(*m))
     }
 
-    /// All replicas, each once.
+    /// Iterates over the partition's replicas, old and new, naming each once.
     pub fn members(&self) -> impl Iterator<Item = u16> + '_ {
         let new = self.new.iter().flat_map(|set| &set.members).filter(|m| !self.set.members.contains(m));
         self.set.members.iter().chain(new).copied()
@@ -209,7 +209,7 @@ mod tests {
         }
     }
 
-    /// Every order in which three replicas can answer, and every mix of answers.
+    /// Checks the verdicts for every order in which three replicas can answer, and every mix of answers.
     #[test]
     fn outcomes_of_three_replicas() {
         let orders = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]];
@@ -228,7 +228,7 @@ mod tests {
         insta::assert_snapshot!(table);
     }
 
-    /// Description, old replicas, new replicas, answers.
+    /// A test case for a joint epoch: its description, the old replicas, the new replicas, and their answers.
     type JointExample = (&'static str, &'static [u16], &'static [u16], &'static [i32]);
 
     #[test]
@@ -265,13 +265,13 @@ mod tests {
     }
 
     #[test]
-    fn no_replicas_are_no_quorum() {
+    fn an_empty_replica_set_has_no_quorum() {
         let tracker = QuorumTracker::new(&[]);
         assert!(!tracker.reached() && tracker.unreachable());
     }
 
     #[test]
-    fn duplicates_and_strangers_do_not_count() {
+    fn duplicate_answers_and_non_members_do_not_count() {
         let mut tracker = QuorumTracker::new(&[1, 2, 3]);
         play(&mut tracker, &[1, 1, 9, 1, -9]);
         assert!(!tracker.reached() && !tracker.unreachable());

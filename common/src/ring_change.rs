@@ -165,7 +165,8 @@ pub struct Planner {
     /// The workers that were given up as joining replicas because they could not be reached. Entries of workers that
     /// are no longer registered are dropped.
     given_up: BTreeMap<WorkerId, GivenUp>,
-    /// The last wanted ring: building one takes a hash per virtual node.
+    /// The cached ring of the members that were last wanted. It is kept because building one takes a hash per
+    /// virtual node.
     ring: Option<Placement>,
     refusals: Refusals,
     forecast: Forecast,
@@ -401,7 +402,8 @@ fn wanted_members(
     (placed(None), what)
 }
 
-/// How much longer a worker must wait that was lost `times` times and has been back for `up_for`.
+/// Returns how much longer a worker must wait before it gets partitions, if it was lost `times` times and has been
+/// back for `up_for`.
 fn wait_left(times: u32, up_for: Duration) -> Duration {
     let Some(doublings) = times.checked_sub(1) else { return Duration::ZERO };
     let wait = JOIN_AFTER.saturating_mul(1 << doublings.min(16)).min(JOIN_AFTER_MAX);

@@ -72,7 +72,8 @@ impl Electorate {
         Self { config, voters }
     }
 
-    /// The member's index, if `voter` is one and votes.
+    /// Returns the index of `voter` among the configuration's members, or `None` if it is not a member or has no
+    /// vote.
     fn index_of(&self, voter: &Voter) -> Option<usize> {
         let index = self.config.index_of_identity(&voter.id, &voter.uuid)?;
         self.voters[index].then_some(index)

@@ -14,16 +14,18 @@ use crate::{Ballot, Body, BodyId, Checksum, Database, Key, UnixMillis, Value, Ve
 pub struct Row {
     pub key: Key,
     pub ballot: Ballot,
-    /// The partition's context joined with this put's dot. Ballots decide; clocks explain.
+    /// The version's vector clock: the partition's context joined with this put's dot. Ballots order the versions,
+    /// and the clock only shows which puts this one has seen.
     pub clock: VectorClock,
     pub content: Content,
-    /// Computed when the row is put. `None` before that, and if a release before 0.4 has put or stored it. It
-    /// is checked on the way to and from the workers, and says nothing about a row that was derived from this one.
+    /// The checksum of the row, which is computed when the row is put. `None` before that, and if a release before
+    /// 0.4 has put or stored it. It is checked on the way to and from the workers, and says nothing about a row
+    /// that was derived from this one.
     pub checksum: Option<Checksum>,
 }
 
 impl Row {
-    /// A row's weight beside its key and value.
+    /// The estimated size of a row without its key and value, in bytes.
     pub const FIXED_WEIGHT: usize = 160;
 
     /// Whether these are versions of one key and the one with the lower ballot has seen the other.
@@ -39,12 +41,13 @@ impl Row {
         self.key.database() == Database::ZERO && self.ballot < flush
     }
 
-    /// Roughly what the row costs in memory and on the wire, for byte bounds.
+    /// Estimates the size of the row in memory and on the wire, in bytes, for queues and batches that are bounded
+    /// by size.
     pub fn weight(&self) -> usize {
         Self::weight_of(&self.key, self.content.inline_data().len())
     }
 
-    /// The weight of a key's row with so many bytes of data.
+    /// Estimates the size in bytes of a row with this key and `data_len` bytes of data, as [`Self::weight`] does.
     pub fn weight_of(key: &Key, data_len: usize) -> usize {
         Self::FIXED_WEIGHT + key.as_bytes().len() + data_len
     }
@@ -125,7 +128,8 @@ pub enum Content {
     Value {
         data_type: DataType,
         data: Bytes,
-        /// Absolute. Judged by the partition's owner, never by a worker's clock.
+        /// The absolute time at which the value expires, if it does. The partition's owner judges it, never a
+        /// worker's clock.
         expires_at: Option<UnixMillis>,
     },
     /// A value whose bytes are kept apart: see [`crate::body`].
@@ -158,7 +162,7 @@ impl Content {
         }
     }
 
-    /// The body that holds the value's bytes, if they are not here.
+    /// Returns the reference to the value's bytes if they are stored outside the row, and otherwise `None`.
     pub fn body(&self) -> Option<Body> {
         match self {
             Self::Large { body, .. } => Some(*body),
@@ -175,7 +179,8 @@ impl Content {
         }
     }
 
-    /// Turns a large value into an inline one with these bytes.
+    /// Returns a large value as an inline one, with `data` as the bytes of its body. Other content is returned
+    /// unchanged.
     pub fn with_bytes(&self, data: Bytes) -> Self {
         match self {
             Self::Large { data_type, expires_at, .. } => {
@@ -198,7 +203,8 @@ impl Content {
         matches!(self, Self::Value { .. }) && self.root().is_none() && !self.is_quarantined()
     }
 
-    /// Whether it is open, and using it may need pages.
+    /// Whether this content is an open (decoded) value that is stored in pages, so that using it may have to load
+    /// some.
     pub fn is_paged(&self) -> bool {
         self.open().is_some_and(|open| open.is_paged())
     }
@@ -209,7 +215,7 @@ impl Content {
         Some(Self::Value { data_type, data, expires_at: self.expires_at() })
     }
 
-    /// The collection, where it is open.
+    /// Returns the decoded value if this content is open, and `None` if it is a tombstone or in its stored form.
     pub fn open(&self) -> Option<&Arc<Open>> {
         match self {
             Self::Open { open, .. } => Some(open),
@@ -217,8 +223,8 @@ impl Content {
         }
     }
 
-    /// Finalises a collection that a command has changed: see [`Open::settle`]. `before` is the
-    /// command's input.
+    /// Finalises a collection that a command has changed: see [`Open::settle`]. `before` is the command's input.
+    /// Returns the edits that lead from `before` to this content, or `None` if it cannot be described by edits.
     pub fn settle(&mut self, before: Option<&Self>) -> Option<Vec<u8>> {
         if self.body().is_some() && self.body() == before.and_then(Self::body) {
             // Only the expiry changed, which needs no edit.
@@ -272,8 +278,8 @@ impl Content {
         self.expires_at().is_some() && !self.is_live(now)
     }
 
-    /// Whether it is a hash with a field that is live at `from` and not at `to`. It waits for no page, and says yes
-    /// if it would need one.
+    /// Whether this content is a hash with a field that is live at `from` and expired at `to`. It waits for no
+    /// page, and returns `true` if it would need one.
     pub fn may_lose_fields(&self, from: UnixMillis, to: UnixMillis) -> bool {
         let loses_fields = |hash: &Hash| {
             hash.next_expiry().is_some_and(|at| at.is_over(to)) && hash.len(from) != hash.len(to)
@@ -373,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_detached_row_is_the_same_whatever_its_length() {
+    fn a_detached_row_equals_the_original_at_any_length() {
         for len in [0, 1, 55, 56, 57, 119, 120, 121, 247, 248, 249, 1_000] {
             let bytes: Vec<u8> = (0..len).map(|n| n as u8).collect();
             for key_len in [0, len / 2, len] {

@@ -107,7 +107,7 @@ impl RingConfig {
         self.shards.len() > 1
     }
 
-    /// Whether this frontend is active for all partitions.
+    /// Whether the cluster has only one shard, and this frontend is the active one for it.
     pub fn is_active(&self, frontend: Incarnation) -> bool {
         matches!(&self.shards[..], [only] if only.active.incarnation == frontend)
     }

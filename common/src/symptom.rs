@@ -1,5 +1,5 @@
-//! What a frontend or worker notices about itself. Heartbeats and reports carry it to the model of health, which
-//! is `tercet_coordinator::health`.
+//! Symptoms: the problems that a frontend or worker notices in itself. Heartbeats and reports carry them to the
+//! model of health, which is `tercet_coordinator::health`.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -52,7 +52,8 @@ impl Name {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Symptom {
     pub name: Name,
-    /// Empty for the process that has noticed it.
+    /// The name of the affected part of the cluster, such as a worker. It is empty if that is the process which has
+    /// noticed the problem.
     pub part: String,
     pub cause: String,
 }
@@ -62,7 +63,7 @@ impl Symptom {
         Self { name, part: String::new(), cause: cause.to_string() }
     }
 
-    /// Names the part, unless it names one.
+    /// Sets the affected part of the symptom to `part`, unless the symptom already names one.
     #[must_use]
     pub fn of(mut self, part: impl Display) -> Self {
         if self.part.is_empty() {
@@ -87,11 +88,14 @@ impl Display for WithCauses<'_> {
     }
 }
 
-/// Work that fails for a shorter time has probably met a failover.
+/// How long background work must keep failing before it is reported as a symptom. Work that fails for a shorter
+/// time has probably met a failover.
 const FAILING_MIN: Duration = Duration::from_secs(10);
-/// Work that has not been tried for this long, and for twice its last pause, is no longer needed.
+/// How long after its last attempt failing background work is still reported, or twice its last pause if that is
+/// longer. Work that is not tried again by then is no longer needed.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
-/// A failure that comes later than this after the last one has nothing to do with it.
+/// The longest pause between two failures of background work that still count as one series. A later failure begins
+/// a new series.
 const PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Remembers which kinds of background work keep failing.
@@ -100,7 +104,7 @@ pub struct BackgroundWork(Mutex<BTreeMap<Job, Failures>>);
 
 type Job = (&'static str, Option<PartitionId>);
 
-/// Failures without a success between them.
+/// A series of failures of one kind of background work, without a success between them.
 struct Failures {
     first: Instant,
     last: Instant,
@@ -109,12 +113,14 @@ struct Failures {
 }
 
 impl BackgroundWork {
-    /// Takes the outcome of one attempt, and returns its result. `what` is a phrase such as "vacuuming".
+    /// Records whether one attempt at background work succeeded, and returns its value if it did. `what` names the
+    /// work with a phrase such as "vacuuming".
     pub fn note<T>(&self, what: &'static str, outcome: Result<T, impl Display>) -> Option<T> {
         self.note_in(what, None, outcome)
     }
 
-    /// Like [`Self::note`], but a success in another partition does not make up for a failure in this one.
+    /// Records the outcome of background work like [`Self::note`], but separately for each partition, so that a
+    /// success in one does not hide failures in another.
     pub fn note_in<T>(
         &self,
         what: &'static str,

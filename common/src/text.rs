@@ -27,7 +27,7 @@ pub fn decode<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
     })
 }
 
-/// [Decodes](decode) all of `source`. More than `bytes_max` is an error.
+/// Reads all of `source` as UTF-8, converted by [`decode`]. Fails if the result is longer than `bytes_max` bytes.
 pub fn read(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     if decode(source)?.take(bytes_max + 1).read_to_end(&mut text)? as u64 > bytes_max {

@@ -31,7 +31,8 @@ impl Reference {
     /// The absence of a reference time: the machine's clock is used, whatever it says.
     pub const NONE: Self = Self(i64::MIN);
 
-    /// The reference that shows `time` at this moment.
+    /// Creates the reference time that reads `time` at this moment, and advances with the machine's uptime from
+    /// there.
     pub fn showing(time: UnixMillis) -> Self {
         Self(time.0.saturating_mul(1_000).saturating_sub(micros(UPTIME)))
     }

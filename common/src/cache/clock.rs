@@ -8,12 +8,14 @@
 /// once, and the command that adds the entry would wait for it.
 pub(super) const PIECE: usize = 1024;
 
-/// Entries in a circle of numbered places.
+/// The entries of a cache in a circle of numbered places, with the hand that goes round them to choose one for
+/// eviction.
 pub(crate) struct Clock<T> {
     pieces: Vec<Vec<Option<T>>>,
-    /// The last one is filled first. After an eviction, that is the place which the hand reaches last.
+    /// The numbers of the places without an entry. The last in the list is filled first; after an eviction, that is
+    /// the place which the hand reaches last.
     free: Vec<u32>,
-    /// Where the next search for room begins.
+    /// The number of the place at which the next search for an entry to evict begins.
     hand: usize,
 }
 
@@ -42,7 +44,7 @@ impl<T> Clock<T> {
         self.places() - self.free.len()
     }
 
-    /// Returns the entry's place.
+    /// Stores an entry in a free or a new place, and returns the number of that place.
     pub(crate) fn insert(&mut self, entry: T) -> usize {
         if let Some(at) = self.free.pop() {
             let at = at as usize;
@@ -63,8 +65,8 @@ impl<T> Clock<T> {
         Some(entry)
     }
 
-    /// Moves the hand past the first entry that `leaves`, and returns its place for the caller to empty.
-    /// It gives up after two rounds, since the first one has cleared all marks.
+    /// Chooses an entry to evict: moves the hand past the first entry for which `leaves` returns true, and returns
+    /// its place for the caller to empty. It gives up after two rounds, since the first one has cleared all marks.
     pub(crate) fn choose(&mut self, mut leaves: impl FnMut(&mut T) -> bool) -> Option<usize> {
         let places = self.places();
         for _ in 0..2 * places {
@@ -77,7 +79,8 @@ impl<T> Clock<T> {
         None
     }
 
-    /// Gives up the free places, and the entries that do not stay. The others keep their order, but not their places.
+    /// Shrinks the circle by dropping the free places, and the entries for which `stays` returns false. The other
+    /// entries keep their order of eviction, but get new place numbers.
     pub(crate) fn compact(&mut self, stays: impl Fn(&T) -> bool) {
         let mut old = std::mem::take(self);
         for at in (old.hand..old.places()).chain(0..old.hand) {

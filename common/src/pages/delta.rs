@@ -58,8 +58,9 @@ pub(super) fn read_merged(owner: &Owner, deltas: &mut [Option<Delta>]) {
     }
 }
 
-/// How many of the pages with these lengths stay when `added` bytes follow. To make room, the last
-/// page is merged, and so is each earlier one that is no longer than all that follows it.
+/// Returns how many of a segment's pages, which have these lengths, are kept when `added` bytes of changes follow.
+/// If the segment has too many pages, the last one is merged with the changes, and so is each earlier one that is
+/// no longer than everything after it.
 fn pages_to_keep(lengths: &[usize], added: usize) -> usize {
     let (mut count, mut merged) = (lengths.len(), added);
     if count < sizes().segment_pages_max || added == 0 {

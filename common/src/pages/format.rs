@@ -39,7 +39,8 @@ pub(super) struct Reference<'a> {
     pub(super) location: Location,
 }
 
-/// Whether a stored value is the root of pages.
+/// Whether these stored bytes of a value are a root, which names the pages of a large value, rather than the whole
+/// value.
 pub(crate) fn is_root(data_type: DataType, data: &[u8]) -> bool {
     data_type != DataType::String && data.first() == Some(&ROOT)
 }

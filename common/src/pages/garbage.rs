@@ -43,7 +43,8 @@ impl Sweep {
         Self { unmarked: listed.map(|name| name.id).collect(), owner, visited: BTreeSet::new() }
     }
 
-    /// Keeps the pages of a version of the key.
+    /// Marks the pages that `content`, a version of the key, refers to as in use, so that this sweep does not count
+    /// them as garbage.
     pub fn keep(&self, content: &Content) -> Result<(), Damaged> {
         // Parsing a root pins its nodes. An open value has pinned its own.
         content.root().map_or(Ok(()), |root| parse_root(&self.owner.pager, &self.owner.key, root).map(drop))

@@ -30,7 +30,7 @@ pub trait Source: Send + Sync {
     fn free_memory(&self) {}
 }
 
-/// Pages in a map, for tests.
+/// A source of pages that keeps them in a map in memory, for tests.
 #[derive(Default)]
 pub struct MemorySource(pub Mutex<BTreeMap<Key, Bytes>>);
 
@@ -125,7 +125,8 @@ impl Pager {
         })
     }
 
-    /// The contents of some nodes and the lengths of their pages, read together.
+    /// Reads the pages of several nodes in one request to the source. Returns each node's content, with the lengths
+    /// of its pages.
     pub(super) fn read<'a>(
         &self,
         nodes: impl Iterator<Item = (&'a Owner, &'a Location)> + Clone,

@@ -44,7 +44,8 @@ fn is_segment(child: &Child) -> bool {
     child.node().is_some_and(|node| node.height == 0)
 }
 
-/// The children that these sorted keys lead to, each with its keys.
+/// Groups sorted keys by the child whose subtree covers them. Returns only the children that cover some key, each
+/// with its keys.
 fn route<'k, K: AsRef<[u8]>>(children: &[Child], mut keys: &'k [K]) -> Vec<(Child, &'k [K])> {
     let mut routes = Vec::new();
     for (nth, child) in children.iter().enumerate() {

@@ -95,7 +95,7 @@ fn node_fits(children: &[Child]) -> bool {
     fits(height_above(children), children.len(), totals(children).1)
 }
 
-/// Halves a block until its parts fit.
+/// Splits the block `children[nth]` in halves, repeatedly, until every part is within the size limit of a block.
 fn split_block(children: &mut Children, nth: usize) {
     let count = children[nth].count;
     let Some(block) = children[nth].block().filter(|block| !block_fits(count, block.len())) else { return };

@@ -1,3 +1,5 @@
+//! Tests of trees in pages, over a disk in memory: edits, eviction, read-ahead, prefetching and sweeps.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -92,7 +94,7 @@ fn edited(open: &Open, edit: impl FnOnce(&mut List)) -> Open {
 
 #[derive(Clone, Debug)]
 enum TreeOperation {
-    /// The first key, the number of keys, and the length of their data.
+    /// Inserts a run of keys. The fields are the first key, the number of keys, and the length of their data.
     Insert(u16, u16, usize),
     Remove(u16),
     RemoveRange(usize, usize),
@@ -265,7 +267,7 @@ fn a_prefetch_reads_a_level_at_a_time_and_spares_every_later_read() {
 }
 
 #[test]
-fn a_prefetch_stops_before_it_evicts_what_it_has_read() {
+fn a_prefetch_stops_before_it_evicts_its_own_pages() {
     let store = Store::new(40_000);
     sorted_set(&store.write(&scored(5_000))).prefetch(&Vec::from_iter(names(5_000)));
     assert!(store.disk.reads.load(Ordering::Relaxed) < 100);

@@ -42,7 +42,8 @@ fn descend<T>(
     }
 }
 
-/// The index of the child that holds a rank, or else of the last, and the rank of its first record.
+/// Finds the child that holds the record with this rank, or the last child if the rank is past the end. Returns the
+/// child's index, and the rank of its first record.
 pub(super) fn locate(children: &[Child], rank: usize) -> (usize, usize) {
     let (mut nth, mut first) = (0, 0);
     while nth + 1 < children.len() && rank >= first + children[nth].count {
@@ -115,7 +116,7 @@ impl Tree {
         self.at(self.len.checked_sub(1)?)
     }
 
-    /// The first and the last record of a range, unless it is empty.
+    /// Returns the first and the last record among these ranks, or `None` if the range holds no record.
     pub(crate) fn ends(&self, ranks: Range<usize>) -> Option<(Item, Item)> {
         let last = (ranks.start..ranks.end.min(self.len)).next_back()?;
         self.at(ranks.start).zip(self.at(last))

@@ -39,7 +39,7 @@ pub(crate) struct Writer {
     floor: u64,
     /// The dirty nodes that were written, with their locations and the lengths of their pages.
     written: Vec<(Arc<Node>, Arc<Location>, Lengths)>,
-    /// The nodes that the root names.
+    /// The stored locations of the nodes that the new root refers to directly.
     top: Vec<Arc<Location>>,
     /// Older pages that the new ones refer to.
     reused: Vec<Arc<Pin>>,
@@ -58,7 +58,8 @@ impl Writer {
         &self.owner.pager
     }
 
-    /// Writes the value's next tree.
+    /// Writes one of the value's trees: passes the pages of its dirty nodes to `sink`, and adds the tree to the
+    /// root. Call it once for each tree, in order.
     pub(crate) fn write(&mut self, tree: &Tree, sink: Sink<'_>) {
         let content = self.content(tree.root(), true, sink);
         put_record(&mut self.root, &[height_above(tree.root())], Some(&content));
@@ -78,7 +79,8 @@ impl Writer {
         Root { key: self.owner.key.clone(), bytes: Bytes::copy_from_slice(&self.root), _pins }
     }
 
-    /// The stored form of a node with these children, which are written first.
+    /// Returns the stored form of a node or root with these children. Children that are not stored yet are written
+    /// to `sink` first.
     fn content(&mut self, children: &[Child], is_root: bool, sink: Sink<'_>) -> Vec<u8> {
         let mut content = Vec::with_capacity(blocks(children).map(<[u8]>::len).sum());
         blocks(children).for_each(|block| content.extend_from_slice(block));

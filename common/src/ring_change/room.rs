@@ -126,7 +126,7 @@ impl Disks {
         Self { partition_bytes: bytes.div_ceil(partitions.max(1) as u64), by_worker }
     }
 
-    /// Says what a worker lacks to hold `share` partitions in all, or returns `None` if they fit.
+    /// Returns the disk space that a worker lacks to hold `share` partitions in all, or `None` if they fit.
     fn shortfall(&self, worker: &WorkerId, share: usize) -> Option<Shortfall> {
         let disk = self.by_worker.get(worker).filter(|disk| share > disk.partitions)?;
         let bytes_of = |partitions: usize| self.partition_bytes.saturating_mul(partitions as u64);
@@ -144,14 +144,16 @@ impl Disks {
         self.shortfall(worker, self.by_worker.get(worker)?.partitions + more)
     }
 
-    /// The largest shortfall among these members, if each were to hold its share.
+    /// Returns the largest lack of disk space among these members if each held its number of partitions from
+    /// `shares`, or `None` if all fit.
     fn worst_shortfall(&self, members: &[Member], shares: &[usize]) -> Option<Shortfall> {
         let each =
             members.iter().zip(shares).filter_map(|(member, share)| self.shortfall(&member.id, *share));
         each.max_by_key(|shortfall| shortfall.bytes)
     }
 
-    /// The largest shortfall in a ring of these members.
+    /// Returns the largest lack of disk space that a member would have in a ring built from these members, or
+    /// `None` if all fit or they are too few for a ring.
     pub(super) fn shortfall_in_ring(&self, members: &[Member], replicas: usize) -> Option<Shortfall> {
         if self.by_worker.is_empty() || members.len() < replicas {
             return None;
@@ -311,8 +313,9 @@ pub(super) struct Forecast {
 }
 
 impl Forecast {
-    /// The worker and the zone whose loss would leave the largest shortfall, as far as there are any. A loss after
-    /// which nothing would be copied, for lack of a spare worker or because of a brake, needs no room.
+    /// Returns the worker and the zone whose loss would leave the others with the largest lack of disk space, if
+    /// any loss would not fit. A loss after which nothing would be copied, for lack of a spare worker or because of
+    /// a brake, needs no room.
     pub(super) fn unfit_losses(
         &mut self,
         situation: &Situation<'_>,

@@ -1,3 +1,5 @@
+//! Tests of the ring-change planner, on a model of a cluster whose workers join, leave, die and return.
+
 use std::cell::RefCell;
 
 use proptest::prelude::*;
@@ -25,7 +27,8 @@ fn alive(name: &str) -> Sighting {
     }
 }
 
-/// A cluster and what is seen of it.
+/// A model of a cluster for testing the planner: its ring configuration, the observed state of its workers, and the
+/// copies that have finished.
 struct Rig {
     config: RingConfig,
     workers: Vec<Sighting>,
@@ -126,7 +129,8 @@ fn a_retired_worker_gets_no_partitions_and_is_dropped_when_it_is_dead() {
     assert_eq!(rig.members(), "w1, w3, w4");
 }
 
-/// Whether one configuration may follow another: partition by partition, by identity.
+/// Asserts that `next` is a valid successor of the configuration `before`. It compares the replicas of each
+/// partition by their uuids.
 fn follows(before: &RingConfig, next: &RingConfig) {
     assert_eq!(next.epoch.0, before.epoch.0 + 1);
     let parts = (next.members.clone(), next.partitions.clone());
@@ -262,7 +266,7 @@ fn each_return_doubles_the_wait_up_to_a_bound() {
 }
 
 #[test]
-fn nobody_goes_out_without_a_spare() {
+fn a_dead_worker_stays_in_the_ring_without_a_spare() {
     let mut rig = Rig::of(&["w1", "w2", "w3"]);
     rig.worker("w2").verdict = Verdict::Dead;
     assert_eq!(rig.waits(), Wait::NoSpare { worker: id("w2"), left: 2, replicas: 3 });
@@ -292,7 +296,7 @@ fn a_replacement_is_completed_at_once_or_not_at_all() {
 }
 
 #[test]
-fn a_joining_replica_gets_partition_after_partition_while_enough_others_are_well() {
+fn partitions_complete_one_by_one_only_while_enough_other_workers_are_alive() {
     let mut rig = Rig::of(&["w1", "w2", "w3"]);
     rig.workers.push(alive("w4"));
     let Decision::Change(change) = rig.plan() else { panic!() };
@@ -320,7 +324,7 @@ fn a_silent_member_without_partitions_blocks_no_change() {
 }
 
 #[test]
-fn a_worker_over_other_data_replaces_itself_where_nobody_else_can() {
+fn a_worker_with_new_data_replaces_itself_if_there_is_no_spare() {
     let mut rig = Rig::of(&["w1", "w2", "w3"]);
     rig.worker("w2").uuid = "new-data".to_owned();
     assert_eq!(rig.run(), [ChangeKind::Replace(id("w2")), ChangeKind::Complete]);
@@ -389,7 +393,7 @@ fn a_leaving_worker_hands_over_and_goes() {
 }
 
 #[test]
-fn an_order_to_leave_reaches_the_worker_that_is_there_and_not_only_its_predecessor() {
+fn an_order_to_leave_also_marks_a_replacement_with_the_same_id() {
     let mut rig = Rig::of(&["w1", "w2", "w3"]);
     rig.worker("w2").uuid = "x-new".to_owned();
     let Decision::Change(change) = rig.plan() else { panic!() };
@@ -466,8 +470,8 @@ fn a_member_never_heard_of_is_given_time() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
-    /// Whatever happens to workers, each configuration may follow the one before, and in the
-    /// end, with all of them well, everything is where the hash ring places it.
+    /// Whatever happens to the workers, each planned configuration is a valid successor of the last. Once all
+    /// workers are well again, every partition ends up where the hash ring places it.
     #[test]
     fn every_planned_step_is_a_valid_successor(events in prop::collection::vec((0_usize..6, 0_u8..6), 1..40)) {
         let mut rig = Rig::of(&["w0", "w1", "w2", "w3"]);

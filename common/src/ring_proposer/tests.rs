@@ -78,7 +78,7 @@ impl Cluster {
         }
     }
 
-    /// Settles, and lets time pass where something waits for it.
+    /// Runs the proposer until it is idle, advancing the clock whenever it waits for a backoff or a grace period.
     fn work(&mut self) {
         for _ in 0..10 {
             self.settle();
@@ -130,7 +130,7 @@ fn a_majority_forms_after_the_grace_and_the_rest_is_told_later() {
 
 /// A stale vote and a vote from a new worker under the same id must not add up to a majority.
 #[test]
-fn a_new_holder_of_a_nameless_seat_does_not_complete_an_old_attempt() {
+fn a_new_worker_under_an_id_without_uuid_does_not_complete_an_old_attempt() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[2, 3]);
     cluster.settle();
     cluster.now = GRACE;
@@ -143,8 +143,8 @@ fn a_new_holder_of_a_nameless_seat_does_not_complete_an_old_attempt() {
     }
     assert!(cluster.workers[&2].vote_for(Epoch(1)).is_some());
     cluster.leave(3);
-    // Another frontend has the first one under this id decide with w3, tells w2, and then that
-    // one's data is lost.
+    // Another frontend decides with w3 and the first worker under this id, and tells w2. Then that worker's data is
+    // lost.
     let mut other = RingConfig::clone(&config(1, &[1, 2, 3]));
     other.members[0].uuid = "lost".to_owned();
     let known = Ask { known: Some(Arc::new(other.clone())), ..Ask::default() };
@@ -242,7 +242,7 @@ fn without_a_majority_of_the_old_members_nothing_is_decided() {
     assert_eq!(cluster.in_force(), force(2, "w1, w2, w3"));
 }
 
-/// Number 2: w9 is to replace w2 in the ring of w1, w2, w3.
+/// Builds configuration 2, a joint one in which w9 replaces w2 in the ring of w1, w2 and w3.
 fn replacing() -> Arc<RingConfig> {
     let mut joint = RingConfig::clone(&config(1, &[1, 2, 3]));
     joint.epoch = Epoch(2);
@@ -395,7 +395,7 @@ fn answers_of_workers_that_are_not_trusted_do_not_count() {
 }
 
 #[test]
-fn a_member_over_other_data_has_no_vote() {
+fn a_member_that_returns_with_other_data_has_no_vote() {
     let mut first = Cluster::new(&[1, 2, 3], &[1, 2, 3]);
     first.settle();
     let mut second = Cluster::without_workers(2, &[1, 2, 3]);
@@ -409,7 +409,7 @@ fn a_member_over_other_data_has_no_vote() {
 }
 
 #[test]
-fn an_answer_from_before_does_not_undo_a_later_one() {
+fn a_stale_answer_does_not_undo_a_later_one() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[1, 2, 3]);
     cluster.settle();
     cluster.proposer.answered(&voter(1), RegisterState::default(), NOW);
@@ -419,28 +419,27 @@ fn an_answer_from_before_does_not_undo_a_later_one() {
 /// The next event in a random schedule; the numbers choose among the candidates.
 #[derive(Clone, Debug)]
 enum Event {
-    /// A frontend asks a worker, and has the answer.
+    /// A frontend sends a request to a worker, and gets the answer at once.
     Exchange {
         frontend: usize,
         worker: usize,
     },
-    /// A frontend asks a worker, and the ask is under way.
+    /// A frontend sends a request to a worker, and the request stays in flight.
     Send {
         frontend: usize,
         worker: usize,
     },
-    /// A frontend asks a worker; the worker answers at once, and the answer is under way.
+    /// A frontend sends a request to a worker. The worker handles it at once, and the answer stays in flight.
     Ask {
         frontend: usize,
         worker: usize,
     },
-    /// An ask that the worker never sees, or one whose answer is lost: the worker may have taken
-    /// the step.
+    /// A frontend's request or its answer is lost, so the worker may or may not have applied the request.
     LoseAnswer {
         frontend: usize,
         worker: usize,
     },
-    /// An ask or an answer that is under way arrives, in any order, and perhaps not for the last
+    /// One of the requests or answers in flight arrives, in any order. With `again`, it will also arrive another
     /// time.
     Deliver {
         which: usize,
@@ -453,17 +452,16 @@ enum Event {
     Withdraw {
         frontend: usize,
     },
-    /// A frontend dies, and another one comes that knows nothing.
+    /// A frontend dies, and is replaced by a new one that has no state.
     Crash {
         frontend: usize,
     },
-    /// A worker is away for a frontend, or there again.
+    /// A worker becomes unreachable for one frontend, or reachable again.
     Cut {
         frontend: usize,
         worker: usize,
     },
-    /// A copy of a worker's disk is made, or takes the place of the disk. Whoever was ever set back
-    /// is not trusted.
+    /// A backup of a worker's disk is made, or is restored. A worker whose disk was ever restored is not trusted.
     SetBack {
         worker: usize,
     },
@@ -512,12 +510,12 @@ struct World {
     frontends: Vec<Proposer>,
     workers: BTreeMap<usize, RegisterState>,
     backup: Option<(usize, RegisterState)>,
-    /// At most one: who has forgotten something.
+    /// The worker whose disk was restored, so that it may have forgotten promises and votes. There is at most one.
     forgetful: Option<usize>,
     wire: Vec<Packet>,
     incarnations: u64,
     now: Duration,
-    /// Every number that anyone took for decided.
+    /// Every configuration that any participant has taken to be decided, by its number.
     decided: BTreeMap<Epoch, Arc<RingConfig>>,
 }
 
@@ -603,7 +601,7 @@ impl World {
                     None => members.push(worker),
                 }
                 let next = config(base.epoch.0 + 1, &members);
-                // Stale where something newer is known already.
+                // The proposal is stale if a newer configuration is known already.
                 let _ = frontend.propose(next, self.now);
             }
             Event::Withdraw { frontend } => {
@@ -627,8 +625,8 @@ impl World {
                 Some((_, state)) if self.forgetful.is_none() => {
                     self.forgetful = Some(worker);
                     self.workers.insert(worker, state);
-                    // Its answers from before are void: who meets it finds out first whether it is
-                    // to be trusted.
+                    // The worker's earlier answers are void. A frontend that meets it first finds out whether to
+                    // trust it.
                     self.wire.retain(|packet| packet.worker != worker);
                     for frontend in &mut self.frontends {
                         frontend.met(voter(worker));
@@ -644,7 +642,8 @@ impl World {
         self.check();
     }
 
-    /// The worker's answer.
+    /// Lets the worker handle the frontend's next request for it, and returns the answer, or `None` if the frontend
+    /// has no request.
     fn ask(&mut self, frontend: usize, worker: usize) -> Option<RegisterState> {
         let ask = self.frontends[frontend].ask_of(&voter(worker))?;
         Some(self.take_step(worker, &ask))
@@ -669,8 +668,8 @@ impl World {
         }
     }
 
-    /// One frontend that reaches everyone, and no more faults: it ends with what was decided last,
-    /// or later.
+    /// Ends all faults, and runs one fresh frontend that reaches every worker. Returns the number of the
+    /// configuration that is then in force, which should be at least the last one decided.
     fn heal(&mut self) -> Epoch {
         self.wire.clear();
         self.frontends = vec![self.fresh_frontend()];
@@ -687,13 +686,14 @@ impl World {
     }
 }
 
-/// Runs a schedule, and heals what it leaves.
+/// Runs a schedule of events. Unless a disk was restored, it then ends the faults and asserts that no decided
+/// configuration was lost.
 fn run(events: Vec<Event>) {
     let mut world = World::new();
     for event in events {
         world.happen(event);
     }
-    // Two of two voters may be needed, and one of them forgetful: then nothing more is decided.
+    // With a restored disk nothing more may be decided, since that worker may be one of only two voters.
     if world.forgetful.is_none() {
         let last = world.decided.keys().next_back().copied().unwrap_or_default();
         let healed = world.heal();

@@ -106,7 +106,7 @@ pub fn plan(config: &RingConfig, hosts: &[Host], count: Option<usize>) -> Placem
         return PlacementAction::Close;
     }
 
-    // From the last shard on, so that the leader stays.
+    // Go from the last shard to the first, so that the leader keeps the first.
     let surplus = config.shards.iter().rev().filter_map(|shard| {
         let (from, to) = (place_of(shard, hosts)?, least_loaded(&loads, None));
         (hosts[from].offer == Offer::Leaves || loads[from] > loads[to] + 1).then(|| {

@@ -1,3 +1,5 @@
+//! Tests of how partitions are divided into shards, and of how shards are placed on frontends.
+
 use super::plan::{Host, Offer, PlacementAction, Stage, plan};
 use super::*;
 use crate::{Member, WorkerId};
@@ -17,7 +19,8 @@ fn hosts(config: &RingConfig, frontends: &[u64], stage: impl Fn(Tenure) -> Stage
     frontends.iter().map(|n| Host { active: frontend(*n), offer: Offer::Takes, stages: stages() }).collect()
 }
 
-/// Follows the plan until it rests, and returns each shard's frontend.
+/// Applies the planned placement steps until none is left, with only the frontends in `alive` running. Returns the
+/// frontend of each shard.
 fn settle(mut config: RingConfig, alive: &[u64]) -> Vec<u64> {
     let mut released = Vec::new();
     for _ in 0..20 {

@@ -44,8 +44,8 @@ impl State {
 pub(super) struct Edits {
     /// The state of the value that the edits start from. `None` for a new value, whose edits are only counted.
     pub(super) since: Option<State>,
-    /// The edits are the first `len` bytes. Clones share the buffer, because each command of a
-    /// script works on a clone.
+    /// The buffer whose first `len` bytes are the encoded edits. Clones share it, because each command of a script
+    /// works on a clone.
     buffer: Option<Arc<Mutex<Vec<u8>>>>,
     pub(super) len: usize,
     /// The most bytes of edits that are recorded. Beyond this length, edits are only counted.
@@ -71,7 +71,8 @@ impl Edits {
         self.push(RANGE, first, Some(last));
     }
 
-    /// Records edits that were made elsewhere.
+    /// Adds already encoded edits, which were made to another copy of the value, to this record. Fails if they
+    /// cannot be parsed.
     pub(super) fn append(&mut self, edits: &[u8]) -> Result<(), Damaged> {
         for edit in parse(edits) {
             match edit? {

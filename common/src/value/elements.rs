@@ -176,7 +176,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_that_are_no_value_are_refused_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_bytes_are_decoded_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let _ = decode::<Hash>(&bytes);
             let _ = decode::<Hash>(&[&[WHOLE], &bytes[..]].concat());
             let _ = decode::<Hash>(&[&[LOG], &bytes[..]].concat());
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_no_known_form_are_not_empty() {
+    fn bytes_of_an_unknown_form_are_not_decoded_as_empty() {
         assert_eq!(decode::<Hash>(&[]), Err(Damaged));
         assert_eq!(decode::<Hash>(&[0xff]), Err(Damaged));
         assert_eq!(decode::<Hash>(&[WHOLE]), Ok(Hash::default()));

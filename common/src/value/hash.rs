@@ -82,7 +82,7 @@ impl Hash {
         (found.into_iter().map(named_field).filter(|(_, field)| field.is_live(now)).collect(), next)
     }
 
-    /// A clone without the expired fields.
+    /// Returns a copy of the hash without the fields that have expired by `now`.
     pub fn live(&self, now: UnixMillis) -> Self {
         let mut live = self.clone();
         live.remove_expired(now);
@@ -117,7 +117,7 @@ impl Hash {
         Some(old)
     }
 
-    /// The earliest expiry of a field. It may have passed.
+    /// Returns the earliest expiry time of any field, which may have passed already, or `None` if no field expires.
     pub fn next_expiry(&self) -> Option<UnixMillis> {
         self.deadlines.at(0).map(|first| time_of(first.key()))
     }
@@ -162,7 +162,7 @@ fn time_of(deadline: &[u8]) -> UnixMillis {
     UnixMillis(split_number(deadline).0.cast_signed() ^ i64::MIN)
 }
 
-/// A field's expiry and value.
+/// Decodes the stored data of a hash field into its expiry time, if any, and its value.
 fn decode(data: &[u8]) -> Result<(Option<UnixMillis>, &[u8]), Damaged> {
     match data {
         [0, value @ ..] => Ok((None, value)),
@@ -258,8 +258,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        /// Against a map that forgets a field at its time. The clock goes on by one with every
-        /// step.
+        /// Compares a hash with a model map that drops each field at its expiry time. The clock advances by one
+        /// with every step.
         #[test]
         fn a_hash_behaves_like_a_map_with_expiring_fields(
             steps in prop::collection::vec(

@@ -93,7 +93,8 @@ impl List {
         self.items.at(at).map(|item| split_number(item.key()).0)
     }
 
-    /// Spreads the items around `at` out evenly and gives back a position that became free there.
+    /// Makes room for a new item at index `at` by spreading the positions of the items around it evenly. Returns
+    /// the free position for the new item.
     fn spread(&mut self, at: usize) -> u64 {
         let near = self.position_at(at.saturating_sub(1)).unwrap_or(MIDDLE);
         let window =
@@ -201,7 +202,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// Against a vector, from positions on that leave little room.
+        /// Compares a list with a vector, starting from positions that leave little room between the items.
         #[test]
         fn a_list_behaves_like_a_vector_and_its_edits_replay(
             start in prop::collection::btree_set(crowded_position(), 0..90),
@@ -256,8 +257,8 @@ mod tests {
         }
     }
 
-    /// The worst places: always behind one item, always before one, and at an end that has no
-    /// positions left.
+    /// Inserts at the worst places: always behind one item, always before one, and at an end that has no positions
+    /// left.
     #[test]
     fn an_insertion_moves_few_items_on_average() {
         const COUNT: usize = 1_000;

@@ -34,7 +34,8 @@ pub struct Scan {
     pub is_compact: bool,
 }
 
-/// Members by name, of which up to `LISTED` keep their order. Equality ignores the order.
+/// A map from the names of a collection's members to their data. Up to `LISTED` members keep their insertion order,
+/// and more are sorted by hash. Equality ignores the order.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Members<const LISTED: usize = LISTED_MAX> {
     /// The members' records. Each key is a number followed by the member's name. The number is the name's hash if the
@@ -43,7 +44,7 @@ pub(super) struct Members<const LISTED: usize = LISTED_MAX> {
     is_sorted: bool,
 }
 
-/// The name in a key that begins with a number.
+/// Returns the member's name from a record whose key is a number followed by that name.
 pub(super) fn name_of(item: &Item) -> Bytes {
     item.share(split_number(item.key()).1)
 }
@@ -145,7 +146,7 @@ impl<const LISTED: usize> Members<LISTED> {
         old.inspect(|_| self.tree.remove_range(rank..rank + 1))
     }
 
-    /// Removes many members in one pass over all.
+    /// Removes the members for whose name and data `stays` returns false, in one pass over all members.
     pub(super) fn retain(&mut self, stays: impl Fn(&[u8], &[u8]) -> bool) {
         let mut kept = Builder::default();
         self.tree.for_each(|key, data| {

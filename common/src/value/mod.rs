@@ -55,7 +55,7 @@ use crate::{DataType, UnixMillis};
 #[derive(Clone, PartialEq, Debug)]
 pub enum Value {
     String(Bytes),
-    /// A long string that has been edited in place.
+    /// A long string that has been edited in place, and is therefore kept in chunks.
     Rope(Rope),
     Hash(Hash),
     List(List),
@@ -118,7 +118,7 @@ impl Value {
         }
     }
 
-    /// The length of a string, or about that of a collection's elements.
+    /// Returns the length of a string, or the approximate total length of a collection's elements, in bytes.
     pub fn stored_len(&self) -> usize {
         match self {
             Self::String(bytes) => bytes.len(),
@@ -144,7 +144,8 @@ impl Value {
         crate::pages::intact(Self::decode(self.data_type(), &self.encode()))
     }
 
-    /// A number that grows with every change that is made in place.
+    /// Returns a number that grows with every change made to the value in place, so that a caller can tell whether
+    /// it was changed. It is 0 for a plain string.
     pub fn edit_mark(&mut self) -> usize {
         self.collection_mut().map_or(0, |collection| collection.edits().len)
     }
@@ -163,8 +164,8 @@ impl Value {
         }
     }
 
-    /// The inverse of [`Self::encode`]. A collection keeps no part of `data`, which may lie in a
-    /// larger buffer.
+    /// Decodes a value of this type from the bytes that [`Self::encode`] gives. A collection keeps no part of
+    /// `data`, which may lie in a larger buffer.
     pub fn decode(data_type: DataType, data: &Bytes) -> Result<Self, Damaged> {
         Ok(match data_type {
             DataType::String => Self::String(data.clone()),

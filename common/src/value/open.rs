@@ -41,7 +41,8 @@ enum Origin {
     OtherKey,
 }
 
-/// Edits from a recovered log. They may need pages, so they are applied on first use.
+/// The edits of a value that were recovered from the transaction log. Applying them may need pages, so that is put
+/// off until the value is first used.
 struct Replay {
     /// The stored root of the value before the recovered edits, if it has one.
     root: Option<Arc<Root>>,
@@ -142,8 +143,9 @@ impl Open {
         if self.origin == Origin::SameKey { edits.into_bytes() } else { None }
     }
 
-    /// A settled copy with these edits. They come from [`Self::settle`], several of which may be
-    /// concatenated. Edits that it has had already change nothing. Reads no page.
+    /// Returns a settled copy of the value with these edits applied. They come from [`Self::settle`], and those of
+    /// several calls may be concatenated. Edits that the value has had already change nothing. Reads no page: a
+    /// paged value applies them on first use.
     pub fn edited(&self, edits: &[u8]) -> Result<Self, Damaged> {
         if !self.is_paged() {
             return catch_damage(|| replayed(self.value.clone(), edits))?.map(Self::settled);
@@ -179,7 +181,8 @@ impl Open {
         }
     }
 
-    /// The type and bytes for the row of `key`, if the pages are stored for that key.
+    /// Returns the data type and the root to store in the row of `key`, or `None` unless the value's pages are
+    /// stored for that key.
     pub fn root(&self, key: &Key) -> Option<(DataType, Bytes)> {
         let root = self.root.as_ref().filter(|root| root.key == *key)?;
         Some((self.root_type(), root.bytes.clone()))
@@ -308,7 +311,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Command after command, each from what the one before has left.
+        /// Runs a series of commands, each on the result of the previous one, and replays their edits on every
+        /// version.
         #[test]
         fn replaying_all_edits_on_any_version_gives_the_last(
             commands in prop::collection::vec(prop::collection::vec((0_u8..20, prop::option::of(any::<u8>())), 0..4), 1..30),

@@ -16,9 +16,10 @@ pub(super) const MIDDLE: u64 = 1 << 63;
 /// end of a list that never gets empty, and for many more in smaller steps.
 pub(super) const DISTANCE: u64 = 1 << 20;
 
-/// A free position between two neighbours; `None` where they are next to each other.
+/// Chooses a free position between two neighbouring items, where `None` stands for an end of the list. Returns
+/// `None` if no position is free there.
 pub(super) fn gap(before: Option<u64>, after: Option<u64>) -> Option<u64> {
-    // Half of what is free is left for those that come after.
+    // At an end, at least half of the free positions are left for later items.
     match (before, after) {
         (None, None) => Some(MIDDLE),
         (Some(before), None) => {
@@ -60,7 +61,8 @@ impl Window {
         }
     }
 
-    /// The position for the item that has this rank once the new one is in.
+    /// Returns the new position of the item that has this rank after the insertion, with the window's items spread
+    /// out evenly.
     pub(super) fn position(&self, rank: usize) -> u64 {
         self.first + self.distance * (rank - self.ranks.start + 1) as u64
     }

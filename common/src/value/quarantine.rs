@@ -33,8 +33,9 @@ impl Content {
         matches!(self, Self::Value { data_type: DataType::List, data, .. } if data.first() == Some(&QUARANTINED))
     }
 
-    /// The value after logged edits, or quarantined with them. Its expiry is left to the caller.
-    /// Replaying them onto the result changes nothing. `None` if the bytes are not here.
+    /// Applies logged edits to this content. If they do not fit, the result is a quarantined value that keeps both.
+    /// Its expiry is left to the caller, and replaying the edits onto it changes nothing. Returns `None` for a
+    /// tombstone, and for a large value whose bytes are outside the row.
     ///
     /// A root must have been opened if that is possible. Edits of pages are applied, and may fail, only
     /// when the result is used: see [`Open::quarantined`].

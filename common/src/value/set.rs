@@ -11,8 +11,8 @@ use super::{Collection, Damaged, Edits};
 use crate::encoding::Record;
 use crate::pages::Tree;
 
-/// Up to so many members are in numerical order if all are integers: what Redis keeps in an intset
-/// by default.
+/// The most members that a set of integers returns in numerical order. It is the default size limit of an intset in
+/// Redis.
 const INTEGERS_MAX: usize = 512;
 
 #[derive(Clone, Default, PartialEq, Debug)]
@@ -45,8 +45,8 @@ impl Set {
         self.members.tree.at(nth).as_ref().map(name_of)
     }
 
-    /// All members in the order in which Redis has them: a few integers ascending, a few others as
-    /// they came.
+    /// Iterates over all members in the order that Redis would use: a small set of integers in ascending order, and
+    /// any other small set in the order of insertion.
     pub fn iter(&self) -> impl Iterator<Item = Bytes> {
         let integers = self.integers();
         let others = integers.is_none().then(|| self.names());

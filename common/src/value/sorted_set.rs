@@ -15,7 +15,8 @@ use super::{Collection, Damaged, Edits, Touched};
 use crate::encoding::Record;
 use crate::pages::{Item, Tree, intact};
 
-/// Removing one member costs about as much as passing over this many.
+/// The cost of removing one member from a sorted set, as the number of members that a sequential pass visits in the
+/// same time.
 const REMOVAL_COST: usize = 16;
 const SIGN: u64 = 1 << 63;
 
@@ -34,7 +35,7 @@ impl Score {
         self.0
     }
 
-    /// A number that sorts as the score does.
+    /// Maps the score to an integer such that the integers sort as the scores do.
     fn ordinal(self) -> u64 {
         let bits = self.0.to_bits();
         if bits & SIGN == 0 { bits | SIGN } else { !bits }
@@ -103,12 +104,13 @@ impl SortedSet {
         Some(self.ranks.search(&numbered(self.score(name)?.ordinal(), name)).0)
     }
 
-    /// The member of a rank.
+    /// Returns the name and score of the member with this rank, or `None` if the rank is past the end.
     pub fn at(&self, rank: usize) -> Option<(Bytes, Score)> {
         self.ranks.at(rank).map(ranked)
     }
 
-    /// The members of these ranks, from either end. Ranks past the end are left out.
+    /// Iterates, in either direction, over the names and scores of the members with these ranks. Ranks past the end
+    /// are left out.
     pub fn range(
         &self,
         ranks: Range<usize>,
@@ -120,7 +122,7 @@ impl SortedSet {
         self.range(0..self.len())
     }
 
-    /// The ranks of the members with scores between these.
+    /// Returns the range of ranks of the members whose scores lie between `min` and `max`.
     pub fn ranks_by_score(&self, min: Bound<Score>, max: Bound<Score>) -> Range<usize> {
         self.ranks_between(min, max, |(ordinal, _), bound| ordinal.cmp(&bound.ordinal()))
     }
@@ -212,7 +214,8 @@ impl SortedSet {
         self.ranks.remove_range(ranks);
     }
 
-    /// A page of members and the next cursor. If that is all of them, they come in rank order.
+    /// Returns a page of members and the next cursor, as ZSCAN does. If the page holds the whole set, its members
+    /// are in rank order.
     pub fn scan(&self, scan: Scan) -> (Vec<(Bytes, Score)>, u64) {
         let page = self.scores.scan(scan).filter(|(found, _)| found.len() < self.len());
         let Some((found, next)) = page else { return (self.iter().collect(), 0) };
@@ -239,12 +242,12 @@ impl FromIterator<(Bytes, Score)> for SortedSet {
     }
 }
 
-/// Decodes a record of `ranks`.
+/// Decodes a member's name and score from its record in the tree `ranks`.
 fn ranked(item: Item) -> (Bytes, Score) {
     (name_of(&item), Score::from_ordinal(split_number(item.key()).0))
 }
 
-/// Decodes a record of `scores`.
+/// Decodes a member's score from its record in `scores`.
 fn score_of(item: &Item) -> Score {
     intact(decode(item.data()))
 }
@@ -360,7 +363,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(12))]
 
         #[test]
-        fn members_are_ranked_and_edits_and_the_whole_are_the_same(
+        fn members_are_ranked_as_in_the_model_and_edits_replay(
             steps in prop::collection::vec(any_step(), 0..500),
             split in any::<prop::sample::Index>(),
             (min, max) in (-9_i8..9, -9_i8..9),
@@ -422,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_ranges_too() {
+    fn ranges_by_name_respect_their_bounds() {
         let mut set = SortedSet::default();
         for name in ["a", "b", "c", "d"] {
             set.insert(name.into(), Score::default());

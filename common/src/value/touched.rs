@@ -15,7 +15,7 @@ pub(super) type Span<'a> = (&'a [u8], &'a [u8]);
 /// The elements and ranges of a value that some edits name. An element among them may have ended up unchanged.
 pub struct Touched<'a> {
     edits: Vec<Edit<'a>>,
-    /// The keys of all edits, sorted and disjoint.
+    /// The ranges of keys that the edits touch, sorted and disjoint.
     spans: Vec<Span<'a>>,
 }
 
@@ -64,7 +64,8 @@ impl<'a> Touched<'a> {
         }))
     }
 
-    /// The splices among the keys with a prefix, in order. Ranks count from the first such key.
+    /// Returns, in order, the runs of records that may differ between the trees `before` and `after`, among the
+    /// keys that begin with `prefix`. Ranks count from the first such key.
     pub(super) fn splices(&self, before: &Tree, after: &Tree, prefix: &[u8]) -> Vec<Splice> {
         let spans = &self.spans[self.spans.partition_point(|(first, _)| *first < prefix)..];
         let trees = [before, after].map(|tree| (tree, tree.partition_point(|key| key < prefix)));

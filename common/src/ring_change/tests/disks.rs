@@ -12,7 +12,8 @@ impl Rig {
         self.config.partitions.iter().filter(|row| row.replicas.iter().any(is_it)).count()
     }
 
-    /// Lets a worker report the partitions that it holds, and room for so many more.
+    /// Makes the worker `name` report the size of the partitions that it holds, and free disk space for
+    /// `partitions` more.
     fn set_room(&mut self, name: &str, partitions: u64) {
         let stored_bytes = self.held(name) as u64 * PARTITION_BYTES;
         self.worker(name).space = Some(Space {
@@ -64,7 +65,7 @@ fn a_dead_worker_stays_in_the_ring_while_its_share_does_not_fit() {
 }
 
 #[test]
-fn the_mutant_is_noticed() {
+fn moving_without_room_is_noticed() {
     let test = a_dead_worker_stays_in_the_ring_while_its_share_does_not_fit;
     assert!(fails_without(Mutant::MoveWithoutRoom, test));
 }

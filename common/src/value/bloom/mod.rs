@@ -35,7 +35,7 @@ const NAMED_CHUNK_BYTES: usize = NAME_BYTES + CHUNK_BYTES;
 /// The most bytes in one dumped piece of a filter. It is well below [`super::EDITS_BYTES_MAX`], so that loading a piece
 /// is logged as edits.
 const PIECE_BYTES_MAX: usize = 256 * 1024;
-/// Bounds the memory of a prefetch for many items in many layers.
+/// The most chunks that one prefetch asks for. It bounds the memory of a prefetch for many items in many layers.
 const PREFETCHED_CHUNKS_MAX: usize = 1 << 20;
 
 type Chunk = [u8; CHUNK_BYTES];
@@ -59,7 +59,7 @@ pub struct Bloom {
 }
 
 impl Bloom {
-    /// The cursor that comes with the first piece.
+    /// The cursor that a dump of a filter returns with its first piece, the header.
     pub const HEADER_CURSOR: u64 = 1;
 
     /// Creates an empty Bloom filter whose first layer holds `capacity` items. Each further layer holds `expansion`
@@ -100,7 +100,7 @@ impl Bloom {
         self.shape.chunks() * CHUNK_BYTES as u64
     }
 
-    /// Loads the pages for these items together.
+    /// Loads, in one go, the pages of the filter that testing or adding these items will need.
     pub fn prefetch(&self, items: &[Bytes]) {
         let probes = |print| self.shape.layers.iter().flat_map(move |layer| layer.probes(print));
         let probes = items.iter().map(|item| Print::of(item)).flat_map(probes);
@@ -188,7 +188,8 @@ impl Bloom {
         (next > cursor).then_some((next, piece))
     }
 
-    /// All results of [`Self::piece`], in order.
+    /// Iterates over all pieces of the filter's dump in order, each with its cursor, as [`Self::piece`] returns
+    /// them.
     pub fn pieces(&self) -> impl Iterator<Item = (u64, Vec<u8>)> {
         std::iter::successors(self.piece(0, usize::MAX), |(cursor, _)| self.piece(*cursor, usize::MAX))
     }

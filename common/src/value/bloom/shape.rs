@@ -21,7 +21,8 @@ const RATE_MIN: f64 = 1e-38;
 /// The highest error rate that a filter is sized for. Above it, new items that are mistaken for known ones would
 /// distort the item count.
 const RATE_MAX: f64 = 0.25;
-/// The share of a rate that a layer is sized for, since its real rate varies with its items.
+/// The fraction of its allowed error rate that a layer is sized for. The margin is needed because the real rate
+/// varies with the items.
 const HEADROOM: f64 = 0.7;
 
 /// The hash of an item. Stored bits depend on it and on [`Layer::probes`], so neither may change.
@@ -70,7 +71,8 @@ impl Layer {
         self.first_chunk + self.regions * self.region_chunks
     }
 
-    /// The numbers of an item's chunks, each with the item's bits in it.
+    /// Returns where the item with this hash lies in the layer: the number of its chunk in each region, with the
+    /// positions of its bits in that chunk.
     pub(super) fn probes(self, print: Print) -> impl Iterator<Item = (u32, impl Iterator<Item = u16>)> {
         (0..self.regions).map(move |region| {
             let first = self.first_chunk + region * self.region_chunks;

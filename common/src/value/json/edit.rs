@@ -1,5 +1,5 @@
-//! Building and changing documents. Callers see to it that locations exist, and that no document
-//! gets deeper than [`super::DEPTH_MAX`].
+//! Builds and changes JSON documents. Callers must make sure that the locations exist, and that no document gets
+//! deeper than [`super::DEPTH_MAX`].
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,10 +13,12 @@ use super::text::{Spans, put_child};
 use super::{COUNTERS, Child, Counters, INLINE_BYTES_MAX, Json, Kind, Node, Split, TOP, Text, position_of};
 use crate::pages::{Builder, Item, intact};
 
-/// Where a value is stored.
+/// The place of a JSON value in the stored document: the element that holds it, and its range in that element's
+/// data.
 struct Place {
     element: Item,
-    /// Where the element's own value begins in its data.
+    /// The offset in the element's data at which the element's own value begins, after the member's name if it has
+    /// one.
     start: usize,
     /// The part of the data that is the value or its reference.
     range: Range<usize>,
@@ -28,7 +30,8 @@ impl Place {
     }
 }
 
-/// Splits the long containers of new text.
+/// Converts new JSON text to its stored form, by splitting each long array or object into one element for each
+/// child.
 struct Splitter {
     next_number: u64,
     /// Containers that have a number and no elements yet, in the order of their numbers.
@@ -52,8 +55,8 @@ impl Splitter {
         split.reference()
     }
 
-    /// Emits the elements behind all references, in the order of their names. Returns the next free
-    /// number.
+    /// Splits the queued containers, and passes the name and data of each resulting element to `emit`, sorted by
+    /// name. Returns the next free container number.
     fn finish(mut self, mut emit: impl FnMut(&[u8], &[u8])) -> u64 {
         let (mut data, mut index) = (Vec::new(), Vec::new());
         while let Some((split, text)) = self.waiting.pop_front() {
@@ -124,7 +127,7 @@ impl Json {
             self.insert_child(split, index, &data);
             added += name.as_ref().map_or(0, |name| name.0.len() + 1) + value.0.len();
         }
-        // Commas.
+        // Account for the commas between the children.
         removed += count.saturating_sub(1);
         added += self.ranks(split).len().saturating_sub(1);
         counters.text_len = (counters.text_len + added).saturating_sub(removed);

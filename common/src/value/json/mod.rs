@@ -47,9 +47,10 @@ const INLINE_BYTES_MAX: usize = if cfg!(test) { 24 } else { 1024 };
 const TEXT_BYTES_MAX: usize = 1 << 30;
 
 const COUNTERS: [u8; 8] = [0; 8];
-/// Added to an object's number in the names of its index.
+/// The flag that is added to an object's container number to name the elements of its index, which maps member
+/// names to positions.
 const INDEX: u64 = 1 << 63;
-/// The array that holds the document.
+/// The outermost array, number 0, whose only item is the whole document.
 const TOP: Split = Split { kind: Kind::Array, number: 0 };
 
 /// A JSON document, stored as elements so that reading or changing a part costs about as much as that part. Two
@@ -67,7 +68,8 @@ pub enum Node {
     Split(Split),
 }
 
-/// A container whose children are elements. It keeps its identity when they change.
+/// A handle to a long array or object that is stored with one element for each child. It stays the same when the
+/// children change.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Split {
     kind: Kind,
@@ -115,7 +117,8 @@ impl Split {
         [&[self.kind.brackets()[0], 0], &self.number.to_be_bytes()[..]].concat().into()
     }
 
-    /// Where the value begins in the data of a child.
+    /// Returns the offset at which the value begins in the stored data of one of this container's children. In an
+    /// object, the name and a colon come first.
     fn value_start(self, data: &[u8]) -> usize {
         if self.kind == Kind::Object { (string_len(data) + 1).min(data.len()) } else { 0 }
     }
@@ -213,7 +216,8 @@ impl Json {
         location.iter().try_fold(self.root(), |node, index| self.child(&node, *index as usize))
     }
 
-    /// Where the children of a container, or anything below them, may differ from an earlier version.
+    /// Returns the runs of children in which the container `split`, or anything below it, may differ from the
+    /// earlier version `before`, given the edits between the two.
     pub fn splices_since(&self, before: &Self, split: Split, touched: &Touched<'_>) -> Vec<Splice> {
         touched.splices(&before.elements, &self.elements, &split.number.to_be_bytes())
     }

@@ -1,4 +1,4 @@
-//! From any JSON to canonical text, in one pass and without building a tree.
+//! Parses any JSON into canonical text, in one pass and without building a tree.
 
 use std::fmt;
 use std::io::Write;
@@ -43,7 +43,7 @@ impl Canonical<'_> {
         Ok(())
     }
 
-    /// Ends a container, each of whose children has a comma behind it.
+    /// Appends the bracket that ends an array or object, in place of the comma after its last child if it has any.
     fn close(self, bracket: u8) {
         self.0.pop_if(|last| *last == b',');
         self.0.push(bracket);
@@ -118,7 +118,7 @@ impl<'de> Visitor<'de> for Canonical<'_> {
     }
 }
 
-/// Where `"name":value,` lies in the output.
+/// The position of one object member, `"name":value,`, in the output buffer.
 struct Member {
     name: Range<usize>,
     end: usize,

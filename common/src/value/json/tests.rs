@@ -1,3 +1,5 @@
+//! Tests of JSON documents, which compare reads and edits of the split form with the same operations on plain text.
+
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -56,7 +58,7 @@ fn any_text() -> impl Strategy<Value = Text> {
     })
 }
 
-/// The text with the value at a location changed.
+/// Returns a copy of `text` in which `change` has been applied to the value at `location`.
 fn changed(text: &Text, location: &[u32], change: &dyn Fn(&Text) -> Text) -> Text {
     let Some((index, rest)) = location.split_first() else { return change(text) };
     let mut children: Vec<_> = text.children().collect();
@@ -91,7 +93,7 @@ proptest! {
     }
 
     #[test]
-    fn edits_do_what_they_do_to_text_and_leave_no_element_behind(
+    fn edits_match_those_on_plain_text_and_leave_no_element_behind(
         mut model in any_text(),
         steps in vec((vec(any::<Index>(), 0..4), any::<[Index; 2]>(), vec(any_text(), 0..3), 0..4), 0..20),
     ) {

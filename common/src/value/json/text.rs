@@ -35,7 +35,7 @@ impl Kind {
         matches!(self, Self::Integer | Self::Float)
     }
 
-    /// The brackets around a container.
+    /// Returns the opening and the closing bracket of this kind of container.
     pub(super) fn brackets(self) -> [u8; 2] {
         if self == Self::Object { *b"{}" } else { *b"[]" }
     }
@@ -148,7 +148,7 @@ impl Text {
         })
     }
 
-    /// How many containers lie within each other: 0 for a scalar.
+    /// Returns the nesting depth of the value's arrays and objects, which is 0 for a scalar.
     pub fn depth(&self) -> usize {
         let (mut depth, mut deepest) = (0_usize, 0);
         for token in self.tokens() {
@@ -162,7 +162,7 @@ impl Text {
         deepest
     }
 
-    /// The text in pieces: each scalar, name, bracket, comma and colon is one.
+    /// Iterates over the tokens of the text: each scalar, name, bracket, comma and colon is one.
     pub fn tokens(&self) -> impl Iterator<Item = &[u8]> {
         spend(self.0.len() / BYTES_PER_WORK);
         let mut rest = &self.0[..];
@@ -220,7 +220,7 @@ fn value_len(text: &[u8]) -> usize {
     at
 }
 
-/// Where a child lies in its container's text.
+/// The byte ranges of one child's name and value in the text of its array or object.
 pub(super) struct Span {
     name: Option<Range<usize>>,
     pub(super) value: Range<usize>,

@@ -35,7 +35,7 @@ use crate::UnixMillis;
 use crate::encoding::{Record, net, record_len};
 use crate::pages::{Builder, Tree, intact};
 
-/// The name of an element.
+/// The decoded name of one of a stream's stored elements, which says what the element holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ElementName<'a> {
     Counters,
@@ -82,19 +82,19 @@ impl<'a> ElementName<'a> {
     }
 }
 
-/// A key in [`Stream::indexes`], whose records follow from the elements and have no data. The
-/// variants sort in this order.
+/// A key in [`Stream::indexes`]. The records there are derived from the stream's elements, and have no data. Keys
+/// sort in the order of the variants.
 #[derive(Clone, Copy)]
 pub(super) enum IndexKey<'a> {
     /// A marker that the index by time is kept. It exists if [`ElementName::TimeIndex`] does.
     HasTimes,
-    /// A pending entry: its group, time of delivery and id.
+    /// The key of a pending entry in the index by time: its group, its time of delivery and its id.
     ByTime(u64, UnixMillis, StreamId),
-    /// A receipt: its id, producer and message.
+    /// The key of a receipt in the index by age: its entry's id, its producer and its message id.
     ByAge(StreamId, &'a [u8], &'a [u8]),
     /// The prefix of a producer's [`Self::ByProducer`] keys.
     Producer(&'a [u8]),
-    /// A receipt: its producer, id and message.
+    /// The key of a receipt in the index by producer: its producer, its entry's id and its message id.
     ByProducer(&'a [u8], StreamId, &'a [u8]),
 }
 
@@ -208,7 +208,7 @@ impl<'a> Reader<'a> {
 const UNKNOWN: u64 = u64::MAX;
 const NEVER: UnixMillis = UnixMillis(-1);
 
-/// The id with which a key ends.
+/// Returns the stream id in the last 16 bytes of a tree key. A shorter key interrupts the run as damaged.
 pub(super) fn id_in(key: &[u8]) -> StreamId {
     StreamId::from_bytes(*intact(key.last_chunk().ok_or(Damaged)))
 }

@@ -7,7 +7,7 @@ use super::codec::id_in;
 use crate::encoding::{Damaged, put_part, take_part};
 use crate::pages::Item;
 
-/// An id with fields and values.
+/// One entry of a stream: its id, and its fields with their values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamEntry {
     pub id: StreamId,

@@ -11,7 +11,8 @@ use super::{Stream, StreamId};
 use crate::UnixMillis;
 use crate::pages::{Item, intact};
 
-/// The scope of the names of groups. Numbers start at 1.
+/// The scope under which the names of consumer groups are indexed. The scope of a consumer's name is its group's
+/// number, and those start at 1.
 pub(super) const GROUPS: u64 = 0;
 
 /// A consumer group: a named set of consumers that share out the entries of a stream.
@@ -44,7 +45,8 @@ pub struct Consumer {
 pub struct Pending {
     pub group: u64,
     pub id: StreamId,
-    /// The number of the consumer that holds it, or that of the group if it is nacked.
+    /// The number of the consumer that holds the pending entry, or the number of the group if the entry was given
+    /// back (nacked).
     pub consumer: u64,
     /// The time of the entry's last delivery. A nacked entry has a time before any real one, which only keeps nacked
     /// entries in order.
@@ -67,7 +69,7 @@ impl Stream {
         Collection::drop(self, &name);
     }
 
-    /// The ranks of a scope in `names`.
+    /// Returns the ranks in the tree `names` of one scope: that of all groups, or that of one group's consumers.
     fn scope(&self, scope: u64) -> Range<usize> {
         let start = self.names.partition_point(|key| split_number(key).0 < scope);
         start..self.names.partition_point(|key| split_number(key).0 <= scope)
@@ -116,7 +118,7 @@ impl Stream {
         self.write(ElementName::Group(group.number), group.encode());
     }
 
-    /// Removes a group with its consumers and all that is pending in it.
+    /// Removes the consumer group with this number, together with its consumers and its pending entries.
     pub fn destroy_group(&mut self, group: u64) {
         let consumers: Vec<u64> = self.consumers(group).map(|consumer| consumer.number).collect();
         for consumer in consumers {
@@ -218,7 +220,7 @@ pub(super) fn held_key(consumer: u64, id: StreamId) -> Buffer {
     numbered(consumer, &id.to_bytes())
 }
 
-/// The number with which a record's data begins.
+/// Returns the number in the first 8 bytes of a record's data.
 pub(super) fn number_in(item: &Item) -> u64 {
     split_number(item.data()).0
 }

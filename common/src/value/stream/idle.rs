@@ -45,8 +45,8 @@ impl Stream {
         }
     }
 
-    /// A group's pending entries: the nacked ones in the order in which they were given back, then
-    /// the others by time of delivery and id. Empty before [`Self::add_time_index`].
+    /// Iterates over a group's pending entries: first the nacked ones, in the order in which they were given back,
+    /// then the others by time of delivery and id. Yields nothing unless [`Self::add_time_index`] has been called.
     pub fn pending_by_time(&self, group: u64) -> impl Iterator<Item = Pending> {
         let first = IndexKey::ByTime(group, UnixMillis(i64::MIN), StreamId::MIN).encode();
         let last = IndexKey::ByTime(group, UnixMillis(i64::MAX), StreamId::MAX).encode();

@@ -28,7 +28,7 @@ use crate::pages::Tree;
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Stream {
     entries: Tree,
-    /// Groups, consumers and the rarer elements, such as receipts.
+    /// The tree of the stream's consumer groups, its consumers, and its rarer elements, such as receipts.
     roster: Tree,
     pending: Tree,
     /// The number of each group and consumer, by its scope and name. A consumer's scope is the
@@ -86,12 +86,12 @@ impl Stream {
         self.entries.get(&key(id)).map(StreamEntry::unpack)
     }
 
-    /// How many entries have a lower id.
+    /// Returns the number of entries whose id is lower than `id`.
     pub fn count_before(&self, id: StreamId) -> usize {
         self.entries.search(&key(id)).0
     }
 
-    /// The entries of a range, which may be empty or reversed; from either end.
+    /// Iterates, in either direction, over the entries whose ids lie in `ids`. The range may be empty or reversed.
     pub fn range(
         &self,
         ids: RangeInclusive<StreamId>,

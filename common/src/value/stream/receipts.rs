@@ -134,7 +134,8 @@ impl Stream {
         StreamId { ms: u64::try_from(now.0).unwrap_or(0).saturating_sub(duration_ms), seq: 0 }
     }
 
-    /// Where the receipts from this id on begin in the index by age.
+    /// Returns the rank in the tree `indexes` at which the receipts with entry ids from `id` on begin, in the index
+    /// by age.
     fn age_rank(&self, id: StreamId) -> usize {
         self.indexes.search(&IndexKey::ByAge(id, &[], &[]).encode()).0
     }

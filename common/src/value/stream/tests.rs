@@ -1,3 +1,5 @@
+//! Tests of streams: random operations against a model, damaged elements, and the stored form.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -59,7 +61,8 @@ fn any_step() -> impl Strategy<Value = StreamOperation> {
     ]
 }
 
-/// Consumers of each group with the ids that they hold.
+/// The expected state of a stream's groups: for each group its consumers, and for each consumer the ids of its
+/// pending entries.
 type Model = BTreeMap<u8, BTreeMap<u8, BTreeSet<u64>>>;
 /// The consumer that holds nacked entries in the model.
 const NOBODY: u8 = 9;
@@ -172,7 +175,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn edits_and_the_whole_are_the_same(
+    fn a_stream_behaves_like_its_model_and_its_edits_replay(
         steps in prop::collection::vec(any_step(), 0..150),
         split in any::<prop::sample::Index>(),
     ) {
@@ -291,7 +294,7 @@ fn check_stored(stream: &Stream, lines: &[&str]) {
     assert_eq!(Stream::from_root(&stream.header(), trees).as_ref(), Ok(stream));
 }
 
-/// `#` marks a number of 8 bytes.
+/// Compares the stored elements with fixed bytes in hexadecimal, where `#` marks a number of 8 bytes.
 #[test]
 fn the_stored_form_never_changes() {
     let (entry, group, consumer) =
