@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_listen_where_other_servers_would() {
+    fn listen_addresses_are_parsed_as_in_other_servers() {
         for (text, address) in [
             ("127.0.0.1:6379", "127.0.0.1:6379"),
             ("[::1]:6379", "[::1]:6379"),
