@@ -201,7 +201,8 @@ fn parse_from(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli, clap
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
 }
 
-/// A name that does not resolve is no usage error: a supervisor should start `tercet up` again.
+/// Prints an error of the command line, and exits. A host name that does not resolve gets the exit code of a
+/// failure instead of a usage error, so that a supervisor starts `tercet up` again.
 fn exit_for(error: &clap::Error) -> ! {
     if let Some(ListenError::Unresolved { .. }) =
         std::error::Error::source(error).and_then(|it| it.downcast_ref())
@@ -219,7 +220,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_args(without).mut_subcommands(without_empty_variables)
 }
 
-/// `tercet` alone: `tercet up` with its defaults and variables.
+/// Returns the options for `tercet` without a subcommand, which runs `tercet up` with its defaults and environment
+/// variables.
 pub(crate) fn default_up() -> UpArgs {
     match parse_from(["tercet", "up"]).unwrap_or_else(|error| exit_for(&error)).command {
         Some(Command::Up(args)) => *args,
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_come_with_what_was_probably_meant() {
+    fn mistaken_arguments_get_a_suggestion() {
         for (line, expected) in [
             ("tercet help", "Commands:"),
             ("tercet help node kill", "SIGKILL"),
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_help_shows_parses() {
+    fn documented_command_lines_parse_and_invalid_ones_do_not() {
         for line in [
             "tercet",
             "tercet up --workers 4 --ephemeral --resp 127.0.0.1:0 --rest 127.0.0.1:0",

@@ -4,7 +4,7 @@ use std::path::Path;
 
 /// Where systemd and container runtimes mount the unified hierarchy of cgroup v2.
 const CGROUP_V2: &str = "/sys/fs/cgroup";
-/// Where they mount the memory controller of cgroup v1.
+/// The directory at which systemd and container runtimes mount the memory controller of cgroup v1.
 const CGROUP_V1: &str = "/sys/fs/cgroup/memory";
 
 /// The bytes of memory that this process may use. Returns `None` on systems other than Linux.

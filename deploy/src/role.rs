@@ -38,8 +38,8 @@ pub(crate) struct WorkerArgs {
 /// The release and, if the build knew it, the commit.
 pub(crate) const VERSION: &str = env!("TERCET_VERSION");
 
-/// More than clients, listeners and links ever take; some systems have no hard limit and refuse an
-/// infinite soft one.
+/// The highest soft limit on open files that a process sets for itself. It is more than clients, listeners and
+/// links ever take. A cap is needed because some systems have no hard limit and refuse an infinite soft one.
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// Runs a frontend until SIGTERM, SIGINT, or with `exit_with_parent` until standard input ends.
@@ -87,7 +87,7 @@ fn end_on_panic() {
     }));
 }
 
-/// The calls into the libraries.
+/// The functions that run the frontend's and the worker's library.
 mod linked {
     use super::*;
 

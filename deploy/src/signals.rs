@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_s_mask_names_the_ignored_signals() {
+    fn ignored_signals_are_read_from_the_kernels_mask() {
         let nohup = "SigBlk:\t0000000000000002\nSigIgn:\t0000000000000001\nSigCgt:\t0000000000000004\n";
         assert!(has(nohup, Signal::SIGHUP) && !has(nohup, Signal::SIGINT) && !has(nohup, Signal::SIGTERM));
         assert!(has("SigIgn:\t0000000000004006", Signal::SIGTERM));

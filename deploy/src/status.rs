@@ -1,4 +1,4 @@
-//! `tercet status`: what a frontend knows of its cluster, as a table.
+//! `tercet status`: prints a frontend's view of its cluster as a table.
 
 use std::fmt::Write;
 use std::process::ExitCode;
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_tells_who_is_dead_and_what_is_unknown() {
+    fn the_table_shows_dead_workers_and_unknown_values() {
         let status: ClusterStatus = serde_json::from_str(
             r#"{"cluster_id":"tercet","ready":false,"epoch":1,"incarnation":"ab","uptime_seconds":125,"replicas":3,
                 "workers":[{"id":"w1","address":"kv-tercet-worker-0.kv-tercet-worker.default.svc.cluster.local:7380",

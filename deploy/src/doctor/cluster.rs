@@ -38,7 +38,8 @@ pub(super) async fn check(report: &mut Report, at: &FrontendAt) {
                     clock.saturating_sub(clock.max(asked).min(UnixMillis::now().0)),
                 );
             }
-            // The keys here may have fewer rights than those of the frontends, whose own word counts.
+            // This process may have fewer rights to the archive than the frontends, whose own report is what
+            // counts.
             if let Some(archive) = status.archive.filter(|archive| archive.location.starts_with("s3://"))
                 && std::env::var_os("AWS_ACCESS_KEY_ID").is_some_and(|id| !id.is_empty())
             {
@@ -58,7 +59,8 @@ pub(super) async fn check(report: &mut Report, at: &FrontendAt) {
     }
 }
 
-/// Shows the conditions, what is well, and how the cluster could be set up better.
+/// Adds the cluster's status to the doctor's report: its health conditions, the parts that are well, and advice on
+/// how it could be set up better.
 fn show(report: &mut Report, status: &ClusterStatus) {
     let is_well = |part: &str| status.conditions().iter().all(|it| it.part != part);
     if status.worst().is_none() {

@@ -8,10 +8,12 @@ use crate::postgres_settings::PostgresSettings;
 
 /// The oldest major version that the README promises.
 const MAJOR_SUPPORTED: usize = 15;
-/// Beside the worker's: two for the doctor, or for people.
+/// The number of connections that a PostgreSQL should allow in addition to those of its worker, for the doctor or
+/// for people.
 const SPARE_CONNECTIONS: usize = 2;
 
-/// `memory` is the number of bytes for the worker and its PostgreSQL, if that is known.
+/// Connects to the PostgreSQL of `worker`, checks it, and adds the findings to `report`. `memory` is the number of
+/// bytes for the worker and its PostgreSQL together, if that is known.
 pub(super) async fn check(report: &mut Report, worker: &Config, memory: Option<u64>) {
     let subject = format!("{}-db", worker.id);
     match Box::pin(inspect(worker)).await {

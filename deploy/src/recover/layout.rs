@@ -38,7 +38,8 @@ impl Census {
     }
 }
 
-/// A database in which clients will find keys.
+/// A database in which clients will find keys after the recovery: the number that they select, the number under
+/// which it is stored, and its count of keys.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Selectable {
     pub(super) database: u16,

@@ -36,7 +36,7 @@ pub(super) struct Amendment {
     pub(super) replayed_metadata: BTreeMap<Key, Logged>,
 }
 
-/// The value that the log has for a key, and the row that would keep it from being replayed.
+/// The content that the transaction log has for a key, and the exit marker that would keep it from being replayed.
 pub(super) struct Logged {
     pub(super) content: Content,
     pub(super) exit_marker: Row,

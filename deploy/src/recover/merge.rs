@@ -29,8 +29,9 @@ enum Stage {
     /// The root of a large value takes the place of an older version, or of none. This comes after the values, because
     /// a root is complete only once its pages are copied.
     Roots,
-    /// The marks are sealed. Only then are rows deleted or made up. The log and the layout wait too, since newer ones
-    /// would drop steps and databases on the strength of keys that may not have been copied yet.
+    /// The last stage, once the recovery's marks on the disks are sealed. Only then are rows deleted or made up.
+    /// The log and the layout wait for it too, since newer ones would drop steps and databases on the strength of
+    /// keys that may not have been copied yet.
     Sealed,
 }
 
@@ -123,7 +124,8 @@ impl Survivors {
         self.merge(partition, Stage::Sealed, &|_| ()).await.map(drop)
     }
 
-    /// Raises each new replica's record of the partition to the highest of all. They must have the rows.
+    /// Raises each new replica's record of the partition, such as its GC threshold, to the highest on any disk. The
+    /// replicas must have the partition's rows already.
     pub(super) async fn catch_up(&self, partition: PartitionId) -> anyhow::Result<()> {
         let changes =
             self.targets(partition).map(|index| self.disks[index].change(self.raised(partition, index)));

@@ -31,7 +31,7 @@ use super::{log, ringless};
 
 const PARTITIONS_AT_ONCE: usize = 4;
 
-/// A pass over all partitions.
+/// One of the passes that a recovery makes over all partitions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Survey,

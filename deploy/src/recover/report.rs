@@ -98,9 +98,10 @@ pub(super) struct Findings {
     /// disks.
     copies: usize,
     copies_wanted: usize,
-    /// No disk has a ring configuration, so the new one is made up from the rows.
+    /// Whether no disk has a ring configuration, so that the new one is made up from the rows.
     ring_lost: bool,
-    /// The stored cluster was founded over the rows of one with shards, and the new cluster gets those shards.
+    /// Whether the stored cluster was founded over the rows of an earlier one with shards, so that the new cluster
+    /// gets those shards.
     earlier_shards: bool,
     shards: usize,
     /// The number of keys that clients will find, without those that exist only in a transaction log.
@@ -129,7 +130,7 @@ struct Worker {
     /// The number of client keys of which this worker has the version that stays.
     newest: u64,
     damaged_rows: u64,
-    /// An estimate of the bytes that are copied to its disk.
+    /// An estimate of the bytes that the recovery copies to this worker's disk.
     added_bytes: u64,
     /// The free bytes above the reserve on the worker's disk, or `None` if they are not checked. See [`Disk::room`].
     room_bytes: Option<u64>,

@@ -102,9 +102,9 @@ fn shard_counts() -> impl Iterator<Item = usize> {
     2..=SHARDS_MAX.min(PARTITIONS.into())
 }
 
-/// A number of shards with which every logged step is replayed by the shard of its key. A resharding leaves empty
-/// logs behind, so several numbers may fit, and each of them is safe. One shard is preferred, since it alone serves all
-/// databases. Otherwise the most complete set of logs is the likeliest.
+/// Chooses a number of shards with which every logged step is replayed by the shard of its key. A resharding leaves
+/// empty logs behind, so several numbers may fit, and each of them is safe. One shard is preferred, since it alone
+/// serves all databases. Otherwise the most complete set of logs is the likeliest.
 fn shard_count(logs: &Logs) -> Option<usize> {
     let with_steps = || logs.iter().filter(|(_, log)| !log.keys.is_empty());
     if with_steps().next().is_none() {

@@ -193,7 +193,7 @@ impl Rig {
         Plan::new(disks.into(), &founding).await
     }
 
-    /// Begins a run, and ends it after so many commits. Returns `false` if it has finished before.
+    /// Begins a recovery, and interrupts it after this many commits. Returns `false` if it has finished earlier.
     async fn interrupt(&self, commits: usize) -> bool {
         let plan = self.plan().await.unwrap();
         self.disks.values().for_each(|disk| disk.hold_commits(true));
@@ -441,8 +441,9 @@ async fn a_log_from_before_a_resharding_is_not_replayed() {
     }
 }
 
-/// Four disks, of which the one without the log has gone on for longer, if `is_later`, or is a write ahead. The
-/// keys are one that it has overwritten, one that it has deleted and collected, and one that waits for the log.
+/// Builds four disks, one of which is no replica of the transaction log. With `is_later` that disk has run for
+/// longer than the others, and otherwise it is only a write ahead. Also returns three keys that have logged steps:
+/// one that this disk has overwritten, one that it has deleted and collected, and one that waits for the log.
 async fn beside_the_log(is_later: bool) -> (Rig, [String; 3]) {
     let rig = Rig::new(4).await;
     let of_log = rig.replicas(LOG.partition());

@@ -65,7 +65,9 @@ mod tests {
 
     use super::*;
 
-    /// A letter for each pod of the frontends and of two zones: old or new, capital if it is ready.
+    /// Plans a rollout, and returns the names of the pods that may be evicted. `states` describes the frontends and
+    /// the workers of two zones, with a letter for each pod: `o` for old or `n` for new, in upper case if the pod
+    /// is ready.
     fn evictable(states: [&str; 3]) -> String {
         let (mut sets, mut pods) = (Vec::new(), Vec::new());
         for ((set, role), states) in [("f", "frontend"), ("a", "worker"), ("b", "worker")].iter().zip(states)

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_in_the_help_are_the_library_s() {
+    fn the_defaults_in_the_help_match_those_of_the_library() {
         let mut pairs = vec![("workers", "w1,w2,w3")];
         let texts =
             FrontendRole::SETTINGS.iter().filter(|s| !s.default.is_empty()).map(|s| (s.key, s.default));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_told_all_at_once() {
+    fn all_invalid_and_conflicting_settings_are_reported_at_once() {
         let text = parse(&[
             ("listen", "0.0.0.0:7379"),
             ("hedge-after", "2s"),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn rings() {
+    fn invalid_lists_of_workers_are_refused() {
         assert_eq!(ring("w1, w2 ,w3").unwrap().len(), 3);
         for text in
             ["w1,w2", "w1,w2,w2", "w1,w2,w2=5", "w1,w2,-x", "w1,w2,w3=0", "w1,w2,w3=9999", "w1,w2,w3@ü", ""]

@@ -45,7 +45,7 @@ const CHOSEN: [&str; 10] = [
     "postgres-data",
 ];
 
-/// These options of `tercet up` are numbers. The roles' variables of the same names are lists.
+/// The options of `tercet up` that are numbers, whereas the roles' variables of the same names are lists.
 const COUNTS: [&str; 2] = ["frontends", "workers"];
 
 /// Whether `tercet up` takes this setting from a variable or its file, and passes it on to its parts.

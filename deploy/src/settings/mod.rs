@@ -545,7 +545,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn all_problems_are_told_with_every_form_of_the_setting() {
+    fn all_problems_are_reported_with_every_form_of_the_setting() {
         let file = file("hedge-afterr = \"3s\"\npassword = { a = 1 }");
         let env = BTreeMap::from([("TERCET_HEDGE_AFTER", "5 parsecs")]);
         let mut reader = Reader::new(with_file(flags::<Toy>(&[]), file.path()), &env);
@@ -595,7 +595,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_secret_comes_itself_or_by_its_file_but_not_both() {
+    fn a_secret_is_given_directly_or_as_a_file_but_not_both() {
         let secret = file("hunter2\n");
         let path = secret.path().to_str().unwrap().to_owned();
         let empty = BTreeMap::new();
@@ -615,7 +615,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn compose_sets_only_what_exists() {
+    fn compose_sets_only_known_settings() {
         let mut known: Vec<String> =
             keys::<frontend::FrontendRole>().chain(keys::<worker::WorkerRole>()).map(variable).collect();
         known.push("TERCET_HEALTHCHECK_URL".to_owned());

@@ -104,7 +104,8 @@ pub(crate) struct LocalMemory {
 }
 
 impl LocalMemory {
-    /// The frontends share one half of the memory, and the workers the other.
+    /// Divides `memory` among the parts of a local cluster: the frontends share one half, and the workers the
+    /// other.
     pub(crate) fn divide(memory: Option<u64>, frontends: usize, workers: usize) -> Self {
         let each = |count: usize| memory.map(|memory| (memory / 2 / count.max(1) as u64).max(1));
         Self { per_frontend: each(frontends), per_worker: each(workers) }

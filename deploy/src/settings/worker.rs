@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_in_the_help_are_the_library_s() {
+    fn the_defaults_in_the_help_match_those_of_the_library() {
         let mut pairs = LEAST.to_vec();
         pairs.extend(
             WorkerRole::SETTINGS.iter().filter(|s| !s.default.is_empty()).map(|s| (s.key, s.default)),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_told_all_at_once() {
+    fn all_invalid_and_conflicting_settings_are_reported_at_once() {
         let text =
             parse(&[("id", "ü"), ("listen", "0.0.0.0:1"), ("writers", "65"), ("queue-bytes-max", "1")])
                 .unwrap_err();

@@ -35,17 +35,17 @@ use crate::settings::Environment;
 use crate::settings::local::PartSettings;
 use crate::settings::sizing::LocalMemory;
 
-/// A database may have to replay much of its log after a crash.
+/// How long a database may take to start. It may have to replay much of its log after a crash.
 const DATABASE_START: Duration = Duration::from_secs(300);
 const ROLE_START: Duration = Duration::from_secs(30);
-/// A fast shutdown writes a checkpoint; if that takes too long, the next start can replay the log
-/// instead.
+/// The signals that stop a database, each with its timeout. A fast shutdown writes a checkpoint; if that takes too
+/// long, the next start can replay the log instead.
 const DATABASE_STOP: &[(Signal, Duration)] =
     &[(Signal::SIGINT, Duration::from_secs(20)), (Signal::SIGQUIT, Duration::from_secs(5))];
 const ROLE_STOP: &[(Signal, Duration)] = &[(Signal::SIGTERM, Duration::from_secs(10))];
 const READY_POLL: Duration = Duration::from_millis(50);
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
-/// If the cluster is not ready after this long, print what it is waiting for.
+/// The interval at which `tercet up` prints what it is waiting for, while the cluster is not ready.
 const WAITING_REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a ready cluster waits for parts that are still starting, such as a database that is
 /// replaying its log.
@@ -67,13 +67,14 @@ pub(super) struct Plan {
     pub(super) frontends: Vec<Listeners>,
     pub(super) password: bool,
     pub(super) settings: PartSettings,
-    /// A worker that is added later gets as much as the others, which the unused part of their shares makes up for.
+    /// The shares of memory for each frontend and each worker. A worker that is added later gets as much as the
+    /// others, which the unused part of their shares makes up for.
     pub(super) memory: LocalMemory,
     pub(super) tls: Option<LocalTls>,
 }
 
 pub(super) struct Cluster {
-    /// Workers that are added later go at the end.
+    /// The workers' databases. Those of workers that are added later go at the end.
     databases: RefCell<Vec<Handle>>,
     workers: RefCell<Vec<Handle>>,
     frontends: Vec<Handle>,
@@ -81,7 +82,7 @@ pub(super) struct Cluster {
     dir: DataDir,
     psql: String,
     factory: RefCell<PartFactory>,
-    /// One addition at a time.
+    /// The lock that lets only one worker be added at a time.
     adding: tokio::sync::Mutex<()>,
 }
 
@@ -101,7 +102,7 @@ impl PartFactory {
         Handle::new(spec, self.hurry.clone(), self.news.clone())
     }
 
-    /// A worker's database and the worker.
+    /// Creates the two parts for the worker `id`, its database and the worker itself, without starting them.
     fn node(&mut self, id: &str) -> anyhow::Result<(Handle, Handle)> {
         let server = Server::new(&self.plan.dir, &self.plan.run_dir, id);
         server.configure(&self.plan.dir, &self.plan.account, self.plan.memory.per_worker)?;
@@ -181,7 +182,7 @@ impl Cluster {
         Ok(format!("{id} is added and started; it joins the ring and gets its share: see `tercet status`"))
     }
 
-    /// A worker's database and the worker.
+    /// Returns the database of the worker `id` and the worker itself, or `None` if there is no such worker.
     fn node(&self, id: &str) -> Option<[Handle; 2]> {
         let worker = self.workers.borrow().iter().find(|worker| worker.id() == id).cloned()?;
         let database_id = format!("{id}-db");

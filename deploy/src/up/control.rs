@@ -64,7 +64,7 @@ pub(super) trait Supervised: 'static {
     fn add_worker(&self) -> LocalBoxFuture<'_, Result<String, String>>;
     fn replace<'a>(&'a self, worker: &'a str) -> LocalBoxFuture<'a, Result<String, String>>;
     fn look(&self, drained: Option<String>) -> LocalBoxFuture<'_, ()>;
-    /// Prints what was done on the supervisor's terminal.
+    /// Prints `text`, the result of a request, on the terminal of `tercet up`.
     fn said(&self, text: &str);
 }
 

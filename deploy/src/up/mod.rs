@@ -417,7 +417,7 @@ impl Call {
 #[derive(Debug)]
 struct RunDir {
     path: PathBuf,
-    /// Removed at the end.
+    /// The private temporary directory for the sockets, if one was needed. It is removed when this is dropped.
     _short: Option<tempfile::TempDir>,
 }
 

@@ -66,7 +66,7 @@ pub(crate) enum State {
     Stopping,
     Stopped,
     Killed,
-    /// Exited without being asked to.
+    /// The part's process has exited without being asked to.
     Exited,
 }
 
@@ -109,7 +109,7 @@ impl PartStatus {
         now_ms().saturating_sub(self.since)
     }
 
-    /// The state and its cause, for display.
+    /// Describes the part's state for the user, with its cause, its restarts and the time until the next attempt.
     pub(crate) fn told(&self) -> String {
         let mut text = self.state.name().to_owned();
         if let Some(detail) = &self.detail {
@@ -204,7 +204,7 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    /// A description of the failure, and the end of its log.
+    /// Describes the failure for the user, with the last lines of the part's log.
     pub(super) fn told(&self) -> String {
         let Self { id, how, log, tail, .. } = self;
         let mut text = format!("{id} {how}");
@@ -286,7 +286,8 @@ impl Handle {
 struct Process {
     child: Child,
     pid: u32,
-    /// Never written to. EOF on this pipe tells the child that the supervisor is gone.
+    /// The child's standard input, which is never written to. EOF on this pipe tells the child that the supervisor
+    /// is gone.
     _stdin: Option<ChildStdin>,
 }
 

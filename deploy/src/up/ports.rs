@@ -178,8 +178,8 @@ mod tests {
         assert!(TcpListener::bind(address).is_ok());
     }
 
-    /// Two clusters that started at once could choose the same port; the later part then found it
-    /// taken.
+    /// Without the reservation, two clusters that start at once could choose the same port, and the later part
+    /// would find it taken.
     #[cfg(target_os = "linux")]
     #[test]
     fn a_chosen_port_is_kept_for_its_part_and_from_others() {

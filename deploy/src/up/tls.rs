@@ -32,7 +32,7 @@ pub(crate) struct TlsArgs {
 pub(super) struct LocalTls {
     cluster: Files,
     gateways: Files,
-    /// How the supervisor and local tools connect to the frontend.
+    /// The TLS settings with which the supervisor and local tools connect to the frontend.
     pub(super) client: Tls,
 }
 

@@ -83,7 +83,8 @@ fn imports(module: &Path, code: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The pairs of importer and imported that lie on a cycle, or between two.
+/// Returns those `edges`, each a pair of an importing and an imported module, that lie on a cycle or between two
+/// cycles.
 fn cyclic<T: Ord + Clone>(mut edges: BTreeSet<(T, T)>) -> BTreeSet<(T, T)> {
     loop {
         let (importers, imported): (BTreeSet<T>, BTreeSet<T>) = edges.iter().cloned().unzip();

@@ -111,7 +111,8 @@ async fn begin(address: SocketAddr, section: &Section<'_>) -> Client {
     client
 }
 
-/// Deletes key by key, which takes a fraction of the time of FLUSHALL; that has scripts of its own.
+/// Empties the store by deleting key by key, which takes a fraction of the time of FLUSHALL. That command has
+/// scripts of its own.
 async fn empty(client: &mut Client) {
     let Reply::Array(keys) = client.command("KEYS *").await else { panic!("KEYS lists") };
     let keys = keys.into_iter().map(|key| match key {

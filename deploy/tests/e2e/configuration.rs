@@ -27,7 +27,8 @@ async fn until_size(client: &mut Client, what: &str, is_so: impl Fn(u64) -> bool
     eventually(what, async || is_so(info(client, "used_memory_dataset").await).then_some(())).await;
 }
 
-/// A list in pages, a string with a body, and 200 strings of 10,000 bytes.
+/// Writes keys that begin with `prefix`: a list that is stored in pages, a string that is stored outside its row,
+/// and 200 strings of 10,000 bytes.
 async fn fill(client: &mut Client, prefix: &str) {
     let (small, large) = ("v".repeat(10_000), "v".repeat(1_500_000));
     let mut commands = vec![encode(&["SET", &format!("{prefix}:body"), &large])];

@@ -23,7 +23,7 @@ const MAY_BE_EMPTY: &[(&str, &str)] = &[
     ("Limits in use", "maxmemory is not set"),
 ];
 
-/// One of each kind of command that a panel shows.
+/// The commands that the test sends: one of each kind that a panel shows.
 const COMMANDS: &[&str] = &[
     "HSET dashboards:h f v",
     "INCR dashboards:h",

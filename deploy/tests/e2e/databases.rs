@@ -8,7 +8,7 @@ use crate::support::{Cluster, DEADLINE, alone, eventually};
 
 /// Celery's results, Django's cache and most test suites put the database number in the URL.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_number_behind_the_address_leads_to_keys_of_its_own() {
+async fn a_database_number_in_the_url_selects_separate_keys() {
     let cluster = alone().await;
     let connect =
         async |number: u8| library(format!("{}/{number}", cluster.resp()), Some(DEADLINE)).await.unwrap();

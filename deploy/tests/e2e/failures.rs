@@ -33,7 +33,7 @@ impl Drop for Hung {
 
 /// The original project's failure scenario, step by step through its API.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_failure_story() {
+async fn a_key_stays_readable_and_writable_when_its_primary_dies() {
     let cluster = alone().await;
     let rest = cluster.rest();
     let stored = rest.post("/api/kv/story", "Hello Distributed World").await;

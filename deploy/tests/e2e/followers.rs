@@ -75,7 +75,8 @@ async fn info(at: SocketAddr, section: &str, name: &str) -> String {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).expect(name).to_owned()
 }
 
-/// The arguments for a collection of many pages. Each element comes after `lead`.
+/// Returns the arguments, separated by spaces, that fill a collection of many pages. Each element is preceded by
+/// `lead`.
 fn large(lead: &str) -> String {
     Vec::from_iter((0..LARGE_ELEMENTS).map(|n| format!("{lead}{n:0ELEMENT_BYTES$}"))).join(" ")
 }

@@ -56,7 +56,7 @@ async fn resp_and_garbage_on_the_rest_port_are_refused() {
     assert_eq!(cluster.rest().get("/readyz").await.status, 200);
 }
 
-/// Sends, ends the sending side, and reads to the end.
+/// Sends `bytes` over a new connection, closes its sending side, and returns everything that the server answers.
 async fn exchange(address: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.expect("the port is open");
     // The server may hang up before it has taken all.
@@ -163,7 +163,8 @@ async fn random_bytes_end_in_answers_or_a_closed_connection() {
     assert_eq!(cluster.client().await.command("PING").await.to_string(), "PONG");
 }
 
-/// The frontend's memory must not grow beyond the bound while `attack` holds.
+/// Runs `attack`, and then, while its result is still held, asserts that the frontend serves another client and
+/// that its memory has grown by less than `GROWTH_MAX`.
 async fn expect_bounded_memory<T>(cluster: &Cluster, what: &str, attack: impl Future<Output = T>) -> T {
     let pid = cluster.part_pid("frontend").await;
     let resident = || processes::resident_bytes(pid).expect("the frontend's memory can be read");

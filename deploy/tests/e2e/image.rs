@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Understands `PATH`, `**/NAME` and `**/*.EXTENSION`, and fails on any other pattern.
+/// Whether `Dockerfile.dockerignore` leaves `path` out of the build context. It understands the patterns `PATH`,
+/// `**/NAME` and `**/*.EXTENSION`, and panics at any other.
 fn is_ignored(path: &Path) -> bool {
     let lines = include_str!("../../Dockerfile.dockerignore").lines();
     lines.filter(|line| !line.is_empty() && !line.starts_with('#')).any(|pattern| {

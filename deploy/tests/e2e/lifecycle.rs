@@ -42,7 +42,7 @@ async fn no_way_of_stopping_leaves_a_process_or_loses_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drained_worker_s_data_may_be_missing_at_the_next_start() {
+async fn a_drained_workers_data_may_be_missing_at_the_next_start() {
     let dir = directory();
     let data_dir = dir.path().to_str().unwrap();
     let cluster = Cluster::start_in(dir.path(), &[]).await;
@@ -246,7 +246,7 @@ async fn a_password_is_asked_of_everyone() {
     assert!(!processes.contains("open sesame"), "the password is in no process list");
 }
 
-/// A cluster that other machines could reach, and no password.
+/// Starts a cluster that other machines could reach, without a password.
 #[tokio::test(flavor = "multi_thread")]
 async fn protected_mode_keeps_strangers_out() {
     let Some(own_address) = own_address() else {

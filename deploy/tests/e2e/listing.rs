@@ -26,7 +26,7 @@ async fn scan(client: &mut MultiplexedConnection, cursor: &str, options: &str) -
     command.query_async(client).await.expect("no page fails")
 }
 
-/// All keys and the number of pages.
+/// Runs a whole SCAN with these options, and returns all keys and the number of pages.
 async fn scan_all(client: &mut MultiplexedConnection, options: &str) -> (HashSet<String>, usize) {
     let (mut cursor, mut seen, mut pages) = ("0".to_owned(), HashSet::new(), 0);
     loop {

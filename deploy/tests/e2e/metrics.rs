@@ -8,7 +8,8 @@ use tercet_common::metrics::ALL;
 use crate::support::load::Load;
 use crate::support::{alone, eventually};
 
-/// The families of a page, by their `# TYPE` lines and by their samples.
+/// Returns the names of the metric families on a `/metrics` page, from its `# TYPE` lines. It asserts that every
+/// sample belongs to one of them.
 fn families(page: &str) -> BTreeSet<String> {
     let typed: BTreeSet<&str> =
         page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();

@@ -63,7 +63,8 @@ impl Both {
     }
 }
 
-/// The pages that this frontend has written or deleted.
+/// Returns the frontend's count of pages with this `event`, such as those written or deleted, from the metric
+/// `tercet_pages_total`.
 async fn pages(cluster: &Cluster, event: &str) -> u64 {
     cluster.rest().counter(&format!("tercet_pages_total{{event=\"{event}\"}}")).await
 }

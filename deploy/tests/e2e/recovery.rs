@@ -89,7 +89,8 @@ impl Machines {
         in_time(script, bash.kill_on_drop(true).output()).await.expect("bash runs")
     }
 
-    /// Runs a walk-through, and confirms when it asks.
+    /// Runs the shell commands under this heading of `docs/recovery.md`, answers their question with yes, and waits
+    /// until the cluster serves. Returns their output.
     async fn follow(&self, heading: &str) -> String {
         let script = commands(PAGE, heading).replace("--zone kv", "--zone w");
         let output = self.shell(&format!("{{\n{script}}} <<<yes")).await;

@@ -102,7 +102,7 @@ async fn versions_and_conditions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_lists_what_it_holds() {
+async fn a_worker_lists_its_keys() {
     const KEYS: usize = 1_200;
     let cluster = alone().await;
     let (rest, mut client) = (cluster.rest(), cluster.client().await);

@@ -96,7 +96,8 @@ async fn fill(address: SocketAddr, tag: &str, keys: usize) -> Reply {
     ask(address, &format!("MSET{pairs}")).await
 }
 
-/// Waits until all frontends show the size that their keys have, and that is within `range`.
+/// Waits until the total size of the keys is within `range`, and every frontend reports exactly that size as
+/// `used_memory`.
 async fn wait_for_size(frontends: &[SocketAddr], range: RangeInclusive<i64>) {
     eventually("all frontends show the true size", async || {
         let (mut size, mut shown) = (0, Vec::new());

@@ -24,7 +24,7 @@ async fn check(client: &mut Client, lines: &str) {
     }
 }
 
-/// `b` is in the first quarter of the slots, and `a` in the last.
+/// The test uses the key `b`, which is in the first quarter of the slots, and `a`, which is in the last.
 #[tokio::test]
 async fn clients_see_a_redis_cluster() {
     let _turn = turn().await;
@@ -110,7 +110,8 @@ async fn clients_see_a_redis_cluster() {
     counter.await.unwrap();
 }
 
-/// The cluster client of the `redis` crate gets no error, and each increment counts once.
+/// Increments counters through the cluster client of the `redis` crate until `stop` says so. The client must get no
+/// error, and each increment must count once.
 fn count(mut connection: ClusterConnection, stop: &Receiver<()>) {
     for round in (1..).take_while(|_| stop.try_recv() == Err(TryRecvError::Empty)) {
         for key in ["{a}n", "{b}n", "{c}n", "{d}n"] {

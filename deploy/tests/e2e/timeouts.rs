@@ -59,7 +59,7 @@ impl Writer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_worker_s_keys_get_new_third_copies() {
+async fn the_keys_of_a_dead_worker_get_new_third_copies() {
     let _turn = turn().await;
     let cluster = Cluster::start_with_shipped_timeouts(&[]).await;
     let mut writer = Writer::new(cluster.client().await);

@@ -31,7 +31,7 @@ impl TraceService for Collector {
     }
 }
 
-/// How many spans have this path of names from their root.
+/// Counts the spans whose names, from the root of their trace down to themselves, are exactly `path`.
 fn count(spans: &[Span], path: &[&str]) -> usize {
     let parent =
         |of: &&Span| spans.iter().find(|s| s.span_id == of.parent_span_id && s.trace_id == of.trace_id);

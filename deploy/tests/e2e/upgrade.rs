@@ -16,7 +16,7 @@ use crate::support::resp::{Client, Reply};
 use crate::support::{eventually, tercet};
 
 const DUMPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/upgrade/crashed");
-/// One word of each write that only the log holds.
+/// Words to search for in the dumps: one from each write that only the transaction log held at the crash.
 const LOGGED: [&str; 7] = [
     "logged-field",
     "logged-item",

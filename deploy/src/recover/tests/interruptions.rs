@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_second_run_ends_like_the_first_whichever_commit_that_stopped_at() {
+async fn a_second_run_gives_the_same_result_wherever_the_first_was_interrupted() {
     for commits in 0.. {
         let (mut rig, names) = beside_the_log(true).await;
         if !rig.interrupt(commits).await {
@@ -48,7 +48,8 @@ async fn a_run_may_stop_between_the_disks_of_its_first_and_last_steps() {
     rig.start_worker(2).await.unwrap();
 }
 
-/// Disk 0 alone has the last logged write, and the only intact copy of a key. Disk 2 is also behind disk 1.
+/// Builds three disks of different ages. Disk 0 alone has the last logged write, and the only intact copy of a key.
+/// Disk 2 is also behind disk 1.
 async fn disks_of_three_moments() -> Rig {
     let rig = Rig::new(3).await;
     rig.put_head(ALL, 0).await;
@@ -122,7 +123,7 @@ async fn a_run_of_an_earlier_release_counts_as_sealed_once_it_has_written() {
 
 /// The later disk has applied and trimmed the log, and has replaced a large value.
 #[tokio::test]
-async fn a_disk_that_is_left_out_of_the_second_run_takes_no_write_of_the_others_with_it() {
+async fn leaving_a_disk_out_of_the_second_run_loses_no_write_of_the_other_disks() {
     for commits in 0.. {
         let rig = Rig::new(3).await;
         rig.put_head(ALL, 0).await;

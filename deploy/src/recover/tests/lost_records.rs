@@ -23,7 +23,7 @@ fn logged(key: Key, value: &'static str) -> v1::RedoStep {
     }
 }
 
-/// The disk of four that lacks a partition.
+/// Returns the index of the one disk among four that is no replica of `partition`.
 fn without(rig: &Rig, partition: PartitionId) -> usize {
     (0..4).find(|nth| !rig.replicas(partition).contains(nth)).unwrap()
 }
@@ -162,7 +162,8 @@ async fn the_number_of_shards_follows_from_their_logs() {
     }
 }
 
-/// The disks have the configuration of an unsharded cluster, and the logs of three shards with a step in each.
+/// Builds disks that have the configuration of an unsharded cluster, and the logs of three shards with a step in
+/// each.
 async fn founded_over_shards() -> (Rig, Vec<String>) {
     let (rig, mut logged) = (Rig::new(3).await, Vec::new());
     for partitions in Partitions::split(3) {

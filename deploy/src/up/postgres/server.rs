@@ -26,7 +26,8 @@ use crate::up::{death, welcome};
 pub(super) const SUPERUSER: &str = "tercet";
 /// The database that initdb makes.
 const DATABASE: &str = "postgres";
-/// Only part of the socket's name: there is no TCP.
+/// The port number of a worker's PostgreSQL. It is only a part of the socket's name, since there is no TCP
+/// listener.
 const PORT: u16 = 5432;
 /// The longest path of a unix socket, without the closing zero (`sockaddr_un`: 108 on Linux, 104 on
 /// macOS).
@@ -105,7 +106,8 @@ impl Server {
         dir.write(&relative(&self.ident), ident.as_bytes(), 0o644)
     }
 
-    /// `postgres` itself, not pg_ctl: the supervisor is its parent and knows when it ends.
+    /// Builds the command that starts this server. It runs `postgres` itself and not pg_ctl, so that the supervisor
+    /// is its parent and knows when it ends.
     pub(in crate::up) fn command(&self, installation: &Installation, account: &Account) -> Command {
         let mut command = Command::new(installation.program("postgres"));
         command.arg("-D").arg(&self.data);
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_quoted_for_who_reads_them() {
+    fn paths_are_quoted_for_the_configuration_and_for_libpq() {
         assert_eq!(listed(Path::new(r#"/a, b\c"d'e"#)), r#"'"/a, b\\c""d''e"'"#);
         assert!(!Server::fits(Path::new("/a,b"), "w1") && !Server::fits(Path::new(&"/x".repeat(60)), "w1"));
         assert!(Server::fits(Path::new(r#"/a b\c"d'e"#), "w1"));
