@@ -213,8 +213,8 @@ impl DataDir {
         read_text(&self.password_file()).ok()
     }
 
-    /// The `tercet up` that is using this directory, if it answers on its socket. Checking the pid
-    /// is not enough: pids are reused, and a killed process may linger as a zombie.
+    /// Returns the record of the `tercet up` that is using this directory, if it answers on its socket. Checking
+    /// the pid is not enough: pids are reused, and a killed process may linger as a zombie.
     pub fn running(&self) -> Option<Running> {
         let mut run =
             self.last_run().filter(|run| std::os::unix::net::UnixStream::connect(&run.control).is_ok())?;
@@ -507,8 +507,8 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.root()).unwrap().count(), 1);
     }
 
-    /// The run was killed while writing each of its files, and the directory also holds foreign
-    /// ones.
+    /// Simulates a run that was killed while it wrote each of its files, in a directory that also holds foreign
+    /// files.
     #[test]
     fn temporary_files_of_a_killed_run_are_removed_and_foreign_files_stay() {
         let (_temp, dir) = dir();
@@ -587,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_that_tells_only_how_many_workers_there_are_is_understood() {
+    fn a_manifest_with_only_a_worker_count_is_understood() {
         let (_temp, dir) = dir();
         let _lock = dir.take(0o700).unwrap();
         let old = r#"{"format": 1, "workers": 3, "postgres_major": 15, "cluster_id": "local-x"}"#;
