@@ -1,4 +1,4 @@
-//! Readers of what `tercet import` takes. They know no cluster and no socket.
+//! Readers of the formats that `tercet import` takes. They know no cluster and no socket.
 //!
 //! ```text
 //! file, directory, ─▶ gzip? ─┬─▶ RDB ─────────────────┬─▶ entries
@@ -54,7 +54,7 @@ pub enum Entry {
     Record(Box<Record>),
     /// The source text of a function library.
     Library(Bytes),
-    /// Tercet's record of a `Content-Type`.
+    /// Tercet's record of the `Content-Type` of a value that was stored over REST.
     MediaType(Bytes),
     /// A key whose value cannot be imported, with the reason for the user.
     Skipped {

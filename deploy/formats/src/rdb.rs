@@ -9,8 +9,8 @@ use tercet_commands::rdb::file::{self, CHECKSUM, FileError, HEADER_BYTES, Item, 
 
 use crate::{Entry, Input, Record, shown};
 
-/// The most bytes that an item may still be missing before it counts as damaged. No Redis string is longer, and a
-/// damaged length must not make the reader buffer the rest of the file.
+/// The most bytes by which an item of an RDB file may extend past the input read so far before it counts as
+/// damaged. No Redis string is longer, and a damaged length must not make the reader buffer the rest of the file.
 const STRING_BYTES_MAX: usize = u32::MAX as usize;
 
 pub struct Reader<'a, R> {

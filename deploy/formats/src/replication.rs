@@ -22,7 +22,7 @@ use crate::shown;
 
 pub(crate) const MARK_BYTES: usize = 40;
 const LINE_BYTES_MAX: u64 = 1024;
-/// The auxiliary fields of an RDB file lie within this many bytes from its start.
+/// The number of bytes at the start of an RDB file that are searched for its auxiliary fields.
 const HEAD_BYTES: usize = 4096;
 
 /// A point in a primary's stream of commands.
@@ -31,15 +31,16 @@ pub struct Position {
     /// The replication id, which names the history that offsets count in.
     pub history: String,
     pub offset: u64,
-    /// The database that is selected there.
+    /// The number of the database that is selected at this position of the stream.
     pub database: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Start {
-    /// The commands since the position that was asked for follow.
+    /// The primary continues its stream: the commands from the requested position on follow.
     Continued(Position),
-    /// The history before this position is unknown.
+    /// The primary begins a full synchronization. Its commands follow from this position on, and the earlier ones
+    /// are unknown.
     Fresh(Position),
     /// The source has refused to replicate, with this error reply.
     Refused(String),
@@ -54,7 +55,8 @@ pub fn start(input: &mut impl BufRead, asked: Option<&Position>) -> anyhow::Resu
     Ok(start)
 }
 
-/// Like [`start`], for Tercet's own dialect, whose snapshot is made of commands too.
+/// Reads only the first line of the reply to PSYNC. Unlike [`start`], it skips no RDB file, so it suits Tercet's
+/// own dialect, whose snapshot is made of commands too.
 pub fn reply(input: &mut impl BufRead, asked: Option<&Position>) -> anyhow::Result<Start> {
     let reply = line(input)?;
     if let Some(error) = reply.strip_prefix('-') {
@@ -87,8 +89,8 @@ pub struct Command {
 }
 
 impl Command {
-    /// Reads the command at `position`, and moves that behind it. After an error it has not moved;
-    /// an [`io::Error`] means that the connection is lost.
+    /// Reads the next command of the replication stream, and advances `position` past it. After an error the
+    /// position is unchanged, and an [`io::Error`] means that the connection is lost.
     pub fn read(
         input: &mut impl BufRead,
         position: &mut Position,
@@ -131,7 +133,8 @@ fn line(input: &mut impl BufRead) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(line.trim_ascii()).into_owned())
 }
 
-/// Returns the first bytes of the file.
+/// Reads past the RDB file that follows PSYNC, in either framing. Returns the file's first bytes, up to
+/// [`HEAD_BYTES`].
 fn skip_file(input: &mut impl BufRead) -> anyhow::Result<Vec<u8>> {
     let (announcement, mut head) = (line(input)?, Vec::new());
     if let Some(mark) = announcement.strip_prefix("$EOF:").filter(|mark| mark.len() == MARK_BYTES) {
@@ -157,7 +160,9 @@ fn ended() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the source has closed the connection")
 }
 
-/// A replica passes its primary's stream on as it is, so no SELECT may come first.
+/// Returns the database that is selected at the start of the replication stream, from the auxiliary fields in the
+/// `head` of its RDB file. It is needed because a replica passes its primary's stream on as it is, so the stream
+/// may not begin with a SELECT.
 fn selected_database(head: &[u8]) -> Option<u64> {
     let (header, mut rest) = head.split_first_chunk::<HEADER_BYTES>()?;
     let version = file::version(header)?;

@@ -1,3 +1,5 @@
+//! Tests of reading whole sources: AOFs and their replay, RDB files, JSON lines and gzip.
+
 use std::io::{Cursor, Write};
 
 use flate2::Compression;
@@ -11,7 +13,7 @@ use super::*;
 const MAX: usize = 1 << 20;
 const NOW: UnixMillis = Store::START;
 
-/// Commands, separated by semicolons, as an AOF has them.
+/// Encodes the commands in `script`, which are separated by semicolons, as the bytes of an AOF.
 fn aof(script: &str) -> Vec<u8> {
     let mut out = Vec::new();
     for words in script.split(';').map(words) {
@@ -23,7 +25,7 @@ fn aof(script: &str) -> Vec<u8> {
     out
 }
 
-/// A file of strings, in a version without a checksum.
+/// Builds an RDB file of string keys, each given as its name, value and expiry. The file's version has no checksum.
 fn rdb(keys: &[(&str, &str, Option<i64>)]) -> Vec<u8> {
     let mut out = file::header(3).into_bytes();
     for (key, value, at) in keys {
@@ -58,7 +60,8 @@ fn entries(files: &[&[u8]]) -> Vec<Entry> {
     entries
 }
 
-/// Strings as `database:key=value@expiry`, skipped keys as `database:key?`, libraries as they are.
+/// Reads the files, and describes their entries in one sorted line: a string as `database:key=value@expiry`, a
+/// skipped key as `database:key?`, and a library as its text.
 fn contents(files: &[&[u8]]) -> String {
     let describe = |entry| match entry {
         Entry::Record(record) => {
@@ -79,7 +82,7 @@ fn contents(files: &[&[u8]]) -> String {
     lines.join(" ")
 }
 
-/// The keys of database 0, to be looked at with commands.
+/// Reads the files, and returns their keys of database 0 in a store on which a test can run commands.
 fn store(files: &[&[u8]]) -> Store {
     let mut store = Store::default();
     for entry in entries(files) {

@@ -21,7 +21,7 @@ use self::stream::Id;
 pub use self::stream::StreamState;
 use crate::{Entry, Input, Record, shown};
 
-/// A time at which no field has expired.
+/// A time before all expiry times. Passing it as the present time keeps every field of a hash.
 const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
 
 /// The range of expiry times that are evidently in seconds instead of milliseconds. Read as seconds, they lie between
