@@ -12,7 +12,8 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// Like [`MiMalloc`], but it asks for an alignment only where that is needed. Asking doubles the cost.
+/// The global allocator. It is like [`MiMalloc`], but asks for an alignment only where that is needed, because
+/// asking doubles the cost.
 struct Allocator;
 
 /// Whether mimalloc satisfies the layout's alignment without being asked. It aligns every block to a word.
