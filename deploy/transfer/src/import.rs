@@ -121,7 +121,8 @@ pub(super) fn refuse_bare_address(source: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A source without search, or a user who may not ask, is no reason to fail.
+/// Returns a warning that names the source's search indexes, which are not imported, or `None` if it has none. A
+/// source without search, or a user who may not ask, also gives `None`, since that is no reason to fail.
 pub(super) fn index_warning(source: &mut Client) -> Option<String> {
     let names = source.attempt(|source| source.call::<Vec<String>>(&cmd("FT._LIST"))).ok()?;
     (!names.is_empty()).then(|| format!("{NO_INDEXES}: {}", names.join(", ").escape_debug()))

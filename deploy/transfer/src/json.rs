@@ -31,7 +31,8 @@ pub(super) struct Lines<W> {
     /// The cluster's time before the snapshot began. Hash fields that expire after it are written, because they may be
     /// renewed meanwhile.
     pub(super) began: UnixMillis,
-    /// Counts of the things that this format has no place for. None is zero.
+    /// The number of items of each kind that were left out because JSON lines have no place for them. Every count
+    /// is above zero.
     pub(super) left_out: BTreeMap<&'static str, u64>,
 }
 

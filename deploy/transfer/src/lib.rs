@@ -42,7 +42,8 @@ use tercet_formats::{Record, shown};
 
 pub use self::client::dial;
 
-/// The most that one value may take while it is unpacked: twice a cluster's default limit.
+/// The most bytes that one value may take while it is unpacked. It is far above a cluster's `value-bytes-max`,
+/// because a large collection is moved in parts and is not bound by that.
 const VALUE_BYTES_MAX: usize = 128 * 1024 * 1024 * 1024;
 
 /// The most keys that are shown by name when they are refused or differ. Further ones are only counted.

@@ -8,17 +8,21 @@ use tercet_formats::replication::Position;
 
 use crate::client::{Connection, SILENCE_MAX, Stream};
 
-/// How often a reader looks up from a silent connection.
+/// The read timeout of a replication connection. A reader that gets no data wakes this often to send
+/// acknowledgements, and to check whether it should stop.
 pub(super) const TICK: Duration = Duration::from_millis(50);
-/// Redis drops a replica that it does not hear from.
+/// The longest time between two acknowledgements to the source, even if the offset has not changed. Redis drops a
+/// replica that it does not hear from.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 * 1024;
 
 pub(super) struct Link {
     stream: Box<dyn Stream>,
-    /// The offset up to which the cluster has stored the stream. `None` ends the reading.
+    /// A function that returns the offset up to which the cluster has stored the stream. If it returns `None`, the
+    /// reading ends.
     stored: Box<dyn Fn() -> Option<u64> + Send>,
-    /// The last acknowledgement. `None` until they may begin.
+    /// The time and the offset of the last acknowledgement to the source. It is `None` until acknowledgements may
+    /// begin.
     acknowledged: Option<(Instant, Option<u64>)>,
     /// A read fails once no byte has arrived for this long.
     pub(super) silence_max: Duration,

@@ -55,7 +55,8 @@ pub struct PromoteArgs {
 
 struct Follower {
     name: String,
-    /// Followers behind one balancer may share it, unless they announce their addresses.
+    /// The text by which a follower is recognized from one poll to the next. Followers behind one balancer may
+    /// share it, unless they announce their addresses.
     id: String,
     is_loading: bool,
     has_all: bool,
@@ -75,7 +76,8 @@ fn followers(cluster: &mut Client) -> anyhow::Result<Vec<Follower>> {
     Ok((0..).map_while(parse).collect())
 }
 
-/// The first of the `expected` followers that is not present. Those that share an id are counted.
+/// Returns the first of the `expected` followers that is missing from `present`. Followers that share an id are
+/// compared by their number.
 fn first_gone<'a>(expected: &'a [Follower], present: &[Follower]) -> Option<&'a Follower> {
     let count = |followers: &[Follower], id: &str| followers.iter().filter(|it| it.id == id).count();
     expected.iter().find(|it| count(present, &it.id) < count(expected, &it.id))
@@ -86,7 +88,8 @@ pub fn demote(args: &DemoteArgs) -> anyhow::Result<()> {
 }
 
 impl Demotion {
-    /// Returns the command's last line.
+    /// Runs `tercet demote`: makes the cluster refuse writes and, unless forced, waits until its followers have the
+    /// last one. Returns the line to print.
     pub(crate) fn run(&self, cluster: &mut Client) -> anyhow::Result<String> {
         const UNCHANGED: &str = "nothing was changed, but --force demotes the cluster anyway";
         const DEMOTED: &str = "the cluster is demoted, which `tercet promote --force` undoes";
@@ -144,7 +147,8 @@ pub fn promote(args: &PromoteArgs) -> anyhow::Result<()> {
     run_promotion(&mut args.cluster.connect()?, args.force).map(|line| output::message(&line))
 }
 
-/// Returns the command's last line.
+/// Runs `tercet promote`: lets the cluster take writes. Returns the line to print, which says how much of its
+/// source's data it has.
 pub(crate) fn run_promotion(cluster: &mut Client, force: bool) -> anyhow::Result<String> {
     let lacks_snapshot =
         cluster.info("replication")?.get("tercet_source_lag_ms").is_some_and(|lag| lag == "-1");

@@ -234,7 +234,7 @@ pub(super) fn moments(first: &str, last: Option<&str>) -> String {
     last.map_or_else(|| first.to_owned(), |last| format!("{first} to {last}"))
 }
 
-/// A further line of a report for each damaged key.
+/// Returns the lines of a report that name the `damaged` keys as left out. Each begins with a line break.
 pub(super) fn left_out(damaged: &[String]) -> String {
     damaged.iter().map(|key| format!("\nleft out, because it is damaged: {key}")).collect()
 }

@@ -29,7 +29,8 @@ fn cursor_in_snapshot() -> String {
 }
 
 impl Import<'_> {
-    /// Follows over one connection. Returns the last line of the import.
+    /// Passes the stream of release 0.5 on to the cluster, for as long as one connection lasts. If the import ends,
+    /// returns the last line that it prints.
     pub(super) fn follow_backlog(
         &mut self,
         status: Status,

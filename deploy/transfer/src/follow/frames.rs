@@ -17,7 +17,7 @@ use crate::link::{Link, TICK};
 /// transactions.
 const WAITING_BYTES_MAX: u64 = 512 * 1024;
 
-/// Neighbouring frames with the same name.
+/// A run of consecutive frames of the stream that have the same command name, and so can be passed on together.
 pub(super) struct Run {
     pub(super) name: Bytes,
     pub(super) arguments: Vec<Bytes>,

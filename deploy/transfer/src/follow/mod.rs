@@ -23,11 +23,13 @@ use super::live::Options;
 use crate::client::{Client, Refusal};
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(250);
-/// The pause doubles with each snapshot that fails, since those cost the source a lot.
+/// The most times that the pause before reconnecting is doubled. It doubles with each snapshot that fails, since
+/// those cost the source a lot.
 const BACKOFF_STEPS_MAX: u32 = 7;
-/// The least pause of an importer that another one has overtaken.
+/// The shortest pause before an importer reconnects after another importer has overtaken it.
 const YIELD_FOR: Duration = Duration::from_secs(2);
-/// The source sends something twice a second. If either side is silent for this long, its successor may be waiting.
+/// How long the importer waits for a silent source or cluster before it connects again, since a successor may be
+/// waiting at that address. The source sends something twice a second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
 
@@ -39,9 +41,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Event {
     CopyBegun,
     CopyResumed,
-    /// The cluster has all keys, and takes changes. This comes once for each connection.
+    /// The cluster has all keys, and is applying the source's changes. This is reported once for each connection.
     Following,
-    /// A connection has failed, for another reason than the last one.
+    /// A connection has failed with this error, and the import tries again. A repetition of the same error is not
+    /// reported.
     Retrying(String),
 }
 
@@ -58,7 +61,7 @@ impl fmt::Display for Event {
     }
 }
 
-/// Takes the line of an error reply, without its leading `-`.
+/// Parses the line of an error reply, without its leading `-`, into its code and its text.
 fn refusal_in(line: &str) -> anyhow::Result<Refusal> {
     let (code, text) = line.split_once(' ').with_context(|| line.to_owned())?;
     Ok(Refusal { code: code.to_owned(), text: text.to_owned() })
@@ -242,7 +245,8 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Follows over one connection. Returns the last line of the import.
+    /// Connects to the source, and passes its stream on to the cluster for as long as that connection lasts. If the
+    /// import ends, returns the last line that it prints.
     fn connect(&mut self) -> anyhow::Result<String> {
         // The hello comes first, so that no source is asked to feed a cluster that an operator has just switched.
         let (hello, status) = (Hello::of(self.cluster)?, Status::of(self.cluster)?);

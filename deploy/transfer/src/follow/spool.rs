@@ -74,7 +74,8 @@ impl Spool {
 }
 
 impl Import<'_> {
-    /// Follows over one connection. Returns the last line of the import.
+    /// Passes the frames of the source's spool on to the cluster, for as long as one connection lasts. If the
+    /// import ends, returns the last line that it prints.
     pub(super) fn follow_spool(&mut self, Spool { mut link, stored }: Spool) -> anyhow::Result<String> {
         let (mut is_following, mut is_ending) = (false, false);
         loop {

@@ -56,7 +56,7 @@ mod tests {
     use crate::client::info_fields;
 
     #[test]
-    fn followers_of_the_target_are_told_from_other_sources() {
+    fn followers_of_the_target_are_distinguished_from_other_sources() {
         let info = |fields: &str| info_fields(&fields.replace(' ', "\n"));
         let target =
             Target { address: "kv:6379".to_owned(), info: info("tercet_identity:own master_replid:shown") };

@@ -70,7 +70,8 @@ impl<'a> Mirror<'a> {
         Ok(mirror)
     }
 
-    /// See [`Target::check`]. A source of several primaries is a cluster, which follows nobody.
+    /// Fails if the source follows the cluster that the import writes to: see [`Target::check`]. A source of
+    /// several primaries is not checked, because it is a cluster, which follows nobody.
     pub(super) fn check_direction(&mut self) -> anyhow::Result<()> {
         match &Vec::from_iter(self.source.primaries())[..] {
             [only] => self.target.check(self.source.client(only)),
@@ -93,7 +94,8 @@ impl<'a> Mirror<'a> {
         self.loader.flush()
     }
 
-    /// Stores what has changed on a node.
+    /// Brings the cluster up to date with the `changes` that were seen on the source's `node`: deletes flushed
+    /// keys, passes on the edits of large keys, and copies the other changed keys again.
     pub(super) fn apply(&mut self, node: &str, changes: Changes) -> anyhow::Result<()> {
         changes.emptied.iter().try_for_each(|database| self.prune(*database))?;
         if changes.is_refilled {
@@ -161,7 +163,8 @@ impl<'a> Mirror<'a> {
         self.loader.finish()
     }
 
-    /// Runs the edits of a large key that the cluster lacks. Returns false if it must be copied.
+    /// Runs those `edits` of a large key in the cluster that its version there lacks. Returns `false` if that
+    /// cannot be done safely, so that the key must be copied whole.
     fn pass_on(
         &mut self,
         node: &str,
@@ -186,7 +189,9 @@ impl<'a> Mirror<'a> {
             && is_far(self.cluster.now()?))
     }
 
-    /// Returns false if the source does not tell the version, for example because MULTI is forbidden.
+    /// Copies a large key, and records the offset of the replication stream that the copy includes, so that later
+    /// edits can be passed on. Returns `false` if the source does not tell that offset, for example because MULTI
+    /// is forbidden.
     fn copy_with_version(&mut self, node: &str, name: &Name) -> anyhow::Result<bool> {
         let Ok((found, history, offset)) =
             self.source.fetch_with_offset(node, name.0, &name.1, &mut self.cluster)
@@ -211,7 +216,8 @@ impl<'a> Mirror<'a> {
         Ok(true)
     }
 
-    /// Takes names in the order of their databases.
+    /// Copies the named keys from the source to the cluster, asking `node` first. `names` must be sorted by
+    /// database.
     fn copy_names(&mut self, node: Option<&str>, names: Vec<Name>) -> anyhow::Result<()> {
         for group in names.chunk_by(|a, b| a.0 == b.0) {
             self.copy(node, group[0].0, &Vec::from_iter(group.iter().map(|(_, key)| key.clone())))?;

@@ -104,7 +104,7 @@ impl Import<'_> {
         let (primaries, before) = (self.mirror.source.primaries(), self.watches.len());
         self.watches.retain(|node, _| primaries.contains(node));
         if self.watches.len() < before {
-            // Its last deletions may not have been seen.
+            // That primary's last deletions may not have been seen.
             self.mirror.prune(None)?;
         }
         for node in self.watch_new_primaries()? {

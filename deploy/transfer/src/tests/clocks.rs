@@ -35,7 +35,8 @@ fn is_in_own_process() -> bool {
     false
 }
 
-/// Sets the clock of this process, which the tools and [`Node::tercet`] have, apart from that of a Redis.
+/// Sets this process's clock `days` ahead of the machine's. That affects the tools and [`Node::tercet`], but not a
+/// Redis.
 fn set_clock_ahead(days: i64) {
     Reference::showing(UnixMillis(UnixMillis::of_machine().0 + days * DAY_MILLIS)).install();
 }
@@ -50,7 +51,7 @@ fn assert_about_a_day(node: &mut Node, command: &str) {
 
 /// A Redis stands in for the cluster, because only another process can have another clock than the tools.
 #[test]
-fn the_clusters_clock_decides_what_has_expired_in_a_file() {
+fn the_clusters_clock_decides_which_keys_of_a_file_have_expired() {
     if !is_in_own_process() {
         return;
     }

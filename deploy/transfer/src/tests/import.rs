@@ -211,7 +211,7 @@ fn a_dry_run_names_what_the_import_then_refuses_and_the_commands_that_tercet_lac
 }
 
 #[test]
-fn following_misses_no_flush_and_deletes_only_the_source_s_keys() {
+fn following_misses_no_flush_and_deletes_only_the_sources_keys() {
     let Some(redis) = Node::redis(&SYNC_AT_ONCE) else { return };
     let (mut redis, mut target) = (redis.filled(3), Node::tercet());
     target.run("SET own 1");
@@ -298,7 +298,7 @@ fn a_redis_cluster_is_imported_from_one_node_while_a_slot_moves() {
 }
 
 #[test]
-fn the_indexes_of_a_running_source_are_named_if_it_tells_them() {
+fn the_indexes_of_a_running_source_are_named_if_it_lists_them() {
     let mut source = Node::tercet();
     assert_eq!(index_warning(&mut source.client), None);
     source.run("FT.CREATE books SCHEMA title TEXT");

@@ -71,7 +71,8 @@ impl Node {
         self.client.call(Cmd::new().arg(words)).unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
-    /// A line for each key and library, and one for what is pending in the stream.
+    /// Describes the server's data for comparisons: a JSON line for each key, the text of each library, and the
+    /// pending entries of the test's stream.
     pub(super) fn contents(&mut self) -> BTreeSet<String> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keys.jsonl");
