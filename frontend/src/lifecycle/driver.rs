@@ -208,7 +208,8 @@ impl Driver {
         }
         self.hear_claim(&report);
         let mut is_news = false;
-        // One that does not know this cluster's identity could not take it over, and has no say in its settings.
+        // A frontend that does not know this cluster's identity could not take it over, and has no say in its
+        // settings.
         if !self.is_of_cluster(&report) {
             (report.has_workers, report.keeping, report.settings) = (false, None, None);
         }

@@ -13,7 +13,7 @@ pub(super) const SILENCE: Duration = Duration::from_millis(750);
 /// How long the active frontend may report that it has lost the workers before a standby takes over. Its calls have
 /// timed out by then, and this leaves time for its first probes, which a worker answers even if its disk is slow.
 const WITHOUT_WORKERS: Duration = Duration::from_millis(400);
-/// A longer gap between two checks means that this process was paused.
+/// The gap between two checks of the active frontend above which this process assumes that it was itself paused.
 const OWN_PAUSE: Duration = Duration::from_millis(600);
 /// How long the other standbys wait for the chosen successor of a hand-over before they claim the cluster themselves.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frontend_that_was_deposed_takes_over_as_soon_as_any() {
+    fn a_deposed_frontend_takes_over_as_quickly_as_any_other() {
         assert_eq!(claims_at(Election::new(DEPOSED, ms(0)), Some(PeerStatus::CutOff), USUAL), Some(400));
     }
 }

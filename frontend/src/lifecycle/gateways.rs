@@ -142,7 +142,7 @@ impl Gateways {
             parameters: changed_parameters(&self.resp).collect(),
             resp_address,
             master_names: self.resp.failover.master_names(),
-            // It is rounded, so that the report does not change with every write.
+            // The offset is rounded, so that the report does not change with every write.
             next_offset: (self.resp.replication_offset() / OFFSET_GAP + 2) * OFFSET_GAP,
             ..HandoverState::default()
         }

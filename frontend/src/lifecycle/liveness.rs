@@ -31,7 +31,8 @@ const STALLED_CHECKS_MAX: u32 = 300;
 /// The number of checks for which the command threads may stay stuck before they are given up, and the process is
 /// aborted.
 const STUCK_CHECKS_MAX: u32 = 3_000;
-/// A process that uses less processor time than this between two checks is idle.
+/// The processor time that the process must use between two checks to count as computing. Below that it counts as
+/// idle.
 const COMPUTING_MIN: Duration = Duration::from_millis(5);
 
 /// Counts the checks since the command threads' last pulse, to decide whether they are stuck.

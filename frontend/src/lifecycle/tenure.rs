@@ -26,22 +26,24 @@ use super::gateways::{Gateways, Instance};
 use super::watchdog::Watchdog;
 use super::{RETRY, Shared};
 
-/// How long the third copies of the last writes may take. A comparison finds those that don't make
-/// it.
+/// How long an ending tenure waits for its last writes to reach their third replica. A later comparison of the
+/// replicas repairs those that do not make it.
 const LAST_COPIES_TIMEOUT: Duration = Duration::from_secs(1);
-/// The links of a shard that has just arrived say nothing for this long. On busy workers it would move for ever.
+/// The time that a new tenure's links to the workers get to connect. Until then their silence does not count
+/// against this frontend, or on busy workers the shard would move from one frontend to the next for ever.
 const LINKING: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) stage: Stage,
-    /// Present from [`Stage::Serving`] on.
+    /// The handle through which commands use the shard. It is present from [`Stage::Serving`] on.
     pub(super) own: Option<Arc<OwnShard>>,
-    /// The configuration that the archive names as the last one of a closed log, or 0.
+    /// The number of the ring configuration that the archive names as the last one of this shard's closed log. It
+    /// is 0 until the log is closed, and without an archive.
     pub(super) closed_in: u64,
 }
 
-/// Dropping it ends the tenure.
+/// The driver's handle to a tenure of one shard that this frontend holds. Dropping it ends the tenure.
 pub(super) struct Held {
     pub(super) shard: Shard,
     pub(super) cluster: Arc<Cluster>,
@@ -105,7 +107,8 @@ impl Held {
         self.began.elapsed() < LINKING
     }
 
-    /// Call it at every tick. Does not return while a core is stuck.
+    /// Checks whether the shard makes progress, and updates its watchdog. Call it at every tick. It does not return
+    /// while a core is stuck.
     pub(super) fn check(&mut self, gateway: &Gateway, workers: Workers) {
         let (cluster, engine) = (&self.cluster, self.coordinator.engine());
         cluster.check_cores();
@@ -125,7 +128,7 @@ impl Held {
     }
 }
 
-/// Runs a tenure, and outlives its [`Held`] until the last operation has its answer.
+/// The task that runs a tenure. It outlives its [`Held`] until the last operation has its answer.
 struct Task {
     cluster: Arc<Cluster>,
     coordinator: Coordinator,
@@ -180,7 +183,9 @@ impl Task {
         self.cluster.partitions == Partitions::ALL
     }
 
-    /// Returns once the tenure is released. A closed one goes on until it is dropped.
+    /// Takes the tenure through its stages: recovers the shard, serves it until `endings` orders an end, and lets
+    /// the running commands finish. Returns once the tenure is released. One whose log is closed goes on until it
+    /// is dropped.
     async fn serve(&self, mut endings: watch::Receiver<Option<Ending>>) {
         tokio::select! {
             () = self.recover() => {}
@@ -220,7 +225,8 @@ impl Task {
         }
     }
 
-    /// Empties the log for good: `docs/protocol/shards.md#resharding`.
+    /// Empties the shard's transaction log for good, so that its keys may move to other logs: see
+    /// `docs/protocol/shards.md#resharding`. It returns only with an error.
     async fn close(&self) -> Result<(), String> {
         let Self { cluster, coordinator, .. } = self;
         let close_log = async {

@@ -102,7 +102,7 @@ fn tokens(expression: &str) -> Vec<Token> {
 }
 
 #[test]
-fn an_expression_is_taken_apart() {
+fn metrics_and_labels_are_found_in_an_expression() {
     let found = mentions(
         "histogram_quantile(0.99, sum by (le, job) (rate(a_bucket{x=\"by (y)\", z=~\"$z\"}[5m]))) > 1e3\n  and on(w) b:c unless d == bool 1",
     );

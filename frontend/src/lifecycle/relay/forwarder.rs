@@ -33,7 +33,8 @@ enum Target {
 
 enum Remote {
     Neighbour(Arc<Shards>, PartitionId, Arc<Neighbour>),
-    /// The shards have been merged since the request came.
+    /// The subrequest goes over this uplink to the active frontend, because the shards have been merged since the
+    /// request came.
     Active(Arc<Uplink>),
 }
 

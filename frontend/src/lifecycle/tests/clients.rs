@@ -1,3 +1,5 @@
+//! Tests of the pure decisions on where a frontend's clients are routed, and when they are disconnected.
+
 use std::time::Duration;
 
 use crate::lifecycle::clients::{Clients, Facts, Verdict, Way};

@@ -58,7 +58,8 @@ async fn a_worker_without_room_for_copies_takes_the_pieces_that_a_put_needs() {
     }
 }
 
-/// Each key is damaged in two ways: it fails its checksum, or it passes and does not decode.
+/// Damages each of the keys in two ways: once so that it fails its checksum, and once so that it passes but does
+/// not decode.
 #[tokio::test]
 async fn the_status_names_recover_if_the_log_or_the_numbering_is_damaged_on_all_copies() {
     const LOG: Names = Names::UNSHARDED;

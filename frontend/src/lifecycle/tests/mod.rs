@@ -1,3 +1,5 @@
+//! Tests of a frontend's life cycle: its roles, the relay, the routing of clients and the watchdog.
+
 mod clients;
 mod disks;
 mod relay;

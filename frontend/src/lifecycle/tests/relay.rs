@@ -272,7 +272,8 @@ const WRITES: [(&str, &[&str], &str); 7] = [
     ("INCR jobs\r\nDEL jobs\r\n", &["-WRONGTYPE", "1"], "EXISTS jobs => 0"),
 ];
 
-/// The lost frontend runs the commands before its successor looks for receipts, or only afterwards.
+/// Covers both orders: the lost frontend runs the commands before its successor looks for receipts, or only
+/// afterwards.
 #[tokio::test]
 async fn after_a_crash_a_write_gets_its_reply_and_takes_effect_once() {
     for (commands, replies, check) in WRITES {
@@ -335,7 +336,7 @@ async fn commands_that_a_crash_has_left_unapplied_survive_further_changes() {
     }
 }
 
-/// The successor refuses for a missing permission here. MOVED, LOADING and OOM take the same path.
+/// Here the successor refuses the transaction for a missing permission. MOVED, LOADING and OOM take the same path.
 #[tokio::test]
 async fn a_transaction_that_may_have_run_is_uncertain_even_if_the_successor_refuses_to_queue_it() {
     for (keeps_receipts, queued, replies) in [

@@ -1,3 +1,5 @@
+//! Tests of the watchdog that detects a shard on which commands make no progress.
+
 use std::time::Duration;
 
 use crate::lifecycle::watchdog::Watchdog;
