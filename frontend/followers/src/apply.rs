@@ -24,7 +24,8 @@ pub(crate) struct Rules {
     pub(crate) has_events: bool,
 }
 
-/// The effects of the steps so far. A key goes by its place in the transaction, which a swap does not change.
+/// The changes that the steps of a frame have made so far, before they are committed. Each key is identified by its
+/// index in the transaction, which a swap of databases does not change.
 #[derive(Default)]
 struct Draft {
     contents: BTreeMap<usize, Content>,
@@ -87,7 +88,8 @@ pub(crate) async fn run(
     Ok((changes.collect(), draft.has_field_expiry))
 }
 
-/// A step, with the place of its key and the version that the transaction has found there.
+/// A step for one key, with the key's index in the transaction and the stored version that the transaction has
+/// found.
 struct Placed {
     at: usize,
     stored: Option<Arc<Row>>,

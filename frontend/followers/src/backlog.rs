@@ -15,7 +15,7 @@ pub struct Position {
     pub offset: u64,
 }
 
-/// A time by which the stream has every acknowledged write.
+/// A point in time up to which the replication stream contains every acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     pub(crate) time: UnixMillis,
@@ -42,7 +42,8 @@ pub(crate) struct Backlog {
     time: UnixMillis,
     /// The end of the first heartbeat that says that the cluster is demoted, and that no write has followed.
     pub(crate) demoted_since: Option<u64>,
-    /// The kinds of data that this history or its snapshots have left out.
+    /// Descriptions of the kinds of data that this backlog's stream or its snapshots have left out, so that its
+    /// followers lack them.
     pub(crate) lacks: BTreeSet<String>,
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct Encoded {
     pub(crate) omissions: Vec<(Key, Omission)>,
 }
 
-/// One command. It has no spare capacity, since a backlog may keep it.
+/// Encodes one command in RESP. The buffer has no spare capacity, since a backlog may keep it.
 pub(crate) fn command(words: &[&[u8]]) -> Bytes {
     let mut out = Vec::new();
     push_command(&mut out, words);
@@ -56,7 +56,8 @@ impl Dialect {
         Ok(encoded)
     }
 
-    /// Shows the follower that the source lives, and has it say how far it is.
+    /// Encodes a heartbeat in this dialect. It shows the follower that the source is alive, and makes the follower
+    /// acknowledge how far it has come.
     pub(crate) fn heartbeat(self, moment: Moment) -> Bytes {
         if let Self::Redis(_) = self {
             return command(&[b"REPLCONF", b"GETACK", b"*"]);
@@ -133,7 +134,8 @@ impl Chunk<'_> {
         self.omissions.extend(push(&mut self.out).map(|omission| (key.clone(), omission)));
     }
 
-    /// Redis has no place for content types, or for Tercet's definitions of indexes.
+    /// Appends the Redis command for a change of a hidden key. Only the function libraries are passed on, because
+    /// Redis has no place for content types or for Tercet's definitions of indexes.
     fn push_hidden(&mut self, key: &Key, content: &Content) {
         match content.inline_data() {
             _ if *key != names::functions() => {}

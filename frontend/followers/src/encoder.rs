@@ -35,7 +35,8 @@ pub(crate) enum Format {
     /// Items of an RDB file, with every type of value. A saved file also has the content types of REST, and no value
     /// that is too large to be loaded whole.
     File { is_saved: bool },
-    /// The form of this channel's dialect. The channel is told of the keys that its followers do not get.
+    /// Keys are encoded for a follower, in the dialect of this channel. The channel is told of the keys that its
+    /// followers do not get.
     Follower(Arc<Channel>),
 }
 
@@ -48,7 +49,8 @@ pub struct Chunk {
     selected: Option<Database>,
 }
 
-/// Where the encoding of a page continues.
+/// The position at which the encoding of a snapshot's page continues: the index of a row, and of an element in its
+/// value.
 #[derive(Clone, Copy, Default)]
 struct Place {
     row: usize,
@@ -153,7 +155,8 @@ fn encode(
 }
 
 impl Chunk {
-    /// Appends a row's value from this element on. Returns the next element, unless that was all.
+    /// Appends a row's value to the chunk, from the element with index `from` on. Returns the index of the next
+    /// element if only a part was appended, and `None` once the value is complete.
     fn push(&mut self, format: &Format, row: &Row, entry: &Entry, from: usize) -> Option<usize> {
         let key = &row.key;
         // The only hidden keys of a snapshot are the records of content types.

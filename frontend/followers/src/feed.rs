@@ -25,7 +25,7 @@ use crate::stream::{Channel, Stream};
 /// How long a follower may acknowledge nothing before it is disconnected. This is Redis's default for `repl-timeout`.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// A follower's PSYNC, with what it has said about itself before.
+/// A follower's PSYNC request, together with the options that it has set with REPLCONF beforehand.
 pub struct Request {
     pub dialect: Dialect,
     /// The position from which the follower asks to continue, if it has one.
@@ -62,7 +62,8 @@ impl From<OpError> for Stop {
 
 /// The receiver of the commands that a follower sends after PSYNC.
 pub trait Peer: Send + Sync {
-    /// Takes `REPLCONF option number`. The option is in lower case.
+    /// Handles `REPLCONF option number` from the follower, such as its acknowledgement of an offset. `option` is in
+    /// lower case.
     fn hear(&self, option: &str, number: u64);
 }
 
@@ -87,7 +88,8 @@ impl Follower {
         Arc::new(Self { request, start: OnceLock::new(), acknowledged: watch::Sender::new(0) })
     }
 
-    /// Takes the offset of a `REPLCONF ACK`. It is only shown, and no write waits for it.
+    /// Records the offset that the follower has confirmed with `REPLCONF ACK`. The offset is only shown, and no
+    /// write waits for it.
     pub fn acknowledge(&self, offset: u64) {
         self.acknowledged.send_replace(offset);
     }
@@ -198,7 +200,7 @@ async fn feed(
     drop(channel);
     let silence = async {
         if follower.request.temporary_dir.is_some() {
-            // It may still be loading its file.
+            // The follower may still be loading its file.
             let _ = acknowledged.changed().await;
         }
         while let Ok(Ok(())) = timeout(SILENCE_MAX, acknowledged.changed()).await {}

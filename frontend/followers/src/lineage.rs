@@ -17,19 +17,21 @@ const UNCONFIRMED_MAX: usize = 64;
 /// How a site that is admitted begins to follow.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct Admission {
-    /// The place from which the site can do without a copy, if the spool still has it.
+    /// The place in the source's spool from which the site can continue without a copy, provided that the spool
+    /// still has it.
     pub(crate) place: Option<SpoolPlace>,
     /// Whether the site follows this source already.
     pub(crate) is_returning: bool,
     /// A point of the source's history that includes all of the site's data. `None` if none is known.
     pub(crate) mark: Option<SpoolMark>,
-    /// The moment that the site holds at `place`, if it comes from another source.
+    /// The moment up to which the site has all writes at `place`, if the site comes from another source.
     pub(crate) moment: Option<FollowerMoment>,
     /// Whether the site may have writes that the source lacks, and an operator has given them up.
     pub(crate) is_foreign: bool,
 }
 
-/// Adds the remedy to the reason for which a cluster keeps its data.
+/// Builds the message that refuses to replace a cluster's data: `reason`, followed by the command with which an
+/// operator can allow it.
 pub(crate) fn keeps_data(reason: impl std::fmt::Display) -> String {
     format!("{reason}; to replace its data, run `tercet demote --force` on it first")
 }
@@ -48,7 +50,8 @@ pub(crate) fn progress_in(site: &SiteHello, source: &SiteHello) -> Option<Follow
     (relayed.cluster == site.source && relayed.upstream.first() == Some(&source.identity)).then_some(relayed)
 }
 
-/// Only the time of a moment still holds once a site has turned to another source.
+/// Returns a copy of `moment` with nothing but its time, which is the only part that still holds once a site has
+/// turned to another source.
 fn time_of(moment: FollowerMoment) -> FollowerMoment {
     FollowerMoment { time_ms: moment.time_ms, ..FollowerMoment::default() }
 }
@@ -117,7 +120,8 @@ pub(crate) fn remember_for(sibling: &mut Sibling, mark: SpoolMark) {
     }
 }
 
-/// Whether a promoted cluster has got all that the sibling with this identity and this mark has got from their source.
+/// Whether a promoted cluster has every write that its sibling, another second site of the same former source, got
+/// from that source. `identity` and `mark` are the sibling's.
 fn includes(former: &FormerSource, identity: &str, mark: SpoolMark) -> bool {
     let Some(own) = former.mark else { return false };
     // The source may have been resumed from an image of its memory, and have given the two sites different writes.

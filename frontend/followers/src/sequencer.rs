@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_broken_rules_are_noticed() {
+    fn every_broken_rule_is_noticed() {
         for mutant in [Mutant::StreamSkipsUncertain, Mutant::StreamPastUnknown] {
             assert!(mutants::fails_without(
                 mutant,

@@ -149,7 +149,8 @@ impl Snapshot {
     }
 }
 
-/// Sends empty lines, as Redis does while it makes a file, so that the follower does not give up.
+/// Sends the follower empty lines until its connection ends, as Redis does while it makes a file, so that the
+/// follower does not give up.
 async fn keep_alive(out: &Out) -> Stop {
     loop {
         sleep(KEEP_ALIVE_INTERVAL).await;

@@ -25,13 +25,15 @@ use crate::sequencer::{Ready, Sequencer};
 use crate::site::identity;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// Writes gather for this long, so that a busy cluster sends few and large packets.
+/// The time for which writes gather before they are added to the backlogs, so that a busy cluster sends few and
+/// large packets.
 const GATHERING: Duration = Duration::from_millis(10);
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// How long a backlog waits for its last follower to return.
+/// How long a backlog is kept after its last follower has left, so that the follower can return without a new
+/// snapshot.
 pub(crate) const UNUSED_MAX: Duration = Duration::from_secs(10 * 60);
 const KEYS_AT_ONCE: usize = 256;
-/// The log names this many keys that a dialect lacks.
+/// The most keys that the log names as left out of the stream in one dialect.
 const NAMED_MAX: usize = 100;
 const DAMAGED: &str = "a key that was written is damaged";
 
@@ -120,7 +122,7 @@ impl Stream {
         })
     }
 
-    /// Returns why the stream has ended.
+    /// Moves writes and expiries into the backlogs until the stream ends, and returns the reason for its end.
     pub(crate) async fn run(&self) -> &'static str {
         tokio::select! {
             biased;
@@ -169,7 +171,8 @@ impl Stream {
         }
     }
 
-    /// A read beside the log proves that no successor has taken writes.
+    /// Returns the present moment for a heartbeat, once a read that bypasses the transaction log has proved that no
+    /// successor of this frontend has taken writes. Returns `None` if that cannot be shown.
     async fn proven_moment(&self) -> Option<Moment> {
         let moment = Moment { time: UnixMillis::now(), is_demoted: self.coordinator.role() == Role::Demoted };
         if moment.is_demoted {
@@ -243,7 +246,8 @@ impl Stream {
         Ok(())
     }
 
-    /// A follower deletes no key by itself.
+    /// Adds the deletions of expired keys to the stream, for as long as it is polled. That is needed because a
+    /// follower deletes no key by itself.
     async fn send_expiries(&self) -> Infallible {
         let (mut expired, mut named_by, mut next) = (Vec::new(), self.coordinator.numbering(), 0);
         loop {
@@ -286,7 +290,8 @@ impl Stream {
         }
     }
 
-    /// The locks give the deletions their place among the writes.
+    /// Records in the stream that those of `keys` which do not exist are deleted. The keys are locked meanwhile,
+    /// which gives the deletions their place among the writes.
     async fn record_absent(&self, keys: &[Key]) -> Result<(), OpError> {
         let transaction = self.coordinator.lock(keys.to_vec(), Need::Outline, Intent::Upkeep).await?;
         let absent = keys.iter().filter(|key| transaction.get(key).is_none()).cloned().collect();

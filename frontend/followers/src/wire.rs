@@ -52,7 +52,8 @@ pub(crate) fn push_key(out: &mut Vec<u8>, key: &Key, step: KeyStep) {
     );
 }
 
-/// Appends a step with a value's elements from this one on. Returns the next one, unless that was all.
+/// Appends a step with about one chunk of a value, from the element with index `from` on. The first part puts the
+/// value, and later ones edit it. Returns the index of the next element, or `None` once the value is complete.
 pub(crate) fn push_part(
     out: &mut Vec<u8>,
     key: &Key,
@@ -102,12 +103,14 @@ pub(crate) fn push_moment(out: &mut Vec<u8>, Moment { time, is_demoted }: Moment
     );
 }
 
-/// Writes may mean that a demotion was undone. If they were only expiries, the next heartbeat says so.
+/// Returns `moment` without its claim that the source is demoted, for when writes have followed it. Writes may mean
+/// that the demotion was undone. If they were only expiries, the next heartbeat says so.
 pub(crate) fn followed_by_writes(moment: FollowerMoment) -> FollowerMoment {
     FollowerMoment { time_ms: moment.time_ms, horizon_ms: moment.horizon_ms, ..FollowerMoment::default() }
 }
 
-/// The steps for a cluster with so many databases, and the last moment among them. They keep no part of `bytes`.
+/// Decodes the steps in `bytes` for a cluster that has `databases` databases, and returns them with the last moment
+/// among them. The steps keep no part of `bytes`.
 pub(crate) fn decode(
     mut bytes: &[u8],
     databases: u16,

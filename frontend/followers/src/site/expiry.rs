@@ -16,17 +16,20 @@ use tokio::time::{Instant, sleep};
 use super::Site;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// While a copy loads, the workers have to pass over all the expired keys that clients keep. So the pause after a
-/// round lasts at least this many times as long as the round, unless the round has deleted many keys.
+/// The minimum pause between two rounds of deleting expired keys while a copy loads, as a multiple of the round's
+/// duration. Such rounds are costly, because the workers have to pass over all the expired keys that clients keep.
+/// It does not apply after a round that has deleted many keys.
 const COPY_PAUSE_FACTOR: u32 = 4;
 const PAGE_KEYS: usize = 2_000;
-/// The keys of one transaction. Those of a page run side by side.
+/// The most expired keys that one transaction deletes. The transactions for one listed page run concurrently.
 const DELETED_AT_ONCE: usize = 250;
-/// Two frontends of the source may each be wrong by the tolerated skew, and their reference times differ a little.
+/// The most by which the clocks of two frontends of the source may differ, in milliseconds. Each may be wrong by
+/// the tolerated skew, and their reference times differ a little.
 const CLOCK_SPREAD_MS: i64 = 2 * SKEW_MAX_MS.cast_signed() + 1_000;
-/// The site has a backlog if the keys of a page could have been deleted more than this long ago.
+/// How long, in milliseconds, expired keys may wait for their deletion at a second site before they count as a
+/// backlog.
 const OVERDUE_MAX_MS: i64 = 60_000;
-/// The fewest overdue keys of a page that are a backlog. A few keys are none, however old they are.
+/// The fewest overdue keys in one listed page that count as a backlog. Fewer never do, however old they are.
 const BACKLOG_KEYS_MIN: usize = 128;
 /// The name under which a backlog is reported as background work that keeps failing.
 const KEEPING_UP: &str = "keeping up with the source's expired keys";
@@ -36,7 +39,8 @@ const KEEPING_UP: &str = "keeping up with the source's expired keys";
 #[derive(Clone, Copy)]
 struct Horizon {
     time: UnixMillis,
-    /// Whether it holds for the keys of a copy that is loading. The clients' keys then get no steps, and all stay.
+    /// Whether this horizon applies to the keys of a copy that is loading. The keys that clients see then get no
+    /// steps, and none of them is deleted.
     is_of_copy: bool,
 }
 
@@ -74,7 +78,7 @@ impl Site {
         }
     }
 
-    /// `None` if the site has to keep all keys.
+    /// Returns the time by which an expiry is final at this site, or `None` if the site must not delete any key.
     fn horizon(&self) -> Option<Horizon> {
         let Role::Follower { staging, .. } = self.coordinator.role() else { return None };
         let is_of_copy = !staging.is_empty();
@@ -113,7 +117,8 @@ impl Site {
         Ok(deleted)
     }
 
-    /// A page of the keys that look expired, and the start of the next one.
+    /// Lists one page of the keys that have expired by the site's horizon, starting at `from`. Also returns the
+    /// start of the next page, if there is one.
     async fn list_expired(
         &self,
         databases: Databases,
@@ -134,7 +139,8 @@ impl Site {
         Ok((page.rows.into_iter().map(|row| layout.numbering.shown_key(row.key)).collect(), page.next))
     }
 
-    /// A damaged key holds back no other.
+    /// Deletes those of `keys` that have expired, and returns their number. If one is damaged, they are tried one
+    /// by one, so that it holds back no other.
     async fn delete_unless_damaged(&self, keys: &[Key]) -> Result<usize, OpError> {
         let all = self.delete_if_expired(keys).await;
         if all != Err(OpError::Damaged) {

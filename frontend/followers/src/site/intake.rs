@@ -35,7 +35,8 @@ pub enum Part {
     Writes,
 }
 
-/// The cached documents that steps may have replaced.
+/// Says which of the frontend's cached documents, the function libraries and the definitions of search indexes, may
+/// have been replaced by the applied steps.
 #[derive(Default)]
 pub struct Applied {
     pub functions: bool,
@@ -51,7 +52,7 @@ fn elsewhere() -> Failure {
     out_of_step("this cluster is at another place of the stream; another importer may be running")
 }
 
-/// The progress after a frame, given the one before it.
+/// Returns the progress that a second site stores together with `frame`, given its progress `before` that frame.
 fn progress_after(frame: &SiteFrame, before: FollowerProgress) -> FollowerProgress {
     FollowerProgress {
         cursor: frame.to.clone(),
@@ -76,7 +77,7 @@ impl Site {
         match Kind::try_from(frame.kind).map_err(|_| refusal(wire::DAMAGED))? {
             Kind::Begin | Kind::Switch => self.turn_to_source(&frame).await?,
             Kind::Copy => {
-                // Its moment is not that of the data that clients see.
+                // The copy's moment is not that of the data that clients see.
                 let horizon_ms = frame.moment.take().map(|moment| moment.horizon_ms);
                 self.store(Part::Snapshot, &frame, applied).await?;
                 horizon_ms.inspect(|ms| self.shared.copy_horizon_ms.store(*ms, Ordering::SeqCst));
@@ -335,7 +336,8 @@ impl Site {
         Ok(transaction)
     }
 
-    /// Gives the keys of a snapshot the names under which they wait, out of the clients' reach.
+    /// Moves the keys in the steps of a snapshot to the `staging` databases, where clients cannot see them until
+    /// the snapshot is complete.
     fn stage(&self, steps: &mut [Received], staging: &[Database]) -> Result<(), Failure> {
         let numbering = self.coordinator.numbering();
         for step in steps {
@@ -352,7 +354,8 @@ impl Site {
     }
 }
 
-/// Takes the leading flushes and swaps off the steps, and applies them to the staged databases. Returns those.
+/// Takes the leading flushes and swaps off `steps`, and applies them to the `staging` databases of the copy that is
+/// loading. Returns the new list of staging databases.
 async fn restage(
     transaction: &mut Transaction,
     steps: &mut Vec<Received>,

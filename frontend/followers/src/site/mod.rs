@@ -182,7 +182,8 @@ impl Site {
         Ok((SiteHello { is_blank, ..hello }.encode_to_vec(), may_follow))
     }
 
-    /// Like [`Self::hello`], without a look at the keys. The role is that of the progress.
+    /// Builds the [`SiteHello`] that describes this cluster to another: its identity, its progress, and the role
+    /// that goes with that progress. Unlike [`Self::hello`], it does not check whether the cluster has keys.
     pub(crate) async fn describe(&self) -> Result<SiteHello, OpError> {
         // A role takes effect a moment after its progress is durable, and holds the turn until then.
         let turn = self.coordinator.excluding(Vec::new()).await?;
@@ -225,7 +226,8 @@ impl Site {
         }
     }
 
-    /// Locks the progress, and waits for all clients' commands.
+    /// Begins a transaction that locks the stored progress. It first waits for clients' running commands, and keeps
+    /// further ones out until it ends.
     async fn lock_exclusively(&self) -> Result<Transaction, Failure> {
         self.check_unsharded()?;
         let coordinator = self.coordinator.excluding(vec![Databases::CLIENTS]).await?;

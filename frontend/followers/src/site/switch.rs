@@ -18,9 +18,11 @@ use tokio::time::timeout;
 use super::{Site, age_ms, new_cursor, refusal};
 use crate::spool::{add_reader, is_identity};
 
-/// A source that was demoted longer ago than this may have been promoted again, unheard.
+/// The maximum age, in milliseconds, of the source's last word that it is demoted, for a planned promotion. After
+/// that the source may have been promoted again without this site hearing of it.
 const DEMOTION_AGE_MAX_MS: u64 = 30_000;
-/// A site that follows as in release 0.5 is promoted without asking, so no other site may be.
+/// The name that a demotion records as the site chosen for promotion if one of several sites follows as in release
+/// 0.5. Such a site is promoted without asking, so no other site may be.
 const UNKNOWN_HEIR: &str = "a site of release 0.5";
 /// A promotion waits this long for a place in the spool. Without one, the old source needs a copy to follow.
 const SPOOL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +65,8 @@ impl Site {
         Ok(self.commit(transaction, Vec::new(), progress).await?)
     }
 
-    /// The cluster's demotion, if it is demoted. One of release 0.5 has no token.
+    /// Reads the record of the cluster's demotion, or returns `None` if the cluster is not demoted. A demotion by
+    /// release 0.5 has no token.
     pub(crate) async fn demotion(&self) -> Result<Option<Demotion>, OpError> {
         if self.coordinator.role() != Role::Demoted {
             return Ok(None);
@@ -78,7 +81,8 @@ impl Site {
         (self.coordinator.role() == Role::Demoted).then(token)
     }
 
-    /// Lets this second site be promoted, if the cluster is demoted and has not chosen another.
+    /// Chooses the second site `identity` as the only one that may be promoted. Does nothing unless this cluster is
+    /// demoted and has not chosen a site yet.
     pub(crate) async fn choose_heir(&self, identity: &str) -> Result<(), OpError> {
         let transaction = self.lock_progress().await?;
         let mut progress = self.progress_in(&transaction).unwrap_or_default();

@@ -34,20 +34,22 @@ use crate::site::{Site, new_cursor};
 use crate::stream::RETRY_AFTER;
 use crate::wire::{self, KeyStep};
 
-/// Writes gather for this long between two rounds.
+/// The pause between two rounds of reading the spool for a second site. Writes gather meanwhile, and are sent
+/// together.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// Writes gather for this long while the source is busy: see [`pause_after`].
+/// The longer pause between two rounds of reading the spool for a second site, which applies while the source is
+/// busy: see [`pause_after`].
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const BUSY_BYTES: usize = 4 * 1024;
-/// A site that has acknowledged a frame this recently is being fed.
+/// The time after its last acknowledgement of a frame for which a second site counts as being fed.
 const ACTIVE_WITHIN: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// A frontend that cannot reach the spool for this long sends the importer away, since it may have a successor.
 const SPOOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most frames that are not acknowledged. Further changes wait in the spool, and then share a frame.
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
-/// A frame for the site covers about this many frames of the spool at most. So the spool keeps the hashes of all frames
-/// in flight if it drops the site.
+/// The approximate limit on the number of the spool's frames that one frame for the site covers. It lets the spool
+/// keep the hashes of all frames in flight if it drops the site.
 const SPOOL_FRAMES_MAX: u64 = 32;
 
 const DAMAGED_LAYOUT: Unreadable = Unreadable("the table of databases in the spool is damaged");
@@ -88,14 +90,15 @@ fn copy_place(RowId { partition, hash }: RowId) -> CopyPlace {
 pub(super) struct Feed<'a> {
     own: &'a Site,
     link: &'a SiteLink,
-    /// Its holder sends one whole command.
+    /// The sending end of the importer's connection. It is locked for each whole command, so that commands do not
+    /// interleave.
     sender: &'a Mutex<&'a Out>,
     reading: Reading,
     /// The spool's end when it was last refreshed.
     end: SpoolEnd,
     /// The source's databases at the cursor of `reading`.
     layout: Layout,
-    /// The steps that are not sent yet, and the site's place once it has them.
+    /// The encoded steps that have not been sent yet. `place` is the site's place in the spool once it has them.
     steps: Vec<u8>,
     place: SpoolPlace,
     /// The number of the spool's frame in the place that was last sent.
@@ -108,9 +111,11 @@ pub(super) struct Feed<'a> {
     has_data: bool,
     /// This cluster's identity, and those of its own sources.
     upstream: Vec<String>,
-    /// Present while `place.copy` is.
+    /// The reader of the pages of the copy. It is present while a copy is under way, that is, while `place.copy` is
+    /// set.
     pages: Option<Pages>,
-    /// The latest moment of which the site has every write after `steps`, and the replication offset at that moment.
+    /// The latest time up to which the site has every write once it has applied `steps`, and the replication offset
+    /// at that time.
     reached: (UnixMillis, u64),
 }
 
@@ -320,7 +325,8 @@ impl<'a> Feed<'a> {
         Ok(FollowerMoment { is_demoted: true, demotion: demotion.token, has_heir, is_heir, ..moment })
     }
 
-    /// Turns the spool up to its end into steps, with the page at its watermark. The last steps stay unsent.
+    /// Reads the spool up to its end, and sends its changes to the site as steps. `page`, a page of the copy, is
+    /// inserted where its watermark appears in the spool. The last steps are left unsent in `steps`.
     async fn send_changes(&mut self, mut page: Option<Page>) -> Result<(), End> {
         // A command may hold four values, and a frame has other steps too.
         let bytes_max = 3 * self.own.coordinator().value_bytes_max().max(CHUNK_BYTES);
@@ -515,7 +521,7 @@ impl<'a> Feed<'a> {
     }
 }
 
-/// A row of a page, and the index of one of its elements.
+/// A position in a page of a copy: the index of a row, and the index of an element in its value.
 type PagePlace = (usize, usize);
 
 /// Encodes about one chunk of a page, on a thread that may wait for pages. Also returns the damaged keys, and where

@@ -10,17 +10,18 @@ use tokio::sync::watch;
 
 use crate::feed::Peer;
 
-/// What the source knows about a site once that has acknowledged a frame.
+/// The source's record of a frame that it has sent: the state that the second site is in once it has acknowledged
+/// that frame.
 #[derive(Clone, Copy)]
 pub(super) struct Sent {
     pub(super) cursor: Cursor,
-    /// The offset of the mark of the data that the site's clients see, or 0.
+    /// The spool offset in the mark of the data that the site's clients see, or 0 if there is no such mark.
     pub(super) confirmed: u64,
     pub(super) is_copying: bool,
     pub(super) lacks_keys: bool,
-    /// The site has every write up to this time, for the keys that it has.
+    /// The time up to which the site has every write, for the keys that it has.
     pub(super) time: UnixMillis,
-    /// The replication offset that clients were shown at that time.
+    /// The replication offset that the source's clients were shown at `time`.
     pub(super) offset: u64,
     /// The token of the source's demotion, if the frame says that it is demoted.
     pub(super) demotion: Option<u64>,
@@ -30,12 +31,12 @@ pub(super) struct Sent {
 pub(super) struct Heard {
     /// The number of frames that the site has stored.
     acknowledged: u64,
-    /// The frames after those, oldest first.
+    /// The frames that were sent to the site and are not acknowledged yet, oldest first.
     pub(super) in_flight: VecDeque<Sent>,
     last: Option<Sent>,
-    /// The site asks to be the one that may be promoted.
+    /// Whether the site has asked to be chosen as the one that may be promoted.
     pub(super) wants_promotion: bool,
-    /// The importer is stopping, and asks to be told when the site has all writes so far.
+    /// Whether the importer is stopping, and has asked to be told when the site has all writes so far.
     pub(super) wants_end: bool,
 }
 
@@ -45,7 +46,7 @@ pub struct SiteLink {
     pub(super) host: String,
     pub(super) spool: Arc<Shipper>,
     connected_at: UnixMillis,
-    /// Its receivers are woken by every word from the importer.
+    /// The importer's acknowledgements and requests so far. Each message from the importer wakes the receivers.
     pub(super) heard: watch::Sender<Heard>,
 }
 
@@ -60,7 +61,8 @@ impl SiteLink {
         })
     }
 
-    /// `demotion` is the token of the source's present demotion.
+    /// Returns the state of this second site for the source's status, such as its lag and whether it is loading a
+    /// copy. `demotion` is the token of the source's present demotion, if it is demoted.
     pub(crate) fn status(&self, demotion: Option<u64>) -> FollowerStatus {
         let heard = self.heard.borrow();
         let last = heard.last;

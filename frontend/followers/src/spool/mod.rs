@@ -39,7 +39,7 @@ const IDENTITY_BYTES_MAX: usize = 256;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// An importer's PSYNC, with what it has said about its site before.
+/// The PSYNC request of an importer, together with the description of its second site that it has sent beforehand.
 pub struct SiteRequest {
     pub(crate) hello: SiteHello,
     pub(crate) host: String,
@@ -48,7 +48,8 @@ pub struct SiteRequest {
 }
 
 impl SiteRequest {
-    /// `hello` is the site's reply to FOLLOW HELLO. `None` if that is damaged.
+    /// Builds the request from `hello`, the site's reply to FOLLOW HELLO. Returns `None` if that reply is
+    /// malformed.
     pub fn new(hello: &[u8], host: String, page_keys_max: usize) -> Option<Self> {
         let hello = SiteHello::decode(hello).ok()?;
         is_identity(&hello.identity).then_some(Self { hello, host, page_keys_max: page_keys_max.max(1) })
@@ -64,10 +65,11 @@ pub(crate) fn is_identity(text: &str) -> bool {
 /// Why a site's feed ends.
 #[derive(Debug, thiserror::Error)]
 enum End {
-    /// Another attempt would be refused too.
+    /// The site is refused for this reason, and another attempt would be refused too.
     #[error("{0}")]
     Refused(String),
-    /// The site has to be told that it needs a new copy.
+    /// The changes that the site needs cannot be read from the spool, so it has to be told that it needs a new
+    /// copy.
     #[error("{}", .0.0)]
     Unreadable(Unreadable),
     #[error(transparent)]

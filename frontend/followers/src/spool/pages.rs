@@ -12,25 +12,27 @@ use tercet_core::transactions::names;
 
 use super::layout::Layout;
 
-/// Pages grow and shrink towards this size, in bytes.
+/// The target size of one page of a copy, in bytes. The number of keys in a page is adjusted towards it.
 const PAGE_BYTES: usize = 2 * 1024 * 1024;
 const FIRST_PAGE_KEYS: usize = 16;
 
-/// Some keys as they were at one watermark in the spool.
+/// One page of the copy for a second site: some keys as they were when a watermark was written to the spool.
 pub(super) struct Page {
-    /// The value of that watermark.
+    /// The random value of the watermark that was written while the page's keys were locked. It shows where the
+    /// page belongs among the spool's changes.
     pub(super) watermark: Bytes,
     /// The keys by their stored names, in the order of their listing, each with its version if it has one.
     pub(super) keys: Vec<(Key, Option<Arc<Row>>)>,
     /// The first key of the next page, or of this one if no further keys are listed.
     pub(super) next: RowId,
-    /// Whether it ends the copy. Its keys are then the [`documents`].
+    /// Whether this is the last page of the copy. Its keys are then the [`documents`].
     pub(super) is_last: bool,
     /// A time such that every write acknowledged by then lies in the spool before the page's watermark.
     pub(super) time: UnixMillis,
 }
 
-/// The hidden keys that a second site must not get before the keys that go with them.
+/// Returns the hidden keys of the function libraries and the search indexes. They come last in a copy, because a
+/// second site must not get them before the keys that go with them.
 pub(super) fn documents() -> [Key; 2] {
     [names::functions(), names::indexes()]
 }
@@ -43,7 +45,7 @@ pub(super) struct Pages {
     listed: VecDeque<Key>,
     /// Where the next listing begins. `None` after the last.
     unlisted: Option<RowId>,
-    /// The `next` of the last page.
+    /// The position up to which the copy has been read, which is the `next` of the last page.
     reached: RowId,
     page_keys: usize,
     page_keys_max: usize,
@@ -115,8 +117,8 @@ impl Pages {
         Ok(Some(page))
     }
 
-    /// Locks keys, and writes a watermark before it frees them. The page ends before the first value that has come
-    /// without its bytes. `None` if that is the first.
+    /// Reads one page of the copy: locks `keys`, and writes a watermark to the spool before it frees them. The page
+    /// ends before the first large value whose bytes were not fetched. Returns `None` if that is the first key.
     async fn read(&self, keys: Vec<Key>, need: Need) -> Result<Option<Page>, OpError> {
         let (time, locked) = (UnixMillis::now(), keys.iter().cloned().chain([names::watermark()]).collect());
         let transaction = self.coordinator.lock(locked, need, Intent::Upkeep).await?;

@@ -39,18 +39,21 @@ use crate::{Applied, Peer, Site, SiteRequest, Source};
 
 const BACKLOG_BYTES: usize = 100_000;
 const PAGE_KEYS: usize = 4;
-/// The spool deletes frames several times meanwhile.
+/// A wait that is long enough for the spool to delete its old frames several times.
 const TIDYING: Duration = Duration::from_secs(10);
 
-/// What a cluster's workers keep for the spool.
+/// The durable state that a test cluster's workers would keep: the spool and the transaction log. It survives a
+/// failover.
 #[derive(Clone, Default)]
 struct Disks {
     spool: HashMap<Key, Content>,
     /// The number of commits so far, each of which is a batch.
     commits: u64,
-    /// `None` while the tap is closed.
+    /// The number of the batch after which the log has every commit for the spool. `None` while the tap is closed,
+    /// so that no commits are kept.
     complete_after: Option<u64>,
-    /// The batches that are not released, and how many of them the present tenure has taken.
+    /// The batches of the transaction log that are not released yet, each with its number. `taken` counts those
+    /// that the present tenure has read.
     log: Vec<(u64, Vec<(Key, Redo)>)>,
     taken: usize,
     /// The latest content of each key, to tell a renewal from a new value.
@@ -236,7 +239,7 @@ impl Cluster {
         cluster
     }
 
-    /// Begins another tenure, after something has happened to the disks.
+    /// Simulates a failover: ends the present tenure, lets `happen` change the disks, and begins a new tenure.
     async fn fail_over(&mut self, happen: impl FnOnce(&mut Disks)) {
         self.tenure.abort();
         let _ = (&mut self.tenure).await;
@@ -389,7 +392,8 @@ async fn pair() -> (Cluster, Cluster, Importer) {
     (first, second, importer)
 }
 
-/// A pair after a planned switch.
+/// Returns a source and its second site after a planned switch, in which the source was demoted and the site
+/// promoted.
 async fn switched() -> (Cluster, Cluster) {
     let (first, second, mut importer) = pair().await;
     first.demote(true).await;
@@ -569,7 +573,7 @@ async fn a_new_copy_is_refused_at_its_first_damaged_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_site_follows_a_promoted_sibling_only_if_that_has_read_at_least_as_far() {
+async fn a_site_follows_a_promoted_sibling_only_if_the_sibling_has_read_at_least_as_far() {
     for (frames_of_promoted, frames_of_other) in [(1, 2), (2, 2), (2, 1)] {
         let ((first, second, _), third) = (pair().await, Cluster::new("third").await);
         drop(Importer::follow(&first, &third).await);
@@ -803,7 +807,7 @@ async fn a_switch_there_and_back_copies_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_demoted_site_follows_no_stranger_unless_it_was_forced() {
+async fn a_demoted_site_follows_an_unrelated_cluster_only_after_a_forced_demotion() {
     let ((first, _second), stranger) = (switched().await, Cluster::new("stranger").await);
     assert!(refusal(&stranger, &first).await.contains("tercet demote --force"));
     assert!(first.site.begin("stranger".to_owned(), true, "as in release 0.5").await.is_err());
@@ -894,7 +898,7 @@ async fn a_third_site_needs_no_copy_although_it_turns_to_the_promoted_site_after
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_site_does_not_leave_its_source_for_that_ones_former_source_once_it_has_other_writes() {
+async fn a_site_with_newer_writes_does_not_turn_to_the_former_source_of_its_source() {
     let ((first, second, _), third) = (pair().await, Cluster::new("third").await);
     let mut importer = Importer::follow(&second, &third).await;
     drop(Importer::follow(&first, &second).await);
@@ -951,7 +955,7 @@ async fn keys_expire_in_a_copy_that_is_loading_but_not_beside_it() {
 }
 
 #[test]
-fn the_broken_rules_are_noticed() {
+fn every_broken_rule_is_noticed() {
     let cases: [(Mutant, fn()); 11] = [
         (
             Mutant::SiblingsUnkept,
@@ -963,7 +967,7 @@ fn the_broken_rules_are_noticed() {
         ),
         (Mutant::FollowResumed, a_copy_begins_again_if_its_source_was_resumed_from_an_image_of_its_memory),
         (Mutant::FollowRestored, a_site_keeps_the_writes_that_a_restored_source_lacks_until_it_is_demoted),
-        (Mutant::FollowStranger, a_demoted_site_follows_no_stranger_unless_it_was_forced),
+        (Mutant::FollowStranger, a_demoted_site_follows_an_unrelated_cluster_only_after_a_forced_demotion),
         (Mutant::DemotionReused, a_site_that_has_taken_writes_after_a_switch_keeps_them),
         (Mutant::PromoteUnchosen, only_one_of_two_second_sites_is_promoted_and_the_other_follows_it),
         (Mutant::PageAfterMark, a_page_does_not_undo_the_writes_that_have_followed_it),
