@@ -122,7 +122,8 @@ impl Waiting {
         self.told
     }
 
-    /// Whether the sender must be woken earlier than [`Self::next`] said.
+    /// Whether a batch is due earlier than [`Self::next`] has told the sending task, so that the task must be
+    /// woken.
     pub(super) fn is_news(&self, now: Instant) -> bool {
         match self.due(now) {
             Due::Now => true,

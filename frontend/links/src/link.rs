@@ -535,7 +535,8 @@ enum LinkError {
 mod tests {
     use super::*;
 
-    /// A listener during whose callback the worker becomes unhealthy.
+    /// A listener for a link's events that makes the worker unhealthy while its callback runs, and records each
+    /// reported availability.
     struct Slow {
         link: Arc<Link>,
         believes: Mutex<Vec<bool>>,
